@@ -6,4 +6,6 @@ pub mod dirs;
 pub mod disk;
 pub mod format;
 pub mod log;
+#[doc(hidden)]
+pub mod mutation;
 mod small_files;
