@@ -398,20 +398,7 @@ impl Partitions {
                 progress(core, partition);
                 self.mark_dirty(core, partition);
             }
-            Err(error) => {
-                take_offline(core, partition);
-                core.shared.directory_failed(partition.directory, &error);
-                if error.is_shortage() {
-                    let (core, partition) = (Rc::clone(core), Rc::clone(partition));
-                    tokio::task::spawn_local(async move {
-                        if core.partitions.give_up(&partition).await {
-                            let (topic, directory) = (&partition.topic, partition.directory);
-                            core.shared.directories.closed(directory);
-                            place::open_later(&core, topic, partition.index, Some(directory));
-                        }
-                    });
-                }
-            }
+            Err(error) => fail(core, partition, &error),
         }
         partition.stepped.notify_waiters();
     }
@@ -479,6 +466,26 @@ impl Partitions {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         Rc::into_inner(partition).map(|partition| partition.replica.into_inner().into_log())
+    }
+}
+
+/// Takes a replica offline after a storage error.
+pub(crate) fn fail(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    error: &storage::log::DirectoryFailed,
+) {
+    take_offline(core, partition);
+    core.shared.directory_failed(partition.directory, error);
+    if error.is_shortage() {
+        let (core, partition) = (Rc::clone(core), Rc::clone(partition));
+        tokio::task::spawn_local(async move {
+            if core.partitions.give_up(&partition).await {
+                let (topic, directory) = (&partition.topic, partition.directory);
+                core.shared.directories.closed(directory);
+                place::open_later(&core, topic, partition.index, Some(directory));
+            }
+        });
     }
 }
 
