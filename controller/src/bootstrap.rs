@@ -369,7 +369,10 @@ fn format_metadata(
 /// A random id that Kafka would make too: none of the reserved small ones, and no leading `-`, which tools take for an option.
 pub(crate) fn random_id() -> Uuid {
     loop {
-        let id = Uuid::new_v4();
+        let id = crate::simulated::sources().map_or_else(Uuid::new_v4, |sources| {
+            let bits = Uuid::from_u64_pair((sources.random)(), (sources.random)());
+            uuid::Builder::from_random_bytes(bits.into_bytes()).into_uuid()
+        });
         if !to_base64(id).starts_with('-') {
             return id;
         }

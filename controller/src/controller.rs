@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::mpsc::{self, Sender};
+use std::sync::mpsc;
 use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, DirectoryId};
 use storage::disk::FileSystem;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::clock::Monotonic;
 use crate::config_defs::BrokerConfigRules;
 use crate::core::{Answer, Core};
 use crate::decide::brokers;
-use crate::driver::{Command, Driver, Leadership, SharedImage};
+use crate::driver::{Command, DiskJob, Driver, Leadership, Mailbox, SharedImage};
 use crate::error::ControllerError;
 use crate::image::{Endpoint, MetadataDelta, MetadataImage};
 use crate::observer::{QuorumEvent, QuorumObserver};
@@ -191,7 +192,8 @@ impl Controller {
     {
         let open_log = Box::new(crate::raft::default_log);
         let (handle, open) = Self::prepare(config, fs, publisher, open_log);
-        Ok((handle, Turns(open()?)))
+        let notify = handle.shared.sender.notify();
+        Ok((handle, Turns { driver: Some(open()?), notify }))
     }
 
     /// A handle, and what opens all that it asks.
@@ -204,7 +206,7 @@ impl Controller {
     where
         P: FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
     {
-        let (sender, commands) = mpsc::channel();
+        let (sender, commands) = Mailbox::new();
         let (leads, leadership) = watch::channel(Leadership::default());
         let image: SharedImage = Arc::default();
         let shared = Arc::new(Shared {
@@ -217,8 +219,16 @@ impl Controller {
         let open = move || {
             let core = Core::open(config, fs, open_log, Monotonic::start())?;
             let publisher = Box::new(publisher);
-            let mut driver =
-                Driver { core, commands, sender, image, leads, publisher, last_tick_ms: 0 };
+            let mut driver = Driver {
+                core,
+                commands,
+                sender,
+                image,
+                leads,
+                publisher,
+                last_tick_ms: 0,
+                spawn: None,
+            };
             driver.publish();
             Ok(driver)
         };
@@ -227,7 +237,11 @@ impl Controller {
 }
 
 /// A controller without a thread: see [`Controller::open`].
-pub struct Turns(Driver);
+pub struct Turns {
+    /// `None` once the controller has stopped.
+    driver: Option<Driver>,
+    notify: Arc<Notify>,
+}
 
 impl std::fmt::Debug for Turns {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -241,7 +255,30 @@ impl Turns {
     /// # Errors
     /// The metadata log failed.
     pub fn take(&mut self) -> Result<(), ControllerError> {
-        self.0.next_turn()
+        if let Some(driver) = self.driver.take() {
+            self.driver = driver.next_turn()?;
+        }
+        Ok(())
+    }
+
+    /// Hands background disk jobs to `spawn` instead of running them inside [`Turns::take`]. The
+    /// caller may run them after any delay and in any order.
+    pub fn spawn_jobs_with(&mut self, spawn: impl Fn(DiskJob) + Send + Sync + 'static) {
+        if let Some(driver) = &mut self.driver {
+            driver.spawn_jobs_with(Arc::new(spawn));
+        }
+    }
+
+    /// The longest time that may pass before the next [`Turns::take`]; `None` once the controller
+    /// has shut down or failed.
+    pub fn timeout(&mut self) -> Option<Duration> {
+        self.driver.as_mut().map(Driver::timeout)
+    }
+
+    /// Notified when a request, a message or a finished job waits for [`Turns::take`].
+    #[must_use]
+    pub fn notify(&self) -> Arc<Notify> {
+        Arc::clone(&self.notify)
     }
 }
 
@@ -257,7 +294,7 @@ pub struct ControllerHandle {
 
 #[derive(Debug)]
 struct Shared {
-    sender: Sender<Command>,
+    sender: Mailbox,
     /// Bounds the channel, which has no bound of its own because sending must not block a core.
     permits: Arc<Semaphore>,
     /// The same for what other nodes say.
@@ -269,7 +306,7 @@ struct Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         let (stopped, _) = oneshot::channel();
-        let _ = self.sender.send(Command::Shutdown(stopped));
+        self.sender.send(Command::Shutdown(stopped));
     }
 }
 
@@ -299,7 +336,7 @@ impl ControllerHandle {
             });
             Ok(send)
         };
-        self.shared.sender.send(Command::Decide(Box::new(job))).ok()?;
+        self.shared.sender.send(Command::Decide(Box::new(job)));
         answer.await.ok()
     }
 }
@@ -344,7 +381,7 @@ impl ControllerHandle {
             return tracing::debug!("more is heard from other controllers than can be taken in");
         };
         // A controller that has stopped needs no news.
-        let _ = self.shared.sender.send(Command::Hear(heard, permit));
+        self.shared.sender.send(Command::Hear(heard, permit));
     }
 
     /// The newest published image.
@@ -370,10 +407,9 @@ impl ControllerHandle {
     /// does, and returns when all is durable. Later requests answer NOT_CONTROLLER.
     pub async fn shutdown(&self) {
         let (stopped, wait) = oneshot::channel();
-        if self.shared.sender.send(Command::Shutdown(stopped)).is_ok() {
-            // The sender is dropped, without a word, when all is done.
-            let _ = wait.await;
-        }
+        self.shared.sender.send(Command::Shutdown(stopped));
+        // The sender is dropped, without a word, when all is done.
+        let _ = wait.await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::mpsc::Sender;
 
 use kafka_protocol::messages::broker_registration_request::Feature;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -490,7 +491,7 @@ fn snapshot_replaces_the_log_before_it() {
     }
     let dir = bed.dir.path().join(METADATA_DIR);
     // The snapshot's own thread writes it, by the clock of the quorum's thread.
-    let deadline = Instant::now() + std::time::Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     while !first_snapshot_is_gone(&dir) {
         assert!(Instant::now() < deadline, "no snapshot was written");
         std::thread::yield_now();

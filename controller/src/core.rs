@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
 
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{
@@ -12,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset, Uuid};
 use storage::disk::FileSystem;
+use tokio::time::Instant;
 
 use crate::clock::{self, Monotonic};
 use crate::controller::{ControllerConfig, QuorumConfig};

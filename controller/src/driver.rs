@@ -2,12 +2,12 @@
 //!
 //! Nothing leaves before its records are committed: answers wait for the turn that they are of.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, SendError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, LeaderEpoch};
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
 
 use crate::clock;
 use crate::core::{Answer, Core};
@@ -39,6 +39,50 @@ pub(crate) enum Command {
     SnapshotDone(Result<SnapshotId, ControllerError>),
 }
 
+/// Blocking disk work of a controller. The job reports its own result to the controller.
+pub type DiskJob = Box<dyn FnOnce() + Send>;
+
+/// Runs jobs in the background.
+pub(crate) type Spawn = Arc<dyn Fn(DiskJob) + Send + Sync>;
+
+/// Sends commands to the driver and wakes it.
+#[derive(Clone, Debug)]
+pub(crate) struct Mailbox {
+    sender: Sender<Command>,
+    notify: Arc<Notify>,
+}
+
+impl Mailbox {
+    pub(crate) fn new() -> (Self, Receiver<Command>) {
+        let (sender, commands) = channel();
+        (Self { sender, notify: Arc::default() }, commands)
+    }
+
+    /// Drops the command if the controller has stopped.
+    pub(crate) fn send(&self, command: Command) {
+        let _ = self.sender.send(command);
+        self.notify.notify_one();
+    }
+
+    pub(crate) fn notify(&self) -> Arc<Notify> {
+        Arc::clone(&self.notify)
+    }
+}
+
+/// Starts a thread that runs jobs in order. If it cannot start, jobs run on the caller's thread.
+fn worker(name: &str) -> Spawn {
+    let (sender, jobs) = channel::<DiskJob>();
+    let run = move || jobs.into_iter().for_each(|job| job());
+    if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(run) {
+        tracing::warn!(%error, name, "cannot start a thread; the quorum thread does its work");
+    }
+    Arc::new(move |job| {
+        if let Err(SendError(job)) = sender.send(job) {
+            job();
+        }
+    })
+}
+
 /// Who leads the metadata quorum, as a node knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Leadership {
@@ -58,7 +102,9 @@ pub(crate) struct Driver {
     pub(crate) core: Core,
     pub(crate) commands: Receiver<Command>,
     /// For the snapshot's thread.
-    pub(crate) sender: Sender<Command>,
+    pub(crate) sender: Mailbox,
+    /// Runs snapshot jobs; `None` runs them inline.
+    pub(crate) spawn: Option<Spawn>,
     pub(crate) image: SharedImage,
     pub(crate) leads: watch::Sender<Leadership>,
     pub(crate) publisher: Publisher,
@@ -82,44 +128,54 @@ impl Driver {
 
     /// Serves until it is told to stop, everybody is gone, or the disk fails.
     pub(crate) fn run(mut self) {
-        let sender = self.sender.clone();
-        self.core.sync_apart(Box::new(move || {
-            // The receiver is gone only when the controller is.
-            let _ = sender.send(Command::Synced);
-        }));
+        self.spawn_jobs_with(worker("quorum-sync"));
+        self.spawn = Some(worker("quorum-snapshot"));
         loop {
-            let now = self.core.now_ms();
-            // Or the clock would stand still.
-            let wait = self.core.next_deadline_ms().saturating_sub(now).min(clock::STEP_MS_MAX);
-            let first = match self.commands.recv_timeout(Duration::from_millis(wait)) {
-                Ok(command) => Some(command),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
-            let stop = match self.turn(first) {
-                Ok(stop) => stop,
+            let timeout = self.timeout();
+            let first = self.commands.recv_timeout(timeout).ok();
+            match self.step(first) {
+                Ok(Some(driver)) => self = driver,
+                Ok(None) => return,
                 Err(error) => {
-                    tracing::error!(%error, "the controller stops: its metadata log failed");
-                    return;
+                    return tracing::error!(%error, "the controller stops: its metadata log failed");
                 }
-            };
-            if let Some(stopped) = stop {
-                match self.core.close() {
-                    Ok(()) => tracing::info!("controller stopped"),
-                    Err(error) => {
-                        tracing::error!(%error, "the metadata log was not closed cleanly")
-                    }
-                }
-                drop(stopped);
-                return;
             }
         }
     }
 
-    /// A turn of who has no thread; nobody stops it.
-    pub(crate) fn next_turn(&mut self) -> Result<(), ControllerError> {
+    pub(crate) fn spawn_jobs_with(&mut self, spawn: Spawn) {
+        self.spawn = Some(Arc::clone(&spawn));
+        let sender = self.sender.clone();
+        self.core.sync_apart(Box::new(move |job| {
+            let sender = sender.clone();
+            spawn(Box::new(move || {
+                job();
+                sender.send(Command::Synced);
+            }));
+        }));
+    }
+
+    /// The time until the next turn is due.
+    pub(crate) fn timeout(&mut self) -> Duration {
+        let wait = self.core.next_deadline_ms().saturating_sub(self.core.now_ms());
+        // Or the clock would stand still.
+        Duration::from_millis(wait.min(clock::STEP_MS_MAX))
+    }
+
+    /// Runs one turn without waiting. Returns `None` after a clean stop.
+    pub(crate) fn next_turn(self) -> Result<Option<Self>, ControllerError> {
         let first = self.commands.try_recv().ok();
-        self.turn(first).map(drop)
+        self.step(first)
+    }
+
+    fn step(mut self, first: Option<Command>) -> Result<Option<Self>, ControllerError> {
+        let Some(stopped) = self.turn(first)? else { return Ok(Some(self)) };
+        match self.core.close() {
+            Ok(()) => tracing::info!("controller stopped"),
+            Err(error) => tracing::error!(%error, "the metadata log was not closed cleanly"),
+        }
+        drop(stopped);
+        Ok(None)
     }
 
     /// One turn: all that waits, one flush, what is committed by now. Gives who asked for the stop.
@@ -146,6 +202,8 @@ impl Driver {
             count += 1;
             if count < TURN_COMMANDS {
                 next = self.commands.try_recv().ok();
+            } else {
+                self.sender.notify.notify_one();
             }
         }
         self.core.feed(Event::Tick)?;
@@ -166,14 +224,10 @@ impl Driver {
     fn start_snapshot(&mut self) -> Result<(), ControllerError> {
         let Some(job) = self.core.begin_snapshot()? else { return Ok(()) };
         let sender = self.sender.clone();
-        let work = move || {
-            // The receiver is gone only when the controller is.
-            let _ = sender.send(Command::SnapshotDone(job.run()));
-        };
-        let thread = std::thread::Builder::new().name("quorum-snapshot".to_owned());
-        if let Err(error) = thread.spawn(work) {
-            tracing::warn!(%error, "no thread for a metadata snapshot; it is tried again later");
-            self.core.end_snapshot(None)?;
+        let work = move || sender.send(Command::SnapshotDone(job.run()));
+        match &self.spawn {
+            Some(spawn) => spawn(Box::new(work)),
+            None => work(),
         }
         Ok(())
     }

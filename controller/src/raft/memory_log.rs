@@ -70,7 +70,7 @@ impl MemoryLog {
     pub(crate) fn end_flushes(&self) {
         self.with(|state| {
             (state.is_slow, state.flushed) = (false, state.batches.len());
-            state.waker.0.as_ref().expect("syncs are apart")();
+            state.waker.0.as_ref().expect("syncs are apart")(Box::new(|| ()));
         });
     }
 

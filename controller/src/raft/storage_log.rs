@@ -228,12 +228,7 @@ impl LogPort for StorageLog {
     }
 
     fn sync_apart(&mut self, wake: Wake) {
-        match Syncer::start(wake) {
-            Ok(syncer) => self.syncer = Some(syncer),
-            Err(error) => {
-                tracing::warn!(%error, "no thread for syncs of the metadata log: others wait for them");
-            }
-        }
+        self.syncer = Some(Syncer::new(wake));
     }
 
     fn trim(&mut self, start: Offset, now_ms: i64) -> Result<(), ControllerError> {

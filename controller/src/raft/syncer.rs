@@ -1,18 +1,22 @@
-//! Syncs of the metadata log on a thread of their own: where brokers write as fast as the disk goes, one takes seconds, and the other
-//! controllers must be answered meanwhile.
+//! Runs the syncs of the metadata log in the background, so that the quorum thread keeps serving.
 
 use std::fmt;
 use std::io;
-use std::sync::mpsc::{Receiver, RecvError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use storage::disk::FileRef;
 
-/// Tells the quorum thread that a sync has ended.
-pub(crate) type Wake = Box<dyn Fn() + Send>;
+use crate::driver::DiskJob;
 
-/// The thread, with at most one sync under way.
+/// Runs a job in the background, then wakes the quorum thread.
+pub(crate) type Wake = Box<dyn Fn(DiskJob) + Send>;
+
+/// At most one sync is in flight.
 pub(super) struct Syncer {
-    files: Sender<FileRef>,
+    spawn: Wake,
+    queued: Arc<Mutex<Option<FileRef>>>,
+    sender: Sender<io::Result<()>>,
     done: Receiver<io::Result<()>>,
     is_busy: bool,
 }
@@ -24,24 +28,24 @@ impl fmt::Debug for Syncer {
 }
 
 impl Syncer {
-    pub(super) fn start(wake: Wake) -> io::Result<Self> {
-        let (files, wanted) = channel::<FileRef>();
+    pub(super) fn new(spawn: Wake) -> Self {
         let (sender, done) = channel();
-        let run = move || {
-            for file in wanted {
-                if sender.send(file.sync_data()).is_err() {
-                    return;
-                }
-                wake();
-            }
-        };
-        std::thread::Builder::new().name("quorum-sync".to_owned()).spawn(run)?;
-        Ok(Self { files, done, is_busy: false })
+        Self { spawn, queued: Arc::default(), sender, done, is_busy: false }
     }
 
     pub(super) fn sync(&mut self, file: FileRef) {
-        // Without the thread the wait for it fails.
-        self.is_busy = self.files.send(file).is_ok();
+        (self.queued, self.is_busy) = (Arc::new(Mutex::new(Some(file))), true);
+        (self.spawn)(self.job());
+    }
+
+    fn job(&self) -> DiskJob {
+        let (queued, sender) = (Arc::clone(&self.queued), self.sender.clone());
+        Box::new(move || {
+            let file = queued.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(file) = file {
+                let _ = sender.send(file.sync_data());
+            }
+        })
     }
 
     /// How the sync ended, if it has.
@@ -51,12 +55,12 @@ impl Syncer {
         Some(ended)
     }
 
-    /// Waits until it has ended, if one is under way.
+    /// Waits for the sync in flight, or runs it here if it has not started.
     pub(super) fn wait(&mut self) -> Option<io::Result<()>> {
         if !std::mem::take(&mut self.is_busy) {
             return None;
         }
-        let gone = |RecvError| io::Error::other("the thread that syncs is gone");
-        Some(self.done.recv().map_err(gone).flatten())
+        self.job()();
+        self.done.recv().ok()
     }
 }
