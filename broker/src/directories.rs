@@ -24,8 +24,9 @@ use uuid::Uuid;
 
 use crate::core::Core;
 use crate::core::placement::CoreId;
+use crate::host::disk_space;
 use crate::metrics::Metrics;
-use crate::space::{Space, disk_space};
+use crate::space::Space;
 
 /// The topic of the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";

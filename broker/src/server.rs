@@ -10,7 +10,6 @@ use controller::config_defs::BrokerConfigRules;
 use controller::image::{ConfigResource, Endpoint};
 use controller::{ControllerConfig, ControllerError, MetadataImage, QuorumConfig, QuorumObserver};
 use protocol_compat::ids::DirectoryId;
-use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
 use storage::format::meta_properties::MetaProperties;
 use storage::format::names::META_PROPERTIES;
@@ -23,11 +22,12 @@ use crate::config::{BrokerConfig, dynamic};
 use crate::core::Core;
 use crate::core::mailbox::mailbox;
 use crate::core::placement::CoreId;
-use crate::core::pool::{Pool, PoolThreads};
+use crate::core::pool::PoolThreads;
 use crate::core::reactor::{CoreThread, monotonic};
 use crate::core::shared::{BrokerState, Parts, Shared};
 use crate::directories::Directories;
 use crate::handover;
+use crate::host::{self, BoundListener};
 use crate::metadata::apply;
 use crate::metadata::register::{self, Heartbeats};
 use crate::metrics::Metrics;
@@ -91,56 +91,65 @@ pub struct Server {
 /// # Errors
 /// It cannot start.
 pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
-    let started = monotonic();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         // Before anything is started, so that no signal is lost.
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut stop = std::pin::pin!(async {
+        let stop = async {
             tokio::select! {
                 _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
                 _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
             }
-        });
-        let Some(config) = discover::complete(config, &PlainFs, &mut stop).await? else {
-            return Ok(());
         };
-        if !config.roles.broker {
-            return member::run(config, stop).await;
-        }
-        let Some(server) = Server::start(config, &mut stop).await? else { return Ok(()) };
-        for (name, address) in server.listening() {
-            tracing::info!(listener = %name, %address, "listening");
-        }
-        tracing::info!(took = ?started.elapsed(), "Kelda started");
-        // Container tools wait for these words; the last ones are those of Kafka before it had a quorum of its own.
-        tracing::info!(
-            "[KafkaRaftServer nodeId={node}] Kafka Server started",
-            node = server.shared.node_id()
-        );
-        tracing::info!(
-            "[BrokerServer id={node}] Transitioning from RECOVERY to RUNNING",
-            node = server.shared.node_id()
-        );
-        tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
-        tokio::select! {
-            () = &mut stop => {}
-            () = server.shared.controller.own().stopped() => {
-                // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
-                server.stop().await;
-                return Err(ServerError::Refused("the metadata quorum has stopped".to_owned()));
-            }
-            () = server.shared.directories.all_failed() => {
-                // As Apache Kafka: whoever started it learns of it, and may start it again.
-                server.stop().await;
-                return Err(ServerError::Refused("every log directory has failed".to_owned()));
-            }
-        }
-        server.stop().await;
-        tracing::info!("Kelda stopped");
-        Ok(())
+        run_until(config, stop).await
     })
+}
+
+/// Runs a node until `stop` completes or the node fails.
+pub(crate) async fn run_until(
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
+    let started = monotonic();
+    let mut stop = std::pin::pin!(stop);
+    let Some(config) = discover::complete(config, &*host::file_system(), &mut stop).await? else {
+        return Ok(());
+    };
+    if !config.roles.broker {
+        return member::run(config, stop).await;
+    }
+    let Some(server) = Server::start(config, &mut stop).await? else { return Ok(()) };
+    for (name, address) in server.listening() {
+        tracing::info!(listener = %name, %address, "listening");
+    }
+    tracing::info!(took = ?started.elapsed(), "Kelda started");
+    // Container tools wait for these words; the last ones are those of Kafka before it had a quorum of its own.
+    tracing::info!(
+        "[KafkaRaftServer nodeId={node}] Kafka Server started",
+        node = server.shared.node_id()
+    );
+    tracing::info!(
+        "[BrokerServer id={node}] Transitioning from RECOVERY to RUNNING",
+        node = server.shared.node_id()
+    );
+    tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
+    tokio::select! {
+        () = &mut stop => {}
+        () = server.shared.controller.own().stopped() => {
+            // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
+            server.stop().await;
+            return Err(ServerError::Refused("the metadata quorum has stopped".to_owned()));
+        }
+        () = server.shared.directories.all_failed() => {
+            // As Apache Kafka: whoever started it learns of it, and may start it again.
+            server.stop().await;
+            return Err(ServerError::Refused("every log directory has failed".to_owned()));
+        }
+    }
+    server.stop().await;
+    tracing::info!("Kelda stopped");
+    Ok(())
 }
 
 /// Formats the log directories as a first start does; false when they were formatted before. `voters` are the first ones of a quorum
@@ -172,7 +181,7 @@ impl Server {
         let mut stop = std::pin::pin!(stop);
         raise_descriptor_limit();
         let config = Arc::new(config);
-        let fs: Arc<dyn FileSystem> = Arc::new(PlainFs);
+        let fs = host::file_system();
         let sockets = bind_all(&config)?;
         let controller_socket = member::bind_controller(&config)?;
         let admin = bind_admin(&config)?;
@@ -204,8 +213,8 @@ impl Server {
         directories.set_copies_aside(|found| apply::directory_of(&image, config.node_id, found));
         directories.tell_missing(apply::assigned(&image, config.node_id));
         let directories = Arc::new(directories);
-        let (pool, pool_threads) = Pool::start(pool_count(&config))?;
-        let listening = |(name, socket): &(Arc<str>, std::net::TcpListener)| {
+        let (pool, pool_threads) = host::start_pool(pool_count(&config))?;
+        let listening = |(name, socket): &(Arc<str>, BoundListener)| {
             Some((Arc::clone(name), socket.local_addr().ok()?))
         };
         let shared = Arc::new(Shared::new(Parts {
@@ -224,7 +233,7 @@ impl Server {
             let setting = shared.config.engine;
             let directory = shared.config.log_dirs.first().cloned().unwrap_or_default();
             let metrics = shared.metrics.clone();
-            let make_engine = move || crate::directories::engine(setting, &directory, id, &metrics);
+            let make_engine = move || host::engine(setting, &directory, id, &metrics);
             threads.push(CoreThread::start(id, Arc::clone(&shared), inbox, make_engine)?);
         }
         if let Some(waiting) = waiting {
@@ -263,7 +272,7 @@ impl Server {
     /// Registers the broker and lets clients in.
     async fn serve(
         &self,
-        sockets: Vec<(Arc<str>, std::net::TcpListener)>,
+        sockets: Vec<(Arc<str>, BoundListener)>,
         controller: ControllerConfig,
     ) -> Result<(), String> {
         self.on_first_core(move |core| async move {
@@ -329,7 +338,7 @@ impl Server {
 }
 
 /// Lets clients in, and begins what goes on beside them.
-pub(crate) fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, std::net::TcpListener)>) {
+pub(crate) fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     let directories = Arc::clone(&core.shared.directories);
     core.shared.pool.spawn(move || directories.recovered());
     for (name, socket) in sockets {
@@ -395,7 +404,7 @@ async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
     }
 }
 
-fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, std::net::TcpListener)>, ServerError> {
+fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, BoundListener)>, ServerError> {
     let options = listener::SocketOptions {
         backlog: config.socket_listen_backlog_size,
         send_buffer_bytes: config.socket_send_buffer_bytes,
@@ -407,7 +416,7 @@ fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, std::net::TcpListene
         if config.controller_listener_names.contains(&wanted.name) {
             continue;
         }
-        let socket = listener::bind(&wanted.host, wanted.port, options).map_err(|source| {
+        let socket = host::bind(&wanted.host, wanted.port, options).map_err(|source| {
             ServerError::Listen {
                 name: wanted.name.clone(),
                 host: wanted.host.clone(),

@@ -11,8 +11,9 @@ use protocol_compat::ids::DirectoryId;
 use protocol_compat::{ErrorCode, codec};
 
 use crate::core::Core;
+use crate::host::disk_space;
 use crate::metadata::text;
-use crate::space::{DiskSpace, disk_space};
+use crate::space::DiskSpace;
 
 #[derive(Debug)]
 struct Size {

@@ -13,9 +13,6 @@ use tokio::sync::oneshot;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// How far slow jobs stand below all others: they get a tenth of a CPU that someone else wants.
-const NICENESS: i32 = 10;
-
 /// The pool has stopped, or the job panicked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the broker is stopping")]
@@ -204,13 +201,7 @@ impl Pool {
         // The thread finds it there: where none can be had, the pool does.
         let place: Arc<Mutex<Option<Job>>> = Arc::new(Mutex::new(Some(Box::new(job))));
         let theirs = Arc::clone(&place);
-        let thread = std::thread::Builder::new().name("slow".to_owned()).stack_size(1 << 20);
-        let spawned = thread.spawn(move || {
-            // Of this thread alone, in Linux.
-            let _ = rustix::process::setpriority_process(None, NICENESS);
-            run_from(&theirs);
-        });
-        if let Err(error) = spawned {
+        if let Err(error) = crate::host::spawn_low_priority(move || run_from(&theirs)) {
             tracing::debug!(%error, "no thread of its own for a slow job");
             self.spawn_long(move || run_from(&place));
         }

@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use protocol_compat::ids::Timestamp;
@@ -14,12 +13,13 @@ use storage::disk::Engine;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 
 use super::Core;
 use super::mailbox::{Inbox, Message};
 use super::placement::CoreId;
 use super::shared::Shared;
+use crate::host::{EventLoop, Thread};
 use crate::net::quiet::Quiet;
 
 /// Messages taken from the mailbox before other tasks run.
@@ -55,7 +55,7 @@ thread_local! {
 /// A running core thread.
 #[derive(Debug)]
 pub struct CoreThread {
-    thread: JoinHandle<()>,
+    thread: Thread,
     stop: Option<oneshot::Sender<()>>,
 }
 
@@ -72,26 +72,18 @@ impl CoreThread {
     ) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
-        let thread =
-            std::thread::Builder::new().name(format!("core-{}", id.0)).spawn(move || {
-                let started = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .event_interval(61)
-                    .build()
-                    .and_then(|runtime| Ok((runtime, make_engine()?)));
-                let (runtime, engine) = match started {
-                    Ok(parts) => {
-                        let _ = ready.send(Ok(()));
-                        parts
-                    }
-                    Err(error) => {
-                        let _ = ready.send(Err(error));
-                        return;
-                    }
-                };
-                let local = LocalSet::new();
-                local.block_on(&runtime, run(id, shared, inbox, engine, stopped));
-            })?;
+        let thread = EventLoop::new()?.start(&format!("core-{}", id.0), move || {
+            let (engine, started) = match make_engine() {
+                Ok(engine) => (Some(engine), Ok(())),
+                Err(error) => (None, Err(error)),
+            };
+            let _ = ready.send(started);
+            async move {
+                if let Some(engine) = engine {
+                    run(id, shared, inbox, engine, stopped).await;
+                }
+            }
+        })?;
         is_ready.recv().map_err(|_| io::Error::other("a core thread ended while starting"))??;
         Ok(Self { thread, stop: Some(stop) })
     }
@@ -105,9 +97,7 @@ impl CoreThread {
 
     /// Waits for the end of the thread.
     pub fn join(self) {
-        if self.thread.join().is_err() {
-            tracing::error!("a core thread panicked");
-        }
+        self.thread.stop();
     }
 }
 

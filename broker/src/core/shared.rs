@@ -19,6 +19,7 @@ use crate::config::BrokerConfig;
 use crate::directories::Directories;
 use crate::metadata::suspects::Suspects;
 use crate::metrics::Metrics;
+use crate::net::OpenSockets;
 use crate::net::limits::ConnectionLimits;
 use crate::quorum::ActiveController;
 use crate::quota::Quotas;
@@ -121,6 +122,8 @@ pub struct Shared {
     pub cleaner: Arc<Cleaner>,
     /// Limits on connections.
     pub connections: Arc<ConnectionLimits>,
+    /// The client sockets of all cores.
+    pub sockets: OpenSockets,
     /// Limits on what clients use.
     pub quotas: Quotas,
     /// Limits on how fast replicas are filled.
@@ -185,6 +188,7 @@ impl Shared {
             directories: parts.directories,
             cleaner: Arc::new(Cleaner::new(&config.settings)),
             connections: Arc::default(),
+            sockets: OpenSockets::default(),
             quotas: Quotas::new(&config.settings),
             throttles: Throttles::new(&config.settings, monotonic()),
             telemetry: Telemetry::new(&config.settings),

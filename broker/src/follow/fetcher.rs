@@ -17,13 +17,12 @@ use protocol_compat::hot::replication::{
 };
 use protocol_compat::ids::{BrokerEpoch, Offset};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Feed;
 use super::round::{Rounds, Taken};
 use crate::core::Core;
+use crate::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::metadata::{addresses, text};
 use crate::net::link::{frame, open_answer, request_header};
 use crate::partitions::{self, Partition, Place};

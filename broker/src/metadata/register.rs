@@ -3,7 +3,6 @@
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use controller::Asked;
@@ -17,12 +16,12 @@ use kafka_protocol::messages::{
 };
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, Uuid};
-use tokio::sync::oneshot;
 
 use super::text;
 use crate::core::Core;
 use crate::core::reactor::monotonic;
 use crate::core::shared::Shared;
+use crate::host::{EventLoop, Thread};
 
 /// Between two tries of something that the controller refused.
 const RETRY: Duration = Duration::from_millis(20);
@@ -164,8 +163,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
 /// Sends heartbeats, on a thread of its own: a core that is busy for long is no broker that is gone.
 #[derive(Debug)]
 pub struct Heartbeats {
-    stop: oneshot::Sender<()>,
-    thread: JoinHandle<()>,
+    thread: Thread,
 }
 
 impl Heartbeats {
@@ -174,26 +172,13 @@ impl Heartbeats {
     /// # Errors
     /// The system gives no thread.
     pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let (stop, stopped) = oneshot::channel();
-        let run = move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    () = keep_alive(&shared) => {}
-                    _ = stopped => {}
-                }
-            });
-        };
-        let thread = std::thread::Builder::new().name("heartbeats".to_owned()).spawn(run)?;
-        Ok(Self { stop, thread })
+        let run = move || async move { keep_alive(&shared).await };
+        Ok(Self { thread: EventLoop::new()?.start("heartbeats", run)? })
     }
 
     /// Sends no more.
     pub fn end(self) {
-        let _ = self.stop.send(());
-        if self.thread.join().is_err() {
-            tracing::error!("the thread of the heartbeats panicked");
-        }
+        self.thread.stop();
     }
 }
 

@@ -6,7 +6,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,8 +13,6 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protocol_compat::frame::other_protocol;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
@@ -27,6 +24,7 @@ use crate::api;
 use crate::api::produce::PendingProduce;
 use crate::core::Core;
 use crate::core::reactor::monotonic;
+use crate::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::quota::ClientLimits;
 
 /// Bytes that may wait to be sent before the next request is looked at.
@@ -114,7 +112,7 @@ pub struct Connection {
     pub number: u64,
     /// The other side.
     pub peer: Peer,
-    writer: OwnedWriteHalf,
+    writer: Arc<OwnedWriteHalf>,
     sending: RefCell<Sending>,
     /// Something left: there may be room again.
     room: Notify,
@@ -145,6 +143,7 @@ struct Served {
 impl Drop for Served {
     fn drop(&mut self) {
         self.connection.shut();
+        self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);
         api::share_fetch::connection_ended(&self.core, self.connection.number);
         self.core.counters.closed(&self.connection.peer.listener, self.core.now());
@@ -156,6 +155,8 @@ impl Connection {
     pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, admitted: Admitted) {
         let number = core.next_connection_number();
         let (reader, writer) = stream.into_split();
+        let writer = Arc::new(writer);
+        core.shared.sockets.insert(core.id, number, Arc::clone(&writer));
         let connection = Rc::new(Self {
             number,
             peer,
@@ -256,6 +257,10 @@ impl Connection {
         }
     }
 
+    fn socket(&self) -> &TcpStream {
+        OwnedWriteHalf::as_ref(&self.writer)
+    }
+
     fn is_closed(&self) -> bool {
         self.sending.borrow().closed
     }
@@ -281,7 +286,7 @@ impl Connection {
     /// Returns when the peer has sent more than what is being handled, or is gone.
     pub async fn has_sent_more(&self) {
         if !self.has_more.get() {
-            let _ = self.writer.as_ref().peek(&mut [0]).await;
+            let _ = self.socket().peek(&mut [0]).await;
         }
     }
 
@@ -322,7 +327,7 @@ impl Connection {
             return;
         }
         self.last_active.set(now);
-        match sending.out.send(self.writer.as_ref().as_fd()) {
+        match host::send(self.socket(), &mut sending.out) {
             Ok(Sent::All) => self.room.notify_waiters(),
             Ok(Sent::Full) => {
                 sending.blocked = true;
@@ -340,13 +345,13 @@ impl Connection {
     async fn send_when_writable(self: Rc<Self>) {
         loop {
             // A connection that is shut is writable, too.
-            let ready = self.writer.writable().await;
+            let ready = self.socket().writable().await;
             self.last_active.set(monotonic());
             let result = ready.and_then(|()| {
                 let mut sending = self.sending.borrow_mut();
-                let socket = self.writer.as_ref();
+                let socket = self.socket();
                 socket.try_io(tokio::io::Interest::WRITABLE, || {
-                    match sending.out.send(socket.as_fd())? {
+                    match host::send(socket, &mut sending.out)? {
                         Sent::All => Ok(()),
                         Sent::Full => Err(std::io::ErrorKind::WouldBlock.into()),
                     }
@@ -399,7 +404,7 @@ impl Connection {
     fn flush_last(&self) {
         let mut sending = self.sending.borrow_mut();
         if !sending.blocked && !sending.closed {
-            let _ = sending.out.send(self.writer.as_ref().as_fd());
+            let _ = host::send(self.socket(), &mut sending.out);
         }
     }
 
@@ -471,7 +476,7 @@ impl Connection {
         sending.replies.clear();
         sending.out = OutQueue::default();
         drop(sending);
-        let _ = rustix::net::shutdown(self.writer.as_ref().as_fd(), rustix::net::Shutdown::Both);
+        host::shut_down(self.socket());
         self.room.notify_waiters();
         self.end.notify_one();
     }

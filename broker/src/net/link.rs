@@ -8,12 +8,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::codec;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::host::{self, OwnedReadHalf, Spawner, TcpStream};
 
 /// Requests that wait for one node.
 const WAITING_MAX: usize = 256;
@@ -56,7 +55,14 @@ impl Link {
     #[must_use]
     pub fn start(address: Address, patience: Duration) -> Self {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(run(address, patience, waiting));
+        host::spawn(run(address, patience, waiting));
+        Self { waiting: sender }
+    }
+
+    /// As [`Link::start`], on the event loop of another thread.
+    pub(crate) fn start_on(spawner: &Spawner, address: Address, patience: Duration) -> Self {
+        let (sender, waiting) = mpsc::channel(WAITING_MAX);
+        spawner.spawn(run(address, patience, waiting));
         Self { waiting: sender }
     }
 
@@ -131,10 +137,10 @@ async fn talk(
     pending: &mut Pending,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_keepalive(true)?;
+    host::set_keepalive(&stream)?;
     let (input, mut output) = stream.into_split();
     let (answered, mut answers) = mpsc::channel(1);
-    let reading = tokio::spawn(read(input, answered));
+    let reading = host::spawn(read(input, answered));
     let (mut next, mut correlation_id) = (Some(first), 0_i32);
     // Since when an answer is waited for: what is asked meanwhile buys no time.
     let mut since = Instant::now();

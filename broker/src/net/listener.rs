@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
+use socket2::{Domain, Protocol, Socket, Type};
 
 use super::connection::{Connection, Peer};
 use super::limits::{Admission, Admitted};
 use crate::core::Core;
 use crate::core::reactor::monotonic;
+use crate::host::{self, BoundListener, TcpListener, TcpStream};
 
 /// Kafka's default is 50, which one fast client fills.
 const BACKLOG_MIN: i32 = 1024;
@@ -74,7 +74,7 @@ fn bind_address(address: SocketAddr, options: SocketOptions) -> io::Result<StdLi
 }
 
 /// Accepts on a listener until it is told to end.
-pub async fn accept(core: Rc<Core>, listener: StdListener, name: Arc<str>) {
+pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -160,7 +160,7 @@ fn hand_over(
     number: u64,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_keepalive(true)?;
+    host::set_keepalive(&stream)?;
     let listener = Arc::clone(admitted.listener());
     let host = format!("/{}", address.ip()).into();
     let peer = Peer { address, host, local: unmapped(stream.local_addr()?), listener };

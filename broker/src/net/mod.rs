@@ -8,6 +8,8 @@ pub mod out_queue;
 pub mod partial;
 pub mod quiet;
 pub mod replies;
+mod sockets;
 pub mod software;
 
 pub use connection::{CloseReason, Connection};
+pub use sockets::OpenSockets;

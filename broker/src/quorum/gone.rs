@@ -9,10 +9,10 @@ use std::time::Duration;
 use controller::ControllerHandle;
 use controller::image::BrokerRegistration;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
 use super::{Links, lock};
+use crate::host::{self, TcpStream, lookup_host};
 
 /// How long brokers may take to be heard of by a controller that has just begun to lead.
 const GRACE: Duration = Duration::from_millis(50);
@@ -53,7 +53,7 @@ pub(super) async fn watch(links: Links) {
             None => sleep(Duration::from_millis(1)).await,
         }
     };
-    tokio::spawn(reach(links.clone(), controller.clone()));
+    host::spawn(reach(links.clone(), controller.clone()));
     let own = links.shared.speaker.id;
     let mut leadership = controller.leadership();
     let mut led = None;
@@ -62,7 +62,7 @@ pub(super) async fn watch(links: Links) {
         if now.leader == Some(own) && now.is_current && led != Some(now.epoch) {
             led = Some(now.epoch);
             for broker in controller.image().brokers().filter(|broker| broker.id != own) {
-                tokio::spawn(look(links.clone(), broker.id, broker.epoch, GRACE));
+                host::spawn(look(links.clone(), broker.id, broker.epoch, GRACE));
             }
         }
         if leadership.changed().await.is_err() {

@@ -8,13 +8,11 @@ use bytes::{Buf, Bytes};
 use controller::peers::{Answer, Heard, Standing, Token, wire};
 use protocol_compat::frame::{RequestHeader, read_flexible_header, read_header};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
-use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use super::{Asker, HEARTBEAT, Links, answer_header, gone, serve};
+use crate::host::{self, BoundListener, OwnedReadHalf, OwnedWriteHalf, TcpListener, TcpStream};
 use crate::net::link::{frame, read_frame};
 
 /// Requests that wait for answers, of all nodes together: each has one or two.
@@ -22,13 +20,13 @@ const ASKERS_MAX: usize = 4_096;
 /// Answers that wait until a node reads them.
 const UNREAD_MAX: usize = 64;
 
-pub(super) async fn run(links: Links, listener: std::net::TcpListener) -> io::Result<()> {
+pub(super) async fn run(links: Links, listener: BoundListener) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
                 let links = links.clone();
-                tokio::spawn(async move {
+                host::spawn(async move {
                     let mut visitor = Visitor { links, broker: None };
                     if let Err(error) = visitor.serve(stream).await {
                         tracing::debug!(%address, %error, "a connection to the controller ended");
@@ -62,10 +60,10 @@ impl Visitor {
     async fn serve(&mut self, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         // Machines that are gone do not close their connections.
-        SockRef::from(&stream).set_keepalive(true)?;
+        host::set_keepalive(&stream)?;
         let (input, output) = stream.into_split();
         let (frames, unsent) = mpsc::channel(UNREAD_MAX);
-        let writing = tokio::spawn(write(output, unsent));
+        let writing = host::spawn(write(output, unsent));
         let ended = self.read(input, frames).await;
         writing.abort();
         ended

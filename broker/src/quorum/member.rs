@@ -8,23 +8,22 @@ use std::time::Duration;
 use controller::bootstrap::{self, NodeIdentity};
 use controller::peers::wire::{Address, Speaker};
 use controller::{
-    Controller, ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig, SUPPORTED_FEATURES,
+    ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig, SUPPORTED_FEATURES,
 };
 use kafka_protocol::messages::ControllerRegistrationRequest;
 use kafka_protocol::messages::controller_registration_request::{Feature, Listener};
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
-use storage::disk::plain::PlainFs;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{ActiveController, Links, LinksThread, membership, page};
 use crate::admin::Admin;
 use crate::config::BrokerConfig;
+use crate::host::{self, BoundListener, Controller, TcpStream, bind};
 use crate::metadata::text;
 use crate::metrics::Metrics;
-use crate::net::listener::{SocketOptions, bind};
+use crate::net::listener::SocketOptions;
 use crate::server::{ServerError, bind_admin, bootstrap_config, controller_config, introduce};
 
 /// When it is told that the quorum has no leader yet.
@@ -47,9 +46,7 @@ pub struct Member {
 ///
 /// # Errors
 /// Its address cannot be had.
-pub fn bind_controller(
-    config: &BrokerConfig,
-) -> Result<Option<std::net::TcpListener>, ServerError> {
+pub fn bind_controller(config: &BrokerConfig) -> Result<Option<BoundListener>, ServerError> {
     let is_controller = |name: &String| config.controller_listener_names.contains(name);
     let wanted = config.listeners.iter().find(|listener| is_controller(&listener.name));
     let Some(wanted) = wanted.filter(|_| config.roles.controller) else { return Ok(None) };
@@ -76,7 +73,7 @@ pub fn join(
     config: &Arc<BrokerConfig>,
     mut controller: ControllerConfig,
     fs: Arc<dyn FileSystem>,
-    listener: Option<std::net::TcpListener>,
+    listener: Option<BoundListener>,
     publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
 ) -> Result<Member, ServerError> {
     let own = config.node_id;
@@ -213,7 +210,7 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
 pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let (config, mut stop) = (Arc::new(config), std::pin::pin!(stop));
     let admin = bind_admin(&config)?;
-    let fs: Arc<dyn FileSystem> = Arc::new(PlainFs);
+    let fs = host::file_system();
     let listener = bind_controller(&config)?;
     let identity: NodeIdentity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
     introduce(&config, &identity);
@@ -229,7 +226,7 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     if member.is_current(&mut stop).await {
         tracing::info!("Kelda started, as a controller");
         let (active, joins) = (member.active.clone(), config.joins_quorum);
-        let introducing = tokio::spawn(async move {
+        let introducing = host::spawn(async move {
             introduce_controller(&active, &controller, joins).await;
         });
         let failed = tokio::select! {

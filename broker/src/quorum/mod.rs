@@ -23,7 +23,6 @@ mod serve;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -35,14 +34,14 @@ use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use tokio::runtime::{Builder, Handle};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 pub use active::ActiveController;
 
 use crate::config::BrokerConfig;
 use crate::core::reactor::monotonic;
+use crate::host::{self, BoundListener, EventLoop, Spawner, Thread};
 use crate::metadata::text;
 use crate::net::link::{Call, Link, frame};
 use crate::net::quiet::Quiet;
@@ -119,7 +118,7 @@ pub struct Said {
 #[derive(Debug)]
 struct Roads {
     book: Book,
-    runtime: Handle,
+    runtime: Spawner,
     patience: Duration,
     links: Mutex<BTreeMap<BrokerId, Link>>,
 }
@@ -141,8 +140,7 @@ impl Roads {
                 format!("{host}:{port}")
             })
         };
-        let _here = self.runtime.enter();
-        let link = Link::start(Box::new(address), self.patience);
+        let link = Link::start_on(&self.runtime, Box::new(address), self.patience);
         links.insert(id, link.clone());
         Some(link)
     }
@@ -156,8 +154,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The thread of the connections; they end with it.
 #[derive(Debug)]
 pub struct LinksThread {
-    stop: oneshot::Sender<()>,
-    thread: std::thread::JoinHandle<()>,
+    thread: Thread,
 }
 
 impl Links {
@@ -170,14 +167,14 @@ impl Links {
         speaker: Speaker,
         others: BTreeMap<BrokerId, Address>,
         is_fixed: bool,
-        listener: Option<TcpListener>,
+        listener: Option<BoundListener>,
         config: Arc<BrokerConfig>,
     ) -> io::Result<(Self, LinksThread)> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = EventLoop::new()?;
         let book: Book = Arc::new(Mutex::new(others));
         let roads = |patience| Roads {
             book: Arc::clone(&book),
-            runtime: runtime.handle().clone(),
+            runtime: runtime.spawner(),
             patience,
             links: Mutex::default(),
         };
@@ -200,23 +197,19 @@ impl Links {
         if let Some(listener) = &listener {
             listener.set_nonblocking(true)?;
         }
-        let (stop, stopped) = oneshot::channel();
         let carried = links.clone();
-        let run = move || {
-            runtime.block_on(async move {
-                if let Some(listener) = listener {
-                    tokio::spawn(gone::watch(carried.clone()));
-                    tokio::spawn(async move {
-                        if let Err(error) = listener::run(carried, listener).await {
-                            tracing::error!(%error, "others cannot reach this controller");
-                        }
-                    });
-                }
-                let _ = stopped.await;
-            });
-        };
-        let thread = std::thread::Builder::new().name("quorum-net".to_owned()).spawn(run)?;
-        Ok((links, LinksThread { stop, thread }))
+        let thread = runtime.start("quorum-net", move || async move {
+            if let Some(listener) = listener {
+                host::spawn(gone::watch(carried.clone()));
+                host::spawn(async move {
+                    if let Err(error) = listener::run(carried, listener).await {
+                        tracing::error!(%error, "others cannot reach this controller");
+                    }
+                });
+            }
+            std::future::pending().await
+        })?;
+        Ok((links, LinksThread { thread }))
     }
 
     /// Says who is to hear what comes.
@@ -358,10 +351,7 @@ impl Peers for Links {
 impl LinksThread {
     /// Ends all connections.
     pub fn stop(self) {
-        let _ = self.stop.send(());
-        if self.thread.join().is_err() {
-            tracing::error!("the thread of the quorum's connections panicked");
-        }
+        self.thread.stop();
     }
 }
 

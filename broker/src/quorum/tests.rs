@@ -1,5 +1,6 @@
 //! Three controllers over real sockets.
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
