@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use protocol_compat::ids::{Offset, TopicPartition};
 
 use crate::disk::FileSystem;
+use crate::durable_offsets::{DurableOffsets, lock};
 use crate::format::names::{
     CLEANER_CHECKPOINT, HIGH_WATERMARK_CHECKPOINT, LOG_START_CHECKPOINT, RECOVERY_POINT_CHECKPOINT,
 };
@@ -25,6 +26,25 @@ pub struct LogPositions {
     pub log_start: Option<Offset>,
     /// Offset before which everything was cleaned, where the log was ever compacted.
     pub first_dirty: Option<Offset>,
+}
+
+impl LogPositions {
+    /// These positions, limited to a recovery point and a log end.
+    pub(crate) fn at_most(self, recovery_point: Offset, end: Offset) -> Self {
+        Self {
+            recovery_point: self.recovery_point.min(recovery_point),
+            high_watermark: self.high_watermark.min(end),
+            log_start: self.log_start.map(|offset| offset.min(end)),
+            first_dirty: self.first_dirty.map(|offset| offset.min(end)),
+        }
+    }
+
+    fn raise(&mut self, other: Self) {
+        self.recovery_point = self.recovery_point.max(other.recovery_point);
+        self.high_watermark = self.high_watermark.max(other.high_watermark);
+        self.log_start = self.log_start.max(other.log_start);
+        self.first_dirty = self.first_dirty.max(other.first_dirty);
+    }
 }
 
 /// The checkpoint files in the order in which they are written: the log starts first, as files below one may be gone once it
@@ -47,6 +67,9 @@ pub struct Checkpoints {
     positions: Mutex<BTreeMap<TopicPartition, LogPositions>>,
     /// What the files hold. Its lock is held while they are written, so that an older state never replaces a newer.
     files: Mutex<[Option<Vec<u8>>; FILES.len()]>,
+    /// The highest positions that the files may hold, counting a running or failed write.
+    on_disk: Mutex<BTreeMap<TopicPartition, LogPositions>>,
+    durable: DurableOffsets,
 }
 
 impl Checkpoints {
@@ -88,7 +111,40 @@ impl Checkpoints {
         for (partition, offset) in read(CLEANER_CHECKPOINT)? {
             positions.entry(partition).or_default().first_dirty = Some(offset);
         }
-        Ok(Self { fs, dir, positions: Mutex::new(positions), files: Mutex::default() })
+        let durable = DurableOffsets::read(fs.clone(), &dir)?;
+        let (on_disk, positions) = (Mutex::new(positions.clone()), Mutex::new(positions));
+        Ok(Self { fs, dir, positions, files: Mutex::default(), on_disk, durable })
+    }
+
+    pub(crate) fn durable(&self) -> &DurableOffsets {
+        &self.durable
+    }
+
+    /// Ensures that the files hold no higher positions for a partition. Durable on return.
+    pub(crate) fn lower(
+        &self,
+        partition: &TopicPartition,
+        recovery_point: Offset,
+        end: Offset,
+    ) -> Result<(), DirectoryFailed> {
+        if let Some(positions) = self.positions().get_mut(partition) {
+            *positions = positions.at_most(recovery_point, end);
+        }
+        let on_disk = lock(&self.on_disk).get(partition).copied();
+        if on_disk.is_some_and(|it| it != it.at_most(recovery_point, end)) {
+            self.write()?;
+        }
+        Ok(())
+    }
+
+    /// The current positions, which are about to be written.
+    fn begin_write(&self) -> BTreeMap<TopicPartition, LogPositions> {
+        let mut on_disk = lock(&self.on_disk);
+        let all = self.positions().clone();
+        for (partition, positions) in &all {
+            on_disk.entry(partition.clone()).or_default().raise(*positions);
+        }
+        all
     }
 
     fn positions(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, LogPositions>> {
@@ -109,6 +165,7 @@ impl Checkpoints {
     /// Forgets a partition that left the directory.
     pub fn forget(&self, partition: &TopicPartition) {
         self.positions().remove(partition);
+        self.durable.forget(partition);
     }
 
     /// Writes the files that have changed. Blocks: for a pool thread. Durable on return.
@@ -118,7 +175,9 @@ impl Checkpoints {
     pub fn write(&self) -> Result<(), DirectoryFailed> {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let mut wanted = FILES.map(|_| OffsetCheckpoint::new());
-        for (partition, positions) in &*self.positions() {
+        let all = self.begin_write();
+        self.durable.write_synced()?;
+        for (partition, positions) in &all {
             let offsets = [
                 positions.log_start,
                 Some(positions.recovery_point),
@@ -134,6 +193,8 @@ impl Checkpoints {
             if files[at].as_ref() == Some(&bytes) {
                 continue;
             }
+            // A failed write may have replaced the file all the same.
+            files[at] = None;
             let path = self.dir.join(name);
             small_files::replace(&*self.fs, &path, bytes.clone()).map_err(|cause| {
                 DirectoryFailed {
@@ -143,6 +204,7 @@ impl Checkpoints {
             })?;
             files[at] = Some(bytes);
         }
+        *lock(&self.on_disk) = all;
         Ok(())
     }
 }

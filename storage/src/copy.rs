@@ -12,6 +12,8 @@ use protocol_compat::ids::{Offset, Timestamp, TopicId, TopicPartition, Uuid};
 
 use crate::dirs::{LogDir, failed};
 use crate::format::{names, partition_metadata};
+use crate::log::evidence::Evidence;
+use crate::log::tracker::Tracker;
 use crate::log::{DirectoryFailed, Log, LogConfig, LogError, LogIo, LogSlice, OpenArgs, ReadError};
 
 /// Bytes that are copied at a time.
@@ -162,7 +164,11 @@ impl LogDir {
             in_cache: false,
             now,
         };
-        let (mut log, _) = Log::open(Arc::clone(self.fs()), self.path().join(name), config, args)?;
+        let (fs, dir, evidence) =
+            (Arc::clone(self.fs()), self.path().join(name), Evidence::default());
+        let tracker =
+            Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
+        let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, Some(tracker))?;
         log.set_identity(partition_metadata::encode(topic_id).into_bytes());
         Ok(LogCopy { log, has_begun: false })
     }
@@ -177,6 +183,7 @@ impl LogDir {
         copy: LogCopy,
     ) -> Result<(), DirectoryFailed> {
         let from = copy.log.dir().to_owned();
+        self.checkpoints().forget(partition);
         self.close_log(partition, copy.log)?;
         let to = self.partition_path(&partition.topic, partition.partition);
         let rename = || {

@@ -9,10 +9,11 @@
 //!
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid,
@@ -23,8 +24,15 @@ use crate::disk::{FileSystem, OpenMode};
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
 use crate::format::{clean_shutdown, partition_metadata};
-use crate::log::{DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
+use crate::log::evidence::{self, Evidence};
+use crate::log::tracker::{Home, Tracker};
+use crate::log::truncate::Prefix;
+use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
+use crate::mutation::Safeguard;
 use crate::small_files;
+
+/// The topic of the metadata log, which the controller opens and recovers itself.
+const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// A log directory could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -86,7 +94,8 @@ pub struct LogDir {
     /// Whether what the last process wrote is still in the page cache.
     in_cache: bool,
     previous_broker_epoch: Option<i64>,
-    checkpoints: Checkpoints,
+    checkpoints: Arc<Checkpoints>,
+    set_aside: Arc<AtomicU64>,
     state: Mutex<State>,
     failure: OnceLock<DirectoryFailed>,
     lock: Mutex<Option<Lock>>,
@@ -98,6 +107,11 @@ struct State {
     open: BTreeSet<TopicPartition>,
     /// Logs that this process closed.
     closed: BTreeSet<TopicPartition>,
+    /// Logs that an unclean stop left and that this process has not recovered yet.
+    unrecovered: BTreeSet<TopicPartition>,
+    /// [`LogDir::recovered`] was called while logs were unrecovered.
+    owes_cache_marker: bool,
+    trackers: BTreeMap<TopicPartition, Weak<Tracker>>,
 }
 
 struct Lock {
@@ -112,6 +126,24 @@ impl std::fmt::Debug for Lock {
 
 pub(crate) fn failed(what: &str, path: &Path, cause: io::Error) -> DirectoryFailed {
     DirectoryFailed { attempt: format!("{what} {}", path.display()), cause: Arc::new(cause) }
+}
+
+pub(crate) fn kept_page_cache(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DirectoryFailed> {
+    let Some(cache) = fs.page_cache(dir) else { return Ok(false) };
+    Ok(evidence::read(fs, &dir.join(names::PAGE_CACHE))?.is_some_and(|it| it == cache.as_bytes()))
+}
+
+/// The partitions that have a directory in a log directory, except the metadata log.
+pub(crate) fn current_partitions(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<BTreeSet<TopicPartition>, DirectoryFailed> {
+    let dirs = evidence::list(fs, dir)?.into_iter().filter(|entry| entry.is_dir);
+    Ok(dirs
+        .filter_map(|entry| PartitionDirName::parse(&entry.name))
+        .filter(|name| name.kind == PartitionDirKind::Current && name.topic != METADATA_TOPIC)
+        .map(|name| TopicPartition { topic: name.topic.into(), partition: name.partition })
+        .collect())
 }
 
 impl LogDir {
@@ -220,20 +252,14 @@ impl LogDir {
             };
             remove().map_err(|cause| failed("removal of", &mark_path, cause))?;
         }
-        let in_cache = match fs.page_cache(&path) {
-            Some(cache) => {
-                let mark_path = path.join(names::PAGE_CACHE);
-                let mark = small_files::read_if_present(&*fs, &mark_path)
-                    .map_err(|cause| failed("reading of", &mark_path, cause))?;
-                mark.is_some_and(|mark| mark == cache.as_bytes())
-            }
-            None => false,
-        };
+        let in_cache = kept_page_cache(&*fs, &path)?;
+        let mut unrecovered = BTreeSet::new();
         if !was_clean {
             // A process that was killed may have made partitions whose names are not durable yet.
             fs.sync_dir(&path).map_err(|cause| failed("sync of", &path, cause))?;
+            unrecovered = current_partitions(&*fs, &path)?;
         }
-        let checkpoints = Checkpoints::read(fs.clone(), path.clone())?;
+        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
         Ok(Self {
             fs,
             path,
@@ -243,7 +269,8 @@ impl LogDir {
             in_cache,
             previous_broker_epoch,
             checkpoints,
-            state: Mutex::default(),
+            set_aside: Arc::default(),
+            state: Mutex::new(State { unrecovered, ..State::default() }),
             failure: OnceLock::new(),
             lock: Mutex::new(Some(Lock { _guard: lock })),
         })
@@ -269,17 +296,56 @@ impl LogDir {
 
     /// Notes that all logs in it have been opened: what the machine's last stop may have damaged was found. While the page
     /// cache is the same, a next start need not look for it again.
+    /// While a log is still unrecovered, this takes effect when the last one has been opened.
     pub fn recovered(&self) {
+        {
+            let mut state = self.state();
+            state.owes_cache_marker = !state.unrecovered.is_empty();
+            if state.owes_cache_marker || self.failure().is_some() {
+                return;
+            }
+        }
         let Some(cache) = self.fs.page_cache(&self.path) else { return };
         let path = self.path.join(names::PAGE_CACHE);
         // Not synced: after a power loss it must not count anyway.
         let write = || {
+            if !self.in_cache && !self.was_clean {
+                // The marker vouches for the recorded high watermarks, which recovery may have lowered.
+                self.checkpoints.write()?;
+            }
             let file = self.fs.open(&path, OpenMode::Truncate)?;
             file.write_all_at(&[cache.into()], 0)
         };
         if let Err(error) = write() {
             tracing::debug!(path = %path.display(), %error, "the next start will verify all again");
         }
+    }
+
+    /// Whether everything that the previous process wrote is still readable, synced or not.
+    #[must_use]
+    pub fn kept_page_cache(&self) -> bool {
+        self.in_cache
+    }
+
+    /// Whether [`LogDir::write_durable_offsets`] has anything to write. Never blocks.
+    #[must_use]
+    pub fn has_new_durable_offsets(&self) -> bool {
+        self.checkpoints.durable().has_changed()
+    }
+
+    /// Records how far each log is flushed and committed, with one write and no sync. After a
+    /// crash, invalid data below these offsets is damage rather than an unfinished write.
+    ///
+    /// # Errors
+    /// A failing disk. A lack of space or descriptors only postpones the write.
+    pub fn write_durable_offsets(&self) -> Result<(), DirectoryFailed> {
+        self.checkpoints.durable().write_unsynced()
+    }
+
+    /// How many truncations have set committed records aside since the directory was opened.
+    #[must_use]
+    pub fn set_aside_count(&self) -> u64 {
+        self.set_aside.load(Ordering::Relaxed)
     }
 
     /// Lets the next start verify all: what is cached may not be what the disk has.
@@ -347,16 +413,7 @@ impl LogDir {
     }
 
     fn topic_id(&self, dir: &Path) -> Result<Option<TopicId>, DirectoryFailed> {
-        let path = dir.join(names::PARTITION_METADATA);
-        let bytes = small_files::read_if_present(&*self.fs, &path)
-            .map_err(|cause| failed("reading of", &path, cause))?;
-        Ok(bytes.and_then(|bytes| match partition_metadata::parse(&bytes) {
-            Ok(id) => Some(id),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "unreadable topic id");
-                None
-            }
-        }))
+        evidence::topic_id(&*self.fs, dir)
     }
 
     /// Where a partition's log is or will be.
@@ -389,12 +446,9 @@ impl LogDir {
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), LogError> {
         let dir = self.partition_path(&partition.topic, partition.partition);
-        let earlier = self.topic_id(&dir)?.filter(|earlier| *earlier != topic_id);
-        if let Some(earlier) = earlier {
-            tracing::warn!(dir = %dir.display(), %earlier, "the log of an earlier topic is set aside: its directory ends in -stray now, and may be removed");
-            self.mark_stray(std::slice::from_ref(partition), || unique)?;
-        }
-        let positions = self.checkpoints.get(partition).unwrap_or_default();
+        let evidence = self.evidence(partition, topic_id, unique)?;
+        let recorded = self.checkpoints.durable().get(partition);
+        let (offsets, has_manifest) = (evidence.offsets, evidence.manifest.is_some());
         let clean_shutdown = {
             let mut state = self.state();
             let is_new = state.open.insert(partition.clone());
@@ -402,30 +456,160 @@ impl LogDir {
             is_new && (self.was_clean || was_closed)
         };
         let args = OpenArgs {
-            recovery_point: positions.recovery_point,
-            log_start: positions.log_start.unwrap_or(Offset(0)),
+            recovery_point: evidence.recovery_point(),
+            log_start: offsets.log_start,
             clean_shutdown,
-            in_cache: self.in_cache,
+            // The page cache marker does not vouch for a log that failed to open.
+            in_cache: self.in_cache && evidence.suspect.is_none(),
             now,
         };
-        let (mut log, report) = Log::open(self.fs.clone(), dir, config, args)?;
-        let identity = log.dir().join(names::PARTITION_METADATA);
-        let has_identity = self.fs.exists(&identity);
-        if !has_identity.map_err(|cause| failed("reading of", &identity, cause))? {
+        let tracker =
+            Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
+        let opened =
+            Log::open_with(self.fs.clone(), dir, config, args, evidence, Some(tracker.clone()));
+        if let Err(LogError::Directory(failure)) = &opened
+            && let Some(damage) = failure.damage()
+        {
+            if recorded.is_none() {
+                // Records the topic id, so that a later topic of this name starts afresh.
+                tracker.register();
+            }
+            if let Err(error) = self.mark_damaged(partition, damage) {
+                tracing::warn!(%partition, %error, "the damage could not be recorded");
+            }
+        }
+        let (mut log, report) = opened?;
+        let identity = evidence::read(&*self.fs, &log.dir().join(names::PARTITION_METADATA))?;
+        if identity.is_none_or(|bytes| partition_metadata::parse(&bytes) != Ok(topic_id)) {
             log.set_identity(partition_metadata::encode(topic_id).into_bytes());
         }
-        if report.created && positions.recovery_point > Offset(0) {
-            tracing::error!(
-                dir = %log.dir().display(), end_offset = %positions.recovery_point,
-                "the log is gone: a new one begins; was the directory removed, or is a disk not mounted?"
-            );
+        log.advance_high_watermark(offsets.high_watermark);
+        if let Some(own) = recorded.map(|recorded| recorded.offsets)
+            && !has_manifest
+            && own.flushed.max(own.high_watermark) == log.written()
+            && !Safeguard::CheckpointOrder.is_disabled()
+        {
+            // The manifest is lost, but the log is as Kelda left it.
+            log.advance_high_watermark(own.log_start);
+            log.advance_log_start(own.log_start);
         }
-        log.advance_high_watermark(positions.high_watermark);
-        if let Some(offset) = positions.first_dirty {
-            log.set_first_dirty_offset(offset);
+        if offsets.first_dirty > Offset(0) {
+            log.set_first_dirty_offset(offsets.first_dirty.min(log.written()));
         }
+        tracker.register();
         self.checkpoints.note(partition.clone(), log.positions());
+        self.state().trackers.insert(partition.clone(), Arc::downgrade(&tracker));
+        self.needs_no_recovery(partition);
         Ok((log, report))
+    }
+
+    /// What a log must contain, once the traces of an earlier topic of its name are out of the way.
+    fn evidence(
+        &self,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        unique: Uuid,
+    ) -> Result<Evidence, DirectoryFailed> {
+        self.detach(partition);
+        let dir = self.partition_path(&partition.topic, partition.partition);
+        let found = self.topic_id(&dir)?;
+        if let Some(earlier) = found.filter(|earlier| *earlier != topic_id) {
+            tracing::warn!(dir = %dir.display(), %earlier, "the log of an earlier topic is set aside: its directory ends in -stray now, and may be removed");
+            self.mark_stray(std::slice::from_ref(partition), || unique)?;
+        }
+        let durable = self.checkpoints.durable();
+        if durable.get(partition).is_some_and(|recorded| recorded.topic_id != topic_id) {
+            if found.is_none() {
+                self.checkpoints.lower(partition, Offset(0), Offset(0))?;
+                if evidence::list(&*self.fs, &dir)?.iter().any(|it| it.name == names::DAMAGE_MARKER)
+                {
+                    evidence::remove_marker(&*self.fs, &dir)?;
+                }
+            }
+            durable.forget(partition);
+        }
+        Evidence::gather(&*self.fs, &dir, &self.checkpoints, partition, self.in_cache)
+    }
+
+    pub(crate) fn home(
+        &self,
+        partition: &TopicPartition,
+        dir: &Path,
+        config: &LogConfig,
+        unique: Uuid,
+    ) -> Home {
+        Home {
+            fs: self.fs.clone(),
+            dir: dir.to_owned(),
+            partition: partition.clone(),
+            checkpoints: self.checkpoints.clone(),
+            set_aside: self.set_aside.clone(),
+            unique,
+            index_interval_bytes: config.index_interval_bytes,
+        }
+    }
+
+    /// Stops reads and scrubs that outlived a partition's log from writing to its directory.
+    fn detach(&self, partition: &TopicPartition) {
+        let tracker = self.state().trackers.remove(partition);
+        if let Some(tracker) = tracker.and_then(|tracker| tracker.upgrade()) {
+            tracker.detach();
+        }
+    }
+
+    fn needs_no_recovery(&self, partition: &TopicPartition) {
+        let mut state = self.state();
+        if state.unrecovered.remove(partition) && state.owes_cache_marker {
+            drop(state);
+            self.recovered();
+        }
+    }
+
+    /// Records damage in a log that is no longer in use. Every later open verifies the damaged
+    /// segment from the disk, and fails until the log is repaired or its files are restored.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn mark_damaged(
+        &self,
+        partition: &TopicPartition,
+        damage: &Damage,
+    ) -> Result<(), DirectoryFailed> {
+        let dir = self.partition_path(&partition.topic, partition.partition);
+        let recorded = self.checkpoints.durable().get(partition).map(|it| it.offsets);
+        let current = recorded.filter(|_| self.state().trackers.contains_key(partition));
+        let end = damage.expected_end.max(current.map(|it| it.flushed.max(it.high_watermark)));
+        evidence::write_marker(&*self.fs, &dir, damage, end.unwrap_or_default())?;
+        // The marker forces a recovery of this log, so the others can still stop cleanly.
+        self.state().open.remove(partition);
+        self.needs_no_recovery(partition);
+        Ok(())
+    }
+
+    /// Truncates a damaged log, which must not be open, to a verified prefix, so that it opens and
+    /// can fetch the rest from its leader. The prefix may be empty. Returns the `-stray` directory
+    /// that holds the rest, if anything was set aside. After a crash the call can be repeated.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn repair_for_replication(
+        &self,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        unique: Uuid,
+    ) -> Result<Option<PathBuf>, DirectoryFailed> {
+        let dir = self.partition_path(&partition.topic, partition.partition);
+        let evidence = self.evidence(partition, topic_id, unique)?;
+        let home = self.home(partition, &dir, &LogConfig::default(), unique);
+        let tracker = Tracker::new(home, topic_id, &evidence);
+        let Some(prefix) = Prefix::find(&tracker, &evidence)? else {
+            return Ok(self.mark_stray(std::slice::from_ref(partition), || unique)?.pop());
+        };
+        // The log needs recovery, like one that was left open.
+        self.state().open.insert(partition.clone());
+        let stray = prefix.keep(&tracker)?;
+        tracker.register();
+        Ok(stray)
     }
 
     /// Closes an idle log cleanly.
@@ -436,6 +620,7 @@ impl LogDir {
         let mut positions = log.positions();
         positions.recovery_point = log.written();
         log.close().run().into_result()?;
+        self.detach(partition);
         self.checkpoints.note(partition.clone(), positions);
         let mut state = self.state();
         state.open.remove(partition);
@@ -478,6 +663,7 @@ impl LogDir {
             return Ok(Vec::new());
         }
         for partition in partitions {
+            self.detach(partition);
             self.checkpoints.forget(partition);
             let mut state = self.state();
             state.open.remove(partition);
@@ -496,6 +682,7 @@ impl LogDir {
             }
         }
         self.fs.sync_dir(&self.path).map_err(|cause| failed("sync of", &self.path, cause))?;
+        partitions.iter().for_each(|partition| self.needs_no_recovery(partition));
         Ok(renamed)
     }
 
@@ -514,7 +701,7 @@ impl LogDir {
 
     /// The clean stop, once all logs are closed: checkpoints, the mark with the broker's epoch, and the lock.
     ///
-    /// The mark is left out when a log is still open, or when the directory is offline: the next start recovers then.
+    /// The mark is left out when a log is still open or unrecovered, or when the directory is offline: the next start recovers then.
     ///
     /// # Errors
     /// A failing disk.
@@ -523,7 +710,10 @@ impl LogDir {
             return Err(failure.clone());
         }
         self.checkpoints.write()?;
-        let open = self.state().open.len();
+        let open = {
+            let state = self.state();
+            state.open.union(&state.unrecovered).count()
+        };
         if open == 0 {
             let path = self.path.join(names::CLEAN_SHUTDOWN);
             let text = clean_shutdown::encode(broker_epoch);
@@ -546,12 +736,19 @@ impl Log {
     #[must_use]
     pub fn positions(&self) -> LogPositions {
         let log_start = self.log_start_offset();
-        LogPositions {
+        let positions = LogPositions {
             recovery_point: self.recovery_point(),
             high_watermark: self.high_watermark(),
             log_start: (log_start > self.first_segment_offset()).then_some(log_start),
             first_dirty: self.first_dirty_offset(),
+        };
+        if !self.is_cutting() || Safeguard::CheckpointOrder.is_disabled() {
+            return positions;
         }
+        // The truncation lowers the checkpoints to an end that is not known here yet. Positions
+        // that are noted meanwhile must not raise them again.
+        let end = self.kept_end();
+        positions.at_most(end.min(self.first_segment_offset()), end)
     }
 }
 

@@ -4,6 +4,7 @@ pub mod checkpointer;
 pub mod copy;
 pub mod dirs;
 pub mod disk;
+mod durable_offsets;
 pub mod format;
 pub mod log;
 #[doc(hidden)]

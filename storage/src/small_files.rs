@@ -55,6 +55,28 @@ pub(crate) fn write_new(fs: &dyn FileSystem, path: &Path, bytes: Vec<u8>) -> io:
     file.sync_data()
 }
 
+/// Copies a file of any size from `position` on into a new file. Durable on return.
+pub(crate) fn copy_tail(
+    fs: &dyn FileSystem,
+    from: &Path,
+    position: u64,
+    to: &Path,
+) -> io::Result<()> {
+    let (source, target) = (fs.open(from, OpenMode::Read)?, fs.open(to, OpenMode::Truncate)?);
+    let mut buffer = vec![0; 256 << 10];
+    let mut copied = 0;
+    loop {
+        let count = source.read_at(&mut buffer, position + copied)?;
+        if count == 0 {
+            break;
+        }
+        target.write_all_at(&[Bytes::copy_from_slice(&buffer[..count])], copied)?;
+        copied += count as u64;
+    }
+    target.sync_data()?;
+    sync_parent(fs, to)
+}
+
 /// Syncs the directory that holds `path`.
 pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     match path.parent() {

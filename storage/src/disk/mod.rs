@@ -122,6 +122,14 @@ pub trait FileSystem: Send + Sync + Debug {
     /// What the disk reports.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef>;
 
+    /// Opens a file for [`File::read_at`] calls that bypass the page cache where that is possible.
+    ///
+    /// # Errors
+    /// What the disk reports.
+    fn open_uncached(&self, path: &Path) -> io::Result<FileRef> {
+        self.open(path, OpenMode::Read)
+    }
+
     /// Entries of a directory, ordered by name. Names that are not UTF-8 are left out.
     ///
     /// # Errors

@@ -63,6 +63,12 @@ impl FileSystem for PlainFs {
         Ok(Arc::new(PlainFile::open(path, mode)?))
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<FileRef> {
+        let mut file = PlainFile::open(path, OpenMode::Read)?;
+        file.is_direct = rustix::fs::fcntl_setfl(&file.file, rustix::fs::OFlags::DIRECT).is_ok();
+        Ok(Arc::new(file))
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -141,6 +147,8 @@ pub struct PlainFile {
     file: fs::File,
     /// Cleared when the file system refuses `RWF_NOWAIT` (FUSE, 9p, some network file systems).
     nowait: AtomicBool,
+    /// Whether `O_DIRECT` was set, so that reads must be aligned.
+    is_direct: bool,
 }
 
 impl PlainFile {
@@ -163,12 +171,43 @@ impl PlainFile {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Self { file: options.open(path)?, nowait: AtomicBool::new(true) })
+        Ok(Self { file: options.open(path)?, nowait: AtomicBool::new(true), is_direct: false })
+    }
+
+    /// Reads the aligned blocks around a range, and copies the range out.
+    fn read_direct(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        const ALIGN: usize = 4096;
+        let skip = usize::try_from(pos % ALIGN as u64).unwrap_or(0);
+        let len = (skip + buf.len()).next_multiple_of(ALIGN);
+        let mut memory = vec![0_u8; len + ALIGN];
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
+        let blocks = &mut memory[start..start + len];
+        let mut done = 0;
+        while done < len && done.is_multiple_of(ALIGN) {
+            match self.file.read_at(&mut blocks[done..], pos - skip as u64 + done as u64) {
+                Ok(0) => break,
+                Ok(count) => done += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let count = done.saturating_sub(skip).min(buf.len());
+        buf[..count].copy_from_slice(&blocks[skip..skip + count]);
+        Ok(count)
     }
 }
 
 impl File for PlainFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        if self.is_direct {
+            match self.read_direct(buf, pos) {
+                // The device needs another alignment.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                    rustix::fs::fcntl_setfl(&self.file, rustix::fs::OFlags::empty())?;
+                }
+                result => return result,
+            }
+        }
         let mut done = 0;
         while done < buf.len() {
             match self.file.read_at(&mut buf[done..], pos + done as u64) {

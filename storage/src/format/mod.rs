@@ -3,8 +3,10 @@
 //! Pure: bytes and names in, bytes and names out. Who reads the files decides what a bad one means. Nothing else in the
 //! project parses or names these files. All integers are big-endian.
 
+pub(crate) mod checked_line;
 pub mod clean_shutdown;
 pub mod epoch_checkpoint;
+pub(crate) mod manifest;
 pub mod marker;
 pub mod meta_properties;
 pub mod names;

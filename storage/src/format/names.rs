@@ -32,6 +32,15 @@ pub const LOCK: &str = ".lock";
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// Names the page cache in which a directory's data was verified or written. Kelda's own; Kafka ignores it.
 pub const PAGE_CACHE: &str = ".kelda_page_cache";
+/// A partition's manifest. Kafka and earlier Kelda releases do not maintain it, but they remove
+/// every `.deleted` file when they load a partition, so the suffix ensures that it is never stale.
+pub(crate) const MANIFEST: &str = ".kelda_manifest.deleted";
+/// Where a partition was found damaged. It has its suffix for the same reason as the manifest.
+pub(crate) const DAMAGE_MARKER: &str = ".kelda_damage.deleted";
+/// The checksummed offsets of all logs of a log directory.
+pub(crate) const OFFSETS_CHECKPOINT: &str = ".kelda_checkpoint";
+/// The offsets that changed since [`OFFSETS_CHECKPOINT`] was written.
+pub(crate) const DURABLE_OFFSETS: &str = ".kelda_durable_offsets";
 /// Offsets up to which data is durable and indexed.
 pub const RECOVERY_POINT_CHECKPOINT: &str = "recovery-point-offset-checkpoint";
 /// High watermarks.

@@ -164,6 +164,7 @@ impl Log {
             self.roll(header.base_offset, now);
         }
         self.note_epoch(header.partition_leader_epoch, header.base_offset);
+        self.relax_rules(header);
         let active = self.segments.last_mut().expect("a log has a segment");
         let (base, position) = (active.base, active.size);
         active.add(header, self.config.index_interval_bytes);
@@ -194,6 +195,19 @@ impl Log {
         }
     }
 
+    /// A batch after a gap or from an older epoch would look damaged, so the manifest must allow
+    /// it before it is written.
+    fn relax_rules(&mut self, header: &BatchHeader) {
+        if header.base_offset > self.staged {
+            self.contiguous_from = header.base_offset;
+            self.manifest_dirty = self.tracker.is_some();
+        }
+        if self.epochs.latest().is_some_and(|latest| latest != header.partition_leader_epoch) {
+            self.epochs_from = header.next_offset();
+            self.manifest_dirty = self.tracker.is_some();
+        }
+    }
+
     fn note_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
         if self.epochs.latest().is_none_or(|latest| latest < epoch) {
             self.epochs_dirty |= self.epochs.assign(epoch, start_offset);
@@ -211,6 +225,8 @@ impl Log {
         self.saves.push_back(PendingSave {
             segment,
             entries,
+            size: active.size,
+            max_timestamp: active.max_timestamp,
             upto: base,
             mark: self.staged_total,
             snapshot: self.producers.snapshot(),

@@ -20,6 +20,10 @@ impl Epochs {
         self.entries.last().map(|entry| entry.epoch)
     }
 
+    pub(super) fn entries(&self) -> &[EpochEntry] {
+        &self.entries
+    }
+
     pub(super) fn file(&self) -> Vec<u8> {
         epoch_checkpoint::encode(&self.entries).into_bytes()
     }

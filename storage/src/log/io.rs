@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::DirectoryFailed;
 use super::jobs::Outcome;
 use super::segment::SegmentFiles;
+use super::verify::Extent;
 use crate::disk::FileRef;
 
 /// One piece of work for the shell. At most one write-or-roll, one sync, one background job, one reservation of space and one
@@ -158,13 +159,19 @@ pub(super) enum ColdPart {
     Log,
     Index,
     Aborted,
+    /// Batches that must be verified before they are served.
+    Batches {
+        extent: Extent,
+        from: u64,
+        upto: u64,
+    },
 }
 
 impl Cold {
     /// Opens or reads what is missing. Blocks: for a pool thread. The read must then be asked again.
     ///
     /// # Errors
-    /// What the disk reports.
+    /// What the disk reports, or damage: see [`super::Log::read_failure`].
     pub fn warm(self) -> io::Result<()> {
         match self {
             Self::Range { file, mut pos, len } => {
@@ -183,7 +190,9 @@ impl Cold {
                 ColdPart::Log => files.open_log().map(drop),
                 ColdPart::Index => files.open_index().map(drop),
                 ColdPart::Aborted => files.read_aborted().map(drop),
-            },
+                ColdPart::Batches { extent, from, upto } => files.verify(extent, from..upto),
+            }
+            .map_err(|error| files.explain(error)),
         }
     }
 }

@@ -6,13 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{Offset, Timestamp};
 
 use super::DirectoryFailed;
 use super::clean::Cleaner;
 use super::load::Loaded;
 use super::segment::{IndexBytes, SavedEntries, SegmentFiles};
+use super::tracker::Tracker;
 use crate::disk::{FileRef, FileSystem, OpenMode};
+use crate::format::manifest::{HeaderRules, SegmentEntry};
 use crate::format::names::{
     self, DELETED_SUFFIX, EPOCH_CHECKPOINT, INDEX_SUFFIX, LOG_SUFFIX, PARTITION_METADATA,
     SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
@@ -32,6 +34,8 @@ pub(super) enum Outcome {
     Saved(SavedUpTo),
     /// What must be durable before the next append is.
     Settled,
+    /// This log start is durable.
+    LogStart(Offset),
     /// Files were renamed or removed.
     Deleted,
     /// The log was cut and read anew.
@@ -109,14 +113,35 @@ pub(super) struct Settle {
     pub(super) identity: Option<Vec<u8>>,
     /// Where leader epochs begin, where that has changed: it must be known once their records are.
     pub(super) epochs: Option<Vec<u8>>,
+    pub(super) tracker: Option<Arc<Tracker>>,
+    /// The rules that the next batches follow; `None` if no batch follows.
+    pub(super) rules: Option<HeaderRules>,
+    /// The recovery point and the log end, if the directory's checkpoints may exceed them.
+    pub(super) limits: Option<(Offset, Offset)>,
+    /// Segments to sync first.
+    pub(super) unsynced: Vec<Arc<SegmentFiles>>,
 }
 
 impl Settle {
-    pub(super) fn run(self) -> Result<Outcome, DirectoryFailed> {
+    pub(super) fn run(mut self) -> Result<Outcome, DirectoryFailed> {
         let (fs, dir, names) = (self.fs.clone(), self.dir.clone(), self.names);
+        let (tracker, rules) = (self.tracker.take(), self.rules.take());
+        sync_segments(&self.unsynced)?;
+        if let (Some(tracker), Some((recovery_point, end))) = (&tracker, self.limits) {
+            tracker.lower_checkpoints(recovery_point, end)?;
+        }
+        let locked = tracker.as_deref().map(Tracker::lock).transpose()?;
         self.write()?;
+        let is_synced = match (locked, rules) {
+            (Some(mut locked), Some(rules)) => locked.update(|manifest| {
+                // Compaction raises this offset from another job.
+                let contiguous_from = manifest.rules.contiguous_from.max(rules.contiguous_from);
+                manifest.rules = HeaderRules { contiguous_from, ..rules };
+            })?,
+            _ => false,
+        };
         let parent = dir.parent().filter(|_| names == Unsynced::Directory);
-        for dir in [Some(&*dir), parent].into_iter().flatten() {
+        for dir in [(!is_synced).then_some(&*dir), parent].into_iter().flatten() {
             fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))?;
         }
         Ok(Outcome::Settled)
@@ -133,6 +158,13 @@ impl Settle {
         }
         Ok(())
     }
+}
+
+pub(super) fn sync_segments(segments: &[Arc<SegmentFiles>]) -> Result<(), DirectoryFailed> {
+    segments.iter().try_for_each(|files| {
+        let synced = files.open_log().and_then(|file| file.sync_data());
+        synced.map_err(|cause| failed("sync of", &files.path(LOG_SUFFIX), cause))
+    })
 }
 
 /// Cuts a segment to its data, durably: nothing may come after zeros, for Kafka would cut the log there.
@@ -156,12 +188,18 @@ pub(super) struct Save {
     pub(super) old_snapshots: Vec<Offset>,
     /// The size of a complete segment that holds more space than that.
     pub(super) release: Option<u64>,
+    /// The size and the largest timestamp of the segment up to the saved offset.
+    pub(super) size: u32,
+    pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     pub(super) upto: SavedUpTo,
 }
 
 impl Save {
     pub(super) fn run(self) -> Result<Outcome, DirectoryFailed> {
-        let Self { files, index, snapshot, old_snapshots, release, upto } = self;
+        let Self { files, index, snapshot, old_snapshots, release, size, max_timestamp, upto } =
+            self;
+        let indexes = files.tracker.as_ref().map(|_| index.checksums(&files)).transpose();
+        let indexes = indexes.map_err(|cause| failed("reading of", &files.dir, cause))?;
         let is_written = snapshot.is_some() || !index.is_empty();
         save_index(&files, index)?;
         let fs = &*files.fs;
@@ -172,8 +210,16 @@ impl Save {
             small_files::write_new(fs, &path, bytes)
                 .map_err(|cause| failed("writing of", &path, cause))?;
         }
+        let mut is_synced = false;
         // A log that nobody wrote to costs a clean stop nothing.
-        if is_written {
+        if let (Some(tracker), Some(indexes), Offset(1..)) = (&files.tracker, indexes, upto.upto) {
+            is_synced = tracker.lock()?.update(|manifest| {
+                let entry = SegmentEntry { end: upto.upto, size, max_timestamp, indexes };
+                manifest.segments.insert(files.base, entry);
+                manifest.offsets.flushed = manifest.offsets.flushed.max(entry.end);
+            })?;
+        }
+        if is_written && !is_synced {
             fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;
         }
         for offset in old_snapshots {

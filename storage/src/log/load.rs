@@ -2,28 +2,35 @@
 //!
 //! After a clean stop nothing is read but the tail of the active segment's index. After any other, everything from the
 //! recovery point on is verified batch by batch, cut where it ends, and indexed anew. Before the recovery point data and
-//! indexes are durable and trusted; an index file that is missing or of a wrong size is rebuilt.
+//! indexes are durable: they are compared with the manifest here, and verified on their first read.
+//! A log that lacks records which its [`Evidence`] proves durable fails to open with a [`Damage`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::clean;
 use super::epochs::Epochs;
+use super::evidence::{self, Evidence};
 use super::jobs::{self, Unsynced, failed};
 use super::producers::Producers;
+use super::reindex::{IndexKind, Reindexer};
 use super::scan::{Scanner, Step};
 use super::segment::{Index, IndexPoint, MemoryIndex, SavedEntries, Segment, SegmentFiles};
-use super::{DirectoryFailed, LogConfig, LogError, OpenArgs, RecoveryReport};
+use super::tracker::Tracker;
+use super::verify::{Extent, Verifier};
+use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::disk::{DirEntry, FileSystem, OpenMode};
+use crate::format::manifest::{Checksum, HeaderRules, Offsets, SegmentEntry};
 use crate::format::names::{
     self, CLEANED_SUFFIX, DELETED_SUFFIX, EPOCH_CHECKPOINT, INDEX_SUFFIX, LOG_SUFFIX,
     SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TMP_SUFFIX, TXN_INDEX_SUFFIX,
 };
 use crate::format::{epoch_checkpoint, offset_index, time_index, txn_index};
+use crate::mutation::Safeguard;
 use crate::small_files;
 
 /// A log as it was found.
@@ -35,6 +42,10 @@ pub(super) struct Loaded {
     pub(super) epochs: Epochs,
     /// Whether the epochs differ from their file.
     pub(super) epochs_dirty: bool,
+    /// Whether the manifest differs from its file.
+    pub(super) manifest_dirty: bool,
+    pub(super) contiguous_from: Offset,
+    pub(super) epochs_from: Offset,
     /// Offsets of the producer snapshots.
     pub(super) snapshots: BTreeSet<Offset>,
     pub(super) log_start: Offset,
@@ -71,6 +82,14 @@ pub(super) struct Loader<'a> {
     pub(super) report: RecoveryReport,
     /// Up to where the transaction index of each segment is right, for those where that is not all.
     pub(super) txn_trusted: Vec<(Offset, Offset)>,
+    pub(super) evidence: Evidence,
+    pub(super) rules: HeaderRules,
+    pub(super) tracker: Option<Arc<Tracker>>,
+    /// The manifest entries of the segments as they are now.
+    pub(super) entries: BTreeMap<Offset, SegmentEntry>,
+    /// The stop was clean and no checkpoint gives the log end, so no write can be unfinished.
+    pub(super) must_be_whole: bool,
+    reindexer: Reindexer,
     names: Unsynced,
     listing: Listing,
 }
@@ -80,9 +99,20 @@ pub(super) fn load(
     fs: Arc<dyn FileSystem>,
     dir: Arc<Path>,
     config: &LogConfig,
-    args: OpenArgs,
+    mut args: OpenArgs,
+    evidence: Evidence,
+    tracker: Option<Arc<Tracker>>,
 ) -> Result<Loaded, LogError> {
+    (args.recovery_point, args.log_start) = (evidence.recovery_point(), evidence.offsets.log_start);
+    args.clean_shutdown &= evidence.suspect.is_none();
+    let expected_end = Some(evidence.expected_end).filter(|end| end.0 > 0);
     let loader = Loader {
+        rules: evidence.rules(),
+        must_be_whole: args.clean_shutdown && expected_end.is_none() && evidence.manifest.is_none(),
+        evidence,
+        tracker,
+        entries: BTreeMap::new(),
+        reindexer: Reindexer::default(),
         fs,
         dir,
         config,
@@ -95,13 +125,21 @@ pub(super) fn load(
         names: if args.clean_shutdown { Unsynced::Nothing } else { Unsynced::Files },
         listing: Listing::default(),
     };
-    loader.run()
+    loader.run().map_err(|error| {
+        let LogError::Directory(failure) = &error else { return error };
+        let Some(damage) = failure.damage().cloned() else { return error };
+        damaged(Damage { expected_end, ..damage })
+    })
+}
+
+pub(super) fn damaged(damage: Damage) -> LogError {
+    LogError::Directory(damage.into())
 }
 
 impl Loader<'_> {
     fn run(mut self) -> Result<Loaded, LogError> {
-        self.make_dir()?;
         self.list()?;
+        self.make_dir()?;
         let mut segments = self.segments()?;
         self.report.created = segments.is_empty();
         if self.report.created {
@@ -110,6 +148,16 @@ impl Loader<'_> {
         let mut trusted_end = self.trusted_end(&mut segments)?;
         let mut end = segments.last().map_or(Offset(0), |last| last.end);
         let mut log_start = self.args.log_start.max(segments[0].base);
+        if let Some(last) = segments.last() {
+            self.require_end(last)?;
+        }
+        if log_start > end && self.args.clean_shutdown && self.evidence.manifest.is_none() {
+            tracing::warn!(dir = %self.dir.display(), %log_start, %end, "ignoring a checkpointed log start past the end of a cleanly closed log");
+            log_start = segments[0].base;
+            if let Some(tracker) = &self.tracker {
+                tracker.offsets.set(Offsets { log_start, ..self.evidence.offsets });
+            }
+        }
         if log_start > end {
             // DeleteRecords was noted for data that a crash then took.
             tracing::warn!(dir = %self.dir.display(), %log_start, %end, "log start is past the log end: starting anew there");
@@ -117,16 +165,37 @@ impl Loader<'_> {
             jobs::mark_deleted(&*self.fs, &self.dir, &bases)?;
             segments = vec![self.first_segment(log_start)?];
             self.listing.snapshots.clear();
+            self.entries.clear();
             (trusted_end, end) = (log_start, log_start);
         }
         log_start = log_start.max(segments[0].base);
-        let (mut epochs, mut epochs_dirty) = self.epochs()?;
+        let (mut epochs, mut epochs_dirty) = self.epochs(&segments)?;
         epochs_dirty |= epochs.truncate_end(end);
         epochs_dirty |= epochs.truncate_start(log_start);
         let producers = self.producers(&mut segments, &mut epochs, &mut epochs_dirty, end)?;
         let recovery_point = trusted_end.min(end);
         let unscanned_bytes = self.bytes_from(&segments, recovery_point)?;
+        if let (Some(tracker), None) = (&self.tracker, &self.evidence.manifest)
+            && recovery_point < self.evidence.recovery_point()
+        {
+            // Without a manifest, only the checkpoint says that these indexes are incomplete.
+            tracker.lower_checkpoints(recovery_point, end)?;
+        }
         self.finish_indexes(&mut segments)?;
+        let contiguous_from = self.rules.contiguous_from.min(end);
+        let epochs_from = self.rules.epochs_from.min(end);
+        let manifest_dirty = self.tracker.as_ref().is_some_and(|tracker| {
+            tracker.loaded(end, |manifest| {
+                let epochs = epochs.entries().to_vec();
+                manifest.rules = HeaderRules { contiguous_from, epochs_from, epochs };
+                manifest.segments = std::mem::take(&mut self.entries);
+                manifest.offsets.log_start = log_start;
+                manifest.offsets.flushed = manifest.offsets.flushed.max(recovery_point);
+            })
+        });
+        if self.evidence.suspect.is_some() {
+            evidence::remove_marker(&*self.fs, &self.dir)?;
+        }
         if self.names != Unsynced::Nothing && segments.iter().all(|segment| segment.size == 0) {
             self.names = Unsynced::Directory;
         }
@@ -141,6 +210,9 @@ impl Loader<'_> {
             producers,
             epochs,
             epochs_dirty,
+            manifest_dirty,
+            contiguous_from,
+            epochs_from,
             snapshots: self.listing.snapshots,
             log_start,
             recovery_point,
@@ -148,6 +220,19 @@ impl Loader<'_> {
             names: self.names,
             report: self.report,
         })
+    }
+
+    /// Fails if a log whose last segment this is has lost records.
+    pub(super) fn require_end(&self, last: &Segment) -> Result<(), LogError> {
+        if !self.evidence.is_short(last.end) {
+            return Ok(());
+        }
+        let reason = format!("the records from offset {} on are missing", last.end);
+        Err(damaged(Damage::new(last.files.path(LOG_SUFFIX), u64::from(last.size), reason)))
+    }
+
+    pub(super) fn is_suspect(&self, segment: &Segment) -> bool {
+        self.evidence.suspect.is_some_and(|(base, _)| base == segment.base)
     }
 
     pub(super) fn failed(&self, what: &str, path: &Path, cause: io::Error) -> LogError {
@@ -170,8 +255,7 @@ impl Loader<'_> {
 
     /// Sorts the directory's files, and removes what a crash left half made.
     fn list(&mut self) -> Result<(), LogError> {
-        let entries =
-            self.fs.list(&self.dir).map_err(|cause| self.failed("listing of", &self.dir, cause))?;
+        let entries = evidence::list(&*self.fs, &self.dir)?;
         let swapped = clean::recover(&*self.fs, &self.dir, &entries)?;
         let entries = if swapped {
             self.fs.list(&self.dir).map_err(|cause| self.failed("listing of", &self.dir, cause))?
@@ -181,7 +265,7 @@ impl Loader<'_> {
         let listing = &mut self.listing;
         let mut leftovers = Vec::new();
         for DirEntry { name, is_dir, size } in entries {
-            if is_dir {
+            if is_dir || name == names::MANIFEST || name == names::DAMAGE_MARKER {
                 continue;
             }
             if [DELETED_SUFFIX, CLEANED_SUFFIX, TMP_SUFFIX].iter().any(|s| name.ends_with(s)) {
@@ -198,6 +282,7 @@ impl Loader<'_> {
                 listing.snapshots.insert(offset);
             }
         }
+        self.evidence.check_files(&self.dir, &listing.logs).map_err(damaged)?;
         for (list, suffix) in [
             (&listing.indexes, INDEX_SUFFIX),
             (&listing.time_indexes, TIME_INDEX_SUFFIX),
@@ -222,7 +307,11 @@ impl Loader<'_> {
         let logs = &self.listing.logs;
         let mut segments = Vec::with_capacity(logs.len());
         for (at, (base, size)) in logs.iter().enumerate() {
-            let files = SegmentFiles::new(self.fs.clone(), self.dir.clone(), *base);
+            let files =
+                SegmentFiles::new(self.fs.clone(), self.dir.clone(), *base, self.tracker.clone());
+            if self.tracker.is_some() && !Safeguard::DamageDetection.is_disabled() {
+                files.edit_unverified(|ranges| ranges.insert(0..*size));
+            }
             let mut segment = Segment::new(files, self.args.now);
             segment.created = true;
             segment.size = u32::try_from(*size).map_err(|_| {
@@ -238,7 +327,8 @@ impl Loader<'_> {
     }
 
     fn first_segment(&mut self, base: Offset) -> Result<Segment, LogError> {
-        let files = SegmentFiles::new(self.fs.clone(), self.dir.clone(), base);
+        let files =
+            SegmentFiles::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone());
         jobs::make(&files)?;
         self.names = self.names.max(Unsynced::Files);
         let mut segment = Segment::new(files, self.args.now);
@@ -251,26 +341,62 @@ impl Loader<'_> {
     fn trusted_end(&mut self, segments: &mut Vec<Segment>) -> Result<Offset, LogError> {
         let last = segments.len() - 1;
         let mut from = last;
+        if self.evidence.manifest.is_some() && !self.report.created {
+            let entry = self.evidence.entry(segments[last].base);
+            self.args.clean_shutdown &= entry.is_some_and(|it| it.size == segments[last].size);
+            if !self.args.clean_shutdown {
+                self.names = self.names.max(Unsynced::Files);
+            }
+        }
         if !self.args.clean_shutdown {
             let point = self.args.recovery_point;
             from = segments.partition_point(|segment| segment.base <= point).saturating_sub(1);
         }
-        for segment in &mut segments[..from] {
-            self.open_sealed(segment)?;
+        let extents: Vec<Extent> = segments.iter().map(|it| it.extent(it.end)).collect();
+        for (at, segment) in segments[..from].iter_mut().enumerate() {
+            self.open_sealed(segment, &extents[..at])?;
         }
         if self.args.clean_shutdown {
             // A new one has no files that a stop could have left.
             if self.open_active(&mut segments[last])? || self.report.created {
                 return Ok(segments[last].end);
             }
-            tracing::warn!(dir = %self.dir.display(), "the active segment is damaged although the stop was clean");
+            tracing::warn!(dir = %self.dir.display(), "the active segment does not match its indexes although the stop was clean: verifying it");
             self.args.recovery_point = segments[last].base;
         }
         self.recover(segments, from)
     }
 
     /// A segment that is complete and durable: only its index files are looked at.
-    fn open_sealed(&mut self, segment: &mut Segment) -> Result<(), LogError> {
+    fn open_sealed(&mut self, segment: &mut Segment, earlier: &[Extent]) -> Result<(), LogError> {
+        let starts_well = self.read_first(segment)?;
+        let trusted = self.sealed_entry(segment)?;
+        let entry = match trusted.filter(|_| starts_well && !self.is_suspect(segment)) {
+            Some(entry) => entry,
+            None => {
+                let (files, path) = (&segment.files, segment.files.path(LOG_SUFFIX));
+                tracing::info!(segment = %path.display(), "rebuilding the indexes");
+                self.report.rebuilt_indexes += 1;
+                self.report.scanned_bytes += u64::from(segment.size);
+                let (extent, interval) =
+                    (segment.extent(segment.end), self.config.index_interval_bytes);
+                let rebuilt =
+                    self.reindexer.derive(files, extent, earlier, interval).and_then(|derived| {
+                        let entry = derived.entry;
+                        derived.write(files).map(|_| entry)
+                    });
+                rebuilt.map_err(|cause| self.failed("reindexing of", &path, cause))?
+            }
+        };
+        segment.max_timestamp = entry.max_timestamp;
+        segment.index = Index::of_files(entry.counts());
+        self.entries.insert(segment.base, entry);
+        Ok(())
+    }
+
+    /// Describes a sealed segment; `None` if its indexes must be rebuilt. The checksums of the two
+    /// large indexes are verified on first use.
+    fn sealed_entry(&self, segment: &Segment) -> Result<Option<SegmentEntry>, LogError> {
         let base = segment.base;
         let index = size_of(&self.listing.indexes, base);
         let time_index = size_of(&self.listing.time_indexes, base);
@@ -290,22 +416,30 @@ impl Loader<'_> {
             || !whole(time_index, time_index::ENTRY_BYTES)
             || untrimmed
         {
-            tracing::info!(segment = %segment.files.path(LOG_SUFFIX).display(), "rebuilding the indexes");
-            return self.rebuild(segment);
+            return Ok(None);
         }
-        self.read_first(segment)?;
-        segment.max_timestamp = time_entry
-            .map(|entry| (entry.timestamp, Offset(base.0 + i64::from(entry.relative_offset))));
-        let entries = |size: Option<u64>, bytes: usize| {
-            usize::try_from(size.unwrap_or(0) / bytes as u64).unwrap_or(usize::MAX)
+        let aborted = match size_of(&self.listing.txn_indexes, base) {
+            Some(_) => evidence::read(&*self.fs, &segment.files.path(TXN_INDEX_SUFFIX))?,
+            None => None,
         };
-        let aborted = size_of(&self.listing.txn_indexes, base);
-        segment.index = Index::of_files(SavedEntries {
-            points: entries(index, offset_index::ENTRY_BYTES),
-            times: entries(time_index, time_index::ENTRY_BYTES),
-            aborted: entries(aborted, txn_index::ENTRY_BYTES),
-        });
-        Ok(())
+        let aborted = aborted.unwrap_or_default();
+        let found = SegmentEntry {
+            end: segment.end,
+            size: segment.size,
+            max_timestamp: time_entry.map(|entry| {
+                (entry.timestamp, Offset(base.0.saturating_add(entry.relative_offset.into())))
+            }),
+            indexes: [index.unwrap_or(0), time_index.unwrap_or(0), aborted.len() as u64]
+                .map(|len| Checksum { len, crc: None }),
+        };
+        if self.evidence.manifest.is_none() {
+            return Ok(txn_index::parse(&aborted).is_ok().then_some(found));
+        }
+        Ok(self.evidence.entry(base).filter(|entry| {
+            let indexes = entry.indexes.map(|index| Checksum { crc: None, ..index });
+            found == SegmentEntry { indexes, ..*entry }
+                && entry.checksum(IndexKind::Transaction).matches(&aborted)
+        }))
     }
 
     fn last_time_entry(
@@ -324,13 +458,13 @@ impl Loader<'_> {
     /// Opens the active segment of a cleanly stopped log; `false` when it is not as a clean stop leaves it.
     fn open_active(&mut self, segment: &mut Segment) -> Result<bool, LogError> {
         self.read_first(segment)?;
-        let index = self.read_index(segment)?;
+        let Some(index) = self.read_index(segment)? else { return Ok(false) };
         let complete = size_of(&self.listing.indexes, segment.base)
             == Some((index.points.len() * offset_index::ENTRY_BYTES) as u64)
             && size_of(&self.listing.time_indexes, segment.base)
                 == Some((index.times.len() * time_index::ENTRY_BYTES) as u64);
         segment.index = Index::Memory(index);
-        if complete { self.walk_tail(segment) } else { Ok(false) }
+        Ok(complete && self.walk_tail(segment)? && self.verify_tail(segment)?)
     }
 
     /// Finds the end of a segment from its last index entry on, reading headers only.
@@ -373,33 +507,42 @@ impl Loader<'_> {
     }
 
     /// The index files of a segment as far as they rise and lie within the data. Also sets its largest timestamp.
-    pub(super) fn read_index(&mut self, segment: &mut Segment) -> Result<MemoryIndex, LogError> {
-        let read = |suffix| {
-            let path = segment.files.path(suffix);
-            small_files::read_if_present(&*self.fs, &path)
-                .map(Option::unwrap_or_default)
-                .map_err(|cause| self.failed("reading of", &path, cause))
+    /// `None` if a file is missing or damaged.
+    pub(super) fn read_index(
+        &self,
+        segment: &mut Segment,
+    ) -> Result<Option<MemoryIndex>, LogError> {
+        let entry = self.evidence.entry(segment.base);
+        let read = |kind: IndexKind| -> Result<Option<Vec<u8>>, LogError> {
+            let bytes = segment.files.read_unchecked(kind).map_err(|cause| {
+                self.failed("reading of", &segment.files.path(kind.suffix()), cause)
+            })?;
+            let Some(checksum) = entry.map(|entry| entry.checksum(kind)) else { return Ok(bytes) };
+            Ok(bytes.and_then(|mut bytes| {
+                bytes.truncate(usize::try_from(checksum.len).ok()?);
+                checksum.matches(&bytes).then_some(bytes)
+            }))
         };
-        let mut points = offset_index::parse_rising(&read(INDEX_SUFFIX)?);
+        let [points, times, aborted] = IndexKind::ALL.map(read);
+        let (Some(points), Some(times), Some(aborted)) = (points?, times?, aborted?) else {
+            return Ok(None);
+        };
+        let Ok(aborted) = txn_index::parse(&aborted) else { return Ok(None) };
+        let mut points = offset_index::parse_rising(&points);
         points.retain(|point| point.position < segment.size);
-        let times = time_index::parse_rising(&read(TIME_INDEX_SUFFIX)?);
-        let aborted = txn_index::parse(&read(TXN_INDEX_SUFFIX)?).unwrap_or_else(|error| {
-            let path = segment.files.path(TXN_INDEX_SUFFIX);
-            tracing::warn!(path = %path.display(), %error, "rebuilding the transaction index");
-            self.txn_trusted.push((segment.base, segment.base));
-            Vec::new()
-        });
+        let times = time_index::parse_rising(&times);
         segment.max_timestamp = times.last().map(|entry| {
             (entry.timestamp, Offset(segment.base.0 + i64::from(entry.relative_offset)))
         });
         let points = points.into_iter().map(IndexPoint::from_file).collect();
-        Ok(MemoryIndex::of_files(points, times, aborted))
+        Ok(Some(MemoryIndex::of_files(points, times, aborted)))
     }
 
     /// Takes the time of a segment's first batch; refuses one that begins in a format which is not served.
-    fn read_first(&self, segment: &mut Segment) -> Result<(), LogError> {
+    /// Returns false if the segment does not start with a batch header.
+    fn read_first(&self, segment: &mut Segment) -> Result<bool, LogError> {
         if segment.size == 0 {
-            return Ok(());
+            return Ok(true);
         }
         let path = segment.files.path(LOG_SUFFIX);
         let step = || -> io::Result<Step> {
@@ -410,24 +553,39 @@ impl Loader<'_> {
             Step::OldMagic(magic) => Err(LogError::OldMagic { path, position: 0, magic }),
             Step::Batch(header) => {
                 segment.first_timestamp = Some(header.max_timestamp);
-                Ok(())
+                Ok(true)
             }
-            Step::Bad(_) | Step::End => Ok(()),
+            Step::Bad(_) | Step::End => Ok(false),
         }
     }
 
-    fn epochs(&self) -> Result<(Epochs, bool), LogError> {
-        let path = self.dir.join(EPOCH_CHECKPOINT);
-        let bytes = small_files::read_if_present(&*self.fs, &path)
-            .map_err(|cause| self.failed("reading of", &path, cause))?;
-        let Some(bytes) = bytes else { return Ok((Epochs::default(), true)) };
-        match epoch_checkpoint::parse(&bytes) {
-            Ok(entries) => Ok((Epochs::new(entries), false)),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "leader epochs are unreadable: taken from the batches");
-                Ok((Epochs::default(), true))
-            }
+    /// The leader epochs, and whether they differ from their file.
+    fn epochs(&self, segments: &[Segment]) -> Result<(Epochs, bool), LogError> {
+        let bytes = evidence::read(&*self.fs, &self.dir.join(EPOCH_CHECKPOINT))?;
+        let file = bytes.and_then(|bytes| epoch_checkpoint::parse(&bytes).ok());
+        if self.evidence.manifest.is_some() {
+            let entries = self.rules.epochs.clone();
+            let differs = file.as_ref() != Some(&entries);
+            return Ok((Epochs::new(entries), differs));
         }
+        if let Some(entries) = file {
+            return Ok((Epochs::new(entries), false));
+        }
+        let mut epochs = Epochs::default();
+        for segment in segments.iter().filter(|segment| segment.size > 0) {
+            let path = segment.files.path(LOG_SUFFIX);
+            let mut scan = || -> io::Result<()> {
+                let file = self.fs.open(&path, OpenMode::Read)?;
+                let mut verifier =
+                    Verifier::new(&*file, &segment.files, segment.extent(segment.end), 0);
+                while let Some(header) = verifier.next_batch()? {
+                    epochs.assign(header.partition_leader_epoch, header.base_offset);
+                }
+                Ok(())
+            };
+            scan().map_err(|cause| self.failed("reading of", &path, cause))?;
+        }
+        Ok((epochs, true))
     }
 
     pub(super) fn snapshots(&self) -> &BTreeSet<Offset> {
@@ -484,6 +642,11 @@ impl Loader<'_> {
             if at != last {
                 let index = segment.memory().map(|index| index.bytes(saved, counts));
                 if let Some(index) = index {
+                    let indexes = index.checksums(&segment.files);
+                    let indexes =
+                        indexes.map_err(|cause| self.failed("reading of", &self.dir, cause))?;
+                    let Segment { base, end, size, max_timestamp, .. } = *segment;
+                    self.entries.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
                     jobs::save_index(&segment.files, index)?;
                 }
                 segment.index = Index::of_files(counts);
@@ -530,92 +693,4 @@ impl Loader<'_> {
 /// The size in a list of one kind of files.
 fn size_of(list: &[(Offset, u64)], base: Offset) -> Option<u64> {
     list.binary_search_by_key(&base, |(base, _)| *base).ok().map(|at| list[at].1)
-}
-
-/// What a truncation does to the files; the log is then read anew.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Cut {
-    /// Everything at and above the offset goes.
-    To(Offset),
-    /// Everything goes; the log starts anew at the offset.
-    StartAt(Offset),
-}
-
-/// Cuts a log and reads it anew.
-pub(super) fn truncate(
-    fs: Arc<dyn FileSystem>,
-    dir: PathBuf,
-    config: &LogConfig,
-    mut args: OpenArgs,
-    cut: Cut,
-) -> Result<Loaded, DirectoryFailed> {
-    let dir: Arc<Path> = dir.into();
-    let mut loader = Loader {
-        fs: fs.clone(),
-        dir: dir.clone(),
-        config,
-        args,
-        report: RecoveryReport::default(),
-        txn_trusted: Vec::new(),
-        names: Unsynced::Files,
-        listing: Listing::default(),
-    };
-    let result = (|| {
-        loader.list()?;
-        let segments = loader.segments()?;
-        let offset = match cut {
-            Cut::To(offset) => offset,
-            Cut::StartAt(offset) => offset,
-        };
-        let all = matches!(cut, Cut::StartAt(_)) || segments.iter().all(|s| s.base >= offset);
-        let gone: Vec<Offset> = segments
-            .iter()
-            .filter(|segment| all || segment.base >= offset)
-            .map(|segment| segment.base)
-            // Newest first: what is left is one run of offsets.
-            .rev()
-            .collect();
-        jobs::mark_deleted(&*fs, &dir, &gone)?;
-        if !all {
-            let segment = &segments[segments.len() - gone.len() - 1];
-            if let Some(position) = loader.position_of(segment, offset)? {
-                let path = segment.files.path(LOG_SUFFIX);
-                let cut = || {
-                    let file = segment.files.open_log()?;
-                    file.set_len(position)?;
-                    file.sync_data()
-                };
-                cut().map_err(|cause| failed("cutting of", &path, cause))?;
-            }
-        }
-        let late: Vec<Offset> = loader
-            .snapshots()
-            .iter()
-            .copied()
-            .filter(|snapshot| all || *snapshot > offset)
-            .collect();
-        for snapshot in late {
-            loader.forget_snapshot(snapshot)?;
-        }
-        if matches!(cut, Cut::StartAt(_)) {
-            let path = dir.join(EPOCH_CHECKPOINT);
-            small_files::remove_if_present(&*fs, &path)
-                .map_err(|cause| failed("removal of", &path, cause))?;
-        }
-        jobs::remove_deleted(&*fs, &dir, &gone)?;
-        args.recovery_point = args.recovery_point.min(offset);
-        args.clean_shutdown = false;
-        if all {
-            args.log_start = offset;
-        }
-        load(fs.clone(), dir.clone(), config, args)
-    })();
-    result.map_err(|error| match error {
-        LogError::Directory(error) => error,
-        LogError::OldMagic { ref path, .. } => failed(
-            "reading of",
-            path,
-            io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
-        ),
-    })
 }

@@ -15,19 +15,24 @@ use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Times
 use super::ahead::Ahead;
 use super::clean::Compaction;
 use super::epochs::Epochs;
+use super::evidence::Evidence;
 use super::jobs::Unsynced;
-use super::load::{self, Cut, Loaded};
+use super::load::{self, Loaded};
 use super::producers::Producers;
 use super::read::{Boundary, Hints};
 use super::retention::Graveyard;
 use super::segment::{SavedEntries, Segment, SegmentFiles};
 use super::staging::Staging;
+use super::tracker::Tracker;
+use super::truncate::Cut;
 use super::{
     AppendError, DirectoryFailed, EpochEnd, LogConfig, LogError, OpenArgs, ProducerView,
     RecoveryReport,
 };
 use crate::disk::{FileRef, FileSystem};
+use crate::format::manifest::Offsets;
 use crate::format::producer_snapshot::ProducerEntry;
+use crate::mutation::Safeguard;
 
 /// Ticks between looks for idle files.
 const IDLE_TICKS: u32 = 120;
@@ -53,6 +58,8 @@ pub(super) enum Front {
 pub(super) struct PendingSave {
     pub(super) segment: Offset,
     pub(super) entries: SavedEntries,
+    pub(super) size: u32,
+    pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     pub(super) upto: Offset,
     pub(super) mark: u64,
     pub(super) snapshot: Vec<ProducerEntry>,
@@ -79,8 +86,16 @@ pub struct Log {
     /// `partition.metadata`, where it is to be written before the next append.
     pub(super) identity: Option<Vec<u8>>,
     pub(super) snapshots: BTreeSet<Offset>,
+    /// Maintains the manifest of a log that was opened through a log directory.
+    pub(super) tracker: Option<Arc<Tracker>>,
+    /// The manifest must be written before the next append.
+    pub(super) manifest_dirty: bool,
+    /// See [`crate::format::manifest::HeaderRules`].
+    pub(super) contiguous_from: Offset,
+    pub(super) epochs_from: Offset,
 
     pub(super) log_start: Offset,
+    pub(super) durable_log_start: Offset,
     pub(super) high_watermark: Offset,
     pub(super) written: Offset,
     pub(super) flushed: Offset,
@@ -104,6 +119,7 @@ pub struct Log {
     pub(super) graveyard: Graveyard,
     pub(super) compaction: Compaction,
     pub(super) cut: Option<Cut>,
+    pub(super) high_watermark_before_cut: Offset,
     pub(super) dead: Option<DirectoryFailed>,
 
     /// Where batches above the high watermark begin.
@@ -126,15 +142,29 @@ impl Log {
     /// `flushed` is where durable data is known to end, and the log asks by itself for the sync of the rest.
     ///
     /// # Errors
-    /// A failing disk, or a log of a format that is not served.
+    /// A failing disk, a log of a format that is not served, or damage to durable records
+    /// ([`DirectoryFailed::damage`]), in which case no record was changed.
     pub fn open(
         fs: Arc<dyn FileSystem>,
         dir: PathBuf,
         config: LogConfig,
         args: OpenArgs,
     ) -> Result<(Self, RecoveryReport), LogError> {
+        let evidence = Evidence::of_recovery_point(args.recovery_point, args.log_start);
+        Self::open_with(fs, dir, config, args, evidence, None)
+    }
+
+    /// As [`Log::open`]; `evidence` overrides the offsets in `args`.
+    pub(crate) fn open_with(
+        fs: Arc<dyn FileSystem>,
+        dir: PathBuf,
+        config: LogConfig,
+        args: OpenArgs,
+        evidence: Evidence,
+        tracker: Option<Arc<Tracker>>,
+    ) -> Result<(Self, RecoveryReport), LogError> {
         let dir: Arc<Path> = dir.into();
-        let loaded = load::load(fs.clone(), dir.clone(), &config, args)?;
+        let loaded = load::load(fs.clone(), dir.clone(), &config, args, evidence, tracker)?;
         let report = loaded.report.clone();
         Ok((Self::with(fs, dir, config, loaded, args.now)?, report))
     }
@@ -149,6 +179,7 @@ impl Log {
         let active = loaded.segments.last().expect("a log has a segment");
         let writing = (active.base, open_active(active)?);
         let end = active.end;
+        let tracker = active.files.tracker.clone();
         let durable = loaded.recovery_point;
         Ok(Self {
             fs,
@@ -164,6 +195,11 @@ impl Log {
             names: loaded.names,
             identity: None,
             snapshots: loaded.snapshots,
+            tracker,
+            manifest_dirty: loaded.manifest_dirty,
+            contiguous_from: loaded.contiguous_from,
+            epochs_from: loaded.epochs_from,
+            durable_log_start: loaded.log_start,
             log_start: loaded.log_start,
             high_watermark: loaded.log_start,
             written: end,
@@ -182,6 +218,7 @@ impl Log {
             graveyard: Graveyard::default(),
             compaction: Compaction::default(),
             cut: None,
+            high_watermark_before_cut: Offset(0),
             dead: None,
             boundaries: VecDeque::new(),
             hints: Hints::default(),
@@ -197,7 +234,7 @@ impl Log {
     pub(super) fn reload(&mut self, loaded: Loaded) -> Result<(), DirectoryFailed> {
         let high_watermark = self.high_watermark;
         let (fs, dir) = (self.fs.clone(), self.dir.clone());
-        let graveyard = std::mem::take(&mut self.graveyard);
+        let graveyard = std::mem::take(&mut self.graveyard).reloaded();
         let identity = self.identity.take();
         let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
         let new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
@@ -238,6 +275,28 @@ impl Log {
     #[must_use]
     pub fn log_start_offset(&self) -> Offset {
         self.log_start
+    }
+
+    /// The log start that survives a crash. A background job brings it up to the log start. For a
+    /// log opened without a log directory the caller stores the log start, and the two are equal.
+    #[must_use]
+    pub fn durable_log_start(&self) -> Offset {
+        if self.tracker.is_none() || Safeguard::CheckpointOrder.is_disabled() {
+            return self.log_start;
+        }
+        self.durable_log_start
+    }
+
+    /// Shares the offsets with the log directory, unless a truncation is lowering them.
+    pub(super) fn publish_offsets(&self) {
+        if let (Some(tracker), None) = (&self.tracker, self.cut) {
+            tracker.offsets.raise(Offsets {
+                log_start: self.durable_log_start,
+                flushed: self.flushed,
+                high_watermark: self.high_watermark,
+                first_dirty: self.first_dirty_offset().unwrap_or_default(),
+            });
+        }
     }
 
     /// Offset at which the first segment begins; below the log start after DeleteRecords.
@@ -365,6 +424,7 @@ impl Log {
             return;
         }
         self.high_watermark = offset;
+        self.publish_offsets();
         self.producers.high_watermark_moved(offset);
         while self.boundaries.front().is_some_and(|boundary| boundary.offset < offset) {
             self.boundaries.pop_front();
@@ -459,6 +519,7 @@ impl Log {
         self.sync_wanted = None;
         self.boundaries.clear();
         self.hints = Hints::default();
+        self.high_watermark_before_cut = self.high_watermark_before_cut.max(self.high_watermark);
         self.high_watermark = self.high_watermark.min(offset).max(self.log_start);
         self.cut = Some(cut);
     }
@@ -472,7 +533,8 @@ impl Log {
     }
 
     pub(super) fn new_segment(&self, base: Offset, now: Timestamp) -> Segment {
-        let files = SegmentFiles::new(self.fs.clone(), self.dir.clone(), base);
+        let files =
+            SegmentFiles::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone());
         let mut segment = Segment::new(files, now);
         // Spreads the rolls of partitions that began together; the same on every replica and every run.
         if self.config.segment_jitter_ms > 0 {

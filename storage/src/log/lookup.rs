@@ -9,22 +9,24 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::jobs::failed;
 use super::log::Log;
-use super::scan::{Scanner, Step};
+use super::reindex::IndexKind;
 use super::segment::{Segment, SegmentFiles};
-use super::{Lookup, ReadError, TimestampOffset};
-use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX};
+use super::verify::{Extent, Verifier};
+use super::{Damage, Lookup, ReadError, TimestampOffset};
+use crate::format::names::LOG_SUFFIX;
 use crate::format::{offset_index, time_index};
-use crate::small_files;
 
 /// Most bytes that a batch may decompress to when it is searched.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+/// Bytes read at a time. The index usually points close to the record.
+const WINDOW_BYTES: usize = 32 << 10;
 
 /// A segment as it was when the job was made.
 #[derive(Debug)]
 struct View {
     files: Arc<SegmentFiles>,
     base: Offset,
-    written: u32,
+    extent: Extent,
     max_timestamp: Option<(Timestamp, Offset)>,
     /// Where to begin, when the indexes are in memory.
     start: Option<u32>,
@@ -57,7 +59,7 @@ impl Log {
                 (Lookup::MaxTimestamp, Some(_)) => true,
                 (_, None) => false,
             })
-            .map(|segment| View::of(segment, lookup))
+            .map(|segment| View::of(segment, lookup, self.written))
             .collect();
         if lookup == Lookup::MaxTimestamp {
             // The largest first, of equal ones the oldest: mostly the first segment answers.
@@ -70,7 +72,7 @@ impl Log {
 }
 
 impl View {
-    fn of(segment: &Segment, lookup: Lookup) -> Self {
+    fn of(segment: &Segment, lookup: Lookup, log_end: Offset) -> Self {
         let start = segment.memory().map(|index| {
             let relative = match lookup {
                 Lookup::AtLeast(target) => {
@@ -86,7 +88,7 @@ impl View {
         Self {
             files: segment.files.clone(),
             base: segment.base,
-            written: segment.written,
+            extent: segment.extent(log_end),
             max_timestamp: segment.max_timestamp,
             start,
         }
@@ -94,13 +96,10 @@ impl View {
 
     /// Where to begin, from the index files: a wrong answer of theirs costs time, not truth, as 0 is right always.
     fn start_from_files(&self, lookup: Lookup) -> io::Result<u32> {
-        let read = |suffix| {
-            small_files::read_if_present(&*self.files.fs, &self.files.path(suffix))
-                .map(Option::unwrap_or_default)
-        };
+        let read = |kind| self.files.read_index(kind);
         let relative = match lookup {
             Lookup::AtLeast(target) => {
-                let times = time_index::parse_rising(&read(TIME_INDEX_SUFFIX)?);
+                let times = time_index::parse_rising(&read(IndexKind::Time)?);
                 let after = times.partition_point(|entry| entry.timestamp < target);
                 after.checked_sub(1).map_or(0, |at| times[at].relative_offset)
             }
@@ -108,7 +107,7 @@ impl View {
                 .max_timestamp
                 .map_or(0, |(_, offset)| u32::try_from(offset.0 - self.base.0).unwrap_or(0)),
         };
-        let points = offset_index::parse_rising(&read(INDEX_SUFFIX)?);
+        let points = offset_index::parse_rising(&read(IndexKind::Offset)?);
         if self.files.is_pinned() {
             // Compaction is about to put another segment in its place, or has: the files may be that one's.
             return Ok(0);
@@ -213,28 +212,18 @@ impl LookupJob {
     ) -> Result<Option<TimestampOffset>, ReadError> {
         let mut walk = || -> io::Result<Option<TimestampOffset>> {
             let file = view.files.open_log()?;
-            let mut scanner = Scanner::headers(&*file, u64::from(start), u64::from(view.written));
-            loop {
-                match scanner.step()? {
-                    Step::Batch(header) if header.base_offset >= self.end => return Ok(None),
-                    Step::Batch(header) if header.last_offset() < self.log_start => {}
-                    Step::Batch(header) => {
-                        let mut bytes = || scanner.last_batch(usize::MAX).map(Bytes::from);
-                        let found = visit(&header, &mut bytes)?;
-                        if found.is_some() {
-                            return Ok(found);
-                        }
-                    }
-                    Step::End => return Ok(None),
-                    Step::Bad(reason) => {
-                        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-                    }
-                    Step::OldMagic(magic) => {
-                        let reason = format!("a batch of magic {magic}");
-                        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-                    }
+            let mut verifier = Verifier::new(&*file, &view.files, view.extent, u64::from(start))
+                .with_window(WINDOW_BYTES);
+            let mut found = None;
+            while found.is_none()
+                && let Some(header) = verifier.next_batch()?
+                && header.base_offset < self.end
+            {
+                if header.last_offset() >= self.log_start {
+                    found = visit(&header, &mut || Ok(Bytes::copy_from_slice(verifier.bytes())))?;
                 }
             }
+            verifier.finish().map(|_| found)
         };
         walk().map_err(|cause| of_disk(view, cause))
     }
@@ -271,7 +260,9 @@ impl LookupJob {
 
 fn of_disk(view: &View, cause: io::Error) -> ReadError {
     let path = view.files.path(LOG_SUFFIX);
-    if cause.kind() == io::ErrorKind::InvalidData {
+    let cause = view.files.explain(cause);
+    let is_damage = view.files.tracker.is_some() && Damage::of(&cause).is_some();
+    if cause.kind() == io::ErrorKind::InvalidData && !is_damage {
         return ReadError::Corrupt(format!("{}: {cause}", path.display()));
     }
     ReadError::Directory(failed("search of", &path, cause))

@@ -13,6 +13,7 @@ mod clean;
 mod config;
 mod epochs;
 mod error;
+pub(crate) mod evidence;
 mod io;
 mod jobs;
 mod load;
@@ -22,23 +23,29 @@ mod lookup;
 mod producers;
 mod read;
 mod recover;
+mod reindex;
 mod retention;
 mod scan;
+mod scrub;
 mod segment;
 mod staging;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracker;
+pub(crate) mod truncate;
 mod types;
+mod verify;
 mod work;
 mod zeros;
 
 pub use beginnings::Beginning;
 pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace};
 pub use config::{CleanupPolicy, Durability, LogConfig};
-pub use error::{AppendError, DirectoryFailed, LogError, ReadError};
+pub use error::{AppendError, Damage, DirectoryFailed, LogError, ReadError};
 pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::Log;
 pub use lookup::LookupJob;
+pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,

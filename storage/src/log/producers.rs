@@ -349,15 +349,21 @@ impl Producers {
         })
     }
 
+    /// Whether there is room for an older batch of this producer.
+    pub(super) fn lacks_older(&self, header: &BatchHeader) -> bool {
+        self.producers.get(&header.producer_id).is_some_and(|producer| {
+            producer.epoch == header.producer_epoch
+                && (1..WINDOW).contains(&producer.count)
+                && header.last_offset() < producer.window[0].base_offset()
+        })
+    }
+
     /// Adds a batch that is older than all that is remembered of its producer, newest such first. Snapshots hold only the
     /// last batch of each, yet a client may resend any of five.
     pub(super) fn remember_older(&mut self, header: &BatchHeader) {
-        if let Some(producer) = self.producers.get_mut(&header.producer_id)
-            && producer.epoch == header.producer_epoch
-            && producer.count > 0
-            && producer.count < WINDOW
+        if self.lacks_older(header)
+            && let Some(producer) = self.producers.get_mut(&header.producer_id)
             && let Some(last_sequence) = header.last_sequence()
-            && header.last_offset() < producer.window[0].base_offset()
         {
             producer.window.copy_within(..WINDOW - 1, 1);
             producer.window[0] = PastBatch {

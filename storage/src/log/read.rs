@@ -6,6 +6,8 @@
 //! the page cache.
 
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
 
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
@@ -14,7 +16,7 @@ use super::io::{ColdFile, ColdPart};
 use super::jobs::failed;
 use super::log::Log;
 use super::segment::{Index, Segment};
-use super::{AbortedTransaction, Cold, LogSlice, ReadError};
+use super::{AbortedTransaction, Cold, Damage, DirectoryFailed, LogSlice, ReadError};
 use crate::disk::FileRef;
 use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
@@ -129,6 +131,7 @@ impl Log {
             next =
                 point.base_relative().map(|relative| Offset(segment.base.0 + i64::from(relative)));
         }
+        require_verified(segment, self.written, found.position..found.position + u64::from(len))?;
         if let Some(next) = next
             && (segment.end > next || at + 1 == self.segments.len())
         {
@@ -136,6 +139,23 @@ impl Log {
             self.hints.put(from, Boundary { offset: next, segment: segment.base, position });
         }
         Ok(LogSlice { file, pos: found.position, len, first_batch_size })
+    }
+
+    /// The work that reads and verifies a slice that is not in the page cache.
+    #[must_use]
+    pub fn cold_slice(&self, slice: &LogSlice) -> Cold {
+        let holds = |segment: &&Segment| segment.files.is_log(&slice.file);
+        match self.segments.iter().rfind(holds).filter(|_| self.tracker.is_some()) {
+            Some(segment) => evicted(segment, self.written, slice.pos, slice.len),
+            None => Cold::Range { file: Arc::clone(&slice.file), pos: slice.pos, len: slice.len },
+        }
+    }
+
+    /// The failure behind an error of [`Cold::warm`]. `None` if the log no longer has the segment,
+    /// in which case the read can be retried.
+    #[must_use]
+    pub fn read_failure(&self, cause: io::Error) -> Option<DirectoryFailed> {
+        (cause.kind() != io::ErrorKind::NotFound).then(|| failed("reading of", &self.dir, cause))
     }
 
     fn empty_slice(&self) -> LogSlice {
@@ -149,7 +169,8 @@ impl Log {
             && hint.position < self.segments[at].written
         {
             let file = log_file(&self.segments[at])?;
-            let found = header_at(&self.segments[at], &file, u64::from(hint.position))?;
+            let found =
+                header_at(&self.segments[at], self.written, &file, u64::from(hint.position))?;
             if found.header.base_offset <= offset && offset <= found.header.last_offset() {
                 return Ok(Some((at, file, found)));
             }
@@ -162,7 +183,7 @@ impl Log {
             }
             let file = log_file(segment)?;
             let start = floor_position(segment, offset)?;
-            if let Some(found) = walk(segment, &file, start, offset)? {
+            if let Some(found) = walk(segment, self.written, &file, start, offset)? {
                 return Ok(Some((at, file, found)));
             }
             // Compaction may have taken the last records of a segment: the next one goes on.
@@ -191,7 +212,7 @@ impl Log {
             return Ok(Some(u64::from(hint.position)));
         }
         let start = floor_position(segment, end)?;
-        Ok(walk(segment, file, start, end)?.map(|found| found.position))
+        Ok(walk(segment, self.written, file, start, end)?.map(|found| found.position))
     }
 
     /// Aborted transactions that have records between `from` and `end`, for Fetch with READ_COMMITTED. Never blocks.
@@ -209,7 +230,7 @@ impl Log {
             let on_disk;
             let aborted = match &segment.index {
                 Index::Memory(index) => index.aborted.as_slice(),
-                Index::Files { aborted: 0, .. } => &[],
+                Index::Files { .. } if !segment.has_aborted_file() => &[],
                 Index::Files { .. } => {
                     on_disk =
                         segment.files.aborted().ok_or_else(|| cold(segment, ColdPart::Aborted))?;
@@ -249,9 +270,23 @@ fn floor_position(segment: &Segment, offset: Offset) -> Result<u64, ReadError> {
         }
         Index::Files { points: 0, .. } => Ok(0),
         Index::Files { points, .. } => {
-            let file = segment.files.index().ok_or_else(|| cold(segment, ColdPart::Index))?;
-            search_index(segment, &file, *points, relative)
+            let (file, points) =
+                segment.files.index(*points).ok_or_else(|| cold(segment, ColdPart::Index))?;
+            match search_index(segment, &file, points, relative) {
+                // The file changed or has left the page cache. Reopening verifies it.
+                Err(error) if needs_reopening(&error) && segment.files.close_index() => {
+                    Err(cold(segment, ColdPart::Index))
+                }
+                found => found,
+            }
         }
+    }
+}
+
+fn needs_reopening(error: &ReadError) -> bool {
+    match error {
+        ReadError::Directory(failure) => failure.damage().is_some(),
+        error => matches!(error, ReadError::Cold(_)),
     }
 }
 
@@ -288,12 +323,13 @@ fn search_index(
             position = u64::from(entry.position);
         }
     }
-    Ok(position.min(u64::from(segment.written)))
+    Ok(if position < u64::from(segment.written) { position } else { 0 })
 }
 
 /// Walks headers from `position` to the batch that holds or follows `offset`.
 fn walk(
     segment: &Segment,
+    log_end: Offset,
     file: &FileRef,
     mut position: u64,
     offset: Offset,
@@ -302,11 +338,12 @@ fn walk(
     let mut buffer = [0; WALK_BYTES];
     let (mut start, mut len) = (0u64, 0usize);
     while position + BATCH_OVERHEAD_BYTES as u64 <= end {
+        require_verified(segment, log_end, position..position + 1)?;
         let inside =
             position >= start && position + BATCH_OVERHEAD_BYTES as u64 <= start + len as u64;
         if !inside {
             len = usize::try_from(end - position).unwrap_or(WALK_BYTES).min(WALK_BYTES);
-            read_nowait(segment, file, LOG_SUFFIX, &mut buffer[..len], position)?;
+            read_batches(segment, log_end, file, &mut buffer[..len], position)?;
             start = position;
         }
         let at = usize::try_from(position - start).unwrap_or(len);
@@ -319,17 +356,20 @@ fn walk(
     Ok(None)
 }
 
-fn header_at(segment: &Segment, file: &FileRef, position: u64) -> Result<Found, ReadError> {
+fn header_at(
+    segment: &Segment,
+    log_end: Offset,
+    file: &FileRef,
+    position: u64,
+) -> Result<Found, ReadError> {
+    require_verified(segment, log_end, position..position + 1)?;
     let mut bytes = [0; BATCH_OVERHEAD_BYTES];
-    read_nowait(segment, file, LOG_SUFFIX, &mut bytes, position)?;
+    read_batches(segment, log_end, file, &mut bytes, position)?;
     Ok(Found { position, header: parse_header(segment, &bytes, position)? })
 }
 
 fn parse_header(segment: &Segment, bytes: &[u8], position: u64) -> Result<BatchHeader, ReadError> {
-    let corrupt = |what: String| {
-        let path = segment.files.path(LOG_SUFFIX);
-        ReadError::Corrupt(format!("{} at {position}: {what}", path.display()))
-    };
+    let corrupt = |what| corrupt(segment, LOG_SUFFIX, position, what);
     let header = BatchHeader::parse(bytes).map_err(|error| corrupt(error.to_string()))?;
     let in_segment = header.base_offset >= segment.base
         && header.last_offset_delta >= 0
@@ -338,6 +378,55 @@ fn parse_header(segment: &Segment, bytes: &[u8], position: u64) -> Result<BatchH
         return Err(corrupt(format!("batch of offset {} does not fit", header.base_offset)));
     }
     Ok(header)
+}
+
+fn corrupt(segment: &Segment, suffix: &str, position: u64, what: String) -> ReadError {
+    let path = segment.files.path(suffix);
+    if segment.files.tracker.is_none() || segment.files.is_obsolete() {
+        return ReadError::Corrupt(format!("{} at {position}: {what}", path.display()));
+    }
+    ReadError::Directory(Damage::new(path, position, what).into())
+}
+
+fn verification(segment: &Segment, log_end: Offset, from: u64, upto: u64) -> Cold {
+    let upto = upto.max(from + u64::from(COLD_BYTES));
+    let what = ColdPart::Batches { extent: segment.extent(log_end), from, upto };
+    Cold::Open(ColdFile { files: segment.files.clone(), what })
+}
+
+/// Some clients do not check CRCs, so the broker verifies what it has not just written itself.
+fn require_verified(
+    segment: &Segment,
+    log_end: Offset,
+    range: Range<u64>,
+) -> Result<(), ReadError> {
+    match segment.files.first_unverified(&range) {
+        Some(from) => Err(ReadError::Cold(verification(segment, log_end, from, range.end))),
+        None => Ok(()),
+    }
+}
+
+/// The batch at `position` has left the page cache. The rest of the segment is distrusted too,
+/// because readahead will bring it back before a reader can notice.
+fn evicted(segment: &Segment, log_end: Offset, position: u64, len: u32) -> Cold {
+    segment.files.edit_unverified(|ranges| ranges.insert(position..u64::from(segment.written)));
+    verification(segment, log_end, position, position + u64::from(len))
+}
+
+/// Fills `bytes` from the batch at `position` on.
+fn read_batches(
+    segment: &Segment,
+    log_end: Offset,
+    file: &FileRef,
+    bytes: &mut [u8],
+    position: u64,
+) -> Result<(), ReadError> {
+    match read_nowait(segment, file, LOG_SUFFIX, bytes, position) {
+        Err(ReadError::Cold(_)) if segment.files.tracker.is_some() => {
+            Err(ReadError::Cold(evicted(segment, log_end, position, 0)))
+        }
+        read => read,
+    }
 }
 
 /// Fills `bytes` from the page cache.
@@ -350,11 +439,9 @@ fn read_nowait(
 ) -> Result<(), ReadError> {
     match file.read_at_nowait(bytes, position) {
         Ok(count) if count == bytes.len() => Ok(()),
-        Ok(count) => Err(ReadError::Corrupt(format!(
-            "{} ends at {}",
-            segment.files.path(suffix).display(),
-            position + count as u64
-        ))),
+        Ok(count) => {
+            Err(corrupt(segment, suffix, position + count as u64, "the file ends here".into()))
+        }
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(ReadError::Cold(Cold::Range { file: file.clone(), pos: position, len: COLD_BYTES }))
         }

@@ -7,13 +7,15 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::epochs::Epochs;
 use super::jobs;
-use super::load::Loader;
+use super::load::{Loader, damaged};
 use super::producers::{Producers, heard_before};
 use super::scan::{Scanner, Step, find_batch};
 use super::segment::{Index, MemoryIndex, Segment};
-use super::{Durability, LogError};
-use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, TXN_INDEX_SUFFIX};
-use crate::format::{marker, offset_index, producer_snapshot, txn_index};
+use super::verify::{self, Extent, Verifier};
+use super::{Damage, Durability, LogError};
+use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX};
+use crate::format::{marker, offset_index, producer_snapshot};
+use crate::mutation::Safeguard;
 use crate::small_files;
 
 /// Data before a snapshot that is looked through for older batches of its producers.
@@ -22,6 +24,8 @@ const WARM_BYTES: u64 = 4 << 20;
 const ENTRIES_VERIFIED: usize = 64;
 /// Largest transaction marker that is read; real ones have 78 bytes.
 const MARKER_BYTES_MAX: usize = 4096;
+/// An active segment up to this size is verified completely at every start: readahead fetches it anyway.
+const SMALL_SEGMENT_BYTES: u32 = 128 << 10;
 
 impl Loader<'_> {
     /// Verifies the segments from number `from` on, and cuts the log where it ends. Gives the offset from which on data was
@@ -43,11 +47,12 @@ impl Loader<'_> {
             if at == from && position == 0 {
                 trusted = base;
             }
-            if !self.trusts_cache() && position < u64::from(segment.written) {
+            let trusts_cache = self.trusts_cache() && !self.is_suspect(segment);
+            if !trusts_cache && position < u64::from(segment.written) {
                 self.uncache(segment, position)?;
             }
             self.txn_trusted.push((base, if at == from { trusted } else { base }));
-            let bad = self.scan(segment, position)?;
+            let bad = self.scan(segment, position, next_base, trusts_cache)?;
             if at != last || bad.is_some() {
                 segment.add_last_time();
                 self.report.rebuilt_indexes += 1;
@@ -60,7 +65,18 @@ impl Loader<'_> {
             let is_whole = segment.size == segment.written
                 && (self.args.in_cache
                     || next_base.is_some_and(|next| self.snapshots().contains(&next)));
-            let hole = is_short && !is_whole && !self.config.cleanup_policy.compact;
+            let hole = match next_base {
+                Some(next) if self.evidence.manifest.is_some() => {
+                    !self.rules.may_follow(segment.end, next)
+                        || (is_short && segment.size < segment.written)
+                }
+                _ => is_short && !is_whole && !self.config.cleanup_policy.compact,
+            };
+            if let Some(reason) = &bad {
+                self.require_torn(segment, reason)?;
+            } else if hole || at == last {
+                self.require_end(segment)?;
+            }
             if bad.is_none() && segment.size < segment.written {
                 jobs::cut(&segment.files, u64::from(segment.size))?;
                 segment.written = segment.size;
@@ -78,6 +94,52 @@ impl Loader<'_> {
             break;
         }
         Ok(trusted)
+    }
+
+    /// Fails unless an unfinished write explains the invalid bytes after the verified batches.
+    fn require_torn(&self, segment: &Segment, reason: &str) -> Result<(), LogError> {
+        let (path, position) = (segment.files.path(LOG_SUFFIX), u64::from(segment.size));
+        let was_complete = || {
+            let file = segment.files.open_log()?;
+            verify::was_written_completely(&*file, position)
+        };
+        let is_damage = self.must_be_whole
+            || self.evidence.is_short(segment.end)
+            || self.evidence.suspect == Some((segment.base, position))
+            || (self.args.in_cache
+                && self.tracker.is_some()
+                && was_complete().map_err(|cause| self.failed("reading of", &path, cause))?);
+        if is_damage && !Safeguard::DamageDetection.is_disabled() {
+            return Err(damaged(Damage::new(path, position, reason)));
+        }
+        Ok(())
+    }
+
+    /// Verifies the batches whose headers gave a segment its end and its largest timestamp. Returns
+    /// false if the segment must be scanned from its start.
+    pub(super) fn verify_tail(&mut self, segment: &Segment) -> Result<bool, LogError> {
+        let Segment { base, end, size, .. } = *segment;
+        let entry = self.evidence.entry(base);
+        if entry.is_some_and(|entry| (entry.end, entry.size) != (end, size)) {
+            return Ok(false);
+        }
+        let last = segment.memory().and_then(|index| index.points.last());
+        let start = last.filter(|_| size > SMALL_SEGMENT_BYTES).map_or(0, |it| it.position.into());
+        let verified = segment.files.open_log().and_then(|file| {
+            Verifier::new(&*file, &segment.files, Extent { base, end, size }, start)
+                .run_to(u64::MAX)
+        });
+        match verified {
+            Ok(upto) => segment.files.edit_unverified(|ranges| ranges.remove(&(start..upto))),
+            Err(error) if Damage::of(&error).is_some() => return Ok(false),
+            Err(cause) => {
+                return Err(self.failed("reading of", &segment.files.path(LOG_SUFFIX), cause));
+            }
+        }
+        // An entry without checksums describes a sealed segment, which this one no longer is.
+        let entry = entry.filter(|entry| entry.indexes.iter().all(|index| index.crc.is_some()));
+        self.entries.extend(entry.map(|entry| (base, entry)));
+        Ok(true)
     }
 
     /// Whether what stands in the page cache counts, be it on the disk or not.
@@ -137,11 +199,16 @@ impl Loader<'_> {
     fn trust_until(&mut self, segment: &mut Segment, point: Offset) -> Result<u64, LogError> {
         let base = segment.base;
         let before = |relative: u32| base.0 + i64::from(relative) < point.0;
-        let mut index = self.read_index(segment)?;
+        if point <= base || self.is_suspect(segment) {
+            return Ok(0);
+        }
+        let Some(mut index) = self.read_index(segment)? else { return Ok(0) };
         index.points.retain(|entry| before(entry.last_relative));
         index.times.retain(|entry| before(entry.relative_offset));
         index.aborted.retain(|entry| entry.last_offset < point);
-        self.verify_ends(segment, &mut index)?;
+        if self.evidence.entry(base).is_none() {
+            self.verify_ends(segment, &mut index)?;
+        }
         index.saved = index.counts();
         let start = index.points.last().map_or(0, |entry| entry.position);
         segment.max_timestamp = index
@@ -167,7 +234,7 @@ impl Loader<'_> {
                         segment.end = end;
                         return Ok(Some(position));
                     }
-                    Step::End if end >= point => {
+                    Step::End | Step::Bad(_) if end >= point => {
                         segment.end = end;
                         return Ok(Some(position));
                     }
@@ -180,7 +247,7 @@ impl Loader<'_> {
         segment.size = u32::try_from(position).unwrap_or(u32::MAX);
         segment.since_index = position - u64::from(start);
         segment.first_timestamp = self.first_timestamp(segment)?;
-        Ok(position)
+        Ok(if self.verify_tail(segment)? { position } else { 0 })
     }
 
     /// Drops index entries that the data does not bear out. Entries before the recovery point are durable, but behind them
@@ -248,10 +315,12 @@ impl Loader<'_> {
 
     /// Verifies the batches of a segment from `position` on and indexes them; why it stopped before the end. At position
     /// 0 the indexes begin anew. Afterwards the segment's size and end are those of what was verified.
-    pub(super) fn scan(
+    fn scan(
         &mut self,
         segment: &mut Segment,
         position: u64,
+        next_base: Option<Offset>,
+        is_cache_trusted: bool,
     ) -> Result<Option<String>, LogError> {
         if position == 0 {
             segment.index = Index::Memory(MemoryIndex::default());
@@ -264,7 +333,9 @@ impl Loader<'_> {
         let path = segment.files.path(LOG_SUFFIX);
         let total = u64::from(segment.written);
         let interval = self.config.index_interval_bytes;
-        let is_cache_trusted = self.trusts_cache();
+        let span = segment.base..next_base.unwrap_or(Offset(i64::MAX));
+        // Where the previous batch would end had it not followed a gap.
+        let mut gapless_end = segment.end;
         let mut old_magic = None;
         let mut scan = || -> io::Result<Option<String>> {
             let file = segment.files.open_log()?;
@@ -276,14 +347,19 @@ impl Loader<'_> {
             loop {
                 match scanner.step()? {
                     Step::Batch(header) => {
-                        if header.base_offset < segment.end
-                            || header.last_offset().0 - segment.base.0 > i64::from(i32::MAX)
-                        {
-                            return Ok(Some(format!(
-                                "offset {} after {}",
-                                header.base_offset, segment.end
-                            )));
+                        if let Err(reason) = self.rules.check(&header, segment.end, &span) {
+                            if (gapless_end..segment.end).contains(&header.base_offset)
+                                && self.evidence.is_short(Offset(gapless_end.0 - 1))
+                            {
+                                // The gap was no gap: the previous batch has a wrong base offset.
+                                return Err(
+                                    Damage::new(path.clone(), segment.size.into(), reason).into()
+                                );
+                            }
+                            return Ok(Some(reason));
                         }
+                        gapless_end =
+                            Offset(segment.end.0 + i64::from(header.last_offset_delta) + 1);
                         segment.add(&header, interval);
                     }
                     Step::End => return Ok(None),
@@ -299,40 +375,10 @@ impl Loader<'_> {
         if let Some((position, magic)) = old_magic {
             return Err(LogError::OldMagic { path, position, magic });
         }
+        let verified_from = if is_cache_trusted { u64::from(segment.size) } else { position };
+        segment.files.edit_unverified(|ranges| ranges.remove(&(verified_from..u64::MAX)));
         self.report.scanned_bytes += u64::from(segment.size) - position;
         Ok(bad)
-    }
-
-    /// Verifies a whole sealed segment and makes its indexes anew.
-    pub(super) fn rebuild(&mut self, segment: &mut Segment) -> Result<(), LogError> {
-        let end = segment.end;
-        let bad = self.scan(segment, 0)?;
-        if let Some(bad) = bad {
-            // Below the recovery point nothing is cut: the data was durable, so this is damage, for readers to see.
-            tracing::error!(
-                path = %segment.files.path(LOG_SUFFIX).display(),
-                position = segment.size,
-                bad,
-                "damaged data"
-            );
-            segment.size = segment.written;
-        }
-        segment.end = end;
-        segment.add_last_time();
-        let path = segment.files.path(TXN_INDEX_SUFFIX);
-        let bytes = small_files::read_if_present(&*self.fs, &path)
-            .map_err(|cause| self.failed("reading of", &path, cause))?;
-        match txn_index::parse(&bytes.unwrap_or_default()) {
-            Ok(aborted) => {
-                if let Some(index) = segment.memory_mut() {
-                    index.saved.aborted = aborted.len();
-                    index.aborted = aborted;
-                }
-            }
-            Err(_) => self.txn_trusted.push((segment.base, segment.base)),
-        }
-        self.report.rebuilt_indexes += 1;
-        Ok(())
     }
 
     /// The producers at the log end: the newest snapshot and what came after it. Also completes the transaction indexes
@@ -404,6 +450,11 @@ impl Loader<'_> {
         let path = segment.files.path(LOG_SUFFIX);
         let mut replay = || -> io::Result<()> {
             let file = segment.files.open_log()?;
+            if from.max(segment.base) < trusted {
+                // Recovery has not scanned these batches.
+                let extent = segment.extent(segment.end);
+                Verifier::new(&*file, &segment.files, extent, 0).run_to(u64::MAX)?;
+            }
             let mut scanner = Scanner::headers(&*file, start, u64::from(segment.size));
             while let Step::Batch(header) = scanner.step()? {
                 *epochs_dirty |= epochs.assign(header.partition_leader_epoch, header.base_offset);
@@ -417,6 +468,10 @@ impl Loader<'_> {
                     continue;
                 }
                 let bytes = scanner.last_batch(MARKER_BYTES_MAX)?;
+                if bytes.len() == header.batch_size() && !header.crc_matches(&bytes) {
+                    let reason = "the checksum of a transaction marker does not match";
+                    return Err(Damage::new(path.clone(), scanner.last_position(), reason).into());
+                }
                 let marker = marker::parse(&header, &bytes).map_err(|error| {
                     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
                 })?;
@@ -445,7 +500,7 @@ impl Loader<'_> {
             return Ok(());
         };
         let path = segment.files.path(LOG_SUFFIX);
-        let mut headers: Vec<BatchHeader> = Vec::new();
+        let mut headers: Vec<(u64, BatchHeader)> = Vec::new();
         let mut walk = || -> io::Result<()> {
             let points = match segment.memory() {
                 Some(index) => index.points.iter().map(|p| (p.last_relative, p.position)).collect(),
@@ -474,16 +529,22 @@ impl Loader<'_> {
                     break;
                 }
                 if header.producer().is_some() && !header.attributes.is_control() {
-                    headers.push(header);
+                    headers.push((scanner.last_position(), header));
                 }
+            }
+            for (position, header) in headers.iter().rev() {
+                if !producers.lacks_older(header) {
+                    continue;
+                }
+                let extent = segment.extent(segment.end);
+                Verifier::new(&*file, &segment.files, extent, *position)
+                    .with_window(0)
+                    .run_to(position + 1)?;
+                producers.remember_older(header);
             }
             Ok(())
         };
-        walk().map_err(|cause| self.failed("reading of", &path, cause))?;
-        for header in headers.iter().rev() {
-            producers.remember_older(header);
-        }
-        Ok(())
+        walk().map_err(|cause| self.failed("reading of", &path, cause))
     }
 }
 

@@ -33,6 +33,11 @@ impl Graveyard {
         !self.fresh.is_empty() || !self.in_job.is_empty()
     }
 
+    /// A reloaded log has the segments again that were not renamed yet.
+    pub(super) fn reloaded(self) -> Self {
+        Self { fresh: Vec::new(), ..self }
+    }
+
     pub(super) fn job_done(&mut self) {
         let bases = std::mem::take(&mut self.in_job);
         if self.renaming {
@@ -132,6 +137,7 @@ impl Log {
                 bytes = segment.written,
                 "segment deleted by retention"
             );
+            segment.files.retire();
             self.size_bytes -= u64::from(segment.written);
             self.snapshots.remove(&segment.base);
             self.graveyard.fresh.push(segment.base);
@@ -141,6 +147,18 @@ impl Log {
             self.log_start = first;
             self.epochs_dirty |= self.epochs.truncate_start(first);
         }
+    }
+
+    /// The job that makes the log start durable. It runs before segments below it are deleted.
+    pub(super) fn log_start_job(&self) -> Option<LogJob> {
+        if self.durable_log_start >= self.log_start {
+            return None;
+        }
+        let tracker = self.tracker.clone()?;
+        let (log_start, first_segment) = (self.log_start, self.first_segment_offset());
+        Some(LogJob::new("log start", Slot::Back, move || {
+            tracker.save_log_start(log_start, first_segment).map(|()| Outcome::LogStart(log_start))
+        }))
     }
 
     /// The next job on deleted files.

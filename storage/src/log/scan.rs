@@ -59,6 +59,11 @@ impl<'a> Scanner<'a> {
         Self::new(file, position, end, u64::MAX)
     }
 
+    /// Reads the one header at `position`, without reading ahead.
+    pub(super) fn header_at(file: &'a dyn File, position: u64, end: u64) -> io::Result<Step> {
+        Self { last_size: usize::MAX, ..Self::headers(file, position, end) }.step()
+    }
+
     /// Walks whole batches, verifying checksums.
     pub(super) fn whole(file: &'a dyn File, position: u64, end: u64) -> Self {
         Self::new(file, position, end, 0)

@@ -1,14 +1,20 @@
 //! One segment: a run of batches in a `.log` file, its indexes, and what the log must know of it without reading.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogConfig;
+use super::reindex::IndexKind;
+use super::tracker::Tracker;
+use super::verify::{Extent, Unverified};
 use crate::disk::{FileRef, FileSystem, OpenMode};
+use crate::durable_offsets::lock;
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TXN_INDEX_SUFFIX};
 use crate::format::time_index::{self, TimeIndexEntry};
 use crate::format::txn_index::{self, AbortedTxn};
@@ -275,6 +281,17 @@ impl Segment {
         }
     }
 
+    /// The part that readers can see in a log that is written up to `log_end`.
+    pub(super) fn extent(&self, log_end: Offset) -> Extent {
+        Extent { base: self.base, end: self.end.min(log_end).max(self.base), size: self.written }
+    }
+
+    /// Whether the transaction index file of a sealed segment has entries.
+    pub(super) fn has_aborted_file(&self) -> bool {
+        matches!(self.index, Index::Files { aborted: 1.., .. })
+            || self.files.rebuilt().is_some_and(|entries| entries.aborted > 0)
+    }
+
     /// `offset` counted from the base, at least 0.
     pub(super) fn relative(&self, offset: Offset) -> u32 {
         u32::try_from((offset.0 - self.base.0).max(0)).unwrap_or(u32::MAX)
@@ -358,7 +375,15 @@ pub(super) struct SegmentFiles {
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) dir: Arc<Path>,
     pub(super) base: Offset,
+    pub(super) tracker: Option<Arc<Tracker>>,
     open: Mutex<Open>,
+    unverified: Mutex<Unverified>,
+    /// The end of the last unverified range, so that reads of the tail take no lock.
+    unverified_end: AtomicU64,
+    /// Retention or a truncation is about to remove or change the files.
+    is_retired: AtomicBool,
+    /// The entries of the index files, if they were rebuilt while the log was open.
+    rebuilt: Mutex<Option<SavedEntries>>,
 }
 
 #[derive(Debug, Default)]
@@ -372,8 +397,65 @@ struct Open {
 }
 
 impl SegmentFiles {
-    pub(super) fn new(fs: Arc<dyn FileSystem>, dir: Arc<Path>, base: Offset) -> Arc<Self> {
-        Arc::new(Self { fs, dir, base, open: Mutex::default() })
+    pub(super) fn new(
+        fs: Arc<dyn FileSystem>,
+        dir: Arc<Path>,
+        base: Offset,
+        tracker: Option<Arc<Tracker>>,
+    ) -> Arc<Self> {
+        let (open, unverified, unverified_end, is_retired, rebuilt) = Default::default();
+        Arc::new(Self {
+            fs,
+            dir,
+            base,
+            tracker,
+            open,
+            unverified,
+            unverified_end,
+            is_retired,
+            rebuilt,
+        })
+    }
+
+    /// New handles for a segment of the same log.
+    pub(super) fn sibling(&self, base: Offset) -> Arc<Self> {
+        Self::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone())
+    }
+
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether the files under these names may no longer be this segment's.
+    pub(super) fn is_obsolete(&self) -> bool {
+        self.is_retired.load(Ordering::SeqCst) || lock(&self.open).pinned
+    }
+
+    /// The first position in `range` that must be verified before it is served.
+    pub(super) fn first_unverified(&self, range: &Range<u64>) -> Option<u64> {
+        if range.start >= self.unverified_end.load(Ordering::Acquire) {
+            return None;
+        }
+        lock(&self.unverified).first_in(range)
+    }
+
+    pub(super) fn edit_unverified(&self, edit: impl FnOnce(&mut Unverified)) {
+        let mut ranges = lock(&self.unverified);
+        edit(&mut ranges);
+        self.unverified_end.store(ranges.end(), Ordering::Release);
+    }
+
+    pub(super) fn rebuilt(&self) -> Option<SavedEntries> {
+        *lock(&self.rebuilt)
+    }
+
+    /// Makes readers use the new index files.
+    pub(super) fn indexes_rebuilt(&self, entries: SavedEntries) {
+        let mut open = self.open();
+        if !open.pinned {
+            (open.index, open.aborted) = (None, None);
+            *lock(&self.rebuilt) = Some(entries);
+        }
     }
 
     pub(super) fn path(&self, suffix: &str) -> PathBuf {
@@ -391,14 +473,26 @@ impl SegmentFiles {
         self.open().log.clone()
     }
 
-    /// The offset index, if open.
-    pub(super) fn index(&self) -> Option<FileRef> {
-        self.open().index.clone()
+    /// The offset index, if open, and its number of entries, which is `points` unless it was rebuilt.
+    pub(super) fn index(&self, points: u32) -> Option<(FileRef, u32)> {
+        let open = self.open();
+        let rebuilt = self.rebuilt().and_then(|entries| u32::try_from(entries.points).ok());
+        Some((open.index.clone()?, rebuilt.unwrap_or(points)))
     }
 
     /// The aborted transactions, if read.
     pub(super) fn aborted(&self) -> Option<Arc<[AbortedTxn]>> {
         self.open().aborted.clone()
+    }
+
+    pub(super) fn is_log(&self, file: &FileRef) -> bool {
+        lock(&self.open).log.as_ref().is_some_and(|log| Arc::ptr_eq(log, file))
+    }
+
+    /// Closes the offset index if reopening it would verify it. Returns whether it did.
+    pub(super) fn close_index(&self) -> bool {
+        let mut open = self.open();
+        self.tracker.is_some() && !open.pinned && open.index.take().is_some()
     }
 
     pub(super) fn set_log(&self, file: FileRef) {
@@ -418,6 +512,9 @@ impl SegmentFiles {
 
     /// Opens the offset index. Blocks.
     pub(super) fn open_index(&self) -> io::Result<FileRef> {
+        if self.tracker.is_some() && self.open().index.is_none() {
+            self.read_index(IndexKind::Offset)?;
+        }
         let mut open = self.open();
         if let Some(file) = &open.index {
             return Ok(file.clone());
@@ -429,8 +526,11 @@ impl SegmentFiles {
 
     /// Reads the aborted transactions. Blocks.
     pub(super) fn read_aborted(&self) -> io::Result<Arc<[AbortedTxn]>> {
-        let bytes = crate::small_files::read_if_present(&*self.fs, &self.path(TXN_INDEX_SUFFIX))?;
-        let list = txn_index::parse(&bytes.unwrap_or_default()).map_err(|FormatError(text)| {
+        let bytes = self.read_index(IndexKind::Transaction)?;
+        if self.is_obsolete() {
+            return self.aborted().ok_or_else(|| io::ErrorKind::NotFound.into());
+        }
+        let list = txn_index::parse(&bytes).map_err(|FormatError(text)| {
             let path = self.path(TXN_INDEX_SUFFIX);
             io::Error::new(io::ErrorKind::InvalidData, format!("{}: {text}", path.display()))
         })?;
@@ -441,10 +541,17 @@ impl SegmentFiles {
 
     /// Opens all that readers may ask for and keeps it open: the names are about to be another segment's. Blocks.
     pub(super) fn pin(&self) -> io::Result<()> {
-        self.open().pinned = true;
-        self.open_log()?;
-        self.open_index()?;
-        self.read_aborted().map(drop)
+        loop {
+            self.open_log()?;
+            self.open_index()?;
+            self.read_aborted()?;
+            // A rebuild of the indexes closes them again.
+            let mut open = self.open();
+            if open.log.is_some() && open.index.is_some() && open.aborted.is_some() {
+                open.pinned = true;
+                return Ok(());
+            }
+        }
     }
 
     /// Whether the names may be another segment's.

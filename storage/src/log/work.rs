@@ -1,18 +1,20 @@
 //! What [`Log`] asks its shell to do, and what it makes of the ends of it.
 
 use std::io;
+use std::sync::Arc;
 
 use protocol_compat::ids::Offset;
 
 use super::ahead::STEP_MAX;
 use super::io::Slot;
 use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced, failed};
-use super::load;
 use super::log::{Front, Log, PendingSave};
-use super::segment::Index;
+use super::segment::{Index, SegmentFiles};
 use super::staging::Unit;
+use super::truncate::Truncation;
 use super::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone, OpenArgs, zeros};
 use crate::disk::FileRef;
+use crate::format::manifest::HeaderRules;
 use crate::format::names::LOG_SUFFIX;
 
 impl Log {
@@ -56,6 +58,7 @@ impl Log {
         }
         let next = self.segments.iter().rev().take_while(|segment| !segment.created).last()?;
         let files = next.files.clone();
+        let unsynced = self.unsynced_before_gaps();
         self.front = Front::Job;
         let full = self.segment_index(self.writing.0).map(|at| &self.segments[at]);
         let cut = full
@@ -68,12 +71,26 @@ impl Log {
             if let Some((full, size)) = cut {
                 jobs::cut(&full, size)?;
             }
+            jobs::sync_segments(&unsynced)?;
             jobs::roll(&files, reserve)
         })))
     }
 
+    /// The unsynced full segments in the range where the manifest allows gaps. They must be durable
+    /// before a later segment is, or recovery would take a lost tail for a gap.
+    fn unsynced_before_gaps(&self) -> Vec<Arc<SegmentFiles>> {
+        let full = self.segments.iter().rev().skip(1);
+        full.take_while(|segment| self.tracker.is_some() && segment.end > self.flushed)
+            .filter(|segment| segment.created && segment.end <= self.contiguous_from)
+            .map(|segment| segment.files.clone())
+            .collect()
+    }
+
     fn is_settled(&self) -> bool {
-        !self.epochs_dirty && self.names == Unsynced::Nothing && self.identity.is_none()
+        !self.manifest_dirty
+            && !self.epochs_dirty
+            && self.names == Unsynced::Nothing
+            && self.identity.is_none()
     }
 
     fn settle(&mut self) -> Settle {
@@ -83,6 +100,15 @@ impl Log {
             names: std::mem::replace(&mut self.names, Unsynced::Nothing),
             identity: self.identity.take(),
             epochs: std::mem::take(&mut self.epochs_dirty).then(|| self.epochs.file()),
+            tracker: self.tracker.clone(),
+            rules: Some(HeaderRules {
+                contiguous_from: self.contiguous_from,
+                epochs_from: self.epochs_from,
+                epochs: self.epochs.entries().to_vec(),
+            }),
+            limits: std::mem::take(&mut self.manifest_dirty)
+                .then_some((self.recovery_point, self.written)),
+            unsynced: self.unsynced_before_gaps(),
         }
     }
 
@@ -144,7 +170,9 @@ impl Log {
                 let save = self.saves.pop_front()?;
                 self.save_job(save)
             }
-            _ => self.replace_job().or_else(|| self.graveyard_job()),
+            _ => {
+                self.replace_job().or_else(|| self.log_start_job()).or_else(|| self.graveyard_job())
+            }
         }?;
         self.background_busy = true;
         Some(LogIo::Job(job))
@@ -161,6 +189,8 @@ impl Log {
             index: index.bytes(index.saved, save.entries),
             snapshot: is_new.then_some((save.upto, save.snapshot)),
             old_snapshots,
+            size: save.size,
+            max_timestamp: save.max_timestamp,
             release: (save.seals && segment.overallocated).then_some(u64::from(segment.size)),
             upto: SavedUpTo {
                 segment: save.segment,
@@ -191,7 +221,8 @@ impl Log {
         // Stays set until the job has ended, so that appends are refused.
         let cut = self.cut?;
         self.front = Front::Job;
-        let (fs, dir, config) = (self.fs.clone(), self.dir.to_path_buf(), self.config.clone());
+        let (fs, dir, config) = (self.fs.clone(), self.dir.clone(), self.config.clone());
+        self.segments.iter().for_each(|segment| segment.files.retire());
         let args = OpenArgs {
             recovery_point: self.recovery_point,
             log_start: self.log_start,
@@ -199,9 +230,12 @@ impl Log {
             in_cache: true,
             now: self.now,
         };
+        let created = self.segments.iter().filter(|segment| segment.created);
+        let segments = created.map(|segment| segment.extent(self.written)).collect();
+        let (tracker, high_watermark) = (self.tracker.clone(), self.high_watermark_before_cut);
+        let work = Truncation { fs, dir, tracker, config, args, cut, segments, high_watermark };
         Some(LogIo::Job(LogJob::new("truncate", Slot::Front, move || {
-            load::truncate(fs, dir, &config, args, cut)
-                .map(|loaded| Outcome::Reloaded(Box::new(loaded)))
+            work.run().map(|loaded| Outcome::Reloaded(Box::new(loaded)))
         })))
     }
 
@@ -245,6 +279,7 @@ impl Log {
             return Ok(());
         }
         self.flushed = self.flushed.max(target);
+        self.publish_offsets();
         if let Some((low, high)) = self.sync_wanted {
             self.sync_wanted = (high > self.flushed)
                 .then(|| (low.max(Offset(self.flushed.0 + 1)).min(high), high));
@@ -277,6 +312,7 @@ impl Log {
                 }
             }
             Outcome::Saved(saved) => self.saved(saved),
+            Outcome::LogStart(offset) => self.durable_log_start = offset,
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
@@ -339,6 +375,8 @@ impl Log {
         self.saves.push_back(PendingSave {
             segment: active.base,
             entries,
+            size: active.size,
+            max_timestamp: active.max_timestamp,
             upto: self.staged,
             mark: self.staged_total,
             snapshot: self.producers.snapshot(),
@@ -359,6 +397,7 @@ impl Log {
             || !self.staging.is_empty()
             || self.sync_wanted.is_some()
             || !self.saves.is_empty()
+            || self.durable_log_start() < self.log_start
             || self.graveyard.has_work()
             || self.segments.last().is_some_and(|segment| !segment.created);
         !in_flight && (self.dead.is_some() || !asked)
@@ -375,10 +414,12 @@ impl Log {
             if let Some(error) = self.dead.take() {
                 return Err(error);
             }
+            // The save below writes the manifest.
+            self.manifest_dirty = false;
             if !self.is_settled() {
                 // The directory of all partitions is synced when that is closed.
                 self.names = self.names.min(Unsynced::Files);
-                self.settle().run()?;
+                Settle { rules: None, ..self.settle() }.run()?;
             }
             for segment in self.segments.iter().filter(|segment| segment.end > self.flushed) {
                 let path = segment.files.path(LOG_SUFFIX);
@@ -399,6 +440,8 @@ impl Log {
                 files: active.files.clone(),
                 index,
                 old_snapshots,
+                size: active.size,
+                max_timestamp: active.max_timestamp,
                 release: active.overallocated.then_some(u64::from(active.size)),
                 upto: SavedUpTo {
                     segment: active.base,

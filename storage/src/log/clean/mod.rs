@@ -34,6 +34,7 @@ use super::log::Log;
 use super::read::Hints;
 use super::segment::{Index, Segment};
 use super::{LogIo, LogJob};
+use crate::format::manifest::SegmentEntry;
 
 pub(super) use self::filter::{LastBatch, LastBatches};
 pub(super) use self::swap::recover;
@@ -290,7 +291,7 @@ impl Log {
             self.segments.iter().filter(|segment| segment.end > from && segment.base < upto);
         let aborted = self.segments.iter().filter_map(|segment| match &segment.index {
             Index::Memory(index) => Some(AbortedIn::Memory(index.aborted.clone())),
-            Index::Files { aborted: 0, .. } => None,
+            Index::Files { .. } if !segment.has_aborted_file() => None,
             Index::Files { .. } => Some(AbortedIn::File(Arc::clone(&segment.files))),
         });
         let work = Mapping {
@@ -326,21 +327,40 @@ impl Log {
     /// The job that puts a cleaned segment in its place.
     pub(super) fn replace_job(&mut self) -> Option<LogJob> {
         let running = self.compaction.running.as_mut()?;
-        match std::mem::replace(&mut running.phase, Phase::Out) {
-            Phase::Replace(cleaned, rest) => running.phase = Phase::Replacing(cleaned, rest),
+        let (cleaned, rest) = match std::mem::replace(&mut running.phase, Phase::Out) {
+            Phase::Replace(cleaned, rest) => (cleaned, rest),
             phase => {
                 running.phase = phase;
                 return None;
             }
-        }
+        };
+        let Segment { base, size, max_timestamp, .. } = cleaned.segment;
+        let indexes = cleaned.checksums;
+        running.phase = Phase::Replacing(cleaned, rest);
         let bases = running.groups.front().cloned().unwrap_or_default();
         let old = self.sources(bases.iter().copied());
         let (fs, dir) = (Arc::clone(&self.fs), Arc::clone(&self.dir));
+        let (tracker, end) = (self.tracker.clone(), old.last().map_or(base, |last| last.end));
         Some(LogJob::new("replace", Slot::Back, move || {
             for source in &old {
                 source.pin()?;
             }
+            let mut locked = tracker.as_ref().map(|tracker| tracker.lock()).transpose()?;
+            if let Some(locked) = &mut locked {
+                // After a crash during the swap, recovery scans whichever segments it finds.
+                locked.update(|manifest| {
+                    manifest.segments.retain(|other, _| !(base..end).contains(other));
+                    manifest.rules.contiguous_from = manifest.rules.contiguous_from.max(end);
+                })?;
+            }
             swap::replace(&*fs, &dir, &bases)?;
+            if let Some(locked) = &mut locked {
+                locked.update(|manifest| {
+                    manifest
+                        .segments
+                        .insert(base, SegmentEntry { end, size, max_timestamp, indexes });
+                })?;
+            }
             Ok(Outcome::Cleaner(Cleaner::Replaced))
         }))
     }
@@ -381,6 +401,7 @@ impl Log {
             Rest::Done(mut report) => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
                 self.compaction.first_dirty = Some(report.upto);
+                self.publish_offsets();
                 self.cleaning_ended(CleaningOutcome::Done(report));
             }
         }
@@ -406,7 +427,7 @@ impl Log {
             return;
         };
         let old = &self.segments[first..first + bases.len()];
-        let Cleaned { mut segment, entries } = *cleaned;
+        let Cleaned { mut segment, entries, .. } = *cleaned;
         let last = &old[old.len() - 1];
         (segment.end, segment.born) = (last.end, last.born);
         segment.index = Index::of_files(entries);

@@ -12,6 +12,7 @@ use protocol_compat::ids::Timestamp;
 
 use super::work::{Halt, Meter};
 use crate::disk::{FileRef, FileSystem, OpenMode};
+use crate::format::manifest::Checksum;
 use crate::format::names::{
     self, CLEANED_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
 };
@@ -39,6 +40,7 @@ pub(super) struct Output {
 pub(in crate::log) struct Cleaned {
     pub(in crate::log) segment: Segment,
     pub(in crate::log) entries: SavedEntries,
+    pub(in crate::log) checksums: [Checksum; 3],
 }
 
 fn path(files: &SegmentFiles, suffix: &str) -> PathBuf {
@@ -64,7 +66,7 @@ impl Output {
         index_interval_bytes: u32,
         buffer_bytes: usize,
     ) -> Self {
-        let files = SegmentFiles::new(Arc::clone(&first.fs), Arc::clone(&first.dir), first.base);
+        let files = first.sibling(first.base);
         Self {
             segment: Segment::new(files, Timestamp(0)),
             index_interval_bytes,
@@ -192,6 +194,7 @@ impl Output {
         let index = self.segment.memory().map(|index| (index.counts(), index));
         let (entries, index) = index.expect("a segment that was just written has its index");
         let bytes = index.bytes(SavedEntries::default(), entries);
+        let checksums = [&bytes.points, &bytes.times, &bytes.aborted].map(|it| Checksum::of(it));
         let files = Arc::clone(&self.segment.files);
         let sync = || log.sync_data();
         sync().map_err(|cause| Halt::of("sync of", &path(&files, LOG_SUFFIX), cause))?;
@@ -210,6 +213,6 @@ impl Output {
         files.set_log(log);
         self.segment.written = self.segment.size;
         self.segment.created = true;
-        Ok(Some(Cleaned { segment: self.segment, entries }))
+        Ok(Some(Cleaned { segment: self.segment, entries, checksums }))
     }
 }

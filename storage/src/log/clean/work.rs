@@ -16,14 +16,14 @@ use super::output::{self, Cleaned, Output};
 use super::transactions::Transactions;
 use super::{Cleaner, CleaningOutcome, CleaningReport, Rest};
 use crate::disk::FileRef;
-use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX};
+use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index;
 use crate::format::txn_index::AbortedTxn;
-use crate::log::DirectoryFailed;
 use crate::log::jobs::{Outcome, failed};
-use crate::log::scan::{Scanner, Step};
+use crate::log::reindex::IndexKind;
 use crate::log::segment::SegmentFiles;
-use crate::small_files;
+use crate::log::verify::{Extent, Verifier};
+use crate::log::{Damage, DirectoryFailed};
 
 /// Holds a cleaning to a rate.
 pub trait Pace: std::fmt::Debug + Send + Sync {
@@ -62,6 +62,15 @@ pub(in crate::log) enum Halt {
 }
 
 impl Halt {
+    /// Damage fails a log that belongs to a log directory, so that the broker repairs the replica.
+    fn of_reading(files: &SegmentFiles, cause: io::Error) -> Self {
+        let cause = files.explain(cause);
+        match Damage::of(&cause) {
+            Some(damage) if files.tracker.is_some() => Self::Disk(damage.clone().into()),
+            _ => Self::of("reading of", &files.path(LOG_SUFFIX), cause),
+        }
+    }
+
     pub(super) fn of(what: impl Display, path: &Path, cause: io::Error) -> Self {
         let is_bad_data = cause.kind() == io::ErrorKind::InvalidData;
         let is_full = matches!(
@@ -141,12 +150,14 @@ pub(in crate::log) struct Source {
 impl Source {
     /// Opens all that readers may still ask of it, before its files get other names.
     pub(in crate::log) fn pin(&self) -> Result<(), DirectoryFailed> {
-        self.files.pin().map_err(|cause| failed("opening of", &self.files.path(LOG_SUFFIX), cause))
+        self.files.pin().map_err(|cause| {
+            failed("opening of", &self.files.path(LOG_SUFFIX), self.files.explain(cause))
+        })
     }
 
     fn log(&self) -> Result<FileRef, Halt> {
         let log = self.files.open_log();
-        log.map_err(|cause| Halt::of("opening of", &self.files.path(LOG_SUFFIX), cause))
+        log.map_err(|cause| Halt::of_reading(&self.files, cause))
     }
 
     /// Where to begin for `offset`: the batch of the last index entry before it.
@@ -154,10 +165,9 @@ impl Source {
         if offset <= self.files.base {
             return Ok(0);
         }
-        let path = self.files.path(INDEX_SUFFIX);
-        let bytes = small_files::read_if_present(&*self.files.fs, &path)
-            .map_err(|cause| Halt::of("reading of", &path, cause))?;
-        let points = offset_index::parse_rising(&bytes.unwrap_or_default());
+        let bytes = self.files.read_index(IndexKind::Offset);
+        let bytes = bytes.map_err(|cause| Halt::of_reading(&self.files, cause))?;
+        let points = offset_index::parse_rising(&bytes);
         let relative = u32::try_from(offset.0 - self.files.base.0).unwrap_or(u32::MAX);
         let after = points.partition_point(|point| point.relative_offset < relative);
         Ok(after.checked_sub(1).map_or(0, |at| u64::from(points[at].position)))
@@ -172,29 +182,17 @@ impl Source {
         mut visit: impl FnMut(&BatchHeader, &[u8], &mut Meter) -> Result<bool, Halt>,
     ) -> Result<bool, Halt> {
         let log = self.log()?;
-        let mut scanner = Scanner::whole_in(&*log, position, u64::from(self.size), buffer_bytes);
-        let bad = |what: &dyn Display, position: u64| {
-            let path = self.files.path(LOG_SUFFIX);
-            Halt::Uncleanable(format!("{} at {position}: {what}", path.display()))
-        };
-        loop {
-            let step = scanner
-                .step()
-                .map_err(|cause| Halt::of("reading of", &self.files.path(LOG_SUFFIX), cause))?;
-            match step {
-                Step::Batch(header) => {
-                    meter.read(header.batch_size() as u64)?;
-                    if !visit(&header, scanner.last(), meter)? {
-                        return Ok(false);
-                    }
-                }
-                Step::End => return Ok(true),
-                Step::Bad(what) => return Err(bad(&what, scanner.position())),
-                Step::OldMagic(magic) => {
-                    return Err(bad(&format!("a batch of magic {magic}"), scanner.position()));
-                }
+        let extent = Extent { base: self.files.base, end: self.end, size: self.size };
+        let mut verifier =
+            Verifier::new(&*log, &self.files, extent, position).with_window(buffer_bytes);
+        let halt = |cause| Halt::of_reading(&self.files, cause);
+        while let Some(header) = verifier.next_batch().map_err(halt)? {
+            meter.read(header.batch_size() as u64)?;
+            if !visit(&header, verifier.bytes(), meter)? {
+                return verifier.finish().map(|_| false).map_err(halt);
             }
         }
+        Ok(true)
     }
 }
 
@@ -228,7 +226,7 @@ impl Mapping {
                 AbortedIn::Memory(list) => aborted.extend_from_slice(list),
                 AbortedIn::File(files) => {
                     let list = files.read_aborted();
-                    let list = list.map_err(|cause| Halt::of("reading of", &files.dir, cause))?;
+                    let list = list.map_err(|cause| Halt::of_reading(files, cause))?;
                     aborted.extend_from_slice(&list);
                 }
             }

@@ -1,0 +1,226 @@
+//! A checksummed record of how far each log of a directory was flushed and committed.
+//!
+//! Recovery needs it to tell damage to acknowledged records from an unfinished write. One file is
+//! replaced and synced with Kafka's checkpoints. A second file holds the changes since then; it is
+//! overwritten in place and never synced. Every line states something that was already true when
+//! it was written, so a lost line weakens detection and never causes a false alarm.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+
+use crate::dirs::failed;
+use crate::disk::{FileRef, FileSystem, OpenMode};
+use crate::format::checked_line::{self, Fields};
+use crate::format::manifest::Offsets;
+use crate::format::names::{DURABLE_OFFSETS, OFFSETS_CHECKPOINT};
+use crate::log::DirectoryFailed;
+use crate::small_files;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The recorded offsets of one log. They apply only to a manifest of the same generation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Recorded {
+    pub(crate) topic_id: TopicId,
+    pub(crate) generation: u64,
+    pub(crate) offsets: Offsets,
+}
+
+/// The current offsets of one log, which its core updates without a lock.
+#[derive(Debug)]
+pub(crate) struct SharedOffsets {
+    topic_id: TopicId,
+    generation: AtomicU64,
+    offsets: [AtomicI64; 4],
+    /// Shared by all logs of the directory.
+    changed: Arc<AtomicBool>,
+}
+
+impl SharedOffsets {
+    pub(crate) fn get(&self) -> Recorded {
+        // The generation is read first and written last, so a new one never has old offsets.
+        let generation = self.generation.load(SeqCst);
+        let offsets = Offsets::from_array(self.offsets.each_ref().map(|it| it.load(SeqCst)));
+        Recorded { topic_id: self.topic_id, generation, offsets }
+    }
+
+    pub(crate) fn raise(&self, offsets: Offsets) {
+        for (shared, offset) in self.offsets.iter().zip(offsets.to_array()) {
+            if shared.load(SeqCst) < offset {
+                shared.fetch_max(offset, SeqCst);
+                self.touch();
+            }
+        }
+    }
+
+    pub(crate) fn set(&self, offsets: Offsets) {
+        for (shared, offset) in self.offsets.iter().zip(offsets.to_array()) {
+            shared.store(offset, SeqCst);
+        }
+        self.touch();
+    }
+
+    pub(crate) fn set_generation(&self, generation: u64) {
+        if self.generation.swap(generation, SeqCst) != generation {
+            self.touch();
+        }
+    }
+
+    fn touch(&self) {
+        // Reading first keeps the cache line shared between cores.
+        if !self.changed.load(SeqCst) {
+            self.changed.store(true, SeqCst);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Numbers the writes of both files. The line with the highest number wins.
+    sequence: u64,
+    logs: BTreeMap<TopicPartition, Arc<SharedOffsets>>,
+    /// The contents of the synced file, once this process has written it.
+    synced: Option<BTreeMap<TopicPartition, Recorded>>,
+}
+
+/// The two files of one log directory.
+#[derive(Debug)]
+pub(crate) struct DurableOffsets {
+    fs: Arc<dyn FileSystem>,
+    dir: PathBuf,
+    state: Mutex<State>,
+    changed: Arc<AtomicBool>,
+    unsynced: Mutex<Option<FileRef>>,
+}
+
+impl DurableOffsets {
+    pub(crate) fn read(fs: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, DirectoryFailed> {
+        let mut newest: BTreeMap<TopicPartition, (u64, Recorded)> = BTreeMap::new();
+        let mut highest = 0;
+        for name in [OFFSETS_CHECKPOINT, DURABLE_OFFSETS] {
+            let path = dir.join(name);
+            let bytes = small_files::read_if_present(&*fs, &path)
+                .map_err(|cause| failed("reading of", &path, cause))?;
+            // Lines older than the synced file may describe a partition that was deleted since.
+            let superseded = highest;
+            for mut fields in checked_line::parse(&bytes.unwrap_or_default()) {
+                let Some(sequence) = fields.take().filter(|it| *it > superseded) else { continue };
+                highest = u64::max(highest, sequence);
+                if let Some((partition, recorded)) = parse_line(fields)
+                    && newest.get(&partition).is_none_or(|(known, _)| *known < sequence)
+                {
+                    newest.insert(partition, (sequence, recorded));
+                }
+            }
+        }
+        let state = Mutex::new(State { sequence: highest, ..State::default() });
+        let (changed, unsynced) = Default::default();
+        let this = Self { fs, dir: dir.to_owned(), state, changed, unsynced };
+        for (partition, (_, recorded)) in newest {
+            this.register(partition, this.share(recorded));
+        }
+        Ok(this)
+    }
+
+    pub(crate) fn share(&self, recorded: Recorded) -> Arc<SharedOffsets> {
+        Arc::new(SharedOffsets {
+            topic_id: recorded.topic_id,
+            generation: AtomicU64::new(recorded.generation),
+            offsets: recorded.offsets.to_array().map(AtomicI64::new),
+            changed: Arc::clone(&self.changed),
+        })
+    }
+
+    pub(crate) fn register(&self, partition: TopicPartition, offsets: Arc<SharedOffsets>) {
+        lock(&self.state).logs.insert(partition, offsets);
+        self.changed.store(true, SeqCst);
+    }
+
+    pub(crate) fn get(&self, partition: &TopicPartition) -> Option<Recorded> {
+        lock(&self.state).logs.get(partition).map(|shared| shared.get())
+    }
+
+    pub(crate) fn forget(&self, partition: &TopicPartition) {
+        lock(&self.state).logs.remove(partition);
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        self.changed.load(SeqCst)
+    }
+
+    /// Replaces the synced file if anything changed. The caller serializes calls.
+    pub(crate) fn write_synced(&self) -> Result<(), DirectoryFailed> {
+        let mut state = lock(&self.state);
+        let all = state.logs.iter().map(|(partition, it)| (partition.clone(), it.get())).collect();
+        if state.synced.as_ref() == Some(&all) {
+            return Ok(());
+        }
+        state.sequence = state.sequence.saturating_add(1);
+        let sequence = state.sequence;
+        drop(state);
+        let mut text = checked_line::encode(&sequence.to_string());
+        text.extend(all.iter().map(|(partition, it)| encode_line(sequence, partition, it)));
+        let path = self.dir.join(OFFSETS_CHECKPOINT);
+        small_files::replace(&*self.fs, &path, text.into_bytes())
+            .map_err(|cause| failed("writing of", &path, cause))?;
+        lock(&self.state).synced = Some(all);
+        Ok(())
+    }
+
+    /// Writes the offsets that differ from the synced file.
+    pub(crate) fn write_unsynced(&self) -> Result<(), DirectoryFailed> {
+        let mut file = lock(&self.unsynced);
+        self.changed.store(false, SeqCst);
+        let mut state = lock(&self.state);
+        state.sequence = state.sequence.saturating_add(1);
+        let mut text = String::new();
+        for (partition, shared) in &state.logs {
+            let recorded = shared.get();
+            if state.synced.as_ref().and_then(|all| all.get(partition)) != Some(&recorded) {
+                text += &encode_line(state.sequence, partition, &recorded);
+            }
+        }
+        drop(state);
+        let path = self.dir.join(DURABLE_OFFSETS);
+        let write = || -> io::Result<()> {
+            let open = file.take().map_or_else(|| self.fs.open(&path, OpenMode::Create), Ok)?;
+            let len = text.len() as u64;
+            open.write_all_at(&[text.into()], 0)?;
+            if open.size()? > len {
+                open.set_len(len)?;
+            }
+            *file = Some(open);
+            Ok(())
+        };
+        write().or_else(|cause| {
+            self.changed.store(true, SeqCst);
+            let is_full = cause.kind() == io::ErrorKind::StorageFull;
+            let error = failed("writing of", &path, cause);
+            if is_full || error.is_shortage() { Ok(()) } else { Err(error) }
+        })
+    }
+}
+
+fn encode_line(sequence: u64, partition: &TopicPartition, recorded: &Recorded) -> String {
+    let TopicPartition { topic, partition } = partition;
+    let Recorded { topic_id, generation, offsets } = recorded;
+    let offsets = offsets.encode();
+    checked_line::encode(&format!(
+        "{sequence} {topic} {partition} {topic_id} {generation} {offsets}"
+    ))
+}
+
+fn parse_line(mut fields: Fields<'_>) -> Option<(TopicPartition, Recorded)> {
+    let topic = fields.take::<String>()?.into();
+    let partition = TopicPartition { topic, partition: PartitionIndex(fields.take()?) };
+    let (topic_id, generation) = (fields.take()?, fields.take()?);
+    Some((partition, Recorded { topic_id, generation, offsets: Offsets::parse(&mut fields)? }))
+}

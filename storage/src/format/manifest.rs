@@ -1,0 +1,194 @@
+//! A partition's manifest: a checksummed record of what its directory must contain.
+//!
+//! Kafka's formats have no checksums outside record batches and producer snapshots, and no list of
+//! segments. Where a manifest exists it overrides `partition.metadata`, `leader-epoch-checkpoint`
+//! and the offset checkpoints, which Kelda still writes for Kafka.
+
+use std::collections::BTreeMap;
+
+use crc_fast::{CrcAlgorithm, Digest};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
+
+use super::checked_line::{self, Fields};
+use super::epoch_checkpoint::EpochEntry;
+
+const VERSION: u32 = 0;
+
+/// Length and CRC-32C of an index file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Checksum {
+    pub(crate) len: u64,
+    /// `None` for a file that another program wrote and the scrubber has not verified yet.
+    pub(crate) crc: Option<u32>,
+}
+
+impl Checksum {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self { len: 0, crc: Some(0) }.extended(bytes)
+    }
+
+    /// The checksum after `bytes` were appended.
+    pub(crate) fn extended(self, bytes: &[u8]) -> Self {
+        let crc = self.crc.and_then(|crc| {
+            let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
+            digest.update(bytes);
+            u32::try_from(digest.finalize()).ok()
+        });
+        Self { len: self.len + bytes.len() as u64, crc }
+    }
+
+    pub(crate) fn matches(self, bytes: &[u8]) -> bool {
+        self.len == bytes.len() as u64 && (self.crc.is_none() || self == Self::of(bytes))
+    }
+}
+
+/// A sealed segment, or the checkpointed prefix of the active segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SegmentEntry {
+    pub(crate) end: Offset,
+    pub(crate) size: u32,
+    /// The largest timestamp and the last offset of its batch.
+    pub(crate) max_timestamp: Option<(Timestamp, Offset)>,
+    /// Of the offset index, the time index and the transaction index.
+    pub(crate) indexes: [Checksum; 3],
+}
+
+/// What the batch header fields outside the CRC must be.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct HeaderRules {
+    /// Offsets from here on are contiguous. Compaction may have removed lower ones.
+    pub(crate) contiguous_from: Offset,
+    /// Batches from here on have the leader epoch that `epochs` gives.
+    pub(crate) epochs_from: Offset,
+    pub(crate) epochs: Vec<EpochEntry>,
+}
+
+impl Default for HeaderRules {
+    /// The rules for a log of unknown history: any gap and any epoch are valid.
+    fn default() -> Self {
+        let never = Offset(i64::MAX);
+        Self { contiguous_from: never, epochs_from: never, epochs: Vec::new() }
+    }
+}
+
+/// The offsets of a log that only a truncation lowers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Offsets {
+    pub(crate) log_start: Offset,
+    pub(crate) flushed: Offset,
+    pub(crate) high_watermark: Offset,
+    /// 0 if the log was never compacted.
+    pub(crate) first_dirty: Offset,
+}
+
+impl Offsets {
+    pub(crate) fn to_array(self) -> [i64; 4] {
+        [self.log_start.0, self.flushed.0, self.high_watermark.0, self.first_dirty.0]
+    }
+
+    pub(crate) fn from_array(offsets: [i64; 4]) -> Self {
+        let [log_start, flushed, high_watermark, first_dirty] = offsets.map(Offset);
+        Self { log_start, flushed, high_watermark, first_dirty }
+    }
+
+    /// The higher value of each offset.
+    pub(crate) fn merged(self, other: Self) -> Self {
+        let (own, other) = (self.to_array(), other.to_array());
+        Self::from_array(std::array::from_fn(|at| own[at].max(other[at])))
+    }
+
+    /// The offsets after a truncation to `end`. The log start is unchanged.
+    pub(crate) fn truncated(self, end: Offset) -> Self {
+        let lowered = Self::from_array(self.to_array().map(|offset| offset.min(end.0)));
+        Self { log_start: self.log_start, ..lowered }
+    }
+
+    pub(crate) fn encode(self) -> String {
+        let Self { log_start, flushed, high_watermark, first_dirty } = self;
+        format!("{log_start} {flushed} {high_watermark} {first_dirty}")
+    }
+
+    pub(crate) fn parse(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            log_start: fields.offset()?,
+            flushed: fields.offset()?,
+            high_watermark: fields.offset()?,
+            first_dirty: fields.offset()?,
+        })
+    }
+}
+
+/// The contents of a manifest.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Manifest {
+    pub(crate) topic_id: TopicId,
+    /// Changes before offsets are lowered, which invalidates those recorded in the log directory.
+    pub(crate) generation: u64,
+    pub(crate) offsets: Offsets,
+    pub(crate) rules: HeaderRules,
+    /// By base offset. A segment without an entry is scanned when the log is opened.
+    pub(crate) segments: BTreeMap<Offset, SegmentEntry>,
+}
+
+impl Manifest {
+    pub(crate) fn new(topic_id: TopicId) -> Self {
+        let (offsets, rules, segments) = Default::default();
+        Self { topic_id, generation: 0, offsets, rules, segments }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let Self { topic_id, generation, offsets, rules, segments } = self;
+        let HeaderRules { contiguous_from, epochs_from, epochs } = rules;
+        let mut text = format!("{VERSION} {topic_id} {generation} {}", offsets.encode());
+        text += &format!(" {contiguous_from} {epochs_from} {}", epochs.len());
+        for EpochEntry { epoch, start_offset } in epochs {
+            text += &format!(" {epoch} {start_offset}");
+        }
+        text += &format!(" {}", segments.len());
+        for (base, SegmentEntry { end, size, max_timestamp, indexes }) in segments {
+            let (timestamp, offset) = max_timestamp.unwrap_or((Timestamp(-1), Offset(0)));
+            text += &format!(" {base} {end} {size} {timestamp} {offset}");
+            for Checksum { len, crc } in indexes {
+                text += &format!(" {len} {}", crc.map_or(-1, i64::from));
+            }
+        }
+        checked_line::encode(&text).into_bytes()
+    }
+
+    /// `None` if the file is damaged or has an unknown version.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut fields = checked_line::parse(bytes).next()?;
+        fields.take::<u32>().filter(|version| *version == VERSION)?;
+        let mut manifest = Self::new(fields.take()?);
+        manifest.generation = fields.take()?;
+        manifest.offsets = Offsets::parse(&mut fields)?;
+        manifest.rules.contiguous_from = fields.offset()?;
+        manifest.rules.epochs_from = fields.offset()?;
+        for _ in 0..fields.take::<usize>()? {
+            let (epoch, start_offset) = (LeaderEpoch(fields.take()?), Offset(fields.take()?));
+            manifest.rules.epochs.push(EpochEntry { epoch, start_offset });
+        }
+        for _ in 0..fields.take::<usize>()? {
+            let (base, end, size) = (fields.offset()?, fields.offset()?, fields.take()?);
+            let (timestamp, offset) = (Timestamp(fields.take()?), fields.offset()?);
+            let mut checksum = || {
+                Some(Checksum { len: fields.take()?, crc: fields.take::<i64>()?.try_into().ok() })
+            };
+            let indexes = [checksum()?, checksum()?, checksum()?];
+            let max_timestamp = (timestamp.0 >= 0).then_some((timestamp, offset));
+            manifest.segments.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
+        }
+        Some(manifest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_extended_checksum_is_the_crc_of_all_bytes() {
+        let checksum = Checksum::of(b"1234").extended(b"").extended(b"56789");
+        assert_eq!(checksum, Checksum { len: 9, crc: Some(0xe306_9283) });
+    }
+}

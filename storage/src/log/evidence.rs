@@ -1,0 +1,234 @@
+//! Collects what the side files and checkpoints say about a log before it is opened.
+
+use std::io;
+use std::path::Path;
+
+use protocol_compat::ids::{Offset, TopicId, TopicPartition};
+
+use super::jobs::failed;
+use super::{Damage, DirectoryFailed};
+use crate::checkpointer::Checkpoints;
+use crate::disk::{DirEntry, FileSystem};
+use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry};
+use crate::format::names::{self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST};
+use crate::format::{checked_line, partition_metadata};
+use crate::mutation::Safeguard;
+use crate::small_files;
+
+/// What a log must contain.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Evidence {
+    /// Reduced to the segments that are known to be durable.
+    pub(crate) manifest: Option<Manifest>,
+    pub(crate) offsets: Offsets,
+    /// A log that ends before this offset has lost records.
+    pub(crate) expected_end: Offset,
+    /// The segment and position at which damage was reported earlier.
+    pub(crate) suspect: Option<(Offset, u64)>,
+}
+
+impl Evidence {
+    pub(crate) fn of_recovery_point(recovery_point: Offset, log_start: Offset) -> Self {
+        let offsets = Offsets { log_start, flushed: recovery_point, ..Offsets::default() };
+        Self { offsets, expected_end: recovery_point, ..Self::default() }
+    }
+
+    pub(crate) fn of_manifest(mut manifest: Manifest, newer: Offsets) -> Self {
+        let offsets = manifest.offsets.merged(newer);
+        manifest.segments.retain(|_, entry| entry.end <= offsets.flushed);
+        Self { manifest: Some(manifest), offsets, expected_end: offsets.flushed, suspect: None }
+    }
+
+    /// `in_cache` says that no write was lost to a power failure since the log was last opened.
+    pub(crate) fn gather(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        checkpoints: &Checkpoints,
+        partition: &TopicPartition,
+        in_cache: bool,
+    ) -> Result<Self, DirectoryFailed> {
+        let is_disabled =
+            Safeguard::DamageDetection.is_disabled() || Safeguard::CheckpointOrder.is_disabled();
+        let mut evidence = match read_manifest(fs, dir)?.filter(|_| !is_disabled) {
+            Some(manifest) => {
+                let recorded = checkpoints.durable().get(partition);
+                let recorded = recorded.filter(|it| it.generation == manifest.generation);
+                let newer = recorded.map(|it| it.offsets).unwrap_or_default();
+                let mut evidence = Self::of_manifest(manifest, newer);
+                if in_cache {
+                    evidence.expected_end = evidence.expected_end.max(newer.high_watermark);
+                }
+                evidence
+            }
+            None => Self::without_manifest(fs, dir, checkpoints, partition, in_cache)?,
+        };
+        if let Some((base, position, end)) = read_marker(fs, dir)? {
+            evidence.suspect = Some((base, position));
+            evidence.expected_end = evidence.expected_end.max(end);
+        }
+        Ok(evidence)
+    }
+
+    /// Another program may have changed the log, so the offsets that Kelda recorded count only if
+    /// the log has no records at all.
+    fn without_manifest(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        checkpoints: &Checkpoints,
+        partition: &TopicPartition,
+        in_cache: bool,
+    ) -> Result<Self, DirectoryFailed> {
+        let kafka = checkpoints.get(partition).unwrap_or_default();
+        let mut offsets = Offsets {
+            log_start: kafka.log_start.unwrap_or_default(),
+            flushed: kafka.recovery_point,
+            high_watermark: kafka.high_watermark,
+            first_dirty: kafka.first_dirty.unwrap_or_default(),
+        };
+        if let Some(own) = checkpoints.durable().get(partition).map(|it| it.offsets) {
+            let segments = segment_sizes(&list(fs, dir)?);
+            // One damaged checkpoint file cannot raise both values.
+            let agreed = kafka.recovery_point.min(kafka.high_watermark);
+            if segments.is_empty() {
+                let written = if in_cache { own.high_watermark } else { Offset(0) };
+                offsets = Offsets { flushed: own.flushed.max(agreed).max(written), ..own };
+            } else if segments.iter().all(|(_, size)| *size == 0) {
+                offsets.flushed = own.flushed.min(kafka.recovery_point).max(agreed);
+                offsets.log_start = offsets.log_start.min(kafka.high_watermark);
+            }
+        }
+        Ok(Self { offsets, expected_end: offsets.flushed, ..Self::default() })
+    }
+
+    /// The offset below which records and indexes are durable.
+    pub(crate) fn recovery_point(&self) -> Offset {
+        match &self.manifest {
+            Some(manifest) => manifest.segments.values().next_back().map_or(Offset(0), |it| it.end),
+            None => self.offsets.flushed,
+        }
+    }
+
+    pub(crate) fn rules(&self) -> HeaderRules {
+        self.manifest.as_ref().map(|manifest| manifest.rules.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn entry(&self, base: Offset) -> Option<SegmentEntry> {
+        self.manifest.as_ref()?.segments.get(&base).copied()
+    }
+
+    /// Whether a log that ends at `end` has lost records.
+    pub(crate) fn is_short(&self, end: Offset) -> bool {
+        end.max(self.offsets.log_start) < self.expected_end
+            && !Safeguard::DamageDetection.is_disabled()
+    }
+
+    /// Compares the base offsets and sizes of the segment files with the evidence.
+    pub(crate) fn check_files(&self, dir: &Path, found: &[(Offset, u64)]) -> Result<(), Damage> {
+        let log_start = self.offsets.log_start;
+        let damage = |base, position, reason: String| {
+            Err(Damage::new(dir.join(names::file_name(base, LOG_SUFFIX)), position, reason))
+        };
+        let entries = self.manifest.iter().flat_map(|manifest| &manifest.segments);
+        for (base, entry) in entries.filter(|(_, entry)| entry.end > log_start && entry.size > 0) {
+            match found.binary_search_by_key(base, |(base, _)| *base).map(|at| found[at].1) {
+                Err(_) => return damage(*base, 0, "the segment is missing".into()),
+                Ok(size) if size < u64::from(entry.size) => {
+                    let reason = format!("the file ends here, but had {} bytes", entry.size);
+                    return damage(*base, size, reason);
+                }
+                Ok(_) => {}
+            }
+        }
+        let lacks_start =
+            found.first().is_none_or(|(first, _)| self.manifest.is_some() && *first > log_start);
+        if lacks_start && self.is_short(log_start) {
+            return damage(log_start, 0, "the segment is missing".into());
+        }
+        Ok(())
+    }
+}
+
+/// The entries of a directory; none if it does not exist.
+pub(crate) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, DirectoryFailed> {
+    match fs.list(dir) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(|cause| failed("listing of", dir, cause)),
+    }
+}
+
+/// The base offset and size of each segment, in order.
+pub(crate) fn segment_sizes(entries: &[DirEntry]) -> Vec<(Offset, u64)> {
+    let files = entries.iter().filter(|entry| !entry.is_dir);
+    files.filter_map(|it| Some((names::parse_file_name(&it.name, LOG_SUFFIX)?, it.size))).collect()
+}
+
+pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, DirectoryFailed> {
+    small_files::read_if_present(fs, path).map_err(|cause| failed("reading of", path, cause))
+}
+
+fn read_manifest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Manifest>, DirectoryFailed> {
+    let path = dir.join(MANIFEST);
+    let Some(bytes) = read(fs, &path)? else { return Ok(None) };
+    let manifest = Manifest::parse(&bytes);
+    if manifest.is_none() {
+        tracing::warn!(path = %path.display(), "the manifest is damaged and will be rebuilt");
+    }
+    Ok(manifest)
+}
+
+/// The topic id of a partition directory, from its manifest or else from `partition.metadata`.
+pub(crate) fn topic_id(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<Option<TopicId>, DirectoryFailed> {
+    if let Some(manifest) = read(fs, &dir.join(MANIFEST))?.and_then(|it| Manifest::parse(&it)) {
+        return Ok(Some(manifest.topic_id));
+    }
+    let path = dir.join(names::PARTITION_METADATA);
+    Ok(read(fs, &path)?.and_then(|bytes| match partition_metadata::parse(&bytes) {
+        Ok(id) => Some(id),
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "unreadable topic id");
+            None
+        }
+    }))
+}
+
+fn read_marker(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<Option<(Offset, u64, Offset)>, DirectoryFailed> {
+    let bytes = read(fs, &dir.join(DAMAGE_MARKER))?.unwrap_or_default();
+    let fields = checked_line::parse(&bytes).next();
+    Ok(fields.and_then(|mut it| Some((it.offset()?, it.take()?, it.offset()?))))
+}
+
+/// Records damage, so that every later open verifies its segment and expects the log to reach `end`.
+pub(crate) fn write_marker(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    damage: &Damage,
+    end: Offset,
+) -> Result<(), DirectoryFailed> {
+    let base = damage.path.file_stem().and_then(|stem| names::parse_file_name(stem.to_str()?, ""));
+    let (base, position) = (base.unwrap_or_default(), damage.position);
+    let earlier = read_marker(fs, dir)?;
+    let end = earlier.map_or(end, |(_, _, earlier)| earlier.max(end));
+    if earlier == Some((base, position, end)) {
+        return Ok(());
+    }
+    let path = dir.join(DAMAGE_MARKER);
+    let line = checked_line::encode(&format!("{base} {position} {end}"));
+    match small_files::replace(fs, &path, line.into_bytes()) {
+        // The log directory's own record shows that the partition directory is missing.
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+        written => written.map_err(|cause| failed("writing of", &path, cause)),
+    }
+}
+
+pub(crate) fn remove_marker(fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {
+    let path = dir.join(DAMAGE_MARKER);
+    small_files::remove_if_present(fs, &path)
+        .and_then(|()| fs.sync_dir(dir))
+        .map_err(|cause| failed("removal of", &path, cause))
+}

@@ -1,0 +1,244 @@
+//! Keeps the manifest of an open log up to date. Logs opened through a log directory have one.
+//!
+//! Jobs add a statement to the manifest after it has become true on disk, and remove it before
+//! they make it false. Everything that takes the lock may block and is for pool threads.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
+
+use super::DirectoryFailed;
+use super::evidence::Evidence;
+use super::jobs::failed;
+use crate::checkpointer::Checkpoints;
+use crate::disk::FileSystem;
+use crate::durable_offsets::{Recorded, SharedOffsets, lock};
+use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry};
+use crate::format::names::{self, MANIFEST};
+use crate::mutation::Safeguard;
+use crate::small_files;
+
+/// A log's place in its log directory.
+#[derive(Debug)]
+pub(crate) struct Home {
+    pub(crate) fs: Arc<dyn FileSystem>,
+    pub(crate) dir: PathBuf,
+    pub(crate) partition: TopicPartition,
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    /// Counts the truncations that set committed records aside.
+    pub(crate) set_aside: Arc<AtomicU64>,
+    /// Seeds generations and the names of `-stray` directories.
+    pub(crate) unique: Uuid,
+    pub(crate) index_interval_bytes: u32,
+}
+
+#[derive(Debug)]
+struct State {
+    manifest: Manifest,
+    /// The file differs from `manifest`.
+    is_dirty: bool,
+    /// The directory may belong to another log now.
+    is_detached: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Tracker {
+    pub(crate) home: Home,
+    pub(crate) offsets: Arc<SharedOffsets>,
+    state: Mutex<State>,
+}
+
+/// Exclusive access to the manifest and to the files that it describes.
+pub(super) struct Locked<'a> {
+    tracker: &'a Tracker,
+    state: MutexGuard<'a, State>,
+}
+
+impl Tracker {
+    pub(crate) fn new(home: Home, topic_id: TopicId, evidence: &Evidence) -> Arc<Self> {
+        let generation = evidence.manifest.as_ref().map_or(0, |manifest| manifest.generation);
+        let recorded = Recorded { topic_id, generation, offsets: evidence.offsets };
+        let offsets = home.checkpoints.durable().share(recorded);
+        let manifest = evidence.manifest.clone().unwrap_or_else(|| {
+            let earlier = home.checkpoints.durable().get(&home.partition);
+            let generation = next_generation(earlier.map_or(0, |it| it.generation), home.unique);
+            Manifest { generation, ..Manifest::new(topic_id) }
+        });
+        let state = State { manifest, is_dirty: evidence.manifest.is_none(), is_detached: false };
+        Arc::new(Self { home, offsets, state: Mutex::new(state) })
+    }
+
+    /// Makes the log directory record this log's offsets.
+    pub(crate) fn register(&self) {
+        let Home { checkpoints, partition, .. } = &self.home;
+        checkpoints.durable().register(partition.clone(), Arc::clone(&self.offsets));
+    }
+
+    /// Waits for a running update and refuses later ones. Reads and scrubs can outlive their log.
+    pub(crate) fn detach(&self) {
+        lock(&self.state).is_detached = true;
+    }
+
+    pub(super) fn lock(&self) -> Result<Locked<'_>, DirectoryFailed> {
+        let state = lock(&self.state);
+        if state.is_detached {
+            return Err(failed("update of", &self.home.dir, io::ErrorKind::NotFound.into()));
+        }
+        Ok(Locked { tracker: self, state })
+    }
+
+    pub(super) fn rules(&self) -> HeaderRules {
+        lock(&self.state).manifest.rules.clone()
+    }
+
+    pub(super) fn entry(&self, base: Offset) -> Option<SegmentEntry> {
+        lock(&self.state).manifest.segments.get(&base).copied()
+    }
+
+    pub(super) fn manifest(&self) -> Manifest {
+        lock(&self.state).manifest.clone()
+    }
+
+    /// Takes over what loading found in a log that ends at `end`, without writing. Returns whether
+    /// the manifest must be written before the next append.
+    pub(super) fn loaded(&self, end: Offset, edit: impl FnOnce(&mut Manifest)) -> bool {
+        let mut state = lock(&self.state);
+        let mut manifest = state.manifest.clone();
+        edit(&mut manifest);
+        let offsets = manifest.offsets.merged(self.offsets.get().offsets);
+        if offsets != offsets.truncated(end) {
+            manifest.offsets = offsets.truncated(end);
+            manifest.generation = next_generation(manifest.generation, self.home.unique);
+        }
+        self.offsets.set(offsets.truncated(end));
+        state.is_dirty |= manifest != state.manifest;
+        state.manifest = manifest;
+        state.is_dirty
+    }
+
+    /// Durably withdraws every statement about offsets from `end` on, before a truncation.
+    pub(super) fn lower(&self, end: Offset) -> Result<(), DirectoryFailed> {
+        self.lower_checkpoints(end, end)?;
+        self.reset(self.offsets.get().offsets.truncated(end), |manifest| {
+            manifest.segments.retain(|_, entry| entry.end <= end);
+        })
+    }
+
+    /// Starts a new generation with these offsets.
+    pub(super) fn reset(
+        &self,
+        offsets: Offsets,
+        edit: impl FnOnce(&mut Manifest),
+    ) -> Result<(), DirectoryFailed> {
+        let mut locked = self.lock()?;
+        self.offsets.set(offsets);
+        let written = locked.update(|manifest| {
+            manifest.offsets = offsets;
+            manifest.generation = next_generation(manifest.generation, self.home.unique);
+            edit(manifest);
+        });
+        written.map(drop)
+    }
+
+    pub(super) fn lower_checkpoints(
+        &self,
+        recovery_point: Offset,
+        end: Offset,
+    ) -> Result<(), DirectoryFailed> {
+        if Safeguard::CheckpointOrder.is_disabled() {
+            return Ok(());
+        }
+        self.home.checkpoints.lower(&self.home.partition, recovery_point, end)
+    }
+
+    /// Makes a new log start durable. `first_segment` is the oldest segment that stays.
+    pub(super) fn save_log_start(
+        &self,
+        log_start: Offset,
+        first_segment: Offset,
+    ) -> Result<(), DirectoryFailed> {
+        let mut locked = self.lock()?;
+        let written = locked.update(|manifest| {
+            manifest.offsets.log_start = log_start;
+            manifest.segments.retain(|base, _| *base >= first_segment);
+        });
+        match written {
+            // Retention must be able to free a full disk. The next update restores the manifest.
+            Err(error)
+                if error.cause.kind() == io::ErrorKind::StorageFull
+                    && log_start == first_segment =>
+            {
+                let Home { fs, dir, .. } = &self.home;
+                small_files::remove_if_present(&**fs, &dir.join(MANIFEST))
+                    .and_then(|()| fs.sync_dir(dir))
+                    .map_err(|_| error)
+            }
+            written => written.map(drop),
+        }
+    }
+
+    /// Creates a new `-stray` directory beside the log.
+    pub(super) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
+        let Home { fs, dir, partition, unique, .. } = &self.home;
+        let parent = dir.parent().unwrap_or_else(|| Path::new(""));
+        let mut id = unique.as_u128();
+        let mut create = || loop {
+            let unique = Uuid::from_u128(id);
+            let name = names::stray_partition_dir(&partition.topic, partition.partition, unique);
+            let path = parent.join(name);
+            if !fs.exists(&path)? {
+                return small_files::create_dir(&**fs, &path).map(|()| path);
+            }
+            id = id.wrapping_add(1);
+        };
+        create().map_err(|cause| failed("creation of a directory in", parent, cause))
+    }
+
+    pub(super) fn count_set_aside(&self) {
+        self.home.set_aside.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Locked<'_> {
+    pub(super) fn manifest(&self) -> &Manifest {
+        &self.state.manifest
+    }
+
+    /// Makes the next update write the file. Returns whether the file was believed to be current.
+    pub(super) fn invalidate(&mut self) -> bool {
+        !std::mem::replace(&mut self.state.is_dirty, true)
+    }
+
+    /// Edits the manifest and writes it if it differs from the file. Returns whether it was
+    /// written, in which case the partition directory was synced.
+    pub(super) fn update(
+        &mut self,
+        edit: impl FnOnce(&mut Manifest),
+    ) -> Result<bool, DirectoryFailed> {
+        let Tracker { home, offsets, .. } = self.tracker;
+        let State { manifest, is_dirty, .. } = &mut *self.state;
+        let before = manifest.clone();
+        edit(manifest);
+        *is_dirty |= *manifest != before;
+        if !*is_dirty {
+            return Ok(false);
+        }
+        manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
+        let path = home.dir.join(MANIFEST);
+        small_files::replace(&*home.fs, &path, manifest.encode())
+            .map_err(|cause| failed("writing of", &path, cause))?;
+        *is_dirty = false;
+        offsets.raise(manifest.offsets);
+        offsets.set_generation(manifest.generation);
+        Ok(true)
+    }
+}
+
+/// A step that differs between processes, so that none repeats a generation that a crash undid.
+fn next_generation(generation: u64, unique: Uuid) -> u64 {
+    let (high, low) = unique.as_u64_pair();
+    generation.wrapping_add((high ^ low) | 1)
+}

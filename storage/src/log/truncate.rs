@@ -1,0 +1,230 @@
+//! Truncates the files of a log. Checkpoints are lowered first, and committed records are kept in a
+//! `-stray` directory.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use protocol_compat::ids::Offset;
+
+use super::evidence::{self, Evidence};
+use super::jobs::{self, failed};
+use super::load::{self, Loaded};
+use super::scan::{Scanner, Step};
+use super::segment::SegmentFiles;
+use super::tracker::Tracker;
+use super::verify::{Extent, Verifier};
+use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs};
+use crate::disk::{FileSystem, OpenMode};
+use crate::format::manifest::Offsets;
+use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
+use crate::small_files;
+
+/// What a truncation does to the files; the log is then read anew.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cut {
+    /// Everything at and above the offset goes.
+    To(Offset),
+    /// Everything goes; the log starts anew at the offset.
+    StartAt(Offset),
+}
+
+/// The job that truncates an open log.
+pub(super) struct Truncation {
+    pub(super) fs: Arc<dyn FileSystem>,
+    pub(super) dir: Arc<Path>,
+    pub(super) tracker: Option<Arc<Tracker>>,
+    pub(super) config: LogConfig,
+    pub(super) args: OpenArgs,
+    pub(super) cut: Cut,
+    /// The segments that have files.
+    pub(super) segments: Vec<Extent>,
+    /// The high watermark before the truncation.
+    pub(super) high_watermark: Offset,
+}
+
+impl Truncation {
+    pub(super) fn run(self) -> Result<Loaded, DirectoryFailed> {
+        let (Cut::To(offset) | Cut::StartAt(offset)) = self.cut;
+        let starts_anew = matches!(self.cut, Cut::StartAt(_));
+        let last = self.segments.iter().rfind(|segment| !starts_anew && segment.base < offset);
+        let kept = last.map(|segment| self.kept_part(*segment, offset)).transpose()?;
+        let Self { fs, dir, tracker, config, mut args, high_watermark, .. } = self;
+        let mut stray = None;
+        if let Some(tracker) = &tracker
+            && offset.max(args.log_start) < high_watermark
+        {
+            let path = tracker.create_stray_dir()?;
+            tracing::error!(
+                dir = %dir.display(), %offset, %high_watermark, set_aside = %path.display(),
+                "truncating below the high watermark: the committed records are set aside"
+            );
+            tracker.count_set_aside();
+            stray = Some(path);
+        }
+        discard(&*fs, &dir, tracker.as_deref(), kept, stray.as_deref())?;
+        if starts_anew {
+            let path = dir.join(EPOCH_CHECKPOINT);
+            small_files::remove_if_present(&*fs, &path)
+                .map_err(|cause| failed("removal of", &path, cause))?;
+        }
+        if kept.is_none() {
+            args.log_start = offset;
+        }
+        let end = kept.map_or(offset, |kept| kept.end);
+        let mut evidence =
+            Evidence::of_recovery_point(args.recovery_point.min(end), args.log_start);
+        if let Some(tracker) = &tracker {
+            let start = Offsets { log_start: args.log_start, ..Offsets::default() };
+            if starts_anew {
+                tracker.reset(start, |manifest| manifest.rules.epochs.clear())?;
+            } else {
+                tracker.lock()?.update(|manifest| manifest.offsets.log_start = start.log_start)?;
+            }
+            evidence = Evidence::of_manifest(tracker.manifest(), start);
+        }
+        load::load(fs, dir, &config, args, evidence, tracker).map_err(|error| match error {
+            LogError::Directory(error) => error,
+            LogError::OldMagic { ref path, .. } => failed(
+                "reading of",
+                path,
+                io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+            ),
+        })
+    }
+
+    /// The batches of a segment that end at or before `offset`.
+    fn kept_part(&self, segment: Extent, offset: Offset) -> Result<Extent, DirectoryFailed> {
+        let (fs, dir) = (self.fs.clone(), self.dir.clone());
+        let files = SegmentFiles::new(fs, dir, segment.base, self.tracker.clone());
+        let find = || -> io::Result<Extent> {
+            let file = files.open_log()?;
+            let mut scanner = Scanner::headers(&*file, 0, u64::from(segment.size));
+            let (mut end, mut last, mut size) = (segment.base, 0, 0);
+            while let Step::Batch(header) = scanner.step()?
+                && header.last_offset() < offset
+            {
+                (end, last, size) = (header.next_offset(), size, scanner.position());
+            }
+            // A damaged header must not move the truncation point.
+            Verifier::new(&*file, &files, segment, last).run_to(size + 1)?;
+            Ok(Extent { end, size: u32::try_from(size).unwrap_or(u32::MAX), ..segment })
+        };
+        find().map_err(|cause| failed("reading of", &files.path(LOG_SUFFIX), files.explain(cause)))
+    }
+}
+
+/// Removes everything after `kept`, the part of the last segment that stays, or moves it to `stray`.
+/// A crash at any step leaves a prefix of the log.
+fn discard(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    tracker: Option<&Tracker>,
+    kept: Option<Extent>,
+    stray: Option<&Path>,
+) -> Result<(), DirectoryFailed> {
+    let segment = |dir: &Path, base| dir.join(names::file_name(base, LOG_SUFFIX));
+    let sync = |dir| fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause));
+    if let (Some(kept), Some(stray)) = (kept, stray) {
+        let from = segment(dir, kept.base);
+        small_files::copy_tail(fs, &from, u64::from(kept.size), &segment(stray, kept.base))
+            .map_err(|cause| failed("copying of", &from, cause))?;
+    }
+    let entries = evidence::list(fs, dir)?;
+    if let Some(tracker) = tracker {
+        tracker.lower(kept.map_or(Offset(0), |kept| kept.end))?;
+    }
+    let newest_first = evidence::segment_sizes(&entries).into_iter().rev().map(|(base, _)| base);
+    let gone: Vec<Offset> =
+        newest_first.filter(|base| kept.is_none_or(|kept| *base > kept.base)).collect();
+    for base in &gone {
+        if let Some(stray) = stray {
+            let from = segment(dir, *base);
+            fs.rename(&from, &segment(stray, *base))
+                .map_err(|cause| failed("renaming of", &from, cause))?;
+            sync(stray)?;
+        }
+        jobs::mark_deleted(fs, dir, &[*base])?;
+    }
+    if let Some(kept) = kept {
+        let path = segment(dir, kept.base);
+        let cut = || {
+            let file = fs.open(&path, OpenMode::ReadWrite)?;
+            file.set_len(u64::from(kept.size))?;
+            file.sync_data()
+        };
+        cut().map_err(|cause| failed("cutting of", &path, cause))?;
+    }
+    for entry in entries {
+        let snapshot = names::parse_file_name(&entry.name, SNAPSHOT_SUFFIX);
+        if snapshot.is_some_and(|offset| kept.is_none_or(|kept| offset > kept.end)) {
+            let path = dir.join(entry.name);
+            small_files::remove_if_present(fs, &path)
+                .map_err(|cause| failed("removal of", &path, cause))?;
+        }
+    }
+    jobs::remove_deleted(fs, dir, &gone)?;
+    sync(dir)
+}
+
+/// The verified start of a damaged log, from which a follower can resume fetching.
+pub(crate) struct Prefix {
+    kept: Extent,
+    /// No bytes follow the prefix.
+    is_everything: bool,
+}
+
+impl Prefix {
+    /// `None` if the follower has to fetch the whole log.
+    pub(crate) fn find(
+        tracker: &Arc<Tracker>,
+        evidence: &Evidence,
+    ) -> Result<Option<Self>, DirectoryFailed> {
+        let (fs, dir): (_, Arc<Path>) = (&tracker.home.fs, tracker.home.dir.as_path().into());
+        let entries = evidence::list(&**fs, &dir)?;
+        let segments = evidence::segment_sizes(&entries);
+        let (rules, log_start) = (evidence.rules(), evidence.offsets.log_start);
+        if evidence.manifest.is_none() || entries.iter().any(|it| it.name.ends_with(SWAP_SUFFIX)) {
+            return Ok(None);
+        }
+        let missing = evidence.check_files(&dir, &segments).err().map(|damage| damage.path);
+        let (mut kept, mut kept_bytes) = (None, 0);
+        for (at, (base, size)) in segments.iter().copied().enumerate() {
+            let files = SegmentFiles::new(fs.clone(), dir.clone(), base, Some(tracker.clone()));
+            let path = files.path(LOG_SUFFIX);
+            if missing.as_ref().is_some_and(|missing| *missing < path) {
+                break;
+            }
+            let end = segments.get(at + 1).map_or(Offset(i64::MAX), |(next, _)| *next);
+            let extent = Extent { base, end, size: u32::try_from(size).unwrap_or(u32::MAX) };
+            let mut verify = || -> io::Result<()> {
+                let file = fs.open_uncached(&path)?;
+                let mut verifier = Verifier::new(&*file, &files, extent, 0);
+                while let Some(header) = verifier.next_batch()? {
+                    let size = u32::try_from(verifier.position()).unwrap_or(u32::MAX);
+                    kept = Some(Extent { base, end: header.next_offset(), size });
+                    kept_bytes += header.batch_size() as u64;
+                }
+                Ok(())
+            };
+            match verify() {
+                Ok(()) => {}
+                Err(error) if Damage::of(&error).is_some() => break,
+                Err(cause) => return Err(failed("reading of", &path, cause)),
+            }
+        }
+        let is_everything = kept_bytes == segments.iter().map(|(_, size)| size).sum::<u64>();
+        // Within the compacted part, the leader may have dropped tombstones for keys in the prefix.
+        let kept = kept.filter(|kept| kept.end > log_start.max(rules.contiguous_from));
+        Ok(kept.map(|kept| Self { kept, is_everything }))
+    }
+
+    /// Truncates the log to the prefix. Returns the directory that holds the rest, if there is any.
+    pub(crate) fn keep(self, tracker: &Tracker) -> Result<Option<PathBuf>, DirectoryFailed> {
+        let (fs, dir) = (&*tracker.home.fs, &tracker.home.dir);
+        let stray = (!self.is_everything).then(|| tracker.create_stray_dir()).transpose()?;
+        discard(fs, dir, Some(tracker), Some(self.kept), stray.as_deref())?;
+        evidence::remove_marker(fs, dir)?;
+        Ok(stray)
+    }
+}

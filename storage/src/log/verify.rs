@@ -1,0 +1,226 @@
+//! Verifies the batches of a segment: checksums, and the header fields that checksums omit.
+
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
+use protocol_compat::ids::{LeaderEpoch, Offset};
+
+use super::Damage;
+use super::scan::{Scanner, Step};
+use super::segment::SegmentFiles;
+use crate::disk::File;
+use crate::format::manifest::{Checksum, HeaderRules};
+use crate::format::names::LOG_SUFFIX;
+
+/// The unit in which a failed sync loses data.
+const SECTOR_BYTES: usize = 512;
+/// The first byte of a batch that its CRC covers.
+const CRC_START: usize = 21;
+
+impl HeaderRules {
+    pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let after = self.epochs.partition_point(|entry| entry.start_offset <= offset);
+        after.checked_sub(1).map(|at| self.epochs[at].epoch)
+    }
+
+    /// Whether data that ends at `end` may be followed by data that starts at `next`.
+    pub(super) fn may_follow(&self, end: Offset, next: Offset) -> bool {
+        next == end || (end < next && next <= self.contiguous_from)
+    }
+
+    /// Checks a batch that follows offset `previous` in a segment that spans `segment`.
+    pub(super) fn check(
+        &self,
+        header: &BatchHeader,
+        previous: Offset,
+        segment: &Range<Offset>,
+    ) -> Result<(), String> {
+        let (offset, epoch) = (header.base_offset, header.partition_leader_epoch);
+        if !self.may_follow(previous, offset) {
+            return Err(format!("a batch has base offset {offset}, expected {previous}"));
+        }
+        if offset < segment.start
+            || header.next_offset() > segment.end
+            || header.last_offset().0 - segment.start.0 > i64::from(i32::MAX)
+        {
+            return Err(format!("the batch at offset {offset} is outside its segment"));
+        }
+        match self.epoch_at(offset) {
+            Some(expected) if expected != epoch && offset >= self.epochs_from => Err(format!(
+                "the batch at offset {offset} has leader epoch {epoch}, expected {expected}"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The completely written part of a segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Extent {
+    pub(super) base: Offset,
+    pub(super) end: Offset,
+    pub(super) size: u32,
+}
+
+/// A cursor over batches that must all be intact. Its errors carry a [`Damage`] otherwise.
+pub(super) struct Verifier<'a> {
+    file: &'a dyn File,
+    scanner: Scanner<'a>,
+    path: PathBuf,
+    rules: HeaderRules,
+    extent: Extent,
+    /// The offset after the previous batch; unknown at a start within the segment.
+    previous: Option<Offset>,
+}
+
+impl<'a> Verifier<'a> {
+    pub(super) fn new(file: &'a dyn File, files: &SegmentFiles, extent: Extent, from: u64) -> Self {
+        Self {
+            file,
+            scanner: Scanner::whole(file, from, u64::from(extent.size)),
+            path: files.path(LOG_SUFFIX),
+            rules: files.tracker.as_ref().map(|tracker| tracker.rules()).unwrap_or_default(),
+            extent,
+            previous: (from == 0).then_some(extent.base),
+        }
+    }
+
+    /// Reads `bytes` at a time.
+    pub(super) fn with_window(self, bytes: usize) -> Self {
+        let size = u64::from(self.extent.size);
+        Self { scanner: Scanner::whole_in(self.file, self.position(), size, bytes), ..self }
+    }
+
+    /// Where the next batch starts.
+    pub(super) fn position(&self) -> u64 {
+        self.scanner.position()
+    }
+
+    /// The bytes of the last batch.
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.scanner.last()
+    }
+
+    pub(super) fn next_batch(&mut self) -> io::Result<Option<BatchHeader>> {
+        let position = self.position();
+        let step = self.scanner.step()?;
+        let header = self.judge(step, position)?;
+        self.previous = header.map(|header| header.next_offset()).or(self.previous);
+        Ok(header)
+    }
+
+    /// Confirms the base offset of the last batch by what follows it, for a reader that stops early.
+    pub(super) fn finish(&self) -> io::Result<u64> {
+        let position = self.position();
+        let step = Scanner::header_at(self.file, position, u64::from(self.extent.size))?;
+        self.judge(step, position).map(|_| position)
+    }
+
+    /// Verifies every batch that starts before `upto`. Returns the position after the last one.
+    pub(super) fn run_to(mut self, upto: u64) -> io::Result<u64> {
+        while self.position() < upto {
+            if self.next_batch()?.is_none() {
+                return Ok(u64::from(self.extent.size));
+            }
+        }
+        self.finish()
+    }
+
+    fn judge(&self, step: Step, position: u64) -> io::Result<Option<BatchHeader>> {
+        let Extent { base, end, size } = self.extent;
+        let verdict = match step {
+            Step::Batch(header) => {
+                let previous = self.previous.unwrap_or(header.base_offset);
+                self.rules.check(&header, previous, &(base..end)).map(|()| Some(header))
+            }
+            Step::End if self.previous == Some(end) => Ok(None),
+            Step::End if position < u64::from(size) => Err("only zeros follow".to_owned()),
+            Step::End => match self.previous {
+                Some(previous) if !self.rules.may_follow(previous, end) => {
+                    Err(format!("the segment ends at offset {previous}, expected {end}"))
+                }
+                _ => Ok(None),
+            },
+            Step::Bad(reason) => Err(reason),
+            Step::OldMagic(magic) => Err(format!("a batch has magic {magic}")),
+        };
+        verdict.map_err(|reason| Damage::new(self.path.clone(), position, reason).into())
+    }
+}
+
+/// Whether the invalid batch at `position` was written completely, so that it was damaged later.
+///
+/// This holds only if the page cache survived. A killed process then leaves a prefix of its last
+/// write, followed by zeros or the end of the file, and a failed sync leaves sectors of zeros.
+pub(super) fn was_written_completely(file: &dyn File, position: u64) -> io::Result<bool> {
+    let Step::Batch(header) = Scanner::header_at(file, position, file.size()?)? else {
+        return Ok(false);
+    };
+    let mut bytes = vec![0; header.batch_size() + BATCH_OVERHEAD_BYTES];
+    file.read_at(&mut bytes, position)?;
+    let (batch, after) = bytes.split_at(header.batch_size());
+    let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    let in_sector = usize::try_from(position % SECTOR_BYTES as u64).unwrap_or(0);
+    let (first, rest) = batch.split_at(batch.len().min(SECTOR_BYTES - in_sector));
+    if is_blank(first) || rest.chunks(SECTOR_BYTES).any(is_blank) {
+        return Ok(false);
+    }
+    Ok(match &batch[CRC_START..] {
+        _ if !is_blank(after) || header.crc_matches(batch) => true,
+        [.., 0, 0] => false,
+        // Most batches end in one zero. Only that byte could be unwritten, so try every value.
+        [written @ .., 0] => {
+            let written = Checksum::of(written);
+            (1..=u8::MAX).all(|last| written.extended(&[last]).crc != Some(header.crc))
+        }
+        _ => true,
+    })
+}
+
+/// The byte ranges of a segment that must be verified before they are served: sorted, disjoint,
+/// and starting at batch boundaries.
+#[derive(Debug, Default)]
+pub(super) struct Unverified(Vec<Range<u64>>);
+
+impl Unverified {
+    pub(super) fn end(&self) -> u64 {
+        self.0.last().map_or(0, |range| range.end)
+    }
+
+    pub(super) fn first_in(&self, wanted: &Range<u64>) -> Option<u64> {
+        let next = self.0.get(self.0.partition_point(|range| range.end <= wanted.start))?;
+        Some(next.start.max(wanted.start)).filter(|first| *first < wanted.end)
+    }
+
+    pub(super) fn insert(&mut self, new: Range<u64>) {
+        if !new.is_empty() {
+            self.remove(&new);
+            self.0.insert(self.0.partition_point(|range| range.start < new.start), new);
+        }
+    }
+
+    pub(super) fn remove(&mut self, gone: &Range<u64>) {
+        let split =
+            |it: &Range<u64>| [it.start..it.end.min(gone.start), it.start.max(gone.end)..it.end];
+        self.0 = self.0.iter().flat_map(split).filter(|range| !range.is_empty()).collect();
+    }
+}
+
+impl SegmentFiles {
+    /// Verifies a range for a reader, which also brings it into the page cache. Blocks.
+    pub(super) fn verify(&self, extent: Extent, range: Range<u64>) -> io::Result<()> {
+        let file = self.open_log()?;
+        let verified = match Verifier::new(&*file, self, extent, range.start).run_to(range.end) {
+            // The start may come from an index without a checksum. Only a full scan is conclusive.
+            Err(error) if Damage::of(&error).is_some() && self.has_unchecked_index() => {
+                self.rebuild_indexes()?;
+                return Ok(());
+            }
+            verified => verified?,
+        };
+        self.edit_unverified(|ranges| ranges.remove(&(range.start..verified)));
+        Ok(())
+    }
+}
