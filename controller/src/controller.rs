@@ -369,7 +369,9 @@ impl ControllerHandle {
     /// The process of a broker is gone: others must lead what it has led. Whether this was news.
     pub async fn broker_gone(&self, id: BrokerId, epoch: i64) -> bool {
         let fence = move |core: &mut Core| {
-            core.decide(|context, sessions, _| brokers::fence_gone(context, sessions, id, epoch))
+            core.decide(|context, sessions, now| {
+                brokers::fence_gone(context, sessions, now, id, epoch)
+            })
         };
         self.run(fence).await.unwrap_or(false)
     }

@@ -515,6 +515,15 @@ impl Core {
             brokers::heartbeat(context, sessions, now, request)
         };
         let response = self.decide(beat)?;
+        let elected = self.with_context(|context, sessions, now| {
+            crate::decide::recovery::elect(
+                context,
+                &sessions.reports,
+                BrokerId(request.broker_id.0),
+                now,
+            )
+        });
+        self.append(&elected)?;
         // A slow disk holds the answer back, and the broker sends no more until it has it.
         if self.decided > self.node.high_watermark() {
             self.sessions.hold(BrokerId(request.broker_id.0), self.decided);
@@ -598,10 +607,12 @@ impl Core {
     }
 
     fn fence_stale(&mut self) -> Result<(), ControllerError> {
-        while let Some((id, records)) =
+        while let Some((ids, records)) =
             self.with_context(|context, sessions, now| brokers::fence_stale(context, sessions, now))
         {
-            tracing::warn!(broker = %id, "fencing a broker that sent no heartbeat for broker.session.timeout.ms");
+            for id in ids {
+                tracing::warn!(broker = %id, "fenced a broker: its process ended, or it sent no heartbeat for broker.session.timeout.ms");
+            }
             self.append(&records)?;
         }
         Ok(())

@@ -20,6 +20,7 @@ pub mod decide;
 mod driver;
 pub mod error;
 pub mod image;
+pub mod log_report;
 mod not_controller;
 mod observer;
 pub mod peers;

@@ -86,7 +86,9 @@ requests! {
         context.quota = asked.quota;
         partitions::create(context, r)
     });
-    43 ElectLeadersRequest = |core, _asked, r| core.decide(|context, _, _| elections::elect(context, r));
+    43 ElectLeadersRequest = |core, _asked, r| {
+        core.decide(|context, sessions, _| elections::elect(context, &sessions.reports, r))
+    };
     44 IncrementalAlterConfigsRequest = |core, _asked, r| {
         core.decide(|context, _, _| configs::incremental(context, r))
     };

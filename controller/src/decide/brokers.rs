@@ -18,6 +18,7 @@ use crate::error::RequestError;
 use crate::image::BrokerRegistration;
 use crate::image::features::METADATA_VERSION;
 use crate::image::topics::is_directory;
+use crate::log_report;
 
 /// First metadata.version whose registrations name their directories.
 const DIRECTORIES_SINCE: i16 = 17;
@@ -53,19 +54,28 @@ pub(crate) fn register(
     let before = context.image.broker(id);
     if let Err(error) = check_registration(context, sessions, now_ms, request, before) {
         tracing::debug!(broker = %id, %error, "broker registration refused");
-        let response = BrokerRegistrationResponse::default()
-            .with_error_code(error.code().code())
-            .with_broker_epoch(-1);
-        return Decision::answer(response);
+        return refusal(error.code());
     }
     let mut records = Vec::new();
     let same = before.filter(|before| before.incarnation_id == request.incarnation_id);
     if let Some(before) = before
         && same.is_none()
     {
+        // A marker from an older epoch means that the directory was restored from a copy.
+        let unflushed =
+            log_report::unflushed_topics(request).filter(|_| request.previous_broker_epoch < 0);
+        if unflushed.is_some() && sessions.may_share_failure(context, id, now_ms) {
+            // The broker retries, and succeeds once its previous incarnation is fenced.
+            sessions.end(id, now_ms);
+            return refusal(ErrorCode::BrokerNotAvailable);
+        }
         // A clean stop leaves a file with the last epoch; without it the end of its logs may be lost.
         let event = if request.previous_broker_epoch == before.epoch.0 || !context.elr_enabled() {
             BrokerEvent::Leaves(id)
+        } else if let Some(unflushed) = &unflushed {
+            let lacks_directory =
+                before.log_dirs.iter().any(|id| !request.log_dirs.contains(&id.0));
+            BrokerEvent::Crashed { id, unflushed, lacks_directory }
         } else {
             BrokerEvent::UncleanShutdown(id)
         };
@@ -82,6 +92,12 @@ pub(crate) fn register(
         ..registration(context, request, epoch)
     }));
     Decision { records, response: BrokerRegistrationResponse::default().with_broker_epoch(epoch) }
+}
+
+fn refusal(code: ErrorCode) -> Decision<BrokerRegistrationResponse> {
+    Decision::answer(
+        BrokerRegistrationResponse::default().with_error_code(code.code()).with_broker_epoch(-1),
+    )
 }
 
 fn registration(
@@ -233,6 +249,7 @@ pub(crate) fn heartbeat(
             return Decision::answer(response);
         }
     };
+    sessions.reports.replace(broker, log_report::read(request), now_ms);
     let lowest = sessions.lowest_active_offset(context);
     let session = sessions.hear(broker, now_ms);
     let next = next_state(context, broker, session, lowest, request);
@@ -317,7 +334,7 @@ fn enter(
     match next {
         State::Fenced | State::ShutdownNow => {
             if !broker.fenced {
-                fence(context, broker, records);
+                fence(context, &[broker.id], records);
             }
         }
         State::Unfenced => {
@@ -342,14 +359,16 @@ fn last_offset(context: &Context<'_>, records: &[MetadataRecord]) -> i64 {
     context.next_offset.saturating_add(count) - 1
 }
 
-fn fence(context: &Context<'_>, broker: &BrokerRegistration, records: &mut Vec<MetadataRecord>) {
-    broker_changes(context, BrokerEvent::Leaves(broker.id), records);
-    records.push(MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
-        broker_id: broker.id.0,
-        broker_epoch: broker.epoch.0,
-        fenced: 1,
-        ..BrokerRegistrationChangeRecord::default()
-    }));
+fn fence(context: &Context<'_>, ids: &[BrokerId], records: &mut Vec<MetadataRecord>) {
+    broker_changes(context, BrokerEvent::Fenced(ids), records);
+    for broker in ids.iter().filter_map(|id| context.image.broker(*id)) {
+        records.push(MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
+            broker_id: broker.id.0,
+            broker_epoch: broker.epoch.0,
+            fenced: 1,
+            ..BrokerRegistrationChangeRecord::default()
+        }));
+    }
 }
 
 /// UnregisterBroker v0: for brokers that are gone for good. One that lives registers anew.
@@ -376,36 +395,35 @@ pub(crate) fn unregister(
     Decision { records, response: response.with_error_message(Some(text(""))) }
 }
 
-/// Fences a broker whose process is gone; whether it was not yet. One that has been heard of since it was cut off lives.
+/// Ends the session of a broker whose process is gone, so that [`fence_stale`] fences it in this
+/// turn. Responds false if the broker is fenced already or has sent a heartbeat since.
 pub(crate) fn fence_gone(
     context: &Context<'_>,
     sessions: &mut Sessions,
+    now_ms: u64,
     id: BrokerId,
     epoch: i64,
 ) -> Decision<bool> {
-    let mut records = Vec::new();
-    if let Ok(broker) = check_epoch(context, id, epoch)
-        && !broker.fenced
-        && !sessions.is_heard(id)
-    {
-        fence(context, broker, &mut records);
-        sessions.fenced(id, last_offset(context, &records));
-    }
-    let is_news = !records.is_empty();
-    Decision { records, response: is_news }
+    let is_unfenced = check_epoch(context, id, epoch).is_ok_and(|broker| !broker.fenced);
+    Decision::answer(is_unfenced && !sessions.is_heard(id) && sessions.end(id, now_ms))
 }
 
-/// Fences the first broker whose session has ended; call again until there is none.
+/// Fences brokers whose sessions have ended; call again until there is none.
 pub(crate) fn fence_stale(
     context: &Context<'_>,
     sessions: &mut Sessions,
     now_ms: u64,
-) -> Option<(BrokerId, Vec<MetadataRecord>)> {
-    let id = sessions.first_ended(context, now_ms)?;
+) -> Option<(Vec<BrokerId>, Vec<MetadataRecord>)> {
+    let ids = sessions.due(context, now_ms);
+    if ids.is_empty() {
+        return None;
+    }
     let mut records = Vec::new();
-    fence(context, context.image.broker(id)?, &mut records);
-    sessions.fenced(id, last_offset(context, &records));
-    Some((id, records))
+    fence(context, &ids, &mut records);
+    for id in &ids {
+        sessions.fenced(*id, last_offset(context, &records));
+    }
+    Some((ids, records))
 }
 
 #[cfg(test)]

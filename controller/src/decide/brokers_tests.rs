@@ -1,33 +1,17 @@
 //! Brokers that come, go and come back.
 
 use kafka_protocol::messages::assign_replicas_to_dirs_request as assign;
-use kafka_protocol::messages::broker_registration_request::Feature;
+
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{self, AssignReplicasToDirsRequest, CreateTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ids::Offset;
 
-use super::super::testkit::{Bed, directory};
+use super::super::testkit::{Bed, directory, registration};
 use super::super::topics;
 use super::*;
-use crate::decide::sessions::broker_features;
-use crate::records::metadata::{ConfigRecord, FeatureLevelRecord};
 
-fn registration(id: i32, incarnation: u128) -> BrokerRegistrationRequest {
-    let features = broker_features().map(|(name, min, max)| {
-        Feature::default()
-            .with_name(StrBytes::from_static_str(name))
-            .with_min_supported_version(min)
-            .with_max_supported_version(max)
-    });
-    BrokerRegistrationRequest::default()
-        .with_broker_id(messages::BrokerId(id))
-        .with_cluster_id(StrBytes::from_static_str("cluster"))
-        .with_incarnation_id(Uuid::from_u128(incarnation))
-        .with_features(features.collect())
-        .with_log_dirs(vec![directory(id).0])
-        .with_previous_broker_epoch(-1)
-}
+use crate::records::metadata::{ConfigRecord, FeatureLevelRecord};
 
 impl Bed {
     fn beat(
@@ -53,7 +37,7 @@ impl Bed {
     fn silent(&mut self) -> Option<BrokerId> {
         let mut found = None;
         self.decide(|c, s, now| {
-            found = fence_stale(c, s, now).map(|(id, _)| id);
+            found = fence_stale(c, s, now).map(|(ids, _)| ids[0]);
             Decision::answer(())
         });
         found
@@ -143,7 +127,8 @@ fn leader_moves_when_its_broker_is_silent() {
     bed.now_ms = 150;
     let mut fenced = None;
     bed.decide(|c, s, now| {
-        let (id, records) = fence_stale(c, s, now).expect("one is silent");
+        let (ids, records) = fence_stale(c, s, now).expect("one is silent");
+        let [id] = ids[..] else { panic!("{ids:?} are fenced") };
         fenced = Some(id);
         Decision { records, response: () }
     });

@@ -98,7 +98,8 @@ impl Decider {
 
     /// ElectLeaders.
     pub fn elect_leaders(&mut self, request: &ElectLeadersRequest) -> ElectLeadersResponse {
-        self.decide(|context, _, _| elections::elect(context, request)).response
+        self.decide(|context, sessions, _| elections::elect(context, &sessions.reports, request))
+            .response
     }
 
     /// BrokerRegistration.
@@ -109,8 +110,15 @@ impl Decider {
 
     /// BrokerHeartbeat.
     pub fn heartbeat(&mut self, request: &BrokerHeartbeatRequest) -> BrokerHeartbeatResponse {
-        self.decide(|context, sessions, now| brokers::heartbeat(context, sessions, now, request))
-            .response
+        let response = self
+            .decide(|context, sessions, now| brokers::heartbeat(context, sessions, now, request))
+            .response;
+        let id = BrokerId(request.broker_id.0);
+        self.decide(|context, sessions, now| Decision {
+            records: super::recovery::elect(context, &sessions.reports, id, now),
+            response,
+        })
+        .response
     }
 
     /// Fences all brokers whose sessions have ended.

@@ -13,8 +13,9 @@ use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId, Uuid}
 use protocol_compat::{ErrorCode, codec};
 
 use super::partition_change::{PartitionChange, Rules};
-use super::partitions::may_lead;
+use super::partitions::{is_compared, may_lead};
 use super::{Context, Decision, brokers};
+use crate::image::topics::{DIRECTORY_LOST, is_directory};
 use crate::image::{BrokerRegistration, PartitionImage, TopicImage};
 
 /// First `metadata.version` with cordoned directories.
@@ -76,28 +77,40 @@ fn assign_one(
         directories: Some(directories),
         ..PartitionChangeRecord::default()
     });
-    let is_online = context.image.broker(broker).is_some_and(|it| it.log_dirs.contains(&directory));
+    let is_online =
+        |id: DirectoryId| context.image.broker(broker).is_some_and(|it| it.log_dirs.contains(&id));
+    // A replica that leaves an offline directory starts with an empty log.
+    let was_offline =
+        partition.directory(broker).is_some_and(|id| is_directory(id) && !is_online(id));
+    let is_lost = directory == DIRECTORY_LOST
+        || is_news && was_offline && is_compared(context, partition, broker);
     // Its log could not be made: others must lead.
-    let left = (!is_online)
-        .then(|| without(context, topic, (index, partition), Rules::of(context, topic), broker));
+    let left = (is_lost || !is_online(directory)).then(|| {
+        without(context, topic, (index, partition), Rules::of(context, topic), (broker, is_lost))
+    });
     Ok(assigned.into_iter().chain(left.flatten()))
 }
 
 /// The change that takes a broker off the ISR and the lead of a partition, where it is on them.
+/// A replica that lost records also leaves the ELR.
 fn without(
     context: &Context<'_>,
     topic: &TopicImage,
     (index, partition): (PartitionIndex, &PartitionImage),
     rules: Rules,
-    broker: BrokerId,
+    (broker, is_lost): (BrokerId, bool),
 ) -> Option<PartitionChangeRecord> {
-    if !partition.isr.contains(&broker) && partition.leader != Some(broker) {
+    let is_lost = is_lost && is_compared(context, partition, broker);
+    let leaves_elr = is_lost && partition.elr.contains(&broker);
+    if !partition.isr.contains(&broker) && partition.leader != Some(broker) && !leaves_elr {
         return None;
     }
     let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
         id != broker && may_lead(context, partition, id)
     });
     change.remove = Some(broker);
+    change.unclean_shutdown = is_lost.then_some(broker);
+    change.remembers_unclean = is_lost;
     change.build()
 }
 
@@ -164,7 +177,7 @@ pub(crate) fn offline(
                 continue;
             }
             let rules = *rules.get_or_insert_with(|| Rules::of(context, topic));
-            let change = without(context, topic, (index, partition), rules, broker.id);
+            let change = without(context, topic, (index, partition), rules, (broker.id, false));
             records.extend(change.map(MetadataRecord::PartitionChange));
         }
     }

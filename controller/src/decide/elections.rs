@@ -8,6 +8,7 @@ use protocol_compat::ids::PartitionIndex;
 
 use super::partition_change::{Election, PartitionChange, Rules};
 use super::partitions::may_lead;
+use super::recovery::{self, Reports};
 use super::{Context, Decision, UNCLEAN_ELECTION, text};
 use crate::error::RequestError;
 use crate::image::TopicImage;
@@ -21,6 +22,7 @@ const UNCLEAN: i8 = 1;
 /// topics.
 pub(crate) fn elect(
     context: &Context<'_>,
+    reports: &Reports,
     request: &ElectLeadersRequest,
 ) -> Decision<ElectLeadersResponse> {
     let election = match request.election_type {
@@ -30,7 +32,7 @@ pub(crate) fn elect(
     };
     let mut records = Vec::new();
     let mut elect = |topic: &str, index: i32| {
-        let decided = elect_one(context, topic, PartitionIndex(index), election);
+        let decided = elect_one(context, reports, topic, PartitionIndex(index), election);
         row(index, decided.map(|record| records.push(record)))
     };
     let results = match &request.topic_partitions {
@@ -125,6 +127,7 @@ fn unknown_type(request: &ElectLeadersRequest, election: i8) -> ElectLeadersResp
 
 fn elect_one(
     context: &Context<'_>,
+    reports: &Reports,
     name: &str,
     index: PartitionIndex,
     election: Election,
@@ -147,7 +150,10 @@ fn elect_one(
             "Leader election not needed for topic partition.".to_owned(),
         );
     }
-    let change = change_of(context, topic, index, election);
+    let change = match election {
+        Election::Unclean => recovery::force(context, reports, (topic.id(), index)),
+        Election::Preferred | Election::Online => change_of(context, topic, index, election),
+    };
     match change {
         Some(record) => Ok(record),
         None if election == Election::Preferred => refuse(
@@ -199,7 +205,8 @@ mod tests {
         let request = ElectLeadersRequest::default()
             .with_election_type(election)
             .with_topic_partitions((!all).then(|| vec![asked]));
-        let answer = bed.decide(|context, _, _| elect(context, &request)).response;
+        let answer =
+            bed.decide(|context, sessions, _| elect(context, &sessions.reports, &request)).response;
         let rows = &answer.replica_election_results[0].partition_result;
         rows.iter().map(|row| (row.partition_id, row.error_code)).collect()
     }

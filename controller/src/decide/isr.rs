@@ -7,9 +7,10 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 
 use super::partition_change::{PartitionChange, Rules};
-use super::partitions::may_lead;
+use super::partitions::is_available;
 use super::{Context, Decision, brokers};
 use crate::image::replay::changed_partition;
+use crate::image::topics::DIRECTORY_LOST;
 use crate::image::topics::LeaderRecoveryState;
 use crate::image::{PartitionImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -68,7 +69,7 @@ fn alter_one(
     check(context, leader, partition, asked, &isr)?;
     let mut change =
         PartitionChange::new(topic.id(), (index, partition), Rules::of(context, topic), |id| {
-            may_lead(context, partition, id)
+            is_available(context, partition, id)
         });
     change.isr = Some(isr.into_iter().map(|(id, _)| id).collect());
     change.is_recovered = asked.leader_recovery_state == LeaderRecoveryState::Recovered as i8;
@@ -123,7 +124,17 @@ fn check(
             .broker(*id)
             .is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch.0))
     };
-    if isr.iter().all(is_eligible) { Ok(()) } else { Err(ErrorCode::IneligibleReplica) }
+    // A Kafka controller leaves a lost replica in the ELR; that replica stays lost until it is in sync.
+    let is_online = |(id, _): &(BrokerId, i64)| {
+        partition.isr.contains(id)
+            || is_available(context, partition, *id)
+            || partition.elr.contains(id) && partition.directory(*id) == Some(DIRECTORY_LOST)
+    };
+    if isr.iter().all(is_eligible) && isr.iter().all(is_online) {
+        Ok(())
+    } else {
+        Err(ErrorCode::IneligibleReplica)
+    }
 }
 
 #[cfg(test)]

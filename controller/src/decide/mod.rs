@@ -18,6 +18,7 @@ pub(crate) mod producer_ids;
 pub(crate) mod quorum;
 pub mod quotas;
 pub mod reassignments;
+pub(crate) mod recovery;
 pub(crate) mod sessions;
 #[cfg(test)]
 pub(crate) mod testkit;

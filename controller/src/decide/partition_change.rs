@@ -94,6 +94,8 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     pub(crate) remove: Option<BrokerId>,
     /// Stopped uncleanly: taken out of the ISR and of the ELR.
     pub(crate) unclean_shutdown: Option<BrokerId>,
+    /// Adds that replica to the last known ELR, so that unclean recovery waits for its log.
+    pub(crate) remembers_unclean: bool,
     /// Who is looked for.
     pub(crate) election: Election,
     /// The replicas that it shall have; `None` leaves them.
@@ -122,6 +124,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             is_recovered: false,
             remove: None,
             unclean_shutdown: None,
+            remembers_unclean: false,
             election: Election::Online,
             replicas: None,
             new_directory: &|_| DIRECTORY_UNASSIGNED,
@@ -179,6 +182,13 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
                 last_known = before.leader.into_iter().collect();
             } else if leader.is_some() {
                 last_known.clear();
+            }
+            if let Some(id) = self.unclean_shutdown
+                && self.remembers_unclean
+                && leader.is_none()
+                && !last_known.contains(&id)
+            {
+                last_known.push(id);
             }
         } else if leader.is_some() {
             elr.clear();
@@ -274,7 +284,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             return (Some(leader), false);
         }
         // Nobody eligible is left at all, but the last leader came back.
-        if let [last] = self.partition.last_known_elr[..]
+        if let [last, ..] = self.partition.last_known_elr[..]
             && self.rules.elr_enabled
             && isr.is_empty()
             && elr.is_empty()

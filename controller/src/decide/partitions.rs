@@ -1,6 +1,6 @@
 //! Partitions: new ones (placed or assigned by hand), CreatePartitions, and what a broker's coming or going does to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::records::metadata::{MetadataRecord, PartitionRecord};
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -14,7 +14,8 @@ use super::placement;
 use super::{Context, Decision, text};
 use crate::error::RequestError;
 use crate::image::PartitionImage;
-use crate::image::topics::{DIRECTORY_LOST, is_directory};
+use crate::image::topics::is_directory;
+use crate::log_report::sends_reports;
 
 /// Most partitions that one request may add.
 const PARTITIONS_MAX: usize = 10_000;
@@ -255,31 +256,60 @@ fn create_one(
 
 /// What happens to a broker, as far as its partitions care.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum BrokerEvent {
+pub(crate) enum BrokerEvent<'a> {
     /// It is fenced or stops: out of every ISR.
     Leaves(BrokerId),
     /// It died without a clean stop: out of every ISR and ELR.
     UncleanShutdown(BrokerId),
     /// It is unfenced: may lead what has no leader.
     Returns(BrokerId),
+    /// Several brokers leave every ISR in one change.
+    Fenced(&'a [BrokerId]),
+    /// The broker died without a clean stop, and stays in the ELR where its log was durable.
+    Crashed { id: BrokerId, unflushed: &'a BTreeSet<TopicId>, lacks_directory: bool },
+}
+
+impl BrokerEvent<'_> {
+    fn removes(self, broker: BrokerId) -> bool {
+        match self {
+            Self::Leaves(id) | Self::UncleanShutdown(id) | Self::Crashed { id, .. } => id == broker,
+            Self::Fenced(ids) => ids.contains(&broker),
+            Self::Returns(_) => false,
+        }
+    }
+
+    /// The replica that may have lost committed records.
+    fn disqualifies(self, topic: TopicId, partition: &PartitionImage) -> Option<BrokerId> {
+        match self {
+            Self::UncleanShutdown(id) => Some(id),
+            Self::Crashed { id, unflushed, lacks_directory } => {
+                // A replica that was not assigned yet may have been in the missing directory.
+                let may_be_missing =
+                    lacks_directory && !partition.directory(id).is_some_and(is_directory);
+                (may_be_missing || unflushed.contains(&topic)).then_some(id)
+            }
+            Self::Leaves(_) | Self::Fenced(_) | Self::Returns(_) => None,
+        }
+    }
 }
 
 /// The changes of all partitions that a broker's event touches.
 pub(crate) fn broker_changes(
     context: &Context<'_>,
-    event: BrokerEvent,
+    event: BrokerEvent<'_>,
     records: &mut Vec<MetadataRecord>,
 ) {
     for topic in context.image.topics().iter() {
         // Looked up once a topic and only where a partition of it is touched.
         let mut rules = None;
         for (index, partition) in topic.partitions() {
+            let disqualified = event.disqualifies(topic.id(), partition);
             let touched = match event {
-                BrokerEvent::Leaves(id) => partition.isr.contains(&id),
-                BrokerEvent::UncleanShutdown(id) => {
-                    partition.isr.contains(&id) || partition.elr.contains(&id)
-                }
                 BrokerEvent::Returns(_) => partition.leader.is_none(),
+                _ => {
+                    partition.isr.iter().any(|id| event.removes(*id))
+                        || disqualified.is_some_and(|id| partition.elr.contains(&id))
+                }
             };
             if !touched {
                 continue;
@@ -289,11 +319,11 @@ pub(crate) fn broker_changes(
                 acceptable(context, event, partition, id)
             });
             change.last_choice = &context.just_back;
-            match event {
-                BrokerEvent::Leaves(id) => change.remove = Some(id),
-                BrokerEvent::UncleanShutdown(id) => change.unclean_shutdown = Some(id),
-                BrokerEvent::Returns(_) => {}
-            }
+            change.isr =
+                Some(partition.isr.iter().copied().filter(|id| !event.removes(*id)).collect());
+            change.unclean_shutdown = disqualified;
+            change.remembers_unclean =
+                disqualified.is_some_and(|id| is_compared(context, partition, id));
             records.extend(change.build().map(MetadataRecord::PartitionChange));
         }
     }
@@ -301,34 +331,42 @@ pub(crate) fn broker_changes(
 
 /// Whether a broker may lead a partition now.
 pub(crate) fn may_lead(context: &Context<'_>, partition: &PartitionImage, id: BrokerId) -> bool {
+    is_available(context, partition, id) && !awaits_comparison(context, partition, id)
+}
+
+/// Whether a replica's broker is active and its directory online.
+pub(crate) fn is_available(
+    context: &Context<'_>,
+    partition: &PartitionImage,
+    id: BrokerId,
+) -> bool {
     context.is_active(id) && directory_online(context, partition, id)
+}
+
+/// Whether a replica takes part in [`super::recovery`].
+pub(super) fn is_compared(context: &Context<'_>, partition: &PartitionImage, id: BrokerId) -> bool {
+    partition.replicas.len() > 1 && context.image.broker(id).is_some_and(sends_reports)
+}
+
+/// Whether only [`super::recovery`] may elect this replica.
+fn awaits_comparison(context: &Context<'_>, partition: &PartitionImage, id: BrokerId) -> bool {
+    !partition.isr.contains(&id) && is_compared(context, partition, id)
 }
 
 /// Whether a broker may lead a partition once the event has happened.
 fn acceptable(
     context: &Context<'_>,
-    event: BrokerEvent,
+    event: BrokerEvent<'_>,
     partition: &PartitionImage,
     id: BrokerId,
 ) -> bool {
-    let alive = match event {
-        BrokerEvent::Leaves(gone) | BrokerEvent::UncleanShutdown(gone) if gone == id => false,
-        BrokerEvent::Returns(back) if back == id => true,
-        _ => context.is_active(id),
-    };
-    alive && directory_online(context, partition, id)
+    let alive = event == BrokerEvent::Returns(id) || !event.removes(id) && context.is_active(id);
+    alive && directory_online(context, partition, id) && !awaits_comparison(context, partition, id)
 }
 
 /// Whether the replica's directory is one that its broker has online (or is not known yet).
 fn directory_online(context: &Context<'_>, partition: &PartitionImage, id: BrokerId) -> bool {
-    let Some(broker) = context.image.broker(id) else { return false };
-    match partition.directory(id) {
-        Some(DIRECTORY_LOST) => false,
-        // What is unknown counts as online.
-        Some(directory) if !is_directory(directory) => true,
-        Some(directory) => broker.log_dirs.is_empty() || broker.log_dirs.contains(&directory),
-        None => false,
-    }
+    context.image.broker(id).is_some_and(|broker| partition.is_directory_online(broker))
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@ use protocol_compat::ids::{BrokerId, Offset};
 
 use super::Context;
 use super::activation::SUPPORTED;
+use super::recovery::Reports;
 use crate::image::{BrokerRegistration, MetadataImage};
+use crate::log_report::sends_reports;
 
 /// In the registrations of Kelda's brokers: they send a heartbeat at once when another controller leads, and often.
 const HEARTBEAT_FEATURE: &str = "kelda.heartbeat";
@@ -51,6 +53,8 @@ pub(crate) struct Session {
     is_heard: bool,
     /// Its answer waits until all before this is committed, and it sends nothing before it has that.
     held_until: Option<Offset>,
+    /// When the controller learned that the process has ended.
+    gone_ms: Option<u64>,
 }
 
 impl Session {
@@ -66,10 +70,14 @@ impl Session {
             in_service_ms: None,
             is_heard: false,
             held_until: None,
+            gone_ms: None,
         }
     }
 
     fn deadline_ms(&self) -> u64 {
+        if let Some(gone_ms) = self.gone_ms {
+            return gone_ms;
+        }
         match self.held_until {
             Some(_) => u64::MAX,
             None => self.heard_ms.saturating_add(self.timeout_ms),
@@ -83,12 +91,16 @@ pub(crate) struct Sessions {
     /// `broker.session.timeout.ms`.
     timeout_ms: u64,
     sessions: BTreeMap<BrokerId, Session>,
+    /// Fencing is deferred until this time: see [`Sessions::due`].
+    deferred_ms: u64,
+    /// The log positions that came with the heartbeats.
+    pub(crate) reports: Reports,
 }
 
 impl Sessions {
     /// Sessions of the brokers that stand in the image when the controller starts.
     pub(crate) fn new(timeout_ms: u64, image: &MetadataImage, now_ms: u64) -> Self {
-        let mut all = Self { timeout_ms, sessions: BTreeMap::new() };
+        let mut all = Self { timeout_ms, ..Self::default() };
         for broker in image.brokers() {
             // Since when it is fenced only the controller before knows.
             let caught_up_at = if broker.fenced { image.offset().0 } else { broker.epoch.0 };
@@ -144,6 +156,7 @@ impl Sessions {
         session.pause_ms = pause_ms.max(session.pause_ms - session.pause_ms / FORGET);
         session.timeout_ms = least_ms.max((PAUSES * session.pause_ms).min(KAFKA_TIMEOUT_MS));
         (session.heard_ms, session.is_heard, session.held_until) = (now_ms, true, None);
+        session.gone_ms = None;
         session
     }
 
@@ -159,13 +172,63 @@ impl Sessions {
 
     /// When the next unfenced broker must be fenced.
     pub(crate) fn next_deadline_ms(&self, context: &Context<'_>) -> Option<u64> {
-        self.unfenced(context).map(|(_, session)| session.deadline_ms()).min()
+        self.unfenced(context).map(|(_, session)| session.deadline_ms().max(self.deferred_ms)).min()
     }
 
-    /// An unfenced broker whose session has ended.
-    pub(super) fn first_ended(&self, context: &Context<'_>, now_ms: u64) -> Option<BrokerId> {
-        let mut unfenced = self.unfenced(context);
-        unfenced.find(|(_, session)| session.deadline_ms() <= now_ms).map(|(id, _)| id)
+    /// The brokers to fence now, in one change.
+    ///
+    /// Fencing brokers that died together one by one would shrink each ISR to its last members,
+    /// and only those would stay eligible. Fencing therefore waits, for at most two session
+    /// timeouts, until every other silent broker has sent a heartbeat or is due as well.
+    pub(super) fn due(&mut self, context: &Context<'_>, now_ms: u64) -> Vec<BrokerId> {
+        self.deferred_ms = 0;
+        let deadlines = self.unfenced(context).map(|(id, session)| (id, session.deadline_ms()));
+        let due: Vec<_> = deadlines.filter(|(_, deadline)| *deadline <= now_ms).collect();
+        if let Some((id, _)) = due.iter().find(|(id, _)| !is_fenced_jointly(context, *id)) {
+            return vec![*id];
+        }
+        let Some(since) = due.iter().map(|(_, deadline)| *deadline).min() else {
+            return Vec::new();
+        };
+        let limit = since.saturating_add(2 * self.timeout_ms);
+        let silent = self.silent(context, now_ms).map(|(_, session)| session.deadline_ms());
+        let undecided = silent.filter(|deadline| *deadline > now_ms).min();
+        if let Some(next) = undecided.filter(|_| now_ms < limit) {
+            self.deferred_ms = next.min(limit);
+            return Vec::new();
+        }
+        due.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Brokers that may be dead: disconnected, or without a heartbeat for half a session.
+    fn silent<'a>(
+        &'a self,
+        context: &'a Context<'_>,
+        now_ms: u64,
+    ) -> impl Iterator<Item = (BrokerId, &'a Session)> {
+        self.unfenced(context).filter(move |(id, session)| {
+            let is_late = session.held_until.is_none()
+                && now_ms.saturating_sub(session.heard_ms) > self.timeout_ms / 2;
+            (!session.is_heard || is_late) && is_fenced_jointly(context, *id)
+        })
+    }
+
+    /// Whether another broker may have died together with this one.
+    pub(super) fn may_share_failure(
+        &self,
+        context: &Context<'_>,
+        id: BrokerId,
+        now_ms: u64,
+    ) -> bool {
+        is_fenced_jointly(context, id) && self.silent(context, now_ms).any(|(other, _)| other != id)
+    }
+
+    /// Ends the session of a broker whose process is gone. Returns false if it had ended already.
+    pub(super) fn end(&mut self, id: BrokerId, now_ms: u64) -> bool {
+        let open = self.sessions.get_mut(&id).filter(|session| session.gone_ms.is_none());
+        let Some(session) = open else { return false };
+        session.gone_ms = Some(now_ms);
+        true
     }
 
     fn unfenced<'a>(
@@ -228,6 +291,12 @@ impl Sessions {
             .min()
             .unwrap_or(i64::MAX)
     }
+}
+
+fn is_fenced_jointly(context: &Context<'_>, id: BrokerId) -> bool {
+    let broker = context.image.broker(id);
+    context.elr_enabled()
+        && broker.is_some_and(|broker| broker.is_active() && sends_reports(broker))
 }
 
 fn is_kelda(broker: &BrokerRegistration) -> bool {

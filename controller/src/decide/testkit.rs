@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::messages::broker_registration_request::Feature;
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
+use kafka_protocol::messages::{BrokerRegistrationRequest, CreateTopicsRequest, TopicName};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, DirectoryId, PartitionIndex, Uuid};
 
 use super::decider::Decider;
 use super::partitions::{BrokerEvent, broker_changes};
+use super::sessions::broker_features;
 use super::{Decision, text, topics};
 use crate::image::{BrokerRegistration, PartitionImage};
 use crate::records::MetadataRecord;
@@ -35,6 +37,23 @@ pub(crate) fn broker(id: i32) -> BrokerRegistration {
 /// The one directory of a broker.
 pub(crate) fn directory(id: i32) -> DirectoryId {
     DirectoryId(Uuid::from_u128(1_000 + u128::from(id.unsigned_abs())))
+}
+
+/// The registration request of a broker that did not stop cleanly.
+pub(crate) fn registration(id: i32, incarnation: u128) -> BrokerRegistrationRequest {
+    let features = broker_features().map(|(name, min, max)| {
+        Feature::default()
+            .with_name(text(name))
+            .with_min_supported_version(min)
+            .with_max_supported_version(max)
+    });
+    BrokerRegistrationRequest::default()
+        .with_broker_id(kafka_protocol::messages::BrokerId(id))
+        .with_cluster_id(text("cluster"))
+        .with_incarnation_id(Uuid::from_u128(incarnation))
+        .with_features(features.collect())
+        .with_log_dirs(vec![directory(id).0])
+        .with_previous_broker_epoch(-1)
 }
 
 /// A cluster under decisions.

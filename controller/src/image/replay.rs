@@ -42,6 +42,8 @@ impl Replay {
     #[must_use]
     pub fn since(mut self, before: &MetadataImage) -> Self {
         self.delta = MetadataDelta::between(before, &self.image);
+        self.image.topics.deleted = before.topics.deleted.clone();
+        self.delta.deleted_topics.keys().for_each(|id| self.image.topics.deleted.push(*id));
         self
     }
 
@@ -361,6 +363,7 @@ impl Replay {
         let topics = &mut self.image.topics;
         let topic = topics.by_id.remove(&id).ok_or_else(|| format!("no topic {id} to remove"))?;
         topics.by_name.remove(&topic.name);
+        topics.deleted.push(id);
         topics.partition_count -= topic.partitions.len();
         let resource = ConfigResource::topic(&topic.name);
         if self.image.configs.resources.remove(&resource).is_some() {

@@ -66,6 +66,16 @@ impl PartitionImage {
         self.directories.get(at).copied()
     }
 
+    /// Whether the replica's directory is one that its broker has online, or is not known yet.
+    #[must_use]
+    pub fn is_directory_online(&self, broker: &super::BrokerRegistration) -> bool {
+        match self.directory(broker.id) {
+            Some(DIRECTORY_LOST) | None => false,
+            Some(directory) if !is_directory(directory) => true,
+            Some(directory) => broker.log_dirs.is_empty() || broker.log_dirs.contains(&directory),
+        }
+    }
+
     /// Whether a reassignment is under way.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {
@@ -118,9 +128,37 @@ pub struct TopicsImage {
     pub(crate) by_name: OrdMap<Arc<str>, Arc<TopicImage>>,
     pub(crate) by_id: OrdMap<TopicId, Arc<TopicImage>>,
     pub(crate) partition_count: usize,
+    pub(crate) deleted: DeletedTopics,
+}
+
+/// The latest topic deletions that this process replayed. Snapshots do not hold them, so they do
+/// not count when images are compared.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeletedTopics(imbl::Vector<TopicId>);
+
+impl DeletedTopics {
+    const MAX: usize = 100_000;
+
+    pub(crate) fn push(&mut self, id: TopicId) {
+        if self.0.len() == Self::MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(id);
+    }
+}
+
+impl PartialEq for DeletedTopics {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl TopicsImage {
+    /// Topics that this process saw deleted. A topic that is merely unknown is not among them.
+    pub fn deleted(&self) -> impl Iterator<Item = TopicId> {
+        self.deleted.0.iter().copied()
+    }
+
     /// The topic of this name.
     #[must_use]
     pub fn by_name(&self, name: &str) -> Option<&Arc<TopicImage>> {
