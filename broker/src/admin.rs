@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use crate::core::reactor::monotonic;
 use crate::core::shared::{BrokerState, Shared};
 use crate::metrics::meters::Meters;
-use crate::{groups, metrics};
+use crate::{groups, health, metrics};
 
 /// Prometheus refuses an answer that does not say what it is.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -80,7 +80,7 @@ impl Admin {
             .route("/livez", get(|| async { "ok\n" }))
             .route("/readyz", get(ready))
             .route("/readyz/news", get(news))
-            .route("/healthz", get(ready))
+            .route("/healthz", get(healthy))
             .route("/groups/{group}/timeline", get(timeline))
             .with_state(Served { shared, meters, is_told: Arc::default() });
         Self::serve(routes, socket)
@@ -161,15 +161,20 @@ async fn page(State(served): State<Served>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], metrics::page(&served.shared, &mut meters).await)
 }
 
-async fn ready(State(served): State<Served>) -> (StatusCode, &'static str) {
-    readiness(&served.shared)
+async fn ready(State(served): State<Served>) -> (StatusCode, String) {
+    readiness(&served.shared, StatusCode::OK)
+}
+
+/// As [`ready`], but a degraded broker fails the check.
+async fn healthy(State(served): State<Served>) -> (StatusCode, String) {
+    readiness(&served.shared, StatusCode::SERVICE_UNAVAILABLE)
 }
 
 /// As [`ready`], for `kelda health --watch`: that the broker is ready is news once, then there is no content.
-async fn news(State(served): State<Served>) -> (StatusCode, &'static str) {
-    let answer = readiness(&served.shared);
+async fn news(State(served): State<Served>) -> (StatusCode, String) {
+    let answer = readiness(&served.shared, StatusCode::OK);
     if answer.0 == StatusCode::OK && served.is_told.swap(true, Ordering::Relaxed) {
-        return (StatusCode::NO_CONTENT, "");
+        return (StatusCode::NO_CONTENT, String::new());
     }
     answer
 }
@@ -202,8 +207,17 @@ async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> im
     (StatusCode::NOT_FOUND, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text)
 }
 
-fn readiness(shared: &Shared) -> (StatusCode, &'static str) {
-    readiness_of(shared.state.get(), shared.is_cut_off())
+/// `degraded` is the status of a broker that serves only some of its partitions.
+fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
+    if let Some(stall) = shared.progress.stall() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("stalled: {stall}\n"));
+    }
+    let (status, text) = readiness_of(shared.state.get(), shared.is_cut_off());
+    let problems = if status == StatusCode::OK { health::problems(shared) } else { Vec::new() };
+    if problems.is_empty() {
+        return (status, text.to_owned());
+    }
+    (degraded, format!("degraded\n{}\n", problems.join("\n")))
 }
 
 fn readiness_of(state: BrokerState, is_cut_off: bool) -> (StatusCode, &'static str) {

@@ -2,17 +2,17 @@
 //!
 //! Everything here that touches files blocks and is for the pool; the rules of one directory are in [`storage::dirs`].
 
+mod maintenance;
+mod replicas;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use controller::bootstrap::NodeIdentity;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, Timestamp, TopicId, TopicPartition};
-use storage::checkpointer::Pace;
 use storage::copy::{CopyError, LogCopy};
 use storage::dirs::{DirError, FoundPartition, LogDir};
 use storage::disk::probe::{EngineSetting, open_engine};
@@ -28,6 +28,8 @@ use crate::host::disk_space;
 use crate::metrics::Metrics;
 use crate::space::Space;
 
+pub use maintenance::checkpoint_regularly;
+
 /// The topic of the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
@@ -41,6 +43,7 @@ pub struct Directories {
     found: Vec<(DirectoryId, FoundPartition)>,
     /// Told when one fails.
     failed: Notify,
+    reconciled_offset: i64,
 }
 
 /// A log directory.
@@ -50,6 +53,10 @@ pub struct Directory {
     space: Arc<Space>,
     /// Partitions opened here, for placing new ones.
     partitions: AtomicUsize,
+    /// Deleted partitions whose directories are not renamed yet.
+    undeleted: Mutex<Vec<TopicPartition>>,
+    /// Whether deleted partitions are left on the disk.
+    needs_sweep: AtomicBool,
 }
 
 /// What is known of a partition that is to be opened.
@@ -160,6 +167,8 @@ impl Directories {
                 log_dir,
                 space: Arc::default(),
                 partitions: AtomicUsize::new(0),
+                undeleted: Mutex::default(),
+                needs_sweep: AtomicBool::default(),
             });
         }
         if let (true, Some((path, error))) = (list.is_empty(), unreadable.first()) {
@@ -171,7 +180,7 @@ impl Directories {
             tracing::error!(path = %path.display(), %error, "a log directory cannot be read and is offline until the broker is restarted");
         }
         let unreadable = unreadable.into_iter().map(|(path, _)| path).collect();
-        Ok(Self { list, unreadable, found, failed: Notify::new() })
+        Ok(Self { list, unreadable, found, failed: Notify::new(), reconciled_offset: -1 })
     }
 
     /// All directories.
@@ -193,7 +202,7 @@ impl Directories {
             match directory.space.refresh(space, mark) {
                 Some(true) => tracing::error!(
                     %path, usable_bytes = space.usable,
-                    "little space is left (kelda.low.space.bytes): producers are refused until there is more"
+                    "little space is left (kelda.low.space.bytes): producers are refused until there is more, and followers stop replicating"
                 ),
                 Some(false) => tracing::info!(
                     %path, usable_bytes = space.usable, "there is space again: producers are served"
@@ -220,6 +229,11 @@ impl Directories {
             self.list.iter().map(|directory| directory.log_dir.previous_broker_epoch());
         let first = epochs.next().flatten()?;
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
+    }
+
+    /// Why a directory is offline.
+    pub(crate) fn failure(&self, id: DirectoryId) -> Option<&DirectoryFailed> {
+        self.get(id)?.log_dir.failure()
     }
 
     /// Notes that a disk failed; whether this was news.
@@ -252,6 +266,9 @@ impl Directories {
         let partition =
             TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
         let id = directory.id();
+        directory
+            .finish_deletions()
+            .map_err(|error| OpenError::Log { directory: id, error: error.into() })?;
         let (log, report) = directory
             .log_dir
             .open_log(
@@ -318,7 +335,10 @@ impl Directories {
         // Some of them may never have been opened.
         let less = |count: usize| Some(count.saturating_sub(partitions.len()));
         let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        directory.log_dir.mark_deleted(partitions, Uuid::new_v4)
+        directory
+            .log_dir
+            .mark_deleted(partitions, Uuid::new_v4)
+            .inspect_err(|_| directory.delete_later(partitions))
     }
 
     /// The directory that has a partition of this topic.
@@ -347,7 +367,8 @@ impl Directories {
                 return;
             }
             if let Err(error) = directory.log_dir.remove(path) {
-                tracing::warn!(%error, "a deleted partition is not removed; the next start tries again");
+                tracing::warn!(%error, "failed to remove a deleted partition: retrying");
+                directory.delete_later(&[]);
             }
         }
     }
@@ -381,13 +402,20 @@ impl Directories {
     ) -> Result<(), DirectoryFailed> {
         let Some(directory) = self.get(id) else { return Ok(()) };
         directory.partitions.fetch_add(1, Ordering::Relaxed);
+        // An interrupted move may have left an outdated copy under this name.
+        directory.delete_later(std::slice::from_ref(partition));
+        if let Err(error) = directory.finish_deletions() {
+            directory.log_dir.drop_copy(copy);
+            return Err(error);
+        }
         directory.log_dir.finish_copy(partition, copy)
     }
 
     /// Notes that a partition that will be opened again was closed.
     pub fn closed(&self, id: DirectoryId) {
         if let Some(directory) = self.get(id) {
-            directory.partitions.fetch_sub(1, Ordering::Relaxed);
+            let less = |count: usize| count.checked_sub(1);
+            let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
         }
     }
 
@@ -585,62 +613,6 @@ pub fn engine(
         }
     }
     Ok(engine)
-}
-
-/// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
-pub async fn checkpoint_regularly(core: Rc<Core>) {
-    let config = core.config();
-    let every = config
-        .replica_high_watermark_checkpoint_interval_ms
-        .min(config.log_flush_offset_checkpoint_interval_ms)
-        .min(config.log_flush_start_offset_checkpoint_interval_ms)
-        .max(1000);
-    let mut since_write = 0;
-    for call in 1_u32.. {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        if core.shared.is_stopping() {
-            return;
-        }
-        let (directories, mark) = (Arc::clone(&core.shared.directories), config.low_space_bytes);
-        let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
-        for owner in core.shared.placement.cores() {
-            let _ = core.on_core(owner, move |core| note_positions(core, call)).await;
-        }
-        since_write += 1000;
-        if since_write >= every {
-            since_write = 0;
-            let directories = Arc::clone(&core.shared.directories);
-            let written = core.shared.pool.call(move || directories.write_checkpoints()).await;
-            for (directory, error) in written.unwrap_or_default() {
-                core.shared.directory_failed(directory, &error);
-            }
-        }
-    }
-}
-
-fn note_positions(core: &Rc<Core>, call: u32) {
-    let partitions = core.partitions.all();
-    let mut replicas: Vec<_> =
-        partitions.iter().map(|partition| partition.replica.borrow_mut()).collect();
-    Pace::default().request(call, replicas.iter_mut().map(|replica| replica.log_mut()));
-    for (partition, replica) in partitions.iter().zip(&replicas) {
-        let log = replica.log();
-        if log.unscanned_bytes() > 0 {
-            core.partitions.mark_dirty(core, partition);
-        }
-        let positions = log.positions();
-        // Most of thousands of partitions are idle.
-        if partition.noted.replace(Some(positions)) == Some(positions) {
-            continue;
-        }
-        if let Some(directory) = core.shared.directories.get(partition.directory) {
-            let name = TopicPartition {
-                topic: Arc::clone(&partition.topic.name),
-                partition: partition.index,
-            };
-            directory.log_dir.checkpoints().note(name, positions);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub mod fetch;
 pub mod follow;
 pub mod groups;
 pub mod handover;
+mod health;
 mod host;
 pub mod in_sync;
 pub mod logging;

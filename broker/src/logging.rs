@@ -26,6 +26,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "directories",
             "fetch",
             "groups",
+            "health",
             "metadata",
             "metrics",
             "moves",

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicPartition};
+use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
 use storage::copy::{CopyError, LogCopy, STEP_BYTES};
 use storage::log::{LogSlice, ReadError};
 use tokio::sync::Semaphore;
@@ -24,7 +24,7 @@ use crate::core::Core;
 use crate::core::reactor::monotonic;
 use crate::directories;
 use crate::metadata::{place, register};
-use crate::partitions::{Partition, Place, Topic};
+use crate::partitions::{Partition, Place};
 use crate::quota::bucket::Bucket;
 
 /// Unused rate that a copy may catch up with.
@@ -160,7 +160,7 @@ async fn copy(
         let partition = partition.upgrade().ok_or(Ended::Gone)?;
         let cuts = partition.replica.borrow().cuts();
         let (id, config) = (partition.topic.id, partition.topic.config().log.clone());
-        let partition = name_of(&partition.topic, partition.index);
+        let partition = partition.topic.partition_name(partition.index);
         (cuts, move || directories.begin_copy(to, &partition, id, config, now))
     };
     let mut copy = core.shared.pool.call(begin).await.map_err(|_| Ended::Stopping)??;
@@ -238,10 +238,6 @@ fn bytes_a_second(core: &Core) -> f64 {
     rate as f64 / core.shared.placement.count() as f64
 }
 
-fn name_of(topic: &Topic, index: PartitionIndex) -> TopicPartition {
-    TopicPartition { topic: Arc::clone(&topic.name), partition: index }
-}
-
 async fn discard(core: &Core, directory: DirectoryId, copy: LogCopy) {
     let directories = Arc::clone(&core.shared.directories);
     let _ = core.shared.pool.call_long(move || directories.drop_copy(directory, copy)).await;
@@ -277,7 +273,7 @@ async fn switch(
         return Err(Ended::Gone);
     };
     let (name, directories, now) =
-        (name_of(&topic, index), Arc::clone(&core.shared.directories), core.wall_clock());
+        (topic.partition_name(index), Arc::clone(&core.shared.directories), core.wall_clock());
     let to = moving.to;
     let finish = move || {
         let mut copy = copy;
@@ -304,9 +300,7 @@ async fn switch(
         Err(error) => Err(error.into()),
     };
     let (new, needless) = if outcome.is_ok() { (to, old) } else { (old, to) };
-    if outcome.is_ok() || matches!(outcome, Err(Ended::Refused)) {
-        directories::discard(core, needless, vec![(name_of(&topic, index), None)]).await;
-    }
+    directories::discard(core, needless, vec![(topic.partition_name(index), None)]).await;
     if let Err(failure) = closed {
         core.shared.directory_failed(old, &failure);
     }

@@ -3,7 +3,7 @@
 //! The shell carries out what a [`Log`](storage::log::Log) asks for: writes and syncs through the core's disk engine, jobs on
 //! the pool. Rules are in [`crate::replica`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -18,14 +18,16 @@ use protocol_compat::hot::TopicRef;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
 use storage::checkpointer::LogPositions;
 use storage::disk::{Completion, Done, Op, Ticket};
-use storage::log::{Appended, CleaningOutcome, LogIo, LogJobDone};
+use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Durability, LogIo, LogJobDone};
 
 use crate::api::produce::{AppendTarget, ProduceError, refuse, refuse_records};
 use crate::append_queue::{AppendQueue, Turn};
 use crate::coordinator::group::lost::Removed;
 use crate::core::Core;
 use crate::core::reactor::monotonic;
-use crate::metadata::place;
+use crate::health::stall::Activity;
+use crate::health::watchdog::DiskActivity;
+use crate::metadata::offline;
 use crate::metrics::Flow;
 use crate::metrics::counters::TrafficView;
 use crate::moves::Move;
@@ -119,6 +121,13 @@ pub struct Partition {
     in_flight: Cell<usize>,
     /// Told whenever the log has moved a step, or its directory failed.
     stepped: tokio::sync::Notify,
+    activity: OnceCell<Arc<DiskActivity>>,
+    /// Whether the high watermark waits for the sync in flight.
+    is_sync_awaited: Cell<bool>,
+    /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
+    pub(crate) is_confirmed: Cell<bool>,
+    /// The follower stays out of the ISR until it has accepted another Fetch response.
+    pub(crate) is_withdrawn: Cell<bool>,
 }
 
 /// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.
@@ -221,6 +230,15 @@ impl Partition {
         }
     }
 
+    fn activity(&self, core: &Core) -> &Arc<DiskActivity> {
+        self.activity.get_or_init(|| core.shared.progress.disk(core.id, self.directory))
+    }
+
+    fn sync_activity(&self, core: &Core) -> &Activity {
+        let disk = self.activity(core);
+        if self.is_sync_awaited.get() { &disk.syncs } else { &disk.jobs }
+    }
+
     /// As Kafka prints it.
     #[must_use]
     pub fn name(&self) -> String {
@@ -236,6 +254,8 @@ pub struct Partitions {
     /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
     slots: RefCell<Vec<Option<Rc<Partition>>>>,
     dirty: RefCell<Vec<Rc<Partition>>>,
+    /// Offline partitions that still have a slot.
+    failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
 }
 
 impl Partitions {
@@ -326,6 +346,10 @@ impl Partitions {
             noted: Cell::default(),
             in_flight: Cell::new(0),
             stepped: tokio::sync::Notify::new(),
+            activity: OnceCell::new(),
+            is_sync_awaited: Cell::new(false),
+            is_confirmed: Cell::new(false),
+            is_withdrawn: Cell::new(false),
         });
         if at == slots.len() {
             slots.push(None);
@@ -370,8 +394,10 @@ impl Partitions {
         let outcome = {
             let mut replica = partition.replica.borrow_mut();
             if is_sync {
+                partition.sync_activity(core).complete();
                 replica.log_mut().sync_done(result)
             } else {
+                partition.activity(core).writes.complete();
                 replica.log_mut().write_done(result)
             }
         };
@@ -391,37 +417,47 @@ impl Partitions {
         &self,
         core: &Rc<Core>,
         partition: &Rc<Partition>,
-        outcome: Result<(), storage::log::DirectoryFailed>,
+        outcome: Result<(), DirectoryFailed>,
     ) {
         match outcome {
             Ok(()) => {
                 progress(core, partition);
                 self.mark_dirty(core, partition);
             }
+            Err(error) if partition.replica.borrow().is_offline() => {
+                core.shared.directory_failed(partition.directory, &error)
+            }
             Err(error) => fail(core, partition, &error),
         }
         partition.stepped.notify_waiters();
     }
 
-    /// Lets go of a partition that is offline, once nothing works on its files any more; false where another call has.
-    async fn give_up(&self, partition: &Rc<Partition>) -> bool {
-        partition.replica.borrow_mut().log_mut().stop_cleaning();
-        loop {
-            let stepped = partition.stepped.notified();
-            if partition.in_flight.get() == 0 {
-                break;
-            }
-            stepped.await;
+    /// Drops the log of an offline partition. Returns false while operations on it are in flight.
+    pub(crate) fn release_failed(&self, key: (TopicId, PartitionIndex)) -> bool {
+        let mut failed = self.failed.borrow_mut();
+        if failed.get(&key).is_some_and(|partition| partition.in_flight.get() > 0) {
+            return false;
         }
-        let slot = &mut self.slots.borrow_mut()[partition.slot as usize];
-        slot.take_if(|here| Rc::ptr_eq(here, partition)).is_some()
+        if let Some(partition) = failed.remove(&key) {
+            self.slots.borrow_mut()[partition.slot as usize] = None;
+        }
+        true
+    }
+
+    /// Waits until [`Self::release_failed`] succeeds.
+    pub(crate) async fn drain_failed(&self, key: (TopicId, PartitionIndex)) {
+        while !self.release_failed(key) {
+            let partition = Rc::clone(&self.failed.borrow()[&key]);
+            partition.stepped.notified().await;
+        }
     }
 
     /// Takes every partition in a failed directory offline.
     pub fn directory_failed(&self, core: &Rc<Core>, directory: DirectoryId) {
+        let Some(error) = core.shared.directories.failure(directory) else { return };
         for partition in self.all() {
             if partition.directory == directory {
-                take_offline(core, &partition);
+                fail(core, &partition, error);
             }
         }
     }
@@ -469,35 +505,24 @@ impl Partitions {
     }
 }
 
-/// Takes a replica offline after a storage error.
-pub(crate) fn fail(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    error: &storage::log::DirectoryFailed,
-) {
-    take_offline(core, partition);
-    core.shared.directory_failed(partition.directory, error);
-    if error.is_shortage() {
-        let (core, partition) = (Rc::clone(core), Rc::clone(partition));
-        tokio::task::spawn_local(async move {
-            if core.partitions.give_up(&partition).await {
-                let (topic, directory) = (&partition.topic, partition.directory);
-                core.shared.directories.closed(directory);
-                place::open_later(&core, topic, partition.index, Some(directory));
-            }
-        });
-    }
-}
-
-/// Everything that waits at a partition, and all that comes, is answered KAFKA_STORAGE_ERROR.
-fn take_offline(core: &Rc<Core>, partition: &Rc<Partition>) {
+/// Takes a replica offline after a storage error: requests get KAFKA_STORAGE_ERROR. An error on
+/// a replica that is closed already is ignored, because its files may have been deleted.
+pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &DirectoryFailed) {
     if partition.replica.borrow().is_offline() {
         return;
     }
     let mut released = Vec::new();
     partition.replica.borrow_mut().fail(ErrorCode::KafkaStorageError, &mut released);
-    partition.topic.set_place(partition.index, Place::Offline);
-    core.following.leave((partition.topic.id, partition.index));
+    partition.replica.borrow_mut().log_mut().stop_cleaning();
+    let key = (partition.topic.id, partition.index);
+    core.partitions.failed.borrow_mut().insert(key, Rc::clone(partition));
+    offline::failed(core, partition, error);
+    if core.shared.directories.failure(partition.directory).is_none() {
+        // The log's descriptors may be what the process lacks.
+        let core = Rc::clone(core);
+        tokio::task::spawn_local(async move { core.partitions.drain_failed(key).await });
+    }
+    core.following.leave(key);
     deliver(core, released);
     refuse_queue(core, partition, ErrorCode::KafkaStorageError);
     core.each_coordinator(|coordinators| coordinators.partition_lost(core, partition));
@@ -524,15 +549,25 @@ fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         partition.in_flight.update(|count| count + 1);
         match io {
             LogIo::Write { file, pos, chunks } => {
+                partition.activity(core).writes.start();
                 core.submit(Ticket(ticket), Op::Write { file, pos, chunks });
             }
-            LogIo::Sync { file } => core.submit(Ticket(ticket | 1), Op::SyncData { file }),
+            LogIo::Sync { file } => {
+                partition
+                    .is_sync_awaited
+                    .set(replica.log().config().durability == Durability::Fsync);
+                partition.sync_activity(core).start();
+                core.submit(Ticket(ticket | 1), Op::SyncData { file });
+            }
             LogIo::Job(job) => {
                 let mailbox = core.shared.mailbox(core.id).clone();
                 let slot = partition.slot;
                 let is_slow = job.is_slow();
+                let watched = (!is_slow).then(|| Arc::clone(partition.activity(core)));
                 let run = move || {
+                    watched.iter().for_each(|disk| disk.jobs.start());
                     let done = job.run();
+                    watched.iter().for_each(|disk| disk.jobs.complete());
                     mailbox.answer(move |core| core.partitions.job_done(core, slot, done));
                 };
                 if is_slow {

@@ -209,9 +209,7 @@ impl Server {
         }
         let image = member.active.image();
         tell_overridden(&config, &image);
-        directories.set_strays_aside(|found| apply::is_known(&image, config.node_id, found));
-        directories.set_copies_aside(|found| apply::directory_of(&image, config.node_id, found));
-        directories.tell_missing(apply::assigned(&image, config.node_id));
+        directories.reconcile(&*fs, &image, config.node_id);
         let directories = Arc::new(directories);
         let (pool, pool_threads) = host::start_pool(pool_count(&config))?;
         let listening = |(name, socket): &(Arc<str>, BoundListener)| {

@@ -28,6 +28,7 @@ pub async fn run(core: Rc<Core>) {
     let mut cut_off = None;
     loop {
         ticks.tick().await;
+        core.shared.progress.tick(core.id);
         core.read_clocks();
         let now = core.now();
         expire_produces(&core);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use protocol_compat::ids::{PartitionIndex, TopicId};
+use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
 
 use crate::config::topic::TopicConfig;
 use crate::core::placement::CoreId;
@@ -67,6 +67,10 @@ impl Topic {
             config: RefCell::new(config),
             places: RefCell::default(),
         }
+    }
+
+    pub(crate) fn partition_name(&self, index: PartitionIndex) -> TopicPartition {
+        TopicPartition { topic: Arc::clone(&self.name), partition: index }
     }
 
     /// Its settings now.

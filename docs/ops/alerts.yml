@@ -36,7 +36,32 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.instance }} are offline"
-          description: Their directory failed, or they could not be opened: the log says why, such as too few descriptors. They are tried again when the broker is restarted.
+          description: The broker's /healthz names each replica and the cause. See the runbook in docs/durability.md.
+      - alert: KeldaStalled
+        expr: kelda_stalled == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A core or disk of {{ $labels.instance }} makes no progress"
+          description: The broker's /readyz names the core or log directory. Check the kernel log.
+      - alert: KeldaDamagedReplicas
+        expr: kelda_damaged_replicas > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} damaged replicas on {{ $labels.instance }} have no leader to repair from"
+          description: The broker's /healthz names the file and the repair command.
+      - alert: KeldaReplicaRepaired
+        expr: kelda_replica_repairs_total > 0 unless kelda_replica_repairs_total == kelda_replica_repairs_total offset 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} repaired a damaged log from its leader"
+          description: Check the disk, then remove the -stray directory that the broker's log names.
+      - alert: KeldaCommittedRecordsTruncated
+        expr: kelda_committed_truncations_total > 0 unless kelda_committed_truncations_total == kelda_committed_truncations_total offset 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} truncated a log below its high watermark"
+          description: The leader lacks committed records. The broker's log names the -stray directory that holds them.
       - alert: KafkaLogDirectoryOffline
         expr: sum by (instance) (kafka_log_logmanager_offlinelogdirectorycount) > 0
         labels: {severity: critical}

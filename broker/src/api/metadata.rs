@@ -176,7 +176,11 @@ pub fn offline_replicas(image: &MetadataImage, partition: &PartitionImage) -> Ve
     partition
         .replicas
         .iter()
-        .filter(|id| image.broker(**id).is_none_or(|broker| broker.fenced))
+        .filter(|id| {
+            image
+                .broker(**id)
+                .is_none_or(|broker| broker.fenced || !partition.is_directory_online(broker))
+        })
         .map(|id| BrokerId(id.0))
         .collect()
 }

@@ -17,6 +17,9 @@ use super::reactor::monotonic;
 use crate::cleaner::Cleaner;
 use crate::config::BrokerConfig;
 use crate::directories::Directories;
+use crate::health::replicas::Replicas;
+use crate::health::watchdog::Progress;
+use crate::metadata::assignments::Assignments;
 use crate::metadata::suspects::Suspects;
 use crate::metrics::Metrics;
 use crate::net::OpenSockets;
@@ -146,6 +149,11 @@ pub struct Shared {
     pub incarnation: Uuid,
     /// The epoch that the controller gave this run; -1 before the registration.
     pub broker_epoch: AtomicI64,
+    /// For each core, the metadata offset of the last topic deletion whose directories it renamed.
+    pub(crate) deleted: Vec<watch::Sender<i64>>,
+    pub(crate) assignments: Assignments,
+    pub(crate) replicas: Replicas,
+    pub(crate) progress: Progress,
 }
 
 /// What a broker is made of.
@@ -180,6 +188,10 @@ impl Shared {
         Self {
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
+            deleted: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
+            assignments: Assignments::default(),
+            replicas: Replicas::default(),
+            progress: Progress::new(cores, &parts.directories),
             applied: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
             mailboxes,
             pool: parts.pool,
@@ -241,7 +253,8 @@ impl Shared {
     /// Whether no other broker is heard either: others lead by now, as far as this one can tell.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.is_unheard() && self.is_silent(&self.contact.brokers_ms)
+        self.is_unheard()
+            && (self.is_silent(&self.contact.brokers_ms) || self.progress.stall().is_some())
     }
 
     fn is_silent(&self, since_ms: &AtomicU64) -> bool {
@@ -274,10 +287,19 @@ impl Shared {
             tracing::error!(%directory, %error, "raise the limit on open files (ulimit -n): partitions and connections need more");
             return;
         }
+        if error.damage().is_some() {
+            tracing::error!(%directory, %error, "a log is damaged");
+            return;
+        }
+        self.take_directory_offline(directory, error);
+    }
+
+    pub(crate) fn take_directory_offline(&self, directory: DirectoryId, error: &DirectoryFailed) {
         if !self.directories.fail(directory, error) {
             return;
         }
         self.metrics.directory_failures.inc();
+        self.replicas.reported.notify_one();
         tracing::error!(%directory, %error, "a log directory failed and is offline until the broker is restarted");
         let directories = Arc::clone(&self.directories);
         self.pool.spawn(move || directories.distrust(directory));

@@ -20,10 +20,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Feed;
-use super::round::{Rounds, Taken};
+use super::round::{Rounds, Taken, are_markers};
 use crate::core::Core;
 use crate::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
-use crate::metadata::{addresses, text};
+use crate::metadata::place::set_withdrawn;
+use crate::metadata::{addresses, is_internal, text};
 use crate::net::link::{frame, open_answer, request_header};
 use crate::partitions::{self, Partition, Place};
 
@@ -275,13 +276,26 @@ impl<'a> Fetcher<'a> {
         let under_way = self.asked.iter().filter(|asked| matches!(asked.what, What::Records));
         self.rounds.answer(under_way.count());
         let (mut taken, mut lost) = (Vec::new(), Vec::new());
-        for fetched in answer.partitions {
+        for mut fetched in answer.partitions {
             let place = fetched.place;
             let Some(partition) = self.following(place) else { continue };
             count(self.core, &partition, &fetched);
+            let has_room = take_room(&partition, &fetched.records);
+            if !has_room {
+                // The leader's log start still counts: it may free space.
+                fetched.records.clear();
+            }
+            let is_accepted = fetched.diverging_epoch.is_none();
             let now = self.core.wall_clock();
             let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
+            if is_accepted && matches!(outcome, Taken::Heard | Taken::Changed) {
+                set_withdrawn(self.core, &partition, !has_room);
+            }
             match outcome {
+                Taken::Heard if !has_room => {
+                    partitions::progress(self.core, &partition);
+                    self.pause(place, sleep(TROUBLE_RETRY));
+                }
                 Taken::Asked => {}
                 Taken::Late => self.feed.session.borrow_mut().touch(place),
                 Taken::Changed => {
@@ -418,6 +432,14 @@ impl<'a> Fetcher<'a> {
         self.settle(&partition).await;
         Ok(())
     }
+}
+
+/// Applies the low-space mark. As on a leader, coordinators and transaction markers are exempt.
+fn take_room(partition: &Partition, records: &[u8]) -> bool {
+    records.is_empty()
+        || partition.space.take(records.len())
+        || is_internal(&partition.topic.name)
+        || are_markers(records)
 }
 
 /// How long a replica must wait before it asks for more: those that are behind may be filled slowly only.

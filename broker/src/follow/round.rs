@@ -168,6 +168,17 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
     taken
 }
 
+/// Whether all batches are control batches.
+pub(super) fn are_markers(mut records: &[u8]) -> bool {
+    while let Ok(header) = BatchHeader::parse(records) {
+        if !header.attributes.is_control() {
+            return false;
+        }
+        records = records.get(header.batch_size()..).unwrap_or_default();
+    }
+    true
+}
+
 /// Cuts the next whole batch from the front.
 fn next_batch(records: &mut Bytes) -> Option<Result<CheckedBatch, String>> {
     let header = match BatchHeader::parse(records) {

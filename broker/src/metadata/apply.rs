@@ -15,10 +15,11 @@ use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ids::{BrokerId, DirectoryId, TopicId, TopicPartition};
 use storage::dirs::FoundPartition;
 use storage::log::Log;
+use storage::mutation::Safeguard;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinSet;
 
-use super::place::place;
+use super::place::{place, release};
 use crate::config::dynamic;
 use crate::config::topic::TopicConfig;
 use crate::core::Core;
@@ -64,10 +65,22 @@ pub fn publisher(
 
 /// Applies changes until the core ends.
 pub async fn run(core: Rc<Core>) {
+    let mut has_skipped = false;
     loop {
         let next = core.updates.queue.borrow_mut().pop_front();
         match next {
-            Some((image, delta)) => {
+            // A starting node replays history, in which a directory name may mean another topic.
+            Some((image, _))
+                if image.offset().0 < core.shared.directories.reconciled_offset()
+                    && !Safeguard::TopicIdentity.is_disabled() =>
+            {
+                has_skipped = true;
+            }
+            Some((image, mut delta)) => {
+                if std::mem::take(&mut has_skipped) {
+                    let all = MetadataDelta::between(&MetadataImage::default(), &image);
+                    delta = Arc::new(MetadataDelta { from_start: true, ..all });
+                }
                 let offset = image.offset().0;
                 let busy = core.updates.hold().await;
                 apply(&core, image, &delta).await;
@@ -85,7 +98,13 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     }
     core.set_image(Arc::clone(&image));
     core.each_coordinator(|coordinators| coordinators.metadata_changed(core, &image, delta));
-    delete_topics(core, &delta.deleted_topics).await;
+    if !delta.deleted_topics.is_empty() {
+        delete_topics(core, &delta.deleted_topics).await;
+        core.shared.deleted[core.id.index()].send_replace(image.offset().0);
+    }
+    if !delta.created_topics.is_empty() && !Safeguard::TopicIdentity.is_disabled() {
+        wait_for_deletions(core).await;
+    }
     for resource in &delta.changed_configs {
         match resource.kind {
             ConfigResourceKind::Topic => {
@@ -153,6 +172,15 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         if let Err(error) = ended {
             tracing::error!(%error, "opening a partition failed");
         }
+    }
+}
+
+/// Waits until every core has renamed the directories of the topics deleted so far. A new topic
+/// with the same name has another id, so other cores may own its partitions.
+async fn wait_for_deletions(core: &Core) {
+    let own = *core.shared.deleted[core.id.index()].borrow();
+    for other in &core.shared.deleted {
+        let _ = other.subscribe().wait_for(|offset| *offset >= own).await;
     }
 }
 
@@ -232,50 +260,27 @@ fn configure(core: &Rc<Core>, image: &MetadataImage, topic: &Rc<Topic>) {
 async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicImage>>) {
     let mut closing = JoinSet::new();
     let mut removed = Vec::new();
-    let mut not_open = Vec::new();
+
     for (id, image) in deleted {
         let Some(topic) = core.partitions.remove_topic(*id) else { continue };
         for partition in topic.here() {
             if partition.replica.borrow().leads() {
                 removed.push(partition.all_removed());
             }
-            let core = Rc::clone(core);
-            closing.spawn_local(async move {
-                let name = TopicPartition {
-                    topic: Arc::clone(&partition.topic.name),
-                    partition: partition.index,
-                };
-                let directory = partition.directory;
-                let log = core.partitions.close(&core, partition, Place::Absent).await;
-                (directory, (name, log))
-            });
         }
-        let mut others = Vec::new();
         for (index, _) in image.partitions() {
-            let is_closed = topic.place(index).here().is_some();
-            topic.set_place(index, Place::Absent);
-            if !is_closed && core.shared.placement.owner(*id, index) == core.id {
-                others.push(TopicPartition { topic: Arc::clone(&topic.name), partition: index });
+            if core.shared.placement.owner(*id, index) != core.id {
+                topic.set_place(index, Place::Absent);
+                continue;
             }
-        }
-        if !others.is_empty() {
-            not_open.push((*id, others));
+            let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
+            closing.spawn_local(async move { release(&core, &topic, index, Place::Absent).await });
         }
     }
     groups::tell_removed(core, removed);
     let mut closed: BTreeMap<DirectoryId, Vec<(TopicPartition, Option<Log>)>> = BTreeMap::new();
-    for (directory, partition) in closing.join_all().await {
+    for (directory, partition) in closing.join_all().await.into_iter().flatten() {
         closed.entry(directory).or_default().push(partition);
-    }
-    if !not_open.is_empty() {
-        let directories = Arc::clone(&core.shared.directories);
-        let find = move || -> Vec<_> {
-            let find = |(id, partitions)| directories.find(id, partitions);
-            not_open.into_iter().flat_map(find).collect()
-        };
-        for (directory, partition) in core.shared.pool.call(find).await.unwrap_or_default() {
-            closed.entry(directory).or_default().push((partition, None));
-        }
     }
     for (directory, partitions) in closed {
         directories::discard(core, directory, partitions).await;

@@ -2,7 +2,9 @@
 
 pub mod addresses;
 pub mod apply;
+pub(crate) mod assignments;
 pub mod departed;
+pub(crate) mod offline;
 pub mod place;
 pub mod register;
 pub mod suspects;

@@ -5,20 +5,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::image::PartitionImage;
-use controller::image::topics::is_directory;
+use controller::image::topics::{DIRECTORY_LOST, is_directory};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicPartition};
+use storage::log::Log;
 use tokio::task::JoinSet;
 
+use super::offline;
 use crate::core::Core;
-use crate::directories::OpenLog;
+use crate::core::shared::BrokerState;
+use crate::directories::{OpenError, OpenLog};
+use crate::health::replicas::Cause;
 use crate::partitions::{self, Partition, Place, Topic};
-use crate::replica::Replica;
 use crate::replica::controlled::leads;
 use crate::replica::isr::Assignment;
+use crate::replica::{Replica, eligibility};
 
-/// How long a partition waits that had no descriptors.
-const SHORTAGE_PAUSE: Duration = Duration::from_secs(1);
+/// The time between two attempts to open an offline replica.
+const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Sees to it that a partition is here what the metadata says.
 pub fn place(
@@ -30,12 +34,11 @@ pub fn place(
 ) {
     let place = topic.place(index);
     if !image.replicas.contains(&core.shared.node_id()) {
-        match place.here() {
-            Some(partition) => {
-                let (core, partition) = (Rc::clone(core), Rc::clone(partition));
-                opening.spawn_local(async move { give_up(&core, partition).await });
-            }
-            None => topic.set_place(index, Place::NotLeader),
+        if place.here().is_some() || matches!(place, Place::Offline) {
+            let (core, topic) = (Rc::clone(core), Rc::clone(topic));
+            opening.spawn_local(async move { give_up(&core, &topic, index).await });
+        } else {
+            topic.set_place(index, Place::NotLeader);
         }
         return;
     }
@@ -47,33 +50,83 @@ pub fn place(
     match place {
         Place::Online(partition) | Place::Following(partition) => assume(core, &partition, image),
         Place::Opening => {}
-        // Its directory failed: only a restart can bring it back.
-        Place::Offline if !begins_anew(core, image) => {}
+        Place::Offline if !begins_anew(core, topic, index, image) => {
+            offline::report(core, (topic.id, index), image)
+        }
         // What was closed stays closed.
         _ if core.shared.is_stopping() => {}
         Place::Absent | Place::NotLeader | Place::Remote(_) | Place::Offline => {
             topic.set_place(index, Place::Opening);
             let (core, topic, image) = (Rc::clone(core), Rc::clone(topic), Arc::clone(image));
-            opening.spawn_local(async move {
-                let begins_anew = begins_anew(&core, &image);
-                if begins_anew {
-                    tracing::warn!(topic = %topic.name, partition = %index, "the log directory of a replica is gone: it gets all from its leader again");
-                }
-                let assigned = image.directory(core.shared.node_id());
-                let assigned = assigned.filter(|id| is_directory(*id) && !begins_anew);
-                open_at(&core, &topic, index, &image, assigned).await;
-            });
+            opening.spawn_local(async move { open(&core, &topic, index, &image).await });
         }
     }
 }
 
+/// The log directory that should hold a replica's files.
+fn home(
+    core: &Core,
+    topic: &Topic,
+    index: PartitionIndex,
+    image: &PartitionImage,
+) -> Option<DirectoryId> {
+    match image.directory(core.shared.node_id())? {
+        DIRECTORY_LOST => {
+            let offline = core.shared.replicas.offline((topic.id, index));
+            let found =
+                || core.shared.directories.known_holder(&topic.partition_name(index), topic.id);
+            Some(offline.and_then(|it| it.directory).or_else(found).unwrap_or(DIRECTORY_LOST))
+        }
+        id => is_directory(id).then_some(id),
+    }
+}
+
 /// Whether a replica's directory was replaced, and others have all that it had.
-fn begins_anew(core: &Core, image: &PartitionImage) -> bool {
+fn begins_anew(core: &Core, topic: &Topic, index: PartitionIndex, image: &PartitionImage) -> bool {
+    let offline = core.shared.replicas.offline((topic.id, index));
+    offline.is_none_or(|it| it.directory.is_none())
+        && eligibility::may_replicate_again(core.shared.node_id(), image)
+        && home(core, topic, index, image).is_some_and(|id| core.shared.directories.is_gone(id))
+}
+
+async fn open(core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, image: &PartitionImage) {
+    let begins_anew = begins_anew(core, topic, index, image);
+    if begins_anew {
+        tracing::warn!(topic = %topic.name, partition = %index, "the log directory of a replica is gone: it gets all from its leader again");
+    }
+    let assigned = home(core, topic, index, image).filter(|_| !begins_anew);
+    open_at(core, topic, index, image, assigned).await;
+}
+
+/// Keeps a follower out of the ISR, or lets it join again.
+pub(crate) fn set_withdrawn(core: &Core, partition: &Partition, is_withdrawn: bool) {
+    if partition.is_withdrawn.get() == is_withdrawn {
+        return;
+    }
+    let metadata = core.image();
+    let Some(image) = metadata.topics().partition(partition.topic.id, partition.index) else {
+        return;
+    };
+    if !is_withdrawn
+        || eligibility::is_dispensable(core.shared.node_id(), image, partition.min_isr())
+    {
+        partition.is_withdrawn.set(is_withdrawn);
+        tell_directory(core, partition, image);
+    }
+}
+
+/// Corrects the directory that the metadata has for an open replica.
+fn tell_directory(core: &Core, partition: &Partition, image: &PartitionImage) {
     let me = core.shared.node_id();
-    let directory = image.directory(me).filter(|id| is_directory(*id));
-    !image.isr.is_empty()
-        && !image.isr.contains(&me)
-        && directory.is_some_and(|id| core.shared.directories.is_gone(id))
+    let is_lost = eligibility::stays_lost(me, image, partition.is_withdrawn.get());
+    let directory = if is_lost { DIRECTORY_LOST } else { partition.directory };
+    if image.directory(me) != Some(directory) {
+        core.shared.assignments.queue(
+            &core.image(),
+            (partition.topic.id, partition.index),
+            directory,
+        );
+    }
 }
 
 /// Has a partition lead or follow.
@@ -85,8 +138,20 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     replica.set_min_isr(partition.min_isr());
     let has_led = replica.leads();
     let registered = core.image().broker(me).map(|broker| broker.incarnation_id);
-    let leads = leads(me, registered == Some(core.shared.incarnation), has_led, image);
-    if leads && !replica.may_lead() {
+    let is_registered = registered == Some(core.shared.incarnation);
+    let leads = leads(me, is_registered, has_led, image);
+    if is_registered && image.leader.is_some() && image.isr.contains(&me) {
+        partition.is_confirmed.set(true);
+    }
+    if leads {
+        partition.is_withdrawn.set(false);
+    }
+    tell_directory(core, partition, image);
+    let needs_report = eligibility::needs_report(image);
+    let report = (needs_report && replica.may_lead())
+        .then(|| eligibility::report(image, replica.log(), partition.is_confirmed.get()));
+    core.shared.replicas.report((topic.id, index), report);
+    if (leads || needs_report) && !replica.may_lead() {
         tokio::task::spawn_local(lead_later(Rc::clone(core), Rc::clone(partition)));
     } else if leads {
         let assignment = Assignment {
@@ -135,12 +200,31 @@ async fn lead_later(core: Rc<Core>, partition: Rc<Partition>) {
 }
 
 /// Removes a replica that is not one any more.
-async fn give_up(core: &Rc<Core>, partition: Rc<Partition>) {
-    let (directory, topic) = (partition.directory, Rc::clone(&partition.topic));
-    let name = TopicPartition { topic: Arc::clone(&topic.name), partition: partition.index };
-    tracing::info!(partition = %name, "this broker is no replica any more: its files go");
-    let log = core.partitions.close(core, partition, Place::NotLeader).await;
-    crate::directories::discard(core, directory, vec![(name, log)]).await;
+async fn give_up(core: &Rc<Core>, topic: &Topic, index: PartitionIndex) {
+    tracing::info!(partition = %topic.partition_name(index), "this broker is no replica any more: its files go");
+    if let Some((directory, files)) = release(core, topic, index, Place::NotLeader).await {
+        crate::directories::discard(core, directory, vec![files]).await;
+    }
+}
+
+/// Stops all work on a replica, online or offline. Returns the files to discard, if it has any.
+pub(super) async fn release(
+    core: &Rc<Core>,
+    topic: &Topic,
+    index: PartitionIndex,
+    after: Place,
+) -> Option<(DirectoryId, (TopicPartition, Option<Log>))> {
+    let (mut directory, mut log) = (None, None);
+    let open = topic.place(index).here().map(Rc::clone);
+    if let Some(partition) = open {
+        directory = Some(partition.directory);
+        log = core.partitions.close(core, partition, after.clone()).await;
+    }
+    topic.set_place(index, after);
+    core.partitions.drain_failed((topic.id, index)).await;
+    let offline = core.shared.replicas.forget((topic.id, index));
+    let directory = directory.or_else(|| offline?.directory)?;
+    Some((directory, (topic.partition_name(index), log)))
 }
 
 /// Opens a partition that was closed to change its directory.
@@ -179,30 +263,29 @@ async fn open_at(
             let place = (directory, core.shared.directories.space(directory));
             let partition = core.partitions.put(topic, index, place, Replica::new(log));
             core.partitions.mark_dirty(core, &partition);
+            core.shared.replicas.forget((topic.id, index));
+            let is_starting = core.shared.state.get() == BrokerState::Recovery;
+            let was_clean = core.shared.directories.previous_broker_epoch().is_some();
+            let is_in_place = image.directory(core.shared.node_id()) == Some(directory);
+            partition.is_confirmed.set(is_starting && was_clean && is_in_place);
+            // The leader may remember a fetch offset from before the log was repaired.
+            partition.is_withdrawn.set(eligibility::is_lost(core.shared.node_id(), image));
             assume(core, &partition, image);
-            if assigned != Some(directory) {
-                tell_directory(core, topic, index, directory);
+            // The directory may have failed while the log was being opened.
+            if let Some(error) = core.shared.directories.failure(directory) {
+                partitions::fail(core, &partition, error);
             }
         }
         Ok(Err(error)) => {
-            let is_again = matches!(topic.place(index), Place::Offline);
-            topic.set_place(index, Place::Offline);
-            let failure = error.failed_directory();
-            let is_shortage = failure.is_some_and(|(_, failure)| failure.is_shortage());
-            if is_shortage {
-                open_later(core, topic, index, assigned);
+            if let Some(failure) = error.failed_directory() {
+                return offline::open_failed(core, topic, index, failure);
             }
-            if is_shortage && is_again {
-                return;
-            }
-            tracing::error!(topic = %topic.name, partition = %index, %error, "a partition cannot be opened");
-            if let Some((directory, failure)) = failure {
-                core.shared.directory_failed(directory, failure);
-                if assigned != Some(directory) {
-                    // Or the controller would take it for one that leads.
-                    tell_directory(core, topic, index, directory);
-                }
-            }
+            let directory = match error {
+                OpenError::Log { directory, .. } => Some(directory),
+                OpenError::NoDirectory(id) => core.shared.directories.failure(id).map(|_| id),
+                OpenError::AllOffline => None,
+            };
+            offline::set(core, topic, index, (directory, Cause::Unavailable), error.to_string());
         }
         Err(stopped) => {
             topic.set_place(index, Place::NotLeader);
@@ -211,15 +294,7 @@ async fn open_at(
     }
 }
 
-/// Has the controller hear where a replica is, or should have been.
-fn tell_directory(core: &Rc<Core>, topic: &Topic, index: PartitionIndex, directory: DirectoryId) {
-    let (core, id) = (Rc::clone(core), topic.id);
-    tokio::task::spawn_local(
-        async move { super::register::assign(&core, id, index, directory).await },
-    );
-}
-
-/// Opens a partition again that had no descriptors: what was acknowledged is in its files, which are as they were.
+/// Opens an offline replica again after a backoff, once it is repaired if it was damaged.
 pub fn open_later(
     core: &Rc<Core>,
     topic: &Rc<Topic>,
@@ -228,16 +303,20 @@ pub fn open_later(
 ) {
     let (core, topic) = (Rc::clone(core), Rc::clone(topic));
     tokio::task::spawn_local(async move {
-        tokio::time::sleep(SHORTAGE_PAUSE).await;
-        let _still = core.updates.hold().await;
-        let is_known = core.partitions.topic_by_id(topic.id).is_some();
-        if !is_known || core.shared.is_stopping() || !matches!(topic.place(index), Place::Offline) {
-            return;
-        }
-        let image = core.image();
-        let partition = image.topics().by_id(topic.id).and_then(|topic| topic.partition(index));
-        if let Some(partition) = partition {
-            open_at(&core, &topic, index, partition, directory).await;
+        let key = (topic.id, index);
+        loop {
+            tokio::time::sleep(REOPEN_BACKOFF).await;
+            let _still = core.updates.hold().await;
+            if core.shared.is_stopping() || !matches!(topic.place(index), Place::Offline) {
+                return;
+            }
+            let metadata = core.image();
+            let Some(image) = metadata.topics().partition(topic.id, index) else { return };
+            if offline::prepare(&core, key, image).await {
+                let directory =
+                    core.shared.replicas.offline(key).and_then(|it| it.directory).or(directory);
+                return open_at(&core, &topic, index, image, directory).await;
+            }
         }
     });
 }

@@ -5,22 +5,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::Asked;
-use kafka_protocol::messages::assign_replicas_to_dirs_request::{
-    DirectoryData, PartitionData, TopicData,
-};
+use controller::{Asked, log_report};
 use kafka_protocol::messages::broker_registration_request::{Feature, Listener};
 use kafka_protocol::messages::{
-    AssignReplicasToDirsRequest, BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerId,
-    BrokerRegistrationRequest,
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerId, BrokerRegistrationRequest,
 };
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, Uuid};
+use storage::log::Durability;
+use storage::mutation::Safeguard;
 
-use super::text;
+use super::{assignments, text};
+use crate::config::topic::TopicConfig;
 use crate::core::Core;
 use crate::core::reactor::monotonic;
 use crate::core::shared::Shared;
+use crate::health::watchdog;
 use crate::host::{EventLoop, Thread};
 
 /// Between two tries of something that the controller refused.
@@ -47,6 +47,13 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
     let response = loop {
         let response = shared.controller.ask(registration(shared)).await;
         let code = ErrorCode::from_code(response.error_code);
+        // The controller is still fencing the brokers that crashed together, or has no quorum.
+        let is_retriable =
+            matches!(code, Some(ErrorCode::BrokerNotAvailable | ErrorCode::NotController));
+        if is_retriable && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(REGISTRATION_RETRY).await;
+            continue;
+        }
         // The process before may count as alive for as long as a session lasts.
         let is_too_early = code == Some(ErrorCode::DuplicateBrokerRegistration);
         if is_too_early && tokio::time::Instant::now() < deadline {
@@ -80,6 +87,11 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
     shared.wait_applied(response.broker_epoch).await;
     // One that stops meanwhile has been let go, and is not to lead again.
     while !shared.is_stopping() {
+        // The controller must know the damaged replicas before it can elect this broker.
+        if !assignments::flush(shared).await {
+            tokio::time::sleep(REGISTRATION_RETRY).await;
+            return Ok(false);
+        }
         let answer = heartbeat(shared, shared.applied_everywhere(), false).await;
         if answer.error_code == 0 && !answer.is_fenced {
             let offset = shared.controller.image().offset().0;
@@ -125,7 +137,7 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
     let online = shared.directories.all().filter(|directory| !directory.is_offline());
     let mut log_dirs: Vec<Uuid> = online.map(|directory| directory.id().0).collect();
     log_dirs.sort_unstable();
-    BrokerRegistrationRequest::default()
+    let mut request = BrokerRegistrationRequest::default()
         .with_broker_id(BrokerId(shared.node_id().0))
         .with_cluster_id(text(&shared.cluster_id))
         .with_incarnation_id(shared.incarnation)
@@ -133,7 +145,24 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
         .with_features(features.collect())
         .with_rack(config.rack.as_deref().map(text))
         .with_log_dirs(log_dirs)
-        .with_previous_broker_epoch(shared.directories.previous_broker_epoch().unwrap_or(-1))
+        .with_previous_broker_epoch(shared.directories.previous_broker_epoch().unwrap_or(-1));
+    if !Safeguard::CrashElection.is_disabled() {
+        log_report::announce(&mut request, &unflushed_topics(shared));
+    }
+    request
+}
+
+/// The topics in which this broker may have lost acknowledged records with the page cache.
+fn unflushed_topics(shared: &Shared) -> Vec<TopicId> {
+    if shared.directories.kept_unflushed_writes() {
+        return Vec::new();
+    }
+    let image = shared.controller.image();
+    let unflushed = image.topics().iter().filter(|topic| {
+        let config = TopicConfig::effective(&shared.config, image.configs(), topic.name());
+        config.log.durability != Durability::Fsync
+    });
+    unflushed.map(|topic| topic.id()).collect()
 }
 
 /// A stop does not wait for a quorum that may have stopped before.
@@ -144,13 +173,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> BrokerHeartbeatResponse {
     let patience = if want_shut_down { LAST_PATIENCE } else { PATIENCE };
     let offline = shared.directories.all().filter(|directory| directory.is_offline());
-    let request = BrokerHeartbeatRequest::default()
+    let mut request = BrokerHeartbeatRequest::default()
         .with_broker_id(BrokerId(shared.node_id().0))
         .with_broker_epoch(shared.broker_epoch())
         .with_current_metadata_offset(offset)
-        .with_want_fence(false)
+        .with_want_fence(watchdog::wants_fence(shared))
         .with_want_shut_down(want_shut_down)
         .with_offline_log_dirs(offline.map(|directory| directory.id().0).collect());
+    if !Safeguard::CrashElection.is_disabled() {
+        log_report::attach(&mut request, &shared.replicas.reports());
+    }
     // The session that it renews begins with its arrival there, which is later.
     let sent = monotonic();
     let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
@@ -160,7 +192,8 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     answer
 }
 
-/// Sends heartbeats, on a thread of its own: a core that is busy for long is no broker that is gone.
+/// Sends heartbeats, on a thread of its own: the watchdog, not the session, decides whether a
+/// busy core is stalled.
 #[derive(Debug)]
 pub struct Heartbeats {
     thread: Thread,
@@ -182,15 +215,25 @@ impl Heartbeats {
     }
 }
 
+/// Keeps the controller informed about this broker, until the controller stops.
+pub(crate) async fn keep_alive(shared: &Shared) {
+    tokio::select! {
+        () = send_heartbeats(shared) => {}
+        () = assignments::run(shared) => {}
+        () = watchdog::run(shared) => {}
+    }
+}
+
 /// Registers anew when the controller knows the broker no longer (UnregisterBroker), and when the cluster's `metadata.version`
 /// changes, as a registration holds what the version allows.
-pub(crate) async fn keep_alive(shared: &Shared) {
+async fn send_heartbeats(shared: &Shared) {
     let metadata_version = || shared.controller.image().features().metadata_version();
     let mut level = metadata_version();
     let mut leadership = shared.controller.leadership();
     loop {
         tokio::select! {
             () = tokio::time::sleep(shared.config.broker_heartbeat_interval) => {}
+            () = shared.replicas.reported.notified() => {}
             // A controller that has just begun to lead must hear who lives.
             changed = leadership.changed() => if changed.is_err() { return },
         }
@@ -235,19 +278,5 @@ pub async fn assign(
     while core.shared.broker_epoch() < 0 {
         tokio::time::sleep(RETRY).await;
     }
-    let partition = PartitionData::default().with_partition_index(index.0);
-    let topic = TopicData::default().with_topic_id(topic.0).with_partitions(vec![partition]);
-    let directory = DirectoryData::default().with_id(directory.0).with_topics(vec![topic]);
-    let request = AssignReplicasToDirsRequest::default()
-        .with_broker_id(BrokerId(core.shared.node_id().0))
-        .with_broker_epoch(core.shared.broker_epoch())
-        .with_directories(vec![directory]);
-    let answer = core.shared.controller.ask(request).await;
-    let topics = answer.directories.iter().flat_map(|directory| &directory.topics);
-    let codes = topics.flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
-    let code = codes.chain([answer.error_code]).find(|code| *code != 0);
-    if let Some(code) = code {
-        tracing::warn!(code, "the controller refused the assignment of a directory");
-    }
-    code.is_none()
+    assignments::send_now(&core.shared, (topic, index), directory).await
 }

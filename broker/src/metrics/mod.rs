@@ -26,7 +26,7 @@ pub mod text;
 pub mod view;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub use counters::{Counters, Flow, Traffic};
 pub use own::Metrics;
@@ -40,14 +40,42 @@ use text::Text;
 /// How long a scrape looks for the ages of what groups have not read.
 const AGES_WITHIN: Duration = Duration::from_secs(2);
 
+/// How long a scrape waits for a core that does not run at all.
+const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
+
 /// The whole page.
 pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
     let began = monotonic();
-    let scrape = view::scrape(shared).await;
+    let scrape = tokio::select! {
+        scrape = view::scrape(shared) => Some(scrape),
+        () = shared.progress.core_blocked(BLOCKED_AFTER) => None,
+    };
+    let mut text = match scrape {
+        Some(scrape) => of_cores(shared, scrape, meters, began).await,
+        // Sums over only some of the cores would look like counter resets.
+        None => Text::default(),
+    };
+    crate::health::write_metrics(&mut text, shared);
+    shared.telemetry.write(&mut text, began);
+    shared.metrics.scrape_seconds.observe((monotonic() - began).as_secs_f64());
+    let mut page = text.finish().into_bytes();
+    shared.metrics.write(&mut page);
+    page
+}
+
+/// The families that need the state of every core.
+async fn of_cores(
+    shared: &Arc<Shared>,
+    scrape: view::Scrape,
+    meters: &mut Meters,
+    began: Instant,
+) -> Text {
     let mut lags = Lags::of(&scrape);
-    // Of what could not be read in time the age is left out.
-    let ages = lag::fill_ages(shared, &mut lags, wall_clock());
-    let _ = tokio::time::timeout(AGES_WITHIN, ages).await;
+    if shared.progress.stall().is_none() {
+        // Of what could not be read in time the age is left out.
+        let ages = lag::fill_ages(shared, &mut lags, wall_clock());
+        let _ = tokio::time::timeout(AGES_WITHIN, ages).await;
+    }
     let dialects = shared.config.metrics_dialects;
     let mut rows = scrape.view.rows();
     let mut text = Text::default();
@@ -60,9 +88,5 @@ pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
         exporter::write(&mut text, shared, &scrape, &rows, &lags);
     }
     own::write(&mut text, shared, &scrape);
-    shared.telemetry.write(&mut text, began);
-    shared.metrics.scrape_seconds.observe((monotonic() - began).as_secs_f64());
-    let mut page = text.finish().into_bytes();
-    shared.metrics.write(&mut page);
-    page
+    text
 }

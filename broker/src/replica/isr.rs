@@ -134,7 +134,13 @@ impl Isr {
                     caught_up: now,
                     asked: None,
                 };
-                new(id).unwrap_or(unknown)
+                match new(id) {
+                    // A replica that was removed may have lost records, and must fetch again.
+                    Some(known) if self.members.contains(&id) && !isr.contains(&id) => {
+                        Follower { end: None, asked: None, ..known }
+                    }
+                    known => known.unwrap_or(unknown),
+                }
             })
             .collect();
         (self.members, self.partition_epoch) = (isr, partition_epoch);

@@ -5,6 +5,7 @@
 //! by its fetches, its leader's ([`isr`]).
 
 pub mod controlled;
+pub(crate) mod eligibility;
 pub mod isr;
 #[cfg(test)]
 pub(crate) mod sim;

@@ -1,0 +1,73 @@
+//! Whether this broker does its work: the state of its replicas, and the progress of its cores
+//! and disks. Heartbeats, `/readyz`, `/healthz` and `/metrics` read it without asking a core.
+
+pub(crate) mod replicas;
+pub(crate) mod stall;
+pub(crate) mod watchdog;
+
+use crate::core::shared::Shared;
+use crate::metrics::text::{Kind, Labels, Text};
+
+/// The number of partitions that a health response names for each kind of problem.
+const LISTED_MAX: usize = 20;
+
+/// Problems that do not stop the broker from serving its other partitions, one a line.
+pub(crate) fn problems(shared: &Shared) -> Vec<String> {
+    let failed = shared.directories.all().filter(|it| it.is_offline()).map(|it| it.path());
+    let failed = failed.chain(shared.directories.unreadable().iter().map(AsRef::as_ref));
+    let mut lines: Vec<_> =
+        failed.map(|path| format!("log directory {} is offline", path.display())).collect();
+
+    let offline = shared.replicas.all_offline();
+    let listed = offline.iter().take(LISTED_MAX);
+    lines.extend(listed.map(|it| format!("replica {} is offline: {}", it.name, it.reason)));
+    if offline.len() > LISTED_MAX {
+        lines.push(format!("{} more replicas are offline", offline.len() - LISTED_MAX));
+    }
+
+    let image = shared.controller.image();
+    let partitions = image.topics().iter().flat_map(|topic| {
+        topic.partitions().map(|(index, partition)| (topic.name(), index, partition))
+    });
+    let mut leaderless = partitions
+        .filter(|(.., it)| it.leader.is_none() && it.replicas.contains(&shared.node_id()));
+    for (topic, index, partition) in leaderless.by_ref().take(LISTED_MAX) {
+        let [elr, last_known] = [&partition.elr, &partition.last_known_elr]
+            .map(|ids| ids.iter().map(|id| id.0).collect::<Vec<_>>());
+        lines.push(format!(
+            "partition {topic}-{index} has no leader: ELR {elr:?}, last known ELR {last_known:?}"
+        ));
+    }
+    match leaderless.count() {
+        0 => {}
+        more => lines.push(format!("{more} more partitions have no leader")),
+    }
+    lines
+}
+
+pub(crate) fn write_metrics(text: &mut Text, shared: &Shared) {
+    text.gauge(
+        "kelda_stalled",
+        "Whether a core or a log directory has stopped making progress.",
+        u8::from(shared.progress.stall().is_some()),
+    );
+    text.gauge(
+        "kelda_damaged_replicas",
+        "Replicas that are offline because their log is damaged.",
+        shared.replicas.damaged_count(),
+    );
+    for (name, help, count) in [
+        (
+            "kelda_replica_repairs_total",
+            "Damaged logs that were truncated and replicated again from the leader.",
+            shared.replicas.repair_count(),
+        ),
+        (
+            "kelda_committed_truncations_total",
+            "Truncations below the high watermark. The truncated records were set aside.",
+            shared.directories.set_aside_count(),
+        ),
+    ] {
+        text.family(name, Kind::Counter, help).sample(&Labels::new(&[]), count);
+    }
+}

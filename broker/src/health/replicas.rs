@@ -1,0 +1,96 @@
+//! The replicas of all cores that are offline or have no leader. The data path never locks it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use controller::log_report::{LogReport, LogReports};
+use protocol_compat::hot::replication::Place as Key;
+use protocol_compat::ids::{DirectoryId, Offset, TopicPartition};
+use tokio::sync::Notify;
+
+/// Why a replica is offline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    /// The process had no file descriptor. The log is intact.
+    Shortage,
+    /// Durable data is damaged or missing. The offset is the end that the log should have.
+    Damaged(Option<Offset>),
+    /// The log directory failed or is absent, or the log has an unsupported format.
+    Unavailable,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Offline {
+    pub(crate) name: TopicPartition,
+    /// The log directory that holds the replica's files, if one is known.
+    pub(crate) directory: Option<DirectoryId>,
+    pub(crate) cause: Cause,
+    pub(crate) reason: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Replicas {
+    state: Mutex<State>,
+    /// Requests an early heartbeat.
+    pub(crate) reported: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    offline: BTreeMap<Key, Offline>,
+    reports: LogReports,
+    repairs: u64,
+}
+
+impl Replicas {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the previous cause, if the replica was offline already.
+    pub(crate) fn set_offline(&self, key: Key, offline: Offline) -> Option<Cause> {
+        self.state().offline.insert(key, offline).map(|before| before.cause)
+    }
+
+    pub(crate) fn offline(&self, key: Key) -> Option<Offline> {
+        self.state().offline.get(&key).cloned()
+    }
+
+    pub(super) fn all_offline(&self) -> Vec<Offline> {
+        self.state().offline.values().cloned().collect()
+    }
+
+    /// Forgets a replica that was opened or removed.
+    pub(crate) fn forget(&self, key: Key) -> Option<Offline> {
+        let mut state = self.state();
+        state.reports.remove(&key);
+        state.offline.remove(&key)
+    }
+
+    /// Sets or clears what heartbeats report about a replica.
+    pub(crate) fn report(&self, key: Key, report: Option<LogReport>) {
+        let Some(report) = report else {
+            self.state().reports.remove(&key);
+            return;
+        };
+        if self.state().reports.insert(key, report) != Some(report) {
+            self.reported.notify_one();
+        }
+    }
+
+    pub(crate) fn reports(&self) -> LogReports {
+        self.state().reports.clone()
+    }
+
+    pub(crate) fn count_repair(&self) {
+        self.state().repairs += 1;
+    }
+
+    pub(super) fn repair_count(&self) -> u64 {
+        self.state().repairs
+    }
+
+    pub(super) fn damaged_count(&self) -> usize {
+        self.state().offline.values().filter(|it| matches!(it.cause, Cause::Damaged(_))).count()
+    }
+}
