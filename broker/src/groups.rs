@@ -5,13 +5,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
-use storage::log::ReadError;
+use storage::log::{Cold, ReadError};
 use tokio::sync::oneshot;
 
 use crate::config::BrokerConfig;
@@ -26,6 +27,7 @@ use crate::coordinator::{
     Action, Event, GroupShard, Loading, Now, Runtime, RuntimeConfig, ShareShard, Token, TxnShard,
 };
 use crate::core::Core;
+use crate::fetch::read::{report, report_io};
 use crate::metadata::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
 use crate::metrics::Flow;
 use crate::metrics::recent::Recent;
@@ -561,6 +563,9 @@ fn append_records(
     Ok(appended.last_offset)
 }
 
+/// The pause before a load retries a read that found no free file descriptor.
+const LOAD_RETRY: Duration = Duration::from_millis(100);
+
 /// Replays the log of a partition on the pool, and gives the high watermark at its end; `None` once another load has begun.
 async fn load<S: Kind>(
     core: &Rc<Core>,
@@ -572,34 +577,62 @@ async fn load<S: Kind>(
         let read = {
             let mut replica = partition.replica.borrow_mut();
             let (end, high_watermark) = (replica.log().written(), replica.log().high_watermark());
+            let is_written = end >= replica.log().staged();
             match replica.log_mut().read(next, LOAD_STEP_BYTES, end, true) {
                 // Nothing is left before the end, or compaction took it.
-                Ok(slice) if slice.len == 0 => return Ok(Some((loading, high_watermark))),
+                Ok(slice) if slice.len == 0 && is_written => {
+                    return Ok(Some((loading, high_watermark)));
+                }
                 read => read,
             }
         };
         match read {
+            // Records that this replica fetched as a follower are still staged. They will be
+            // committed, so the shard needs them.
+            Ok(slice) if slice.len == 0 => {
+                core.partitions.mark_dirty(core, partition);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             Ok(slice) => {
+                let is_evicted = !slice.file.is_cached(slice.pos, slice.len);
+                let cold = is_evicted.then(|| partition.replica.borrow().log().cold_slice(&slice));
                 let replay = move || {
                     let mut bytes = vec![0; slice.len as usize];
-                    let size = slice.file.read_at(&mut bytes, slice.pos)?;
-                    bytes.truncate(size);
-                    let next = loading.replay(&bytes.into()).map_err(std::io::Error::other)?;
-                    std::io::Result::Ok((loading, next))
+                    let size = cold
+                        .map_or(Ok(()), Cold::warm)
+                        .and_then(|()| slice.file.read_at(&mut bytes, slice.pos));
+                    let next = size.map(|size| loading.replay(&Bytes::from(bytes).slice(..size)));
+                    (loading, next)
                 };
                 let Ok(replayed) = core.shared.pool.call(replay).await else {
                     // Nobody else knows what is in it.
                     assert!(core.shared.is_stopping(), "{} cannot be replayed", partition.name());
                     return Ok(None);
                 };
-                (loading, next) = replayed.map_err(|error| error.to_string())?;
+                loading = replayed.0;
+                match replayed.1 {
+                    Ok(replayed) => next = replayed.map_err(|error| error.to_string())?,
+                    Err(cause) => read_failed(core, partition, cause).await,
+                }
             }
             Err(ReadError::Cold(cold)) => {
                 let warmed = core.shared.pool.call(move || cold.warm()).await;
-                warmed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+                if let Err(cause) = warmed.map_err(|error| error.to_string())? {
+                    read_failed(core, partition, cause).await;
+                }
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => {
+                report(core, partition, &error);
+                return Err(error.to_string());
+            }
         }
     }
     Ok(None)
+}
+
+/// Damage or a failing disk takes the replica offline, which ends the load. Otherwise it retries.
+async fn read_failed(core: &Rc<Core>, partition: &Rc<Partition>, cause: std::io::Error) {
+    if report_io(core, partition, cause).is_err() && !partition.replica.borrow().is_offline() {
+        tokio::time::sleep(LOAD_RETRY).await;
+    }
 }

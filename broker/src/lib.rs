@@ -28,6 +28,7 @@ pub mod partitions;
 pub mod quorum;
 pub mod quota;
 pub mod replica;
+mod scrubber;
 pub mod server;
 pub mod share;
 #[cfg(test)]

@@ -23,6 +23,7 @@ use crate::config::dynamic;
 use crate::core::Core;
 use crate::core::reactor::monotonic;
 use crate::directories;
+use crate::fetch::read::report_io;
 use crate::metadata::{place, register};
 use crate::partitions::{Partition, Place};
 use crate::quota::bucket::Bucket;
@@ -192,7 +193,11 @@ async fn copy(
             Ok(Err(ReadError::Cold(cold))) => {
                 let warmed = core.shared.pool.call_long(move || cold.warm()).await;
                 let warmed = warmed.map_err(|_| Ended::Stopping)?;
-                warmed.map_err(|error| CopyError::Source(error.to_string()).into())
+                warmed.or_else(|cause| {
+                    let (partition, text) =
+                        (partition.upgrade().ok_or(Ended::Gone)?, cause.to_string());
+                    report_io(core, &partition, cause).map_err(|_| CopyError::Source(text).into())
+                })
             }
             Ok(Err(error)) => Err(CopyError::Source(error.to_string()).into()),
             Err(ended) => Err(ended),

@@ -706,7 +706,12 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
 /// Moves positions on and tells everyone who waited for them.
 pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     let mut released = core.take_released();
-    let moved = partition.replica.borrow_mut().progress(&mut released);
+    let mut replica = partition.replica.borrow_mut();
+    let moved = replica.progress(&mut released);
+    if replica.log().durable_log_start() < replica.log().log_start_offset() {
+        core.partitions.mark_dirty(core, partition);
+    }
+    drop(replica);
     deliver_from(core, &mut released);
     core.give_released(released);
     if moved {

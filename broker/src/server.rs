@@ -349,6 +349,7 @@ pub(crate) fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)
         shared.directories.remove_leftovers(|| shared.is_stopping());
     });
     tokio::task::spawn_local(crate::cleaner::run(Rc::clone(core)));
+    tokio::task::spawn_local(crate::scrubber::run(Rc::clone(core)));
     let moving = Rc::clone(core);
     tokio::task::spawn_local(async move { crate::moves::resume(&moving).await });
     tokio::task::spawn_local(crate::directories::checkpoint_regularly(Rc::clone(core)));

@@ -1,4 +1,4 @@
-//! DeleteRecords (21), v0 to v2. KIP-107: moves the start of a log, and is answered once all replicas in sync have moved theirs: whoever leads
+//! DeleteRecords (21), v0 to v2. KIP-107: moves the start of a log, and is answered once all replicas in sync have made theirs durable: whoever leads
 //! next has nothing of what was deleted.
 
 use std::pin::Pin;
@@ -84,18 +84,21 @@ fn delete(
         };
         core.partitions.mark_dirty(&core, &partition);
         loop {
-            let lowest = {
+            let (own, followers) = {
                 let replica = partition.replica.borrow();
                 if replica.is_offline() {
                     // Who closes it waits for this.
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
-                replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?.lowest_start()
+                let followers = replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?.lowest_start();
+                (replica.log().durable_log_start(), followers)
             };
-            if lowest.is_none_or(|lowest| lowest >= start) {
+            let is_replicated = followers.is_none_or(|lowest| lowest >= start);
+            if is_replicated && own >= start {
                 return Ok(start.0);
             }
-            if monotonic() >= deadline {
+            // As in Kafka, the timeout limits only the wait for followers.
+            if !is_replicated && monotonic() >= deadline {
                 return Err(ErrorCode::RequestTimedOut);
             }
             sleep(PAUSE).await;

@@ -258,7 +258,7 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
         Ok(_) => Ok(Found::NOTHING),
         Err(error) => {
             tracing::warn!(partition = %partition.name(), %error, "a search by timestamp failed");
-            Err(error.code())
+            Err(crate::fetch::read::report(&core, &partition, &error))
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::core::Core;
 use crate::core::placement::CoreId;
 use crate::in_sync;
 use crate::metrics::Flow;
-use crate::partitions::{Partition, Place};
+use crate::partitions::{self, Partition, Place};
 use crate::replica::waiters::PollRef;
 
 /// A slice shorter than this is sent without asking whether it is in memory: a tail consumer's always is.
@@ -329,74 +329,76 @@ async fn read_warm(
     rules: ReadRules,
     watch: Option<(&PollRef, u32)>,
 ) -> Read {
-    let mut was_gone = false;
+    let mut is_warmed = false;
     loop {
         let gets_records = !is_held_back(core, partition, rules);
-        match read_once(partition, asked, rules, watch, gets_records) {
-            Ok(read) => match read.slice.as_ref().and_then(cold_part) {
+        let cold = match read_once(partition, asked, rules, watch, gets_records) {
+            // The slice is probed once, so that memory pressure cannot keep the read from ending.
+            Ok(read) => match read.slice.as_ref().filter(|slice| !is_warmed && is_cold(slice)) {
                 None => return read,
-                Some(cold) => {
-                    if let Err(error) = warm(core, cold).await {
-                        return Read::failed(error.code());
-                    }
-                    return read;
+                Some(slice) => {
+                    is_warmed = true;
+                    partition.replica.borrow().log().cold_slice(slice)
                 }
             },
-            Err(ReadError::Cold(cold)) => match warm(core, cold).await {
-                Ok(()) => {}
-                // Retention was faster: the log has another answer now.
-                Err(WarmError::Gone) if !was_gone => was_gone = true,
-                Err(error) => return Read::failed(error.code()),
-            },
-            Err(error) => {
-                if let ReadError::Directory(error) = &error {
-                    core.shared.directory_failed(partition.directory, error);
-                } else if let ReadError::Corrupt(what) = &error {
-                    tracing::error!(partition = %partition.name(), what, "a fetch found corrupt data");
-                }
-                return Read::failed(error.code());
+            Err(ReadError::Cold(cold)) => cold,
+            Err(error) => return Read::failed(report(core, partition, &error)),
+        };
+        if let Err(code) = warm(core, partition, cold).await {
+            return Read::failed(code);
+        }
+    }
+}
+
+/// Whether a part of a slice is not in the page cache. Sending it would block the core.
+fn is_cold(slice: &LogSlice) -> bool {
+    slice.len >= PROBE_MIN && !File::is_cached(&*slice.file, slice.pos, slice.len)
+}
+
+/// Reads and verifies cold data on the pool. After `Ok` the caller repeats its read.
+async fn warm(core: &Rc<Core>, partition: &Rc<Partition>, cold: Cold) -> Result<(), ErrorCode> {
+    let warmed = core.shared.pool.call_long(move || cold.warm()).await;
+    let Err(cause) = warmed.map_err(|_| ErrorCode::NotLeaderOrFollower)? else { return Ok(()) };
+    report_io(core, partition, cause)
+}
+
+/// Reports an I/O error from a partition's segment. `Ok` means that retention or compaction removed
+/// the segment meanwhile, and the caller can repeat its read.
+pub(crate) fn report_io(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    cause: std::io::Error,
+) -> Result<(), ErrorCode> {
+    let replica = partition.replica.borrow();
+    let is_readable = !replica.is_offline() && !replica.log().is_cutting();
+    let failure = replica.log().read_failure(cause);
+    drop(replica);
+    match failure {
+        Some(failure) => Err(report(core, partition, &failure.into())),
+        None if is_readable => Ok(()),
+        None => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Fails the replica if a read found damage or a failing disk, so that another replica takes over.
+/// Returns the error code for the response.
+pub(crate) fn report(core: &Rc<Core>, partition: &Rc<Partition>, error: &ReadError) -> ErrorCode {
+    let is_offline = partition.replica.borrow().is_offline();
+    match error {
+        ReadError::Directory(failure) if failure.is_shortage() => {
+            tracing::warn!(partition = %partition.name(), %error, "a read failed: no file descriptor is available");
+        }
+        ReadError::Directory(failure) => {
+            if !is_offline && failure.cause.kind() != std::io::ErrorKind::NotFound {
+                partitions::fail(core, partition, failure);
             }
         }
-    }
-}
-
-/// What of a slice is not in the page cache. Sending it would block the core.
-fn cold_part(slice: &LogSlice) -> Option<Cold> {
-    if slice.len < PROBE_MIN {
-        return None;
-    }
-    let is_cached = File::is_cached(&*slice.file, slice.pos, slice.len);
-    (!is_cached).then(|| Cold::Range { file: slice.file.clone(), pos: slice.pos, len: slice.len })
-}
-
-/// Why something was not brought into memory.
-#[derive(Clone, Copy, Debug)]
-enum WarmError {
-    /// The file is not there.
-    Gone,
-    Failed,
-    Stopping,
-}
-
-impl WarmError {
-    fn code(self) -> ErrorCode {
-        match self {
-            Self::Gone | Self::Failed => ErrorCode::KafkaStorageError,
-            Self::Stopping => ErrorCode::NotLeaderOrFollower,
+        ReadError::Corrupt(what) => {
+            tracing::error!(partition = %partition.name(), what, "a read found corrupt data");
         }
+        ReadError::OutOfRange { .. } | ReadError::Cold(_) => {}
     }
-}
-
-async fn warm(core: &Core, cold: Cold) -> Result<(), WarmError> {
-    match core.shared.pool.call_long(move || cold.warm()).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => Err(WarmError::Gone),
-        Ok(Err(error)) => {
-            tracing::error!(%error, "a cold read failed");
-            Err(WarmError::Failed)
-        }
-        Err(_) => Err(WarmError::Stopping),
-    }
+    error.code()
 }
 
 /// Whether a follower must wait for records: it is filled no faster than it may be.
@@ -444,7 +446,8 @@ fn read_once(
         }
         Err(code) => return Ok(Read::failed(code)),
     }
-    if !gets_records {
+    // During a truncation the files no longer match the log in memory.
+    if !gets_records || log.is_cutting() {
         return Ok(read);
     }
     let end = match rules.follower {

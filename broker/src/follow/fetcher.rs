@@ -308,7 +308,7 @@ impl<'a> Fetcher<'a> {
                     partitions::progress(self.core, &partition);
                     if start() > before {
                         // The leader waits for it, where records were deleted.
-                        self.feed.session.borrow_mut().touch(place);
+                        taken.push(partition);
                     }
                 }
                 Taken::Lost => lost.push((place, partition)),

@@ -78,7 +78,7 @@ impl Rounds {
             leader_epoch: position.0,
             fetch_offset: replica.fetch_offset(),
             last_fetched_epoch: log.latest_leader_epoch(),
-            log_start_offset: log.log_start_offset(),
+            log_start_offset: log.durable_log_start(),
             directory,
         })
     }

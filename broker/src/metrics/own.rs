@@ -38,6 +38,7 @@ pub struct Metrics {
     pub scrape_seconds: Histogram,
     /// What the quorum thread does.
     pub quorum: Quorum,
+    pub(crate) scrub: crate::scrubber::ScrubMetrics,
     engine: GaugeVec,
 }
 
@@ -104,6 +105,7 @@ impl Metrics {
             )?,
             scrape_seconds,
             quorum: Quorum::default(),
+            scrub: crate::scrubber::ScrubMetrics::new(&registry)?,
             engine,
             registry,
         })

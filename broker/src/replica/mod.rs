@@ -586,7 +586,9 @@ impl<T> Replica<T> {
     /// Whether all that it has counts, so that it may ask for more.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.own_end() >= self.log.staged() && !self.log.is_cutting()
+        self.own_end() >= self.log.staged()
+            && !self.log.is_cutting()
+            && self.log.durable_log_start() >= self.log.log_start_offset()
     }
 }
 
