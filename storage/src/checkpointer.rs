@@ -120,6 +120,16 @@ impl Checkpoints {
         &self.durable
     }
 
+    /// The partitions that the checksummed record names, or that two of Kafka's files agree on.
+    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
+        let mut all = self.durable.partitions();
+        let positions = self.positions();
+        let agreed =
+            positions.iter().filter(|(_, it)| it.recovery_point.min(it.high_watermark).0 > 0);
+        all.extend(agreed.map(|(partition, _)| partition.clone()));
+        all
+    }
+
     /// Ensures that the files hold no higher positions for a partition. Durable on return.
     pub(crate) fn lower(
         &self,

@@ -14,7 +14,7 @@ use crate::dirs::{LogDir, failed};
 use crate::format::{names, partition_metadata};
 use crate::log::evidence::Evidence;
 use crate::log::tracker::Tracker;
-use crate::log::{DirectoryFailed, Log, LogConfig, LogError, LogIo, LogSlice, OpenArgs, ReadError};
+use crate::log::{DirectoryFailed, Log, LogConfig, LogError, LogSlice, OpenArgs, ReadError};
 
 /// Bytes that are copied at a time.
 pub const STEP_BYTES: u32 = 4 << 20;
@@ -86,7 +86,7 @@ impl LogCopy {
             let staged = self.log.stage_replicated(batch, now);
             staged.map_err(|error| CopyError::Source(error.to_string()))?;
         }
-        Ok(self.run()?)
+        Ok(self.log.run_blocking()?)
     }
 
     /// Takes all that is left of a log that nobody writes to.
@@ -112,32 +112,19 @@ impl LogCopy {
             }
             self.has_begun = true;
             self.log.truncate_fully_and_start_at(log.written());
-            self.run()?;
+            self.log.run_blocking()?;
         }
         self.log.request_sync();
-        self.run()?;
+        self.log.run_blocking()?;
         self.log.advance_high_watermark(log.high_watermark());
         self.log.advance_log_start(log.log_start_offset());
-        Ok(self.run()?)
+        Ok(self.log.run_blocking()?)
     }
 
     fn begin(&mut self, offset: Offset) -> Result<(), DirectoryFailed> {
         if !std::mem::replace(&mut self.has_begun, true) && offset != self.log.staged() {
             self.log.truncate_fully_and_start_at(offset);
-            self.run()?;
-        }
-        Ok(())
-    }
-
-    fn run(&mut self) -> Result<(), DirectoryFailed> {
-        while let Some(io) = self.log.next_io() {
-            match io {
-                LogIo::Write { file, pos, chunks } => {
-                    self.log.write_done(file.write_all_at(&chunks, pos))?;
-                }
-                LogIo::Sync { file } => self.log.sync_done(file.sync_data())?,
-                LogIo::Job(job) => self.log.job_done(job.run())?,
-            }
+            self.log.run_blocking()?;
         }
         Ok(())
     }

@@ -114,8 +114,21 @@ struct State {
     trackers: BTreeMap<TopicPartition, Weak<Tracker>>,
 }
 
-struct Lock {
+pub(crate) struct Lock {
     _guard: Box<dyn Send + Sync>,
+}
+
+impl Lock {
+    pub(crate) fn take(fs: &dyn FileSystem, dir: &Path) -> Result<Self, DirError> {
+        let path = dir.join(names::LOCK);
+        match fs.lock(&path) {
+            Ok(guard) => Ok(Self { _guard: guard }),
+            Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {
+                Err(DirError::Locked { path: dir.to_owned() })
+            }
+            Err(cause) => Err(failed("locking of", &path, cause).into()),
+        }
+    }
 }
 
 impl std::fmt::Debug for Lock {
@@ -213,14 +226,7 @@ impl LogDir {
         let Some(mut identity) = Self::read_identity(&*fs, &path)? else {
             return Err(DirError::NotFormatted { path });
         };
-        let lock_path = path.join(names::LOCK);
-        let lock = fs.lock(&lock_path).map_err(|cause| {
-            if cause.kind() == io::ErrorKind::WouldBlock {
-                DirError::Locked { path: path.clone() }
-            } else {
-                failed("locking of", &lock_path, cause).into()
-            }
-        })?;
+        let lock = Lock::take(&*fs, &path)?;
         let id = match identity.directory_id {
             Some(id) => id,
             None => {
@@ -272,7 +278,7 @@ impl LogDir {
             set_aside: Arc::default(),
             state: Mutex::new(State { unrecovered, ..State::default() }),
             failure: OnceLock::new(),
-            lock: Mutex::new(Some(Lock { _guard: lock })),
+            lock: Mutex::new(Some(lock)),
         })
     }
 

@@ -148,6 +148,10 @@ impl DurableOffsets {
         lock(&self.state).logs.get(partition).map(|shared| shared.get())
     }
 
+    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
+        lock(&self.state).logs.keys().cloned().collect()
+    }
+
     pub(crate) fn forget(&self, partition: &TopicPartition) {
         lock(&self.state).logs.remove(partition);
     }

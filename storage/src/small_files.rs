@@ -1,11 +1,12 @@
 //! Small files read and replaced as a whole.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::disk::{FileSystem, OpenMode};
+use crate::disk::{File, FileSystem, OpenMode};
 use crate::format::names::TMP_SUFFIX;
 
 /// Largest file that is taken into memory as a whole.
@@ -63,18 +64,27 @@ pub(crate) fn copy_tail(
     to: &Path,
 ) -> io::Result<()> {
     let (source, target) = (fs.open(from, OpenMode::Read)?, fs.open(to, OpenMode::Truncate)?);
-    let mut buffer = vec![0; 256 << 10];
-    let mut copied = 0;
-    loop {
-        let count = source.read_at(&mut buffer, position + copied)?;
-        if count == 0 {
-            break;
-        }
-        target.write_all_at(&[Bytes::copy_from_slice(&buffer[..count])], copied)?;
-        copied += count as u64;
-    }
+    append_range(&*source, position..source.size()?, &*target)?;
     target.sync_data()?;
     sync_parent(fs, to)
+}
+
+/// Appends a range of one file to another.
+pub(crate) fn append_range(
+    source: &dyn File,
+    range: Range<u64>,
+    target: &dyn File,
+) -> io::Result<()> {
+    const STEP_BYTES: usize = 1 << 20;
+    for position in range.clone().step_by(STEP_BYTES) {
+        let left = usize::try_from(range.end - position).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; left.min(STEP_BYTES)];
+        if source.read_at(&mut bytes, position)? < bytes.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        target.write_all_at(&[bytes.into()], target.size()?)?;
+    }
+    Ok(())
 }
 
 /// Syncs the directory that holds `path`.

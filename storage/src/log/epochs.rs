@@ -16,6 +16,17 @@ impl Epochs {
         Self { entries }
     }
 
+    /// The entries that matter for these offsets, for comparing two copies.
+    pub(super) fn within(
+        entries: Vec<EpochEntry>,
+        offsets: std::ops::Range<Offset>,
+    ) -> Vec<EpochEntry> {
+        let mut epochs = Self::new(entries);
+        epochs.truncate_end(offsets.end);
+        epochs.truncate_start(offsets.start);
+        epochs.entries
+    }
+
     pub(super) fn latest(&self) -> Option<LeaderEpoch> {
         self.entries.last().map(|entry| entry.epoch)
     }

@@ -122,6 +122,12 @@ impl Evidence {
             && !Safeguard::DamageDetection.is_disabled()
     }
 
+    /// Whether records are missing before the first segment, if there is one.
+    pub(crate) fn lacks_start(&self, first: Option<Offset>) -> bool {
+        let log_start = self.offsets.log_start;
+        self.is_short(log_start) && first.is_none_or(|it| self.manifest.is_some() && it > log_start)
+    }
+
     /// Compares the base offsets and sizes of the segment files with the evidence.
     pub(crate) fn check_files(&self, dir: &Path, found: &[(Offset, u64)]) -> Result<(), Damage> {
         let log_start = self.offsets.log_start;
@@ -139,9 +145,7 @@ impl Evidence {
                 Ok(_) => {}
             }
         }
-        let lacks_start =
-            found.first().is_none_or(|(first, _)| self.manifest.is_some() && *first > log_start);
-        if lacks_start && self.is_short(log_start) {
+        if self.lacks_start(found.first().map(|(base, _)| *base)) {
             return damage(log_start, 0, "the segment is missing".into());
         }
         Ok(())

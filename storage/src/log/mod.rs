@@ -20,6 +20,7 @@ mod load;
 #[allow(clippy::module_inception, reason = "the main type of this directory")]
 mod log;
 mod lookup;
+mod offline;
 mod producers;
 mod read;
 mod recover;
@@ -45,6 +46,7 @@ pub use error::{AppendError, Damage, DirectoryFailed, LogError, ReadError};
 pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::Log;
 pub use lookup::LookupJob;
+pub use offline::{Inspection, OfflineDir};
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,

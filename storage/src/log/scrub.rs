@@ -165,12 +165,7 @@ impl ScrubJob {
         if partition_metadata::parse(&read(PARTITION_METADATA)?) != Ok(manifest.topic_id) {
             wrong.push((PARTITION_METADATA, partition_metadata::encode(manifest.topic_id)));
         }
-        let relevant = |entries| {
-            let mut epochs = Epochs::new(entries);
-            epochs.truncate_end(self.until);
-            epochs.truncate_start(manifest.offsets.log_start);
-            epochs.file()
-        };
+        let relevant = |entries| Epochs::within(entries, manifest.offsets.log_start..self.until);
         let found = epoch_checkpoint::parse(&read(EPOCH_CHECKPOINT)?).map(relevant);
         if found != Ok(relevant(manifest.rules.epochs.clone())) {
             wrong.push((EPOCH_CHECKPOINT, epoch_checkpoint::encode(&manifest.rules.epochs)));

@@ -35,6 +35,25 @@ pub(crate) struct Home {
     pub(crate) index_interval_bytes: u32,
 }
 
+impl Home {
+    /// Creates a new `-stray` directory beside the log.
+    pub(super) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
+        let Self { fs, dir, partition, unique, .. } = self;
+        let parent = dir.parent().unwrap_or_else(|| Path::new(""));
+        let mut id = unique.as_u128();
+        let mut create = || loop {
+            let unique = Uuid::from_u128(id);
+            let name = names::stray_partition_dir(&partition.topic, partition.partition, unique);
+            let path = parent.join(name);
+            if !fs.exists(&path)? {
+                return small_files::create_dir(&**fs, &path).map(|()| path);
+            }
+            id = id.wrapping_add(1);
+        };
+        create().map_err(|cause| failed("creation of a directory in", parent, cause))
+    }
+}
+
 #[derive(Debug)]
 struct State {
     manifest: Manifest,
@@ -178,23 +197,6 @@ impl Tracker {
             }
             written => written.map(drop),
         }
-    }
-
-    /// Creates a new `-stray` directory beside the log.
-    pub(super) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
-        let Home { fs, dir, partition, unique, .. } = &self.home;
-        let parent = dir.parent().unwrap_or_else(|| Path::new(""));
-        let mut id = unique.as_u128();
-        let mut create = || loop {
-            let unique = Uuid::from_u128(id);
-            let name = names::stray_partition_dir(&partition.topic, partition.partition, unique);
-            let path = parent.join(name);
-            if !fs.exists(&path)? {
-                return small_files::create_dir(&**fs, &path).map(|()| path);
-            }
-            id = id.wrapping_add(1);
-        };
-        create().map_err(|cause| failed("creation of a directory in", parent, cause))
     }
 
     pub(super) fn count_set_aside(&self) {

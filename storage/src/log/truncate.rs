@@ -54,7 +54,7 @@ impl Truncation {
         if let Some(tracker) = &tracker
             && offset.max(args.log_start) < high_watermark
         {
-            let path = tracker.create_stray_dir()?;
+            let path = tracker.home.create_stray_dir()?;
             tracing::error!(
                 dir = %dir.display(), %offset, %high_watermark, set_aside = %path.display(),
                 "truncating below the high watermark: the committed records are set aside"
@@ -222,7 +222,7 @@ impl Prefix {
     /// Truncates the log to the prefix. Returns the directory that holds the rest, if there is any.
     pub(crate) fn keep(self, tracker: &Tracker) -> Result<Option<PathBuf>, DirectoryFailed> {
         let (fs, dir) = (&*tracker.home.fs, &tracker.home.dir);
-        let stray = (!self.is_everything).then(|| tracker.create_stray_dir()).transpose()?;
+        let stray = (!self.is_everything).then(|| tracker.home.create_stray_dir()).transpose()?;
         discard(fs, dir, Some(tracker), Some(self.kept), stray.as_deref())?;
         evidence::remove_marker(fs, dir)?;
         Ok(stray)

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
+use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START};
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use super::Damage;
@@ -16,8 +16,6 @@ use crate::format::names::LOG_SUFFIX;
 
 /// The unit in which a failed sync loses data.
 const SECTOR_BYTES: usize = 512;
-/// The first byte of a batch that its CRC covers.
-const CRC_START: usize = 21;
 
 impl HeaderRules {
     pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {

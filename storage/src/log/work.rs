@@ -33,6 +33,20 @@ impl Log {
             .or_else(|| self.next_cleaning())
     }
 
+    /// Does all pending work on the calling thread.
+    pub(crate) fn run_blocking(&mut self) -> Result<(), DirectoryFailed> {
+        while let Some(io) = self.next_io() {
+            match io {
+                LogIo::Write { file, pos, chunks } => {
+                    self.write_done(file.write_all_at(&chunks, pos))?;
+                }
+                LogIo::Sync { file } => self.sync_done(file.sync_data())?,
+                LogIo::Job(job) => self.job_done(job.run())?,
+            }
+        }
+        Ok(())
+    }
+
     fn next_front(&mut self) -> Option<LogIo> {
         if self.front != Front::Idle {
             return None;

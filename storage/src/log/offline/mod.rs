@@ -1,0 +1,210 @@
+//! Verification and repair of partition directories without a broker: `kelda log verify|repair`.
+
+mod filler;
+mod inspect;
+mod salvage;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid};
+
+pub use self::inspect::Inspection;
+use self::inspect::{Inspector, Piece};
+use super::evidence::{self, Evidence};
+use super::jobs::failed;
+use super::tracker::{Home, Tracker};
+use super::{CleanupPolicy, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean};
+use crate::checkpointer::Checkpoints;
+use crate::dirs::{self, DirError, Lock};
+use crate::disk::{FileSystem, OpenMode};
+use crate::format::names::{
+    self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, TMP_SUFFIX,
+};
+use crate::format::partition_metadata;
+use crate::small_files;
+
+/// A log directory as a tool sees it. Opening it leaves the clean-shutdown marker in place.
+#[derive(Debug)]
+pub struct OfflineDir {
+    fs: Arc<dyn FileSystem>,
+    path: PathBuf,
+    checkpoints: Arc<Checkpoints>,
+    in_cache: bool,
+    lock: Option<Lock>,
+}
+
+impl OfflineDir {
+    /// Opens a log directory for inspection only.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn read(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
+        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.to_owned())?);
+        let in_cache = dirs::kept_page_cache(&*fs, path)?;
+        Ok(Self { fs, path: path.to_owned(), checkpoints, in_cache, lock: None })
+    }
+
+    /// Opens a log directory for repairs, and keeps brokers out until it is dropped.
+    ///
+    /// # Errors
+    /// A broker uses the directory, or the disk fails.
+    pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
+        let lock = Some(Lock::take(&*fs, path)?);
+        Ok(Self { lock, ..Self::read(fs, path)? })
+    }
+
+    /// The partition directories that exist or that a checkpoint names, except the metadata log.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn partitions(&self) -> Result<Vec<PathBuf>, DirectoryFailed> {
+        let mut all = dirs::current_partitions(&*self.fs, &self.path)?;
+        all.extend(self.checkpoints.partitions());
+        let names = all.iter().map(|it| names::partition_dir(&it.topic, it.partition));
+        Ok(names.filter(|name| !name.contains('/')).map(|name| self.path.join(name)).collect())
+    }
+
+    fn evidence(&self, dir: &Path) -> Result<Evidence, DirectoryFailed> {
+        Evidence::gather(&*self.fs, dir, &self.checkpoints, &partition_of(dir), self.in_cache)
+    }
+
+    /// Reads every file of a partition directory, and changes nothing.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn inspect(&self, dir: &Path) -> Result<Inspection, DirectoryFailed> {
+        let evidence = self.evidence(dir)?;
+        // Nothing says what was durable in files that were copied out of their log directory.
+        let is_unknown = evidence.manifest.is_none() && evidence.expected_end == Offset(0);
+        Inspector::run(&*self.fs, dir, &evidence, self.in_cache || is_unknown)
+    }
+
+    /// Rewrites damaged segments from their intact batches, and rebuilds derived files. Returns what
+    /// was found, and the `-stray` directory with the original segments. An interrupted repair can
+    /// be repeated.
+    ///
+    /// # Errors
+    /// The directory was not opened with [`OfflineDir::lock`], or the disk fails.
+    pub fn repair(
+        &self,
+        dir: &Path,
+        unique: Uuid,
+    ) -> Result<(Inspection, Option<PathBuf>), LogError> {
+        if self.lock.is_none() {
+            return Err(failed(
+                "repair of",
+                dir,
+                io::Error::other("the log directory is not locked"),
+            )
+            .into());
+        }
+        let fs = &*self.fs;
+        clean::recover(fs, dir, &evidence::list(fs, dir)?)?;
+        let found = self.inspect(dir)?;
+        if found.damage.is_empty() && found.rebuildable.is_empty() {
+            return Ok((found, None));
+        }
+        let mut evidence = self.evidence(dir)?;
+        let recorded = self.checkpoints.durable().get(&partition_of(dir));
+        let topic_id = evidence::topic_id(fs, dir)?.or_else(|| recorded.map(|it| it.topic_id));
+        let home = Home {
+            fs: self.fs.clone(),
+            dir: dir.to_owned(),
+            partition: partition_of(dir),
+            checkpoints: self.checkpoints.clone(),
+            set_aside: Arc::default(),
+            unique,
+            index_interval_bytes: LogConfig::default().index_interval_bytes,
+        };
+        small_files::create_dir(fs, dir).map_err(|cause| failed("creation of", dir, cause))?;
+        let mut stray = None;
+        if let Some(first) = found.damage.first() {
+            // If the repair is interrupted, the next one must reach the same end offset.
+            evidence::write_marker(fs, dir, first, found.end)?;
+            let originals = stray.insert(home.create_stray_dir()?);
+            for (base, pieces) in found.rewrites.iter().rev() {
+                rewrite(fs, dir, originals, *base, pieces)
+                    .map_err(|cause| failed("repair of", dir, cause))?;
+            }
+            evidence.suspect = found.rewrites.keys().next().map(|base| (*base, u64::MAX));
+        }
+        for path in &found.rebuildable {
+            // Without a manifest, only a missing offset index makes recovery rebuild the others.
+            let is_index =
+                path.extension().is_some_and(|it| it.to_string_lossy().ends_with("index"));
+            let path = if is_index { path.with_extension("index") } else { path.clone() };
+            small_files::remove_if_present(fs, &path)
+                .map_err(|cause| failed("removal of", &path, cause))?;
+        }
+        if let Some(manifest) = &mut evidence.manifest {
+            manifest.segments.retain(|base, _| !found.rewrites.contains_key(base));
+            if let Some(last) = found.lost.last() {
+                manifest.rules.contiguous_from = manifest.rules.contiguous_from.max(last.end);
+            }
+        }
+        reopen(home, topic_id, evidence)?;
+        Ok((found, stray))
+    }
+}
+
+/// The checkpoints say nothing about a directory that is not a current partition.
+fn partition_of(dir: &Path) -> TopicPartition {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    match PartitionDirName::parse(&name).filter(|it| it.kind == PartitionDirKind::Current) {
+        Some(it) => TopicPartition { topic: it.topic.into(), partition: it.partition },
+        None => TopicPartition { topic: name.into(), partition: PartitionIndex(i32::MAX) },
+    }
+}
+
+/// Replaces a segment atomically, after a copy of the original is durable.
+fn rewrite(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    originals: &Path,
+    base: Offset,
+    pieces: &[Piece],
+) -> io::Result<()> {
+    let name = names::file_name(base, LOG_SUFFIX);
+    let (path, temporary) = (dir.join(&name), dir.join(format!("{name}{TMP_SUFFIX}")));
+    if fs.exists(&path)? {
+        small_files::copy_tail(fs, &path, 0, &originals.join(&name))?;
+    }
+    let file = fs.open(&temporary, OpenMode::Truncate)?;
+    for piece in pieces {
+        match piece {
+            Piece::Kept(range) => {
+                small_files::append_range(&*fs.open_uncached(&path)?, range.clone(), &*file)?
+            }
+            Piece::New(bytes) => file.write_all_at(std::slice::from_ref(bytes), file.size()?)?,
+        }
+    }
+    file.sync_data()?;
+    small_files::remove_if_present(fs, &dir.join(names::file_name(base, INDEX_SUFFIX)))?;
+    fs.sync_dir(dir)?;
+    fs.rename(&temporary, &path)?;
+    fs.sync_dir(dir)
+}
+
+/// Recovers and closes the log, which rebuilds the derived files and proves that it opens.
+fn reopen(home: Home, topic_id: Option<TopicId>, evidence: Evidence) -> Result<(), LogError> {
+    // The topic's settings are unknown. With these, recovery accepts gaps and expires no producer.
+    let cleanup_policy = CleanupPolicy { delete: false, compact: true };
+    let config = LogConfig { cleanup_policy, ..LogConfig::default() };
+    let args = OpenArgs {
+        recovery_point: evidence.recovery_point(),
+        log_start: evidence.offsets.log_start,
+        clean_shutdown: false,
+        in_cache: false,
+        now: Timestamp(0),
+    };
+    let (fs, dir) = (home.fs.clone(), home.dir.clone());
+    let tracker = topic_id.map(|topic_id| Tracker::new(home, topic_id, &evidence));
+    let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, tracker)?;
+    if let Some(topic_id) = topic_id {
+        log.set_identity(partition_metadata::encode(topic_id).into_bytes());
+    }
+    log.run_blocking()?;
+    Ok(log.close().run().into_result()?)
+}
