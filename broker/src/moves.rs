@@ -170,7 +170,10 @@ async fn copy(
             _ if moving.is_cancelled.get() => Err(Ended::Cancelled),
             Some(partition) if partition.replica.borrow().cuts() != cuts => Err(Ended::Cut),
             // No longer than this: a partition that is closed waits for all who hold it.
-            Some(partition) => Ok(next_slice(&partition, copy.end())),
+            Some(partition) => {
+                copy.set_source_start(partition.replica.borrow().log().log_start_offset());
+                Ok(next_slice(&partition, copy.end()))
+            }
             None => Err(Ended::Gone),
         };
         let step = match read {

@@ -45,6 +45,7 @@ pub struct LogCopy {
     log: Log,
     /// Whether it is known where the log begins.
     has_begun: bool,
+    source_start: Option<Offset>,
 }
 
 impl LogCopy {
@@ -58,6 +59,12 @@ impl LogCopy {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.log.size_bytes()
+    }
+
+    /// Keeps the source's log start offset even if compaction has removed the first records.
+    /// Consumers positioned there would otherwise get OFFSET_OUT_OF_RANGE.
+    pub fn set_source_start(&mut self, offset: Offset) {
+        self.source_start = Some(offset);
     }
 
     /// Takes the batches of a slice of the log.
@@ -122,6 +129,7 @@ impl LogCopy {
     }
 
     fn begin(&mut self, offset: Offset) -> Result<(), DirectoryFailed> {
+        let offset = self.source_start.map_or(offset, |start| start.min(offset));
         if !std::mem::replace(&mut self.has_begun, true) && offset != self.log.staged() {
             self.log.truncate_fully_and_start_at(offset);
             self.log.run_blocking()?;
@@ -157,7 +165,7 @@ impl LogDir {
             Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
         let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, Some(tracker))?;
         log.set_identity(partition_metadata::encode(topic_id).into_bytes());
-        Ok(LogCopy { log, has_begun: false })
+        Ok(LogCopy { log, has_begun: false, source_start: None })
     }
 
     /// Gives a whole copy the partition's name. Durable on return; the partition can be opened then.
