@@ -46,12 +46,20 @@ bench:
 	"$${CARGO_TARGET_DIR:-target}/release/bench" $(BENCH)
 
 # Power losses at random moments of random loads, random lives of a compacted log, random histories of transactions, replicas and
-# quorums under faults: every seed is a run of its own, and always the same one. Whole brokers are slower, and get a hundredth of the seeds.
-sim:
+# quorums under faults: every seed is a run of its own, and always the same one.
+sim: sim-brokers
 	KELDA_SEEDS=$(SEEDS) $(CARGO) test --release --locked -p storage -- power_loss compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p broker --lib -- transactions_are_atomic replica::sim
-	KELDA_SEEDS=0-$$(($(SEEDS) / 100)) $(CARGO) test --release --locked -p broker --lib -- brokers_keep
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p controller --lib -- quorums_agree controllers_fail_over
+
+# Three whole nodes under compound faults: docs/simulation.md.
+.PHONY: sim-brokers sim-mutations
+sim-brokers:
+	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --profile sim --locked -p broker --lib -- brokers_keep --nocapture
+
+# Disables each safeguard in turn, and fails unless the simulation finds the resulting fault.
+sim-mutations:
+	KELDA_SIM_MUTATIONS=all $(CARGO) test --profile sim --locked -p broker --lib -- a_disabled_safeguard --nocapture
 
 # Every parser under libFuzzer, one after another, TIME seconds each; needs a nightly compiler and cargo-fuzz.
 # A stream of zstd may ask for a window of 128 MiB.

@@ -336,7 +336,7 @@ impl Server {
 }
 
 /// Lets clients in, and begins what goes on beside them.
-pub(crate) fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
+fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     let directories = Arc::clone(&core.shared.directories);
     core.shared.pool.spawn(move || directories.recovered());
     for (name, socket) in sockets {
@@ -356,7 +356,7 @@ pub(crate) fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)
 }
 
 /// Gives up what this broker leads, and closes its logs.
-pub(crate) async fn leave(core: Rc<Core>) {
+async fn leave(core: Rc<Core>) {
     handover::begin(&core).await;
     tokio::join!(register::shut_down(&core.shared), handover::end(&core));
     handover::close(&core).await;

@@ -247,12 +247,6 @@ impl Core {
         self.engine.borrow_mut().submit(ticket, op);
     }
 
-    /// Whether a simulated disk, which does not tell, may have ended something.
-    #[cfg(test)]
-    pub(crate) fn awaits_disk(&self) -> bool {
-        self.engine.borrow().in_flight() > 0
-    }
-
     pub(crate) fn take_released(&self) -> Vec<Released<(AppendTarget, Appended)>> {
         std::mem::take(&mut *self.released.borrow_mut())
     }

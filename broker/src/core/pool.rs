@@ -48,6 +48,9 @@ struct Shared {
     state: Mutex<State>,
     changed: Condvar,
     threads: usize,
+    /// Replaces `changed` for simulated threads.
+    #[cfg(test)]
+    pushed: tokio::sync::Notify,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,33 +152,44 @@ impl Pool {
     /// The operating system gives no thread.
     pub fn start(count: usize) -> std::io::Result<(Self, PoolThreads)> {
         let count = count.max(1);
-        let pool = Self::of(count);
+        let (pool, mut started) = Self::without_threads(count);
         let shared = &pool.handle.shared;
-        let mut threads = Vec::with_capacity(count);
         for index in 0..count {
             let shared = Arc::clone(shared);
-            threads.push(
+            started.threads.push(
                 std::thread::Builder::new()
                     .name(format!("pool-{index}"))
                     .stack_size(1 << 20)
                     .spawn(move || shared.work())?,
             );
         }
-        Ok((pool, PoolThreads { threads }))
+        Ok((pool, started))
     }
 
-    /// A pool whose threads have not begun. Without any, a simulation calls [`Pool::run_next`].
-    pub(crate) fn of(threads: usize) -> Self {
-        let shared = Shared { state: Mutex::default(), changed: Condvar::new(), threads };
-        Self { handle: Arc::new(Handle { shared: Arc::new(shared) }) }
+    /// A pool for `threads` threads, none of which has started.
+    pub(crate) fn without_threads(threads: usize) -> (Self, PoolThreads) {
+        let shared = Shared {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            threads,
+            #[cfg(test)]
+            pushed: tokio::sync::Notify::new(),
+        };
+        let pool = Self { handle: Arc::new(Handle { shared: Arc::new(shared) }) };
+        (pool, PoolThreads { threads: Vec::new() })
     }
 
-    /// Does the next job here; whether there was one.
+    /// Waits for the next job of a simulated thread.
     #[cfg(test)]
-    pub(crate) fn run_next(&self) -> bool {
+    pub(crate) async fn next_job(&self) -> impl FnOnce() {
         let shared = &self.handle.shared;
-        let next = shared.lock().next(shared.threads);
-        next.map(|(kind, job)| drop(shared.run(kind, job))).is_some()
+        loop {
+            let next = shared.lock().next(shared.threads);
+            match next {
+                Some((kind, job)) => return move || drop(shared.run(kind, job)),
+                None => shared.pushed.notified().await,
+            }
+        }
     }
 
     fn push(&self, job: Job, kind: Kind) {
@@ -184,6 +198,8 @@ impl Pool {
         state.queue(kind).jobs.push_back(job);
         drop(state);
         shared.changed.notify_one();
+        #[cfg(test)]
+        shared.pushed.notify_one();
     }
 
     /// Runs a job some time soon.

@@ -40,16 +40,7 @@ pub fn monotonic() -> Instant {
 #[allow(clippy::disallowed_methods, reason = "the one place that reads it for cores")]
 pub fn wall_clock() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(since.as_millis()).unwrap_or(i64::MAX);
-    #[cfg(test)]
-    let now_ms = now_ms + WRONG_BY_MS.get();
-    Timestamp(now_ms)
-}
-
-#[cfg(test)]
-thread_local! {
-    /// By how much a simulation has the wall clock of its thread go wrong.
-    pub(crate) static WRONG_BY_MS: std::cell::Cell<i64> = const { std::cell::Cell::new(0) };
+    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
 /// A running core thread.
@@ -102,7 +93,7 @@ impl CoreThread {
 }
 
 /// The life of a core.
-pub(crate) async fn run(
+async fn run(
     id: CoreId,
     shared: Arc<Shared>,
     inbox: Inbox,
@@ -111,6 +102,8 @@ pub(crate) async fn run(
 ) {
     let readiness = engine.readiness().map(|fd| fd.try_clone_to_owned());
     let core = Core::new(id, shared, engine);
+    #[cfg(test)]
+    crate::host::core_started(&core);
     spawn_local(vital(take_messages(Rc::clone(&core), inbox)));
     spawn_local(vital(take_turns(Rc::clone(&core))));
     match readiness {

@@ -4,4 +4,7 @@
 
 pub(crate) mod system;
 
+#[cfg(not(test))]
 pub(crate) use self::system::*;
+#[cfg(test)]
+pub(crate) use crate::sim::os::*;

@@ -10,6 +10,7 @@ pub(crate) use controller::Controller;
 use socket2::SockRef;
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
+#[cfg(not(test))]
 pub(crate) use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 pub(crate) use tokio::net::{TcpListener, TcpStream, lookup_host};
 pub(crate) use tokio::runtime::Handle as Spawner;

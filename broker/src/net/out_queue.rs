@@ -230,17 +230,23 @@ impl OutQueue {
     /// All bytes in one piece, files read: for tests.
     #[cfg(test)]
     pub(crate) fn into_bytes(mut self) -> Vec<u8> {
+        self.drain().expect("file")
+    }
+
+    /// Empties the queue into memory, for simulated sockets.
+    #[cfg(test)]
+    pub(crate) fn drain(&mut self) -> io::Result<Vec<u8>> {
         self.seal_tail();
         let mut all = Vec::new();
-        for piece in self.pieces {
+        for piece in std::mem::take(self).pieces {
             match piece {
                 Piece::Bytes(bytes) => all.extend_from_slice(&bytes),
                 Piece::File { file, pos, len } => {
-                    all.extend_from_slice(&read_slice(&file, pos, len).expect("file"));
+                    all.extend_from_slice(&read_slice(&file, pos, len)?);
                 }
             }
         }
-        all
+        Ok(all)
     }
 }
 

@@ -49,7 +49,8 @@ fn start(
     let others = voters.iter().filter(|(other, _)| *other != id);
     let others = others.map(|(id, port)| (*id, ("127.0.0.1".to_owned(), *port))).collect();
     let (links, thread) =
-        Links::start(speaker, others, false, Some(listener), Arc::default()).expect("a thread");
+        Links::start(speaker, others, false, Some(listener.into()), Arc::default())
+            .expect("a thread");
     let (log_dir, directory_id) = identity.metadata;
     let mut config = ControllerConfig::new(id, identity.cluster_id, log_dir, directory_id);
     config.quorum = quorum;

@@ -8,7 +8,7 @@ pub mod controlled;
 pub(crate) mod eligibility;
 pub mod isr;
 #[cfg(test)]
-pub(crate) mod sim;
+mod sim;
 #[cfg(test)]
 pub(crate) mod testkit;
 pub mod waiters;

@@ -1,315 +1,218 @@
-//! Clients of simulated brokers: idempotent producers with several requests in flight, and committers of offsets. What they were told must
-//! hold.
+//! A minimal Kafka client on the simulated network.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::offset_fetch_request::{
-    OffsetFetchRequestGroup, OffsetFetchRequestTopics,
-};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{
-    FindCoordinatorRequest, GroupId, InitProducerIdRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetFetchRequest, ProduceRequest, TopicName,
-};
+use kafka_protocol::messages::{FetchRequest, FindCoordinatorRequest, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Decodable, Request};
-use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
-use protocol_compat::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::batch::{BatchIter, records};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use protocol_compat::{ErrorCode, codec};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{Chance, TOPIC, World};
-use crate::core::reactor::{WRONG_BY_MS, wall_clock};
+use super::cluster::{BROKER_PORT, Cluster};
+use super::model::{Fetched, FetchedRecord, LogModel};
+use super::os::network::address;
+use super::random;
+use crate::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::metadata::text;
 use crate::net::link::{frame, header_of, open_answer, read_frame};
 
-/// Requests in flight.
-const WINDOW: usize = 4;
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout that requests ask the broker for.
+pub(super) const TIMEOUT_MS: i32 = 1000;
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A connection to a broker.
+/// The result of something that may be retried.
+pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($message)+).into());
+        }
+    };
+}
+pub(super) use ensure;
+
+/// An error code in a response.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{}", .0.name())]
+pub(super) struct Rejected(pub ErrorCode);
+
+/// Fails the run on an error that is neither retriable nor `expected`.
+#[track_caller]
+pub(super) fn check(code: i16, expected: &[ErrorCode]) -> Result<(), Rejected> {
+    match ErrorCode::from_code(code) {
+        Some(ErrorCode::None) => Ok(()),
+        Some(code) if code.is_retriable() || expected.contains(&code) => Err(Rejected(code)),
+        other => panic!("a client got the fatal error {other:?}"),
+    }
+}
+
+struct Connection {
+    input: OwnedReadHalf,
+    output: OwnedWriteHalf,
+    sent: i32,
+    received: i32,
+}
+
+/// Keeps one connection to each broker, and closes it after a network error or a timeout.
 pub(super) struct Client {
-    stream: TcpStream,
-    asked: i32,
-    answered: i32,
+    cluster: Rc<Cluster>,
+    connections: BTreeMap<BrokerId, Connection>,
 }
 
 impl Client {
-    async fn connect(port: u16) -> io::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream, asked: 0, answered: 0 })
+    pub(super) fn new(cluster: &Rc<Cluster>) -> Self {
+        Self { cluster: Rc::clone(cluster), connections: BTreeMap::new() }
     }
 
-    async fn send<Q: Request>(&mut self, version: i16, request: &Q) -> io::Result<()> {
-        self.asked += 1;
-        let header = header_of("simulated", Q::KEY, version, self.asked);
-        let body = codec::encode_request(version, request).map_err(io::Error::other)?;
-        self.stream.write_all(&frame(&header, &body)).await
-    }
-
-    async fn receive<Q: Request>(&mut self, version: i16) -> io::Result<Q::Response> {
-        let answer = timeout(PATIENCE, read_frame(&mut self.stream)).await??;
-        let (correlation_id, mut body) = open_answer(answer)?;
-        self.answered += 1;
-        assert_eq!(correlation_id, self.answered, "answers come in the order of requests");
-        Q::Response::decode(&mut body, version).map_err(io::Error::other)
-    }
-
-    async fn ask<Q: Request>(&mut self, version: i16, request: &Q) -> io::Result<Q::Response> {
-        self.send(version, request).await?;
-        self.receive::<Q>(version).await
-    }
-}
-
-impl World {
-    /// A connection to any broker.
-    async fn any(&self) -> io::Result<Client> {
-        let at = self.chance.below(self.nodes.len() as u64);
-        let node = self.nodes.values().nth(usize::try_from(at).expect("small"));
-        Client::connect(node.expect("a node").wire.port).await
-    }
-
-    /// A connection to who leads a partition, as some broker says.
-    async fn leader(&self, partition: i32) -> io::Result<Client> {
-        let topic = MetadataRequestTopic::default().with_name(Some(TopicName(text(TOPIC))));
-        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
-        let answer = self.any().await?.ask(12, &request).await?;
-        let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-        let leader = partitions.find(|it| it.partition_index == partition).map(|it| it.leader_id);
-        let broker = answer.brokers.iter().find(|broker| Some(broker.node_id) == leader);
-        let port = broker.and_then(|broker| u16::try_from(broker.port).ok());
-        Client::connect(port.ok_or(io::ErrorKind::NotFound)?).await
-    }
-}
-
-/// What a producer was told.
-#[derive(Default)]
-pub(super) struct Sent {
-    /// Of its numbers, where they are.
-    pub(super) acknowledged: BTreeMap<i64, Offset>,
-    /// How many it has made.
-    next: i64,
-}
-
-/// A batch on its way: its first number, and how many.
-struct Batch {
-    first: i64,
-    count: i32,
-    bytes: Bytes,
-}
-
-pub(super) struct Producer {
-    pub(super) partition: i32,
-    stamp: ProducerStamp,
-    window: VecDeque<Batch>,
-    pub(super) sent: Sent,
-    chance: Chance,
-}
-
-impl Producer {
-    pub(super) async fn start(world: &World, partition: i32) -> Self {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(None)
-            .with_transaction_timeout_ms(60_000);
-        let id = loop {
-            let answer = async { world.any().await?.ask(4, &request).await }.await;
-            match answer {
-                Ok(answer) if answer.error_code == 0 => break ProducerId(answer.producer_id.0),
-                other => tracing::debug!(?other, "no producer id"),
+    pub(super) async fn send<Q: Request>(
+        &mut self,
+        to: BrokerId,
+        version: i16,
+        request: &Q,
+    ) -> Outcome {
+        let mut connection = match self.connections.remove(&to) {
+            Some(connection) => connection,
+            None => {
+                let address = address(u8::try_from(to.0)?, BROKER_PORT);
+                let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+                let (input, output) = stream.into_split();
+                Connection { input, output, sent: 0, received: 0 }
             }
-            sleep(Duration::from_millis(50)).await;
         };
-        let stamp = ProducerStamp { id, epoch: ProducerEpoch(0), base_sequence: 0 };
-        let (window, sent, chance) = (VecDeque::new(), Sent::default(), world.chance.clone());
-        Self { partition, stamp, window, sent, chance }
+        connection.sent += 1;
+        let header = header_of("simulated", Q::KEY, version, connection.sent);
+        let body = codec::encode_request(version, request).expect("a valid request");
+        connection.output.write_all(&frame(&header, &body)).await?;
+        self.connections.insert(to, connection);
+        Ok(())
     }
 
-    /// Writes until the world has had enough, and all is answered.
-    pub(super) async fn run(mut self, world: Rc<World>) -> Self {
-        loop {
-            // What an error or a broken connection leaves open is sent again, in its order.
-            match self.write(&world).await {
-                Ok(()) => return self,
-                Err(error) => {
-                    tracing::debug!(%error, partition = self.partition, "a producer begins anew")
-                }
-            }
-            sleep(Duration::from_millis(1 + self.chance.below(100))).await;
+    pub(super) async fn receive<Q: Request>(
+        &mut self,
+        from: BrokerId,
+        version: i16,
+    ) -> Outcome<Q::Response> {
+        let mut connection = self.connections.remove(&from).ok_or("disconnected")?;
+        let response = timeout(RESPONSE_TIMEOUT, read_frame(&mut connection.input)).await??;
+        let (correlation_id, mut body) = open_answer(response).expect("a response header");
+        connection.received += 1;
+        assert_eq!(correlation_id, connection.received, "responses are out of order");
+        self.connections.insert(from, connection);
+        Ok(Q::Response::decode(&mut body, version).expect("a valid response"))
+    }
+
+    pub(super) async fn call<Q: Request>(
+        &mut self,
+        to: BrokerId,
+        version: i16,
+        request: &Q,
+    ) -> Outcome<Q::Response> {
+        self.send(to, version, request).await?;
+        self.receive::<Q>(to, version).await
+    }
+
+    /// A broker that the metadata lists, or sometimes one that may be fenced and out of date.
+    pub(super) fn any_broker(&self) -> BrokerId {
+        let image = self.cluster.metadata.image();
+        let active: Vec<_> = image.brokers().filter(|it| it.is_active()).map(|it| it.id).collect();
+        if active.is_empty() || random::one_in(4) {
+            return random::pick(&self.cluster.nodes).id;
         }
+        random::pick(&active)
     }
 
-    async fn write(&mut self, world: &World) -> io::Result<()> {
-        let mut client = world.leader(self.partition).await?;
-        let mut in_flight = 0;
-        loop {
-            while in_flight < WINDOW {
-                if in_flight == self.window.len() {
-                    if world.has_enough.get() {
-                        break;
-                    }
-                    self.make();
-                }
-                let request = produce(self.partition, self.window[in_flight].bytes.clone());
-                client.send(9, &request).await?;
-                in_flight += 1;
-                if self.chance.below(2) == 0 {
-                    break;
-                }
-            }
-            sleep(Duration::from_millis(self.chance.below(100))).await;
-            if in_flight == 0 {
-                return Ok(());
-            }
-            let answer = client.receive::<ProduceRequest>(9).await?;
-            let answer = &answer.responses[0].partition_responses[0];
-            match ErrorCode::from_code(answer.error_code) {
-                Some(ErrorCode::None) => {
-                    let batch = self.window.pop_front().expect("in flight");
-                    for at in 0..i64::from(batch.count) {
-                        let offset = Offset(answer.base_offset + at);
-                        self.sent.acknowledged.insert(batch.first + at, offset);
-                    }
-                    in_flight -= 1;
-                }
-                // Of its last batches the broker knows one alone after a restart, as Kafka's do. Whether the others are there is not known.
-                Some(ErrorCode::OutOfOrderSequenceNumber | ErrorCode::DuplicateSequenceNumber) => {
-                    self.window.clear();
-                    self.stamp.epoch.0 += 1;
-                    self.stamp.base_sequence = 0;
-                    return Err(io::ErrorKind::Other.into());
-                }
-                Some(code) if is_retriable(code) => return Err(io::Error::other(code.name())),
-                other => panic!("a producer is told {other:?} ({})", answer.error_code),
-            }
-        }
+    pub(super) async fn call_any<Q: Request>(
+        &mut self,
+        version: i16,
+        request: &Q,
+    ) -> Outcome<Q::Response> {
+        self.call(self.any_broker(), version, request).await
     }
 
-    fn make(&mut self) {
-        let count = 1 + i32::try_from(self.chance.below(4)).expect("small");
-        let options = BatchOptions { producer: Some(self.stamp), ..BatchOptions::default() };
-        let mut builder = BatchBuilder::new(options);
-        let first = self.sent.next;
-        // The clients' own clocks are right.
-        let now = Timestamp(wall_clock().0 - WRONG_BY_MS.get());
-        for number in first..first + i64::from(count) {
-            let value = value(self.stamp.id, number);
-            let record = NewRecord { timestamp: now, value: Some(&value), ..NewRecord::default() };
-            builder.push(record).expect("it fits");
-        }
-        let bytes = builder.build().expect("a batch");
-        self.window.push_back(Batch { first, count, bytes });
-        self.stamp.base_sequence += count;
-        self.sent.next += i64::from(count);
+    pub(super) async fn leader(&mut self, log: &LogModel) -> Outcome<BrokerId> {
+        let topic = MetadataRequestTopic::default().with_name(Some(TopicName(text(&log.topic))));
+        let response =
+            self.call_any(12, &MetadataRequest::default().with_topics(Some(vec![topic]))).await?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let found = partitions.find(|it| it.partition_index == log.index.0 && it.leader_id.0 >= 0);
+        Ok(BrokerId(found.ok_or("no leader")?.leader_id.0))
     }
 
-    pub(super) fn id(&self) -> ProducerId {
-        self.stamp.id
+    pub(super) async fn coordinator(&mut self, key_type: i8, key: &str) -> Outcome<BrokerId> {
+        let request = FindCoordinatorRequest::default()
+            .with_key_type(key_type)
+            .with_coordinator_keys(vec![text(key)]);
+        let response = self.call_any(4, &request).await?;
+        check(response.coordinators[0].error_code, &[])?;
+        Ok(BrokerId(response.coordinators[0].node_id.0))
+    }
+
+    /// Fetches with `read_committed` from a leader or follower that is in `epoch`.
+    pub(super) async fn fetch(
+        &mut self,
+        from: BrokerId,
+        (topic, index): (TopicId, PartitionIndex),
+        epoch: LeaderEpoch,
+        offset: i64,
+    ) -> Outcome<Fetched> {
+        let partition = FetchPartition::default()
+            .with_partition(index.0)
+            .with_current_leader_epoch(epoch.0)
+            .with_fetch_offset(offset)
+            .with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default().with_topic_id(topic.0).with_partitions(vec![partition]);
+        let request = FetchRequest::default().with_isolation_level(1).with_topics(vec![topic]);
+        let response = self.call(from, 13, &request).await?;
+        check(response.error_code, &[])?;
+        let data = &response.responses[0].partitions[0];
+        check(data.error_code, &[ErrorCode::OffsetOutOfRange])?;
+        // Brokers send records without reading them, so a consumer can see damage first.
+        decode(data, offset).inspect_err(|error| {
+            let is_explained = self.cluster.node(from).machine.was_damaged.get();
+            assert!(is_explained, "node {from} serves a corrupt batch: {error}");
+        })
     }
 }
 
-/// What a record holds.
-fn value(id: ProducerId, number: i64) -> [u8; 16] {
-    let mut value = [0; 16];
-    value[..8].copy_from_slice(&id.0.to_be_bytes());
-    value[8..].copy_from_slice(&number.to_be_bytes());
-    value
-}
-
-fn produce(partition: i32, records: Bytes) -> ProduceRequest {
-    let data = PartitionProduceData::default().with_index(partition).with_records(Some(records));
-    let topic = TopicProduceData::default()
-        .with_name(TopicName(text(TOPIC)))
-        .with_partition_data(vec![data]);
-    ProduceRequest::default().with_acks(-1).with_timeout_ms(1_500).with_topic_data(vec![topic])
-}
-
-fn is_retriable(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::NotLeaderOrFollower
-            | ErrorCode::NotEnoughReplicas
-            | ErrorCode::NotEnoughReplicasAfterAppend
-            | ErrorCode::RequestTimedOut
-            | ErrorCode::UnknownTopicOrPartition
-            | ErrorCode::KafkaStorageError
-    )
-}
-
-/// Commits offsets of a group, each above the one before, and reads them back: none may be forgotten.
-pub(super) async fn commit(world: Rc<World>, group: String) -> i64 {
-    let (mut tried, mut committed) = (0, -1);
-    while !world.has_enough.get() || committed < 0 {
-        tried += 1;
-        match commit_one(&world, &group, tried).await {
-            Ok(read) => {
-                assert!(read >= committed, "{group}: {read} is read, {committed} was committed");
-                assert!(read <= tried, "{group}: {read} was never sent");
-                committed = tried;
-            }
-            Err(error) => {
-                tracing::debug!(%error, group, "not committed");
-                sleep(Duration::from_millis(1 + world.chance.below(100))).await;
+/// Marks aborted records the way a consumer finds them.
+fn decode(data: &PartitionData, from: i64) -> Outcome<Fetched> {
+    let (log_start, high_watermark) = (data.log_start_offset, data.high_watermark);
+    let mut fetched = Fetched { records: Vec::new(), end: from, log_start, high_watermark };
+    let bytes = data.records.clone().unwrap_or_default();
+    let mut aborted = data.aborted_transactions.clone().unwrap_or_default();
+    let mut aborting = BTreeSet::new();
+    for batch in BatchIter::new(&bytes) {
+        let batch = batch?;
+        let (header, producer) = (batch.header, batch.header.producer_id.0);
+        ensure!(header.crc_matches(batch.bytes), "bad checksum at offset {}", header.base_offset);
+        let started = aborted.extract_if(.., |it| it.first_offset <= header.last_offset().0);
+        aborting.extend(started.map(|it| it.producer_id.0));
+        for record in records(&bytes.slice_ref(batch.bytes), 1 << 20)? {
+            let record = record?;
+            let (offset, key, value) = (record.offset.0, record.key, record.value);
+            if header.attributes.is_control() {
+                // Version 0, type ABORT.
+                if key.as_deref() == Some(&[0; 4]) {
+                    aborting.remove(&producer);
+                }
+            } else if offset >= from {
+                let is_aborted =
+                    header.attributes.is_transactional() && aborting.contains(&producer);
+                fetched.records.push(FetchedRecord { offset, key, value, is_aborted });
             }
         }
+        fetched.end = fetched.end.max(header.next_offset().0);
     }
-    committed
-}
-
-/// Reads what was committed, then commits.
-async fn commit_one(world: &World, group: &str, offset: i64) -> io::Result<i64> {
-    let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![text(group)]);
-    let found = world.any().await?.ask(4, &find).await?;
-    let found = &found.coordinators[0];
-    let port = u16::try_from(found.port).ok().filter(|_| found.error_code == 0);
-    let mut client = Client::connect(port.ok_or(io::ErrorKind::NotFound)?).await?;
-    let topics = OffsetFetchRequestTopics::default()
-        .with_name(TopicName(text(TOPIC)))
-        .with_partition_indexes(vec![0]);
-    let asked = OffsetFetchRequestGroup::default()
-        .with_group_id(GroupId(text(group)))
-        .with_topics(Some(vec![topics]));
-    let read = client.ask(8, &OffsetFetchRequest::default().with_groups(vec![asked])).await?;
-    let read = &read.groups[0];
-    check(read.error_code)?;
-    let known = &read.topics[0].partitions[0];
-    check(known.error_code)?;
-    let partition = OffsetCommitRequestPartition::default()
-        .with_partition_index(0)
-        .with_committed_offset(offset)
-        .with_committed_metadata(Some(text("")));
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(TopicName(text(TOPIC)))
-        .with_partitions(vec![partition]);
-    let request = OffsetCommitRequest::default()
-        .with_group_id(GroupId(text(group)))
-        .with_generation_id_or_member_epoch(-1)
-        .with_topics(vec![topic]);
-    let answer = client.ask(8, &request).await?;
-    check(answer.topics[0].partitions[0].error_code)?;
-    Ok(known.committed_offset)
-}
-
-fn check(code: i16) -> io::Result<()> {
-    match ErrorCode::from_code(code) {
-        Some(ErrorCode::None) => Ok(()),
-        Some(
-            code @ (ErrorCode::NotCoordinator
-            | ErrorCode::CoordinatorNotAvailable
-            | ErrorCode::CoordinatorLoadInProgress
-            | ErrorCode::RequestTimedOut
-            | ErrorCode::UnknownTopicOrPartition),
-        ) => Err(io::Error::other(code.name())),
-        other => panic!("a group is told {other:?} ({code})"),
-    }
+    Ok(fetched)
 }

@@ -1,267 +1,207 @@
-//! A broker as [`crate::server`] builds it, without threads: its cores are tasks, its pool works when it is told to, its disk is simulated.
+//! One node and its supervisor, which restarts the process whenever no fault keeps it down.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::time::Duration;
 
-use controller::bootstrap::{self, BootstrapConfig};
-use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ids::BrokerId;
-use storage::disk::FileSystem;
-use storage::disk::sim::{Latency, PowerLoss, SimDisk};
-use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use storage::disk::sim::{Fault, PowerLoss};
+use tokio::sync::{Notify, oneshot};
+use tokio::task::LocalSet;
+use tokio::time::timeout;
 
-use super::wire::Wire;
-use super::{Chance, World};
-use crate::config::BrokerConfig;
-use crate::config::settings::Settings;
-use crate::core::mailbox::{Inbox, mailbox};
-use crate::core::placement::CoreId;
-use crate::core::pool::Pool;
-use crate::core::shared::{BrokerState, Parts, Shared};
-use crate::core::{Core, reactor};
-use crate::directories::Directories;
-use crate::metadata::{apply, register};
-use crate::metrics::Metrics;
-use crate::net::listener::{SocketOptions, bind};
+use super::cluster::Cluster;
+use super::os::machine::{Condition, Hold, Machine};
+use super::os::network::Partition;
+use super::os::process::Process;
+use super::{checks, random};
+use crate::core::shared::{BrokerState, Shared};
 use crate::server;
 
-type News = (Arc<MetadataImage>, Arc<MetadataDelta>);
+/// After this time a stalled process that got SIGTERM is killed.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Any other process must exit within this further time.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(40);
 
-/// A broker's place in the cluster, where one run follows another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stop {
+    Terminate,
+    Kill,
+    PowerLoss,
+}
+
+/// Keeps a node down until it is dropped.
+#[must_use]
+pub(super) struct Down {
+    _hold: Hold,
+    /// A machine without power does not even refuse connections.
+    _silence: Option<Partition>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum DiskFault {
+    Errors(Fault),
+    /// Only this many more bytes fit.
+    Full(u64),
+}
+
 pub(super) struct Node {
-    pub(super) id: BrokerId,
-    pub(super) wire: Rc<Wire>,
-    chance: Chance,
-    /// How many cores it has.
-    cores: u16,
-    disk: RefCell<SimDisk>,
-    run: RefCell<Option<Run>>,
-    /// It stops, or is killed, by itself alone.
-    pub(super) is_busy: Cell<bool>,
-}
-
-struct Run {
-    shared: Arc<Shared>,
-    cores: Vec<Rc<Core>>,
-    tasks: Vec<JoinHandle<()>>,
-    /// Metadata that it has not heard of yet.
-    news: VecDeque<News>,
-    publish: Box<dyn FnMut(Arc<MetadataImage>, Arc<MetadataDelta>)>,
-}
-
-thread_local! {
-    /// Cores that have begun, until their node takes them.
-    static BORN: RefCell<BTreeMap<BrokerId, Vec<Rc<Core>>>> = RefCell::default();
+    pub id: BrokerId,
+    pub machine: Rc<Machine>,
+    pub log_dirs: Vec<PathBuf>,
+    /// The node may lack data until the cluster is next healthy.
+    pub has_lost_data: Cell<bool>,
+    /// Damage to a file can stay unnoticed for the rest of the run.
+    pub has_damaged_files: Cell<bool>,
+    process: RefCell<Option<Rc<Process>>>,
+    sigterm: RefCell<Option<oneshot::Sender<()>>>,
+    down: Condition,
+    started: Notify,
+    disk_faults: RefCell<BTreeMap<u64, DiskFault>>,
 }
 
 impl Node {
-    pub(super) fn new(id: BrokerId, wire: Rc<Wire>, chance: Chance) -> Self {
-        let disk = RefCell::new(SimDisk::new(chance.next()));
-        let cores = 1 + u16::try_from(chance.below(3)).expect("small");
-        let (run, is_busy) = (RefCell::default(), Cell::default());
-        Self { id, wire, chance, cores, disk, run, is_busy }
+    pub(super) fn new(id: u8) -> Rc<Self> {
+        let log_dirs = random::pick(&[&["/a"][..], &["/a", "/b"]]);
+        Rc::new(Self {
+            id: BrokerId(id.into()),
+            machine: Machine::new(id),
+            log_dirs: log_dirs.iter().map(PathBuf::from).collect(),
+            has_lost_data: Cell::new(false),
+            has_damaged_files: Cell::new(false),
+            process: RefCell::default(),
+            sigterm: RefCell::default(),
+            down: Condition::default(),
+            started: Notify::new(),
+            disk_faults: RefCell::default(),
+        })
     }
 
-    pub(super) fn is_up(&self) -> bool {
-        self.run.borrow().is_some()
+    pub(super) fn process(&self) -> Option<Rc<Process>> {
+        self.process.borrow().clone().filter(|process| process.is_alive())
     }
 
-    /// Starts it as [`server::Server::start`] does; returns before it serves.
-    pub(super) fn start(&self, world: &Rc<World>) {
-        let config = Arc::new(config(self.id, self.wire.port, world.durability));
-        let fs: Arc<dyn FileSystem> = Arc::new(self.disk.borrow().clone());
-        let bootstrap = BootstrapConfig {
-            cluster_id: Some(world.cluster_id.clone()),
-            ..server::bootstrap_config(&config)
-        };
-        let identity = bootstrap::prepare(&bootstrap, &*fs).expect("a disk");
-        let mut directories = Directories::open(&fs, &identity).expect("a disk");
-        let image = world.controller.image();
-        directories.set_strays_aside(|found| apply::is_known(&image, self.id, found));
-        directories.set_copies_aside(|found| apply::directory_of(&image, self.id, found));
-        let options =
-            SocketOptions { backlog: 100, send_buffer_bytes: None, receive_buffer_bytes: None };
-        let socket = bind("127.0.0.1", 0, options).expect("a port");
-        let address = socket.local_addr().expect("bound");
-        let name: Arc<str> = "PLAINTEXT".into();
-        let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..self.cores).map(|_| mailbox()).unzip();
-        let mut publish = apply::publisher(mailboxes.clone());
-        let all = MetadataDelta {
-            from_start: true,
-            ..MetadataDelta::between(&MetadataImage::default(), &image)
-        };
-        publish(image, Arc::new(all));
-        let shared = Arc::new(Shared::new(Parts {
-            cluster_id: identity.cluster_id.as_str().into(),
-            mailboxes,
-            pool: Pool::of(1),
-            controller: world.controller.clone(),
-            fs,
-            directories: Arc::new(directories),
-            metrics: Metrics::new(&identity.cluster_id, self.id.0).expect("metrics"),
-            listening: vec![(Arc::clone(&name), address)],
-            config,
-        }));
-        let ids = shared.placement.cores();
-        let mut tasks: Vec<_> =
-            ids.zip(inboxes).map(|(id, inbox)| self.start_core(id, inbox, &shared)).collect();
-        self.wire.lead_to(Some(address.port()));
-        let (served, serves) = oneshot::channel();
-        shared.mailbox(CoreId(0)).answer(move |core| {
-            let core = Rc::clone(core);
-            spawn_local(async move {
-                register::register(&core.shared).await.expect("registered");
-                server::open_doors(&core, vec![(name, socket)]);
-                core.shared.state.advance(BrokerState::Running);
-                let _ = served.send(());
-            });
-        });
-        let living = Arc::clone(&shared);
-        tasks.push(spawn_local(async move {
-            if serves.await.is_ok() {
-                register::keep_alive(&living).await;
+    /// The broker's state, if it has started and is not stopping.
+    pub(super) fn running(&self) -> Option<Arc<Shared>> {
+        let shared = Arc::clone(&self.process()?.cores.borrow().first()?.shared);
+        (shared.state.get() == BrokerState::Running).then_some(shared)
+    }
+
+    /// Waits briefly for the next process, and returns before that process has run.
+    pub(super) async fn started(&self) {
+        let _ = timeout(Duration::from_secs(1), self.started.notified()).await;
+    }
+
+    pub(super) fn is_intact(&self) -> bool {
+        !self.has_lost_data.get() && !self.has_damaged_files.get()
+    }
+
+    pub(super) fn note_data_loss(&self) {
+        self.has_lost_data.set(true);
+        self.machine.was_damaged.set(true);
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.machine.conditions.hung_disk.is_held() || self.machine.conditions.paused.is_held()
+    }
+
+    pub(super) async fn supervise(self: Rc<Self>, cluster: Rc<Cluster>) {
+        loop {
+            self.down.released().await;
+            self.start(&cluster).ended().await;
+            if !self.down.is_held() {
+                random::pause(200..1000).await;
             }
-        }));
-        let run = Run {
-            shared,
-            cores: Vec::new(),
-            tasks,
-            news: VecDeque::new(),
-            publish: Box::new(publish),
-        };
-        *self.run.borrow_mut() = Some(run);
+        }
     }
 
-    fn start_core(&self, id: CoreId, inbox: Inbox, shared: &Arc<Shared>) -> JoinHandle<()> {
-        let engine = Box::new(self.disk.borrow().engine());
-        let (stop, stopped) = oneshot::channel();
-        let life = reactor::run(id, Arc::clone(shared), inbox, engine, stopped);
-        shared.mailbox(id).answer(|core| {
-            BORN.with_borrow_mut(|born| {
-                born.entry(core.shared.node_id()).or_default().push(Rc::clone(core));
-            });
+    fn start(&self, cluster: &Rc<Cluster>) -> Rc<Process> {
+        let (config, cluster) = (cluster.config(self), Rc::clone(cluster));
+        tracing::info!(node = %self.id, cores = config.num_cores, "SIM start");
+        let process = Process::new(
+            Rc::clone(&self.machine),
+            Box::new(move |image| cluster.metadata.published(image)),
+        );
+        self.process.replace(Some(Rc::clone(&process)));
+        self.apply_faults();
+        let (sigterm, terminated) = oneshot::channel();
+        self.sigterm.replace(Some(sigterm));
+        self.started.notify_waiters();
+        let own = Rc::clone(&process);
+        process.spawn_event_loop(LocalSet::new(), async move {
+            let got_sigterm = Cell::new(false);
+            let stop = async { got_sigterm.set(terminated.await.is_ok()) };
+            let result = Box::pin(server::run_until(config, stop)).await;
+            if own.is_alive() {
+                tracing::info!(?result, "SIM exit");
+                checks::log_directories(&own);
+                checks::exit(&own, got_sigterm.get(), result);
+            }
+            own.kill();
         });
-        let life = Box::pin(async move {
-            // It ends when it is dropped.
-            let _stop = stop;
-            LocalSet::new().run_until(life).await;
+        process
+    }
+
+    pub(super) async fn stop(&self, how: Stop) -> Down {
+        tracing::info!(node = %self.id, ?how, "SIM stop");
+        let hold = self.down.hold();
+        if let Some(process) = self.process() {
+            if how == Stop::Terminate {
+                self.terminate(&process).await;
+            }
+            if process.is_alive() {
+                checks::log_directories(&process);
+            }
+            process.kill();
+        }
+        let silence = (how == Stop::PowerLoss).then(|| {
+            use PowerLoss::{DropUnsynced, Random, TearLastWrite};
+            let style = random::pick(&[Random, Random, DropUnsynced, TearLastWrite]);
+            self.machine.disk.replace_with(|disk| disk.power_loss(style));
+            Partition::new(self.machine.id, 0..=3)
         });
-        spawn_local(Uneven { life, chance: self.chance.clone() })
+        Down { _hold: hold, _silence: silence }
     }
 
-    /// A moment of its pool, its disk and its metadata.
-    pub(super) fn beat(&self, is_well: bool) {
-        let mut run = self.run.borrow_mut();
-        let Some(run) = &mut *run else { return };
-        let born = BORN.with_borrow_mut(|born| born.remove(&self.id));
-        run.cores.extend(born.into_iter().flatten());
-        while (is_well || self.chance.below(3) > 0) && run.shared.pool.run_next() {}
-        while is_well || self.chance.below(5) > 0 {
-            let Some((image, delta)) = run.news.pop_front() else { break };
-            (run.publish)(image, delta);
+    async fn terminate(&self, process: &Process) {
+        if let Some(sigterm) = self.sigterm.take() {
+            let _ = sigterm.send(());
         }
-        // A simulated disk does not say when something has ended.
-        run.cores.iter().filter(|core| core.awaits_disk()).for_each(|core| core.turn.wake());
-    }
-
-    pub(super) fn hear(&self, news: &[News]) {
-        if let Some(run) = &mut *self.run.borrow_mut() {
-            run.news.extend(news.iter().cloned());
+        if timeout(GRACE_PERIOD, process.ended()).await.is_err() && !self.is_stalled() {
+            let has_ended = timeout(SHUTDOWN_LIMIT, process.ended()).await.is_ok();
+            assert!(has_ended || self.is_stalled(), "node {} ignores SIGTERM", self.id);
         }
     }
 
-    /// What the process had in memory is gone; where the power fails, so is what its disk had not synced.
-    pub(super) async fn kill(&self, power_fails: bool) {
-        let run = self.run.take();
-        self.wire.lead_to(None);
-        let disk = self.disk.borrow().clone();
-        *self.disk.borrow_mut() =
-            if power_fails { disk.power_loss(PowerLoss::Random) } else { disk.kill() };
-        if let Some(run) = run {
-            run.end().await;
+    /// Applies a disk fault for some time, also to processes that start meanwhile.
+    pub(super) async fn suffer(&self, fault: DiskFault, duration: Duration) {
+        let key = random::next();
+        self.disk_faults.borrow_mut().insert(key, fault);
+        self.apply_faults();
+        tokio::time::sleep(duration).await;
+        self.disk_faults.borrow_mut().remove(&key);
+        self.apply_faults();
+    }
+
+    /// Exposes the current process to the machine's current faults.
+    pub(super) fn apply_faults(&self) {
+        let Some(process) = self.process() else { return };
+        let (disk, exposure) = (&process.disk, &process.exposure);
+        exposure.stall.update(|before| before || self.is_stalled());
+        disk.heal();
+        disk.set_capacity(None);
+        for fault in self.disk_faults.borrow().values() {
+            match fault {
+                DiskFault::Errors(fault) => disk.inject(fault.clone()),
+                DiskFault::Full(free) => disk.set_capacity(Some(disk.used_bytes() + free)),
+            }
+            match fault {
+                DiskFault::Errors(Fault { errno: libc::EMFILE, .. }) => exposure.shortage.set(true),
+                _ => exposure.io_errors.set(true),
+            }
         }
     }
-
-    /// SIGTERM.
-    pub(super) async fn stop(&self) {
-        let shared = self.run.borrow().as_ref().map(|run| Arc::clone(&run.shared));
-        let Some(shared) = shared else { return };
-        shared.state.advance(BrokerState::PendingShutdown);
-        let (left, has_left) = oneshot::channel();
-        shared.mailbox(CoreId(0)).answer(move |core| {
-            let core = Rc::clone(core);
-            spawn_local(async move {
-                server::leave(core).await;
-                let _ = left.send(());
-            });
-        });
-        let _ = has_left.await;
-        self.kill(false).await;
-    }
-
-    pub(super) fn set_latency(&self, most: u32) {
-        let latency = Latency { write: 0..=most, sync: 0..=2 * most, read: 0..=most };
-        self.disk.borrow().set_latency(latency);
-    }
-
-    /// Its cores, while it lives.
-    pub(super) fn cores(&self) -> Vec<Rc<Core>> {
-        let run = self.run.borrow();
-        run.as_ref().map(|run| run.cores.clone()).unwrap_or_default()
-    }
-}
-
-impl Run {
-    async fn end(self) {
-        for task in self.tasks {
-            task.abort();
-            let _ = task.await;
-        }
-        for core in self.cores {
-            core.connections.take();
-        }
-    }
-}
-
-/// A core that is sometimes passed over while others run.
-struct Uneven<F> {
-    life: Pin<Box<F>>,
-    chance: Chance,
-}
-
-impl<F: Future<Output = ()>> Future for Uneven<F> {
-    type Output = ();
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.chance.below(3) == 0 {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        self.life.as_mut().poll(context)
-    }
-}
-
-fn config(id: BrokerId, port: u16, durability: &str) -> BrokerConfig {
-    let values = [
-        format!("node.id={id}"),
-        "process.roles=broker".to_owned(),
-        "controller.quorum.voters=100@127.0.0.1:1".to_owned(),
-        "controller.listener.names=CONTROLLER".to_owned(),
-        "listeners=PLAINTEXT://127.0.0.1:0".to_owned(),
-        format!("advertised.listeners=PLAINTEXT://127.0.0.1:{port}"),
-        "log.dirs=/kelda".to_owned(),
-        format!("kelda.durability={durability}"),
-        "offsets.topic.num.partitions=3".to_owned(),
-        "offsets.topic.replication.factor=3".to_owned(),
-        "min.insync.replicas=2".to_owned(),
-    ];
-    let settings = Settings::load(None, [], &values).expect("settings");
-    let config = BrokerConfig::of(settings).expect("settings");
-    assert_eq!(config.log_dirs, [PathBuf::from("/kelda")]);
-    config
 }

@@ -1,61 +1,56 @@
-//! Seeds of simulated brokers.
+//! The simulation's entry points; docs/simulation.md lists their environment variables.
 
-use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Once;
-
-use tokio::runtime::Builder;
-use tokio::task::LocalSet;
-
-use super::World;
+use super::cluster::Durability;
+use super::runner::Runner;
+use super::scenario::{power_failure, random_faults};
 use crate::coordinator::group::testkit::seeds;
-
-thread_local! {
-    static PANICS: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Tokio keeps the panic of a task to itself: a broker must have none.
-fn count_panics() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            PANICS.set(PANICS.get() + 1);
-            before(panic);
-        }));
-    });
-    PANICS.set(0);
-}
-
-/// How many records were acknowledged; `None` where something was wrong.
-fn run(life: impl Future<Output = usize>) -> Option<usize> {
-    count_panics();
-    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-    let runtime = runtime.expect("a runtime");
-    // Its tasks end after a panic, not with it: a core's own would take it for theirs.
-    let tasks = LocalSet::new();
-    let run = || tasks.block_on(&runtime, life);
-    let acknowledged = catch_unwind(AssertUnwindSafe(run)).ok()?;
-    (PANICS.get() == 0).then_some(acknowledged)
-}
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {
-    if std::env::var_os("KELDA_LOG").is_some() {
-        crate::logging::start("text").expect("levels");
-    }
-    for seed in seeds(0..1) {
-        let acknowledged = run(World::live(seed));
-        let acknowledged =
-            acknowledged.unwrap_or_else(|| panic!("KELDA_SEEDS={seed}-{}", seed + 1));
-        println!("seed {seed}: {acknowledged} records");
-        assert!(acknowledged > 0);
+    let failed = Runner::new(random_faults).run_all(seeds(0..20));
+    assert!(failed.is_empty(), "docs/simulation.md shows how to replay the seeds {failed:?}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    let runner = Runner::new(random_faults);
+    let mut previous = None;
+    for seed in seeds(0..3) {
+        let result = runner.run(seed, None);
+        assert_eq!(result, runner.run(seed, None), "seed {seed}");
+        assert_ne!(previous.replace(result.clone()), Some(result), "seed {seed} changes nothing");
     }
 }
 
-/// What was not synced is lost then, and only `fsync` promises that there is no such thing.
+/// Builds without debug assertions cannot disable safeguards.
+#[cfg(debug_assertions)]
+#[test]
+fn a_disabled_safeguard_is_detected() {
+    let runner = Runner::new(random_faults);
+    let mut undetected = super::runner::safeguards("KELDA_SIM_MUTATIONS")
+        .unwrap_or_else(|| vec![storage::mutation::Safeguard::TopicIdentity]);
+    undetected.retain(|&safeguard| {
+        let found = seeds(0..2000).find_map(|seed| {
+            let violation = runner.run(seed, Some(safeguard)).err()?;
+            runner.run(seed, None).is_ok().then_some((seed, violation))
+        });
+        if let Some((seed, violation)) = &found {
+            println!("without {safeguard:?}, seed {seed} fails {violation}");
+        }
+        found.is_none()
+    });
+    assert!(undetected.is_empty(), "no seed fails without {undetected:?}");
+}
+
+#[test]
+fn a_power_failure_of_all_nodes_loses_nothing_under_fsync() {
+    Runner::new(|| power_failure(Durability::Fsync)).run(0, None).expect("no violation");
+}
+
+/// Shows that the simulated disk drops unsynced data and that the checks notice.
 #[test]
 fn a_power_failure_of_all_is_noticed_where_records_are_in_the_page_cache() {
-    assert!(run(World::darken(0, "fsync")).is_some());
-    assert!(run(World::darken(0, "page-cache")).is_none());
+    let runner = Runner::new(|| power_failure(Durability::PageCache));
+    let mut violations = (0..10).filter_map(|seed| runner.run(seed, None).err());
+    assert!(violations.any(|violation| violation.contains("a committed record is lost")));
 }

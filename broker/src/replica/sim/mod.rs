@@ -43,7 +43,6 @@ use storage::log::{Appended, Durability};
 use self::node::{Event, Left, Node, Out, Rules, Ticket, World};
 use self::producer::Producer;
 use self::truth::Truth;
-pub(crate) use self::truth::batches;
 use crate::coordinator::group::testkit::Random;
 use crate::core::reactor::monotonic;
 use crate::replica::Acks;

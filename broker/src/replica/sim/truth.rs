@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use protocol_compat::batch::{BatchHeader, ProducerStamp, records};
+use protocol_compat::batch::{BatchHeader, ProducerStamp};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use storage::log::Log;
 
@@ -11,7 +11,7 @@ use super::serve::bytes;
 
 /// A batch as it stands in a log.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(super) struct Batch {
     pub(super) header: BatchHeader,
     bytes: Bytes,
 }
@@ -25,18 +25,6 @@ impl std::fmt::Debug for Batch {
 }
 
 impl Batch {
-    /// The numbers that its producer has sent in values of two, with their offsets.
-    pub(crate) fn numbers(&self) -> Vec<(ProducerId, i64, Offset)> {
-        let numbers = records(&self.bytes, 1 << 20).expect("a batch").map(|record| {
-            let record = record.expect("a record");
-            let value = record.value.expect("a value");
-            let (id, number) = value.split_first_chunk().expect("an id");
-            let number = i64::from_be_bytes(number.try_into().expect("a number"));
-            (ProducerId(i64::from_be_bytes(*id)), number, record.offset)
-        });
-        numbers.collect()
-    }
-
     pub(super) fn is(&self, stamp: ProducerStamp) -> bool {
         let header = &self.header;
         (header.producer_id, header.producer_epoch, header.base_sequence)
@@ -46,7 +34,7 @@ impl Batch {
 
 /// The batches of a log from one offset to another. A follower whose log begins within a batch, as its leader's did, lets the high
 /// watermark end there: that batch is not among them.
-pub(crate) fn batches(log: &mut Log, mut from: Offset, end: Offset) -> Vec<Batch> {
+pub(super) fn batches(log: &mut Log, mut from: Offset, end: Offset) -> Vec<Batch> {
     let mut batches = Vec::new();
     while from < end {
         let mut part = bytes(log, from, end, 1 << 20).expect("what the log has can be read");

@@ -166,6 +166,12 @@ impl SimDisk {
         self.lock().capacity = bytes;
     }
 
+    /// The bytes that count against the capacity.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
+        self.lock().tree.space()
+    }
+
     /// Sets how long operations of engines take from now on.
     pub fn set_latency(&self, latency: Latency) {
         self.lock().latency = latency;
@@ -412,9 +418,11 @@ impl State {
 
     /// Asks the planned errors.
     fn fail(&mut self, call: Call, path: &Path) -> io::Result<()> {
-        let path = path.to_string_lossy();
         for fault in &mut self.faults {
-            if fault.call != call || fault.times == 0 || !path.contains(&fault.path_part) {
+            if fault.call != call
+                || fault.times == 0
+                || !path.to_string_lossy().contains(&fault.path_part)
+            {
                 continue;
             }
             if fault.after > 0 {

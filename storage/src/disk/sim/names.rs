@@ -12,6 +12,8 @@ use super::rng::Rng;
 pub(super) struct Ino(u64);
 
 const ROOT: Ino = Ino(0);
+/// New files and directories between two searches for unreachable ones.
+const COLLECT_EVERY: u64 = 128;
 
 #[derive(Debug)]
 enum Node {
@@ -41,6 +43,7 @@ type Change = Vec<Edit>;
 pub(super) struct Tree {
     nodes: BTreeMap<Ino, Node>,
     next: u64,
+    collect_at: u64,
     /// Changes of names that no directory sync has made durable, oldest first.
     pending: Vec<Change>,
 }
@@ -50,6 +53,7 @@ impl Tree {
         Self {
             nodes: BTreeMap::from([(ROOT, Node::Dir(Dir::default()))]),
             next: 1,
+            collect_at: 0,
             pending: Vec::new(),
         }
     }
@@ -73,7 +77,7 @@ impl Tree {
     pub(super) fn find(&self, path: &Path) -> io::Result<Ino> {
         let mut at = ROOT;
         for name in names(path)? {
-            at = *self.dir(at)?.live.get(&name).ok_or(io::ErrorKind::NotFound)?;
+            at = *self.dir(at)?.live.get(name).ok_or(io::ErrorKind::NotFound)?;
         }
         Ok(at)
     }
@@ -84,10 +88,10 @@ impl Tree {
         let last = names.pop().ok_or(io::ErrorKind::InvalidInput)?;
         let mut at = ROOT;
         for name in names {
-            at = *self.dir(at)?.live.get(&name).ok_or(io::ErrorKind::NotFound)?;
+            at = *self.dir(at)?.live.get(name).ok_or(io::ErrorKind::NotFound)?;
         }
         self.dir(at)?;
-        Ok((at, last))
+        Ok((at, last.to_owned()))
     }
 
     fn apply(&mut self, edits: Vec<(Ino, String, Option<Ino>)>) {
@@ -130,9 +134,9 @@ impl Tree {
     pub(super) fn create_dir_all(&mut self, path: &Path) -> io::Result<()> {
         let mut at = ROOT;
         for name in names(path)? {
-            at = match self.dir(at)?.live.get(&name) {
+            at = match self.dir(at)?.live.get(name) {
                 Some(&ino) => ino,
-                None => self.add(at, name, Node::Dir(Dir::default())),
+                None => self.add(at, name.to_owned(), Node::Dir(Dir::default())),
             };
         }
         self.dir(at).map(|_| ())
@@ -220,7 +224,11 @@ impl Tree {
             }
         }
         self.pending = rest;
-        self.forget_unreachable();
+        // The search visits the whole tree, which is too slow for every sync.
+        if self.next >= self.collect_at {
+            self.collect_at = self.next + COLLECT_EVERY;
+            self.forget_unreachable();
+        }
         Ok(())
     }
 
@@ -269,8 +277,12 @@ impl Tree {
 
     /// The tree after the process was killed: names and contents as they were seen.
     pub(super) fn killed(&self) -> Self {
-        let mut tree =
-            Self { nodes: BTreeMap::new(), next: self.next, pending: self.pending.clone() };
+        let mut tree = Self {
+            nodes: BTreeMap::new(),
+            next: self.next,
+            collect_at: 0,
+            pending: self.pending.clone(),
+        };
         for (&ino, node) in &self.nodes {
             let node = match node {
                 Node::File(file) => Node::File(file.without_handles()),
@@ -316,7 +328,8 @@ impl Tree {
                 }
             }
         }
-        let mut tree = Self { nodes: BTreeMap::new(), next: self.next, pending: Vec::new() };
+        let mut tree =
+            Self { nodes: BTreeMap::new(), next: self.next, collect_at: 0, pending: Vec::new() };
         let mut todo = vec![ROOT];
         while let Some(ino) = todo.pop() {
             match tree.nodes.get_mut(&ino) {
@@ -368,12 +381,12 @@ impl Ties {
     }
 }
 
-fn names(path: &Path) -> io::Result<Vec<String>> {
+fn names(path: &Path) -> io::Result<Vec<&str>> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {
             Component::Normal(name) => {
-                names.push(name.to_str().ok_or(io::ErrorKind::InvalidInput)?.to_owned());
+                names.push(name.to_str().ok_or(io::ErrorKind::InvalidInput)?);
             }
             Component::RootDir | Component::CurDir => {}
             Component::ParentDir | Component::Prefix(_) => {

@@ -1,0 +1,225 @@
+//! Checks of the cluster's state. A violation of safety panics; a condition that may still come
+//! true returns an error for [`eventually`] to retry.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::image::{PartitionImage, TopicImage};
+use protocol_compat::ids::{BrokerId, PartitionIndex};
+use storage::disk::{DirEntry, FileSystem};
+use tokio::time::{Instant, sleep_until};
+use tracing::Level;
+
+use super::client::{Client, Outcome, ensure};
+use super::cluster::Cluster;
+use super::damage::METADATA_DIRECTORY;
+use super::model::Fetched;
+use super::node::Node;
+use super::os::process::Process;
+use super::workload::{CHURN, Workload};
+use crate::directories::Directory;
+use crate::server::ServerError;
+
+/// Longer than `replica.lag.time.max.ms` and the timeouts of requests between nodes.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn eventually(failure: &str, check: impl AsyncFnMut() -> Outcome) {
+    within(RECOVERY_LIMIT, failure, check).await;
+}
+
+pub(super) async fn within(
+    limit: Duration,
+    failure: &str,
+    mut check: impl AsyncFnMut() -> Outcome,
+) {
+    let deadline = Instant::now() + limit;
+    while let Err(reason) = check().await {
+        assert!(Instant::now() < deadline, "{failure}: {reason}");
+        sleep_until(deadline.min(Instant::now() + CHECK_INTERVAL)).await;
+    }
+}
+
+/// An injected fault must explain each error and each damage report that a node logs.
+pub(super) fn log_line(process: &Process, level: Level, line: &str) {
+    let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
+    let is_explained = if line.starts_with("a batch of the leader is not taken") {
+        // The damage is on the leader.
+        true
+    } else if line.contains("damage") || line.contains("corrupt") {
+        was_damaged
+    } else if line.contains("stall") {
+        exposure.stall.get()
+    } else {
+        let had_fault = exposure.io_errors.get() || exposure.shortage.get() || exposure.stall.get();
+        level == Level::WARN || was_damaged || had_fault
+    };
+    assert!(is_explained, "unexplained report on node {}: {line}", process.machine.id);
+}
+
+/// A process may exit after SIGTERM or a disk error, or if it lacks the descriptors to start.
+pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), ServerError>) {
+    let could_not_start = process.exposure.shortage.get() && process.cores.borrow().is_empty();
+    let is_explained = match result {
+        Ok(()) => got_sigterm,
+        Err(_) => process.exposure.io_errors.get() || could_not_start,
+    };
+    assert!(is_explained, "unexplained exit of node {}: {result:?}", process.machine.id);
+}
+
+/// Returns whether a log directory has failed, which only a disk error may cause.
+pub(super) fn log_directories(process: &Process) -> bool {
+    let has_failed = process.cores.borrow().first().is_some_and(|core| {
+        let directories = &core.shared.directories;
+        !directories.unreadable().is_empty() || directories.all().any(Directory::is_offline)
+    });
+    let is_explained = !has_failed || process.exposure.io_errors.get();
+    assert!(is_explained, "unexplained directory failure on node {}", process.machine.id);
+    has_failed
+}
+
+pub(super) fn nodes_run(cluster: &Cluster, except: Option<BrokerId>) -> Outcome {
+    let image = cluster.metadata.image();
+    for node in cluster.nodes.iter().filter(|node| Some(node.id) != except) {
+        let shared = node.running().ok_or_else(|| format!("node {} is not running", node.id))?;
+        let broker = image.broker(node.id).filter(|it| it.incarnation_id == shared.incarnation);
+        ensure!(broker.is_some_and(|it| it.is_active()), "node {} is fenced", node.id);
+    }
+    Ok(())
+}
+
+fn partitions(cluster: &Cluster) -> Vec<(Arc<TopicImage>, PartitionIndex, Arc<PartitionImage>)> {
+    let mut all = Vec::new();
+    for topic in cluster.metadata.image().topics().iter() {
+        all.extend(
+            topic.partitions().map(|(index, it)| (Arc::clone(topic), index, Arc::clone(it))),
+        );
+    }
+    all
+}
+
+pub(super) fn describe(
+    topic: &TopicImage,
+    index: PartitionIndex,
+    partition: &PartitionImage,
+) -> String {
+    let ids = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let directories = partition.directories.iter().map(|id| id.0.as_u128() as u16);
+    format!(
+        "{}-{index} leader={} epoch={} replicas={:?} isr={:?} elr={:?} last_elr={:?} dirs={:x?}",
+        topic.name(),
+        partition.leader.map_or(-1, |id| id.0),
+        partition.leader_epoch,
+        ids(&partition.replicas),
+        ids(&partition.isr),
+        ids(&partition.elr),
+        ids(&partition.last_known_elr),
+        directories.collect::<Vec<_>>(),
+    )
+}
+
+fn all_partitions(cluster: &Cluster, check: impl Fn(&str, &PartitionImage) -> bool) -> Outcome {
+    for (topic, index, partition) in partitions(cluster) {
+        ensure!(check(topic.name(), &partition), "{}", describe(&topic, index, &partition));
+    }
+    Ok(())
+}
+
+pub(super) fn leads_nothing(cluster: &Cluster, node: BrokerId) -> Outcome {
+    all_partitions(cluster, |_, partition| partition.leader != Some(node))
+}
+
+pub(super) fn partitions_have_leaders(cluster: &Cluster, absent: BrokerId) -> Outcome {
+    // The absent node may be the only one that was ever in the ISR of a new topic.
+    all_partitions(cluster, |topic, it| topic == CHURN || it.leader.is_some_and(|id| id != absent))
+}
+
+pub(super) fn replicas_are_in_sync(cluster: &Cluster) -> Outcome {
+    all_partitions(cluster, |_, it| it.leader.is_some() && it.isr.len() == it.replicas.len())
+}
+
+/// Reads every replica to its end, and compares it with the model and the other replicas.
+pub(super) async fn replicas_are_equal(workload: &Workload) -> Outcome {
+    let logs = workload.logs();
+    let mut client = Client::new(&workload.cluster);
+    for (topic, index, partition) in partitions(&workload.cluster) {
+        let name = format!("{}-{index}", topic.name());
+        let log = logs.iter().find(|log| log.topic_id == topic.id() && log.index == index);
+        let mut copies = Vec::new();
+        for replica in &partition.replicas {
+            let mut copy =
+                Fetched { end: log.map_or(0, |log| log.kept_from.get()), ..Fetched::default() };
+            loop {
+                let part = client
+                    .fetch(*replica, (topic.id(), index), partition.leader_epoch, copy.end)
+                    .await;
+                let part = part.map_err(|error| format!("{name} on node {replica}: {error}"))?;
+                if let Some(log) = log {
+                    log.check_fetch(*replica, copy.end, &part);
+                }
+                let has_advanced = part.end > copy.end;
+                copy = Fetched { records: [copy.records, part.records].concat(), ..part };
+                if copy.end >= copy.high_watermark {
+                    break;
+                }
+                ensure!(has_advanced, "{name} on node {replica} is not readable at {}", copy.end);
+            }
+            if let Some(log) = log {
+                log.check_replica(*replica, &copy)?;
+            }
+            // Replicas compact independently, so only the last record of each key must match.
+            let is_compacted = log.is_none_or(|log| log.is_compacted);
+            let records = copy.records.into_iter();
+            let records =
+                records.map(|it| ((it.key.clone(), (!is_compacted).then_some(it.offset)), it));
+            copies.push((copy.end, records.collect::<BTreeMap<_, _>>()));
+        }
+        ensure!(copies.windows(2).all(|pair| pair[0] == pair[1]), "the replicas of {name} differ");
+    }
+    Ok(())
+}
+
+fn list(node: &Node, dir: &Path) -> Vec<DirEntry> {
+    node.machine.disk.borrow().list(dir).expect("a readable directory")
+}
+
+/// Each node holds one directory for each of its replicas, and no segment below the log start.
+pub(super) fn deleted_data_is_gone(workload: &Workload) -> Outcome {
+    let (cluster, logs) = (&workload.cluster, workload.logs());
+    for node in &cluster.nodes {
+        let mut expected = BTreeMap::new();
+        for (topic, index, partition) in partitions(cluster) {
+            let log = logs.iter().find(|log| log.topic_id == topic.id() && log.index == index);
+            if partition.replicas.contains(&node.id) {
+                let start = log.map_or(0, |log| log.deleted_below.get());
+                expected.insert(format!("{}-{index}", topic.name()), start);
+            }
+        }
+        // A node keeps data that it has set aside, and data whose deletion a snapshot has hidden.
+        let may_have_strays = cluster.takes_snapshots || node.machine.was_damaged.get();
+        for dir in &node.log_dirs {
+            for DirEntry { name, .. } in list(node, dir).into_iter().filter(|entry| entry.is_dir) {
+                if name == METADATA_DIRECTORY || may_have_strays && name.ends_with("-stray") {
+                    continue;
+                }
+                let path = dir.join(&name);
+                let found = format!("node {} has {}", node.id, path.display());
+                let start = expected.remove(&name).ok_or_else(|| found.clone())?;
+                let files = list(node, &path);
+                let mut bases =
+                    files.iter().filter_map(|it| it.name.strip_suffix(".log")?.parse::<i64>().ok());
+                ensure!(
+                    bases.nth(1).is_none_or(|base| base > start),
+                    "{found} below offset {start}"
+                );
+                ensure!(
+                    !files.iter().any(|it| it.name.ends_with(".log.deleted")),
+                    "{found}/*.log.deleted"
+                );
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Three combined broker and controller nodes, and their settings.
+
+use std::rc::Rc;
+
+use protocol_compat::ids::BrokerId;
+use tokio::task::spawn_local;
+
+use super::model::MetadataModel;
+use super::node::Node;
+use super::os::network::address;
+use super::random;
+use crate::config::BrokerConfig;
+use crate::config::settings::Settings;
+
+pub(super) const BROKER_PORT: u16 = 9092;
+const CONTROLLER_PORT: u16 = 9093;
+pub(super) const MIN_ISR: usize = 2;
+
+/// Timeouts keep their defaults. Background work runs often enough to happen within a run.
+const SETTINGS: &[&str] = &[
+    "kelda.admin.listener=",
+    "kelda.pool.threads=3",
+    "auto.create.topics.enable=false",
+    "group.initial.rebalance.delay.ms=0",
+    "offsets.topic.num.partitions=1",
+    "offsets.topic.replication.factor=3",
+    "transaction.state.log.num.partitions=1",
+    "transaction.state.log.replication.factor=3",
+    "log.roll.ms=8000",
+    "log.cleaner.backoff.ms=2000",
+    "log.cleaner.dedupe.buffer.size=65536",
+    "log.cleaner.io.buffer.size=16384",
+    "log.index.interval.bytes=256",
+    "log.index.size.max.bytes=4096",
+    "log.retention.check.interval.ms=1000",
+    "log.segment.delete.delay.ms=500",
+];
+
+/// Frequent snapshots, so that lagging voters have to fetch one.
+const SNAPSHOT_SETTINGS: &[&str] = &[
+    "metadata.log.max.record.bytes.between.snapshots=4096",
+    "metadata.log.segment.ms=3000",
+    "metadata.max.retention.bytes=4096",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Durability {
+    Fsync,
+    PageCache,
+}
+
+pub(super) struct Cluster {
+    pub nodes: [Rc<Node>; 3],
+    pub durability: Durability,
+    pub takes_snapshots: bool,
+    pub metadata: MetadataModel,
+    settings: Vec<String>,
+}
+
+impl Cluster {
+    pub(super) fn start(durability: Durability) -> Rc<Self> {
+        let takes_snapshots = random::one_in(2);
+        let voters = [1, 2, 3].map(|id| format!("{id}@{}", address(id, CONTROLLER_PORT)));
+        let mode = if durability == Durability::Fsync { "fsync" } else { "page-cache" };
+        let mut settings = vec![
+            format!("controller.quorum.voters={}", voters.join(",")),
+            format!("min.insync.replicas={MIN_ISR}"),
+            format!("kelda.durability={mode}"),
+            format!("kelda.low.space.bytes={}", random::pick(&[0, 16_384])),
+            format!("replica.lag.time.max.ms={}", random::pick(&[2000, 30_000])),
+            format!(
+                "replica.high.watermark.checkpoint.interval.ms={}",
+                random::pick(&[1000, 5000, 5000])
+            ),
+        ];
+        tracing::info!(?settings, takes_snapshots, "SIM cluster");
+        let fixed = SETTINGS.iter().chain(SNAPSHOT_SETTINGS.iter().filter(|_| takes_snapshots));
+        settings.extend(fixed.map(ToString::to_string));
+        let (nodes, metadata) = ([1, 2, 3].map(Node::new), MetadataModel::default());
+        let cluster = Rc::new(Self { nodes, durability, takes_snapshots, metadata, settings });
+        for node in &cluster.nodes {
+            spawn_local(Rc::clone(node).supervise(Rc::clone(&cluster)));
+        }
+        cluster
+    }
+
+    pub(super) fn node(&self, id: BrokerId) -> &Rc<Node> {
+        self.nodes.iter().find(|node| node.id == id).expect("a node of the cluster")
+    }
+
+    /// The settings for one start of a node.
+    pub(super) fn config(&self, node: &Node) -> BrokerConfig {
+        let [broker, controller] =
+            [BROKER_PORT, CONTROLLER_PORT].map(|port| address(node.machine.id, port));
+        let log_dirs: Vec<_> = node.log_dirs.iter().map(|dir| dir.to_string_lossy()).collect();
+        let mut settings = self.settings.clone();
+        settings.extend([
+            format!("node.id={}", node.id),
+            format!("listeners=PLAINTEXT://{broker},CONTROLLER://{controller}"),
+            format!("advertised.listeners=PLAINTEXT://{broker}"),
+            format!("log.dirs={}", log_dirs.join(",")),
+            format!("kelda.cores={}", random::within(1..5)),
+        ]);
+        let settings = Settings::load(None, [], &settings).expect("known settings");
+        BrokerConfig::of(settings).expect("valid settings")
+    }
+}

@@ -1,0 +1,255 @@
+//! What the cluster has promised its clients. Every later observation must agree with it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use controller::MetadataImage;
+use controller::image::TopicImage;
+use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use super::client::{Outcome, ensure};
+use super::{checks, random};
+use crate::core::reactor::wall_clock;
+
+/// The committed metadata, as published by any node.
+#[derive(Default)]
+pub(super) struct MetadataModel {
+    newest: RefCell<Arc<MetadataImage>>,
+    epochs: RefCell<BTreeMap<Offset, LeaderEpoch>>,
+    /// Whether a topic must exist or must not. Its entry is absent while a deletion is in doubt.
+    pub topics: RefCell<BTreeMap<TopicId, bool>>,
+}
+
+impl MetadataModel {
+    pub(super) fn image(&self) -> Arc<MetadataImage> {
+        Arc::clone(&self.newest.borrow())
+    }
+
+    pub(super) fn published(&self, image: &Arc<MetadataImage>) {
+        let (offset, epoch) = (image.offset(), image.provenance().epoch);
+        if offset < Offset(0) {
+            return;
+        }
+        let mut epochs = self.epochs.borrow_mut();
+        let fits = epochs.range(..=offset).next_back().is_none_or(|(_, before)| *before <= epoch)
+            && epochs.range(offset..).next().is_none_or(|(_, after)| *after >= epoch);
+        assert!(fits, "committed metadata was overwritten at offset {offset} in epoch {epoch}");
+        epochs.insert(offset, epoch);
+        let before = self.image();
+        if offset < before.offset() {
+            return;
+        }
+        for (id, must_exist) in &*self.topics.borrow() {
+            let exists = image.topics().by_id(*id).is_some();
+            assert!(
+                exists == *must_exist,
+                "topic {id} {}",
+                if exists { "returned" } else { "is lost" }
+            );
+        }
+        if tracing::enabled!(tracing::Level::INFO) {
+            for topic in image.topics().iter() {
+                for (index, partition) in topic.partitions() {
+                    if before.topics().partition(topic.id(), index) != Some(partition) {
+                        tracing::info!(
+                            "SIM @{offset} {}",
+                            checks::describe(topic, index, partition)
+                        );
+                    }
+                }
+            }
+        }
+        self.newest.replace(Arc::clone(image));
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum TransactionState {
+    #[default]
+    Open,
+    CommitRequested,
+    Committed,
+    Aborted,
+}
+
+/// A transaction has one outcome, on all partitions and for all time.
+#[derive(Default)]
+pub(super) struct Transaction(Cell<TransactionState>);
+
+impl Transaction {
+    pub(super) fn request_commit(&self) {
+        if self.0.get() == TransactionState::Open {
+            self.0.set(TransactionState::CommitRequested);
+        }
+    }
+
+    pub(super) fn observe(&self, is_committed: bool, place: fmt::Arguments<'_>) {
+        use TransactionState::{Aborted, CommitRequested, Committed, Open};
+        let now = if is_committed { Committed } else { Aborted };
+        let before = self.0.replace(now);
+        let is_valid =
+            before == now || matches!((before, now), (CommitRequested, _) | (Open, Aborted));
+        assert!(is_valid, "a transaction that was {before:?} is {now:?}: {place}");
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct FetchedRecord {
+    pub offset: i64,
+    pub key: Option<Bytes>,
+    pub value: Option<Bytes>,
+    pub is_aborted: bool,
+}
+
+/// A `read_committed` Fetch response.
+#[derive(Default)]
+pub(super) struct Fetched {
+    pub records: Vec<FetchedRecord>,
+    /// The offset after the last batch.
+    pub end: i64,
+    pub log_start: i64,
+    pub high_watermark: i64,
+}
+
+struct SentRecord {
+    key: u8,
+    /// Starts with the record's index in [`LogModel::sent`].
+    value: Vec<u8>,
+    transaction: Option<Rc<Transaction>>,
+}
+
+pub(super) struct Batch {
+    pub bytes: Bytes,
+    numbers: std::ops::Range<usize>,
+}
+
+/// One partition, which has a single producer.
+pub(super) struct LogModel {
+    pub topic: Arc<str>,
+    pub topic_id: TopicId,
+    pub index: PartitionIndex,
+    pub is_compacted: bool,
+    /// The highest offset of an acknowledged DeleteRecords request.
+    pub deleted_below: Cell<i64>,
+    /// The highest offset of any DeleteRecords request.
+    pub kept_from: Cell<i64>,
+    sent: RefCell<Vec<SentRecord>>,
+    /// The numbers of acknowledged or fetched records, by offset.
+    committed: RefCell<BTreeMap<i64, usize>>,
+}
+
+impl fmt::Display for LogModel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.topic, self.index)
+    }
+}
+
+impl LogModel {
+    pub(super) fn new(topic: &TopicImage, index: PartitionIndex, is_compacted: bool) -> Self {
+        let (deleted_below, kept_from, sent, committed) = Default::default();
+        let (topic, topic_id) = (Arc::clone(topic.name()), topic.id());
+        Self { topic, topic_id, index, is_compacted, deleted_below, kept_from, sent, committed }
+    }
+
+    pub(super) fn committed_count(&self) -> usize {
+        self.committed.borrow().len()
+    }
+
+    pub(super) fn last_offset(&self) -> Option<i64> {
+        self.committed.borrow().last_key_value().map(|(offset, _)| *offset)
+    }
+
+    /// Builds the producer's next batch and advances its sequence number.
+    pub(super) fn next_batch(
+        &self,
+        producer: &mut ProducerStamp,
+        transaction: Option<&Rc<Transaction>>,
+    ) -> Batch {
+        let mut builder = BatchBuilder::new(BatchOptions {
+            producer: Some(*producer),
+            transactional: transaction.is_some(),
+            ..BatchOptions::default()
+        });
+        let mut sent = self.sent.borrow_mut();
+        let numbers = sent.len()..sent.len() + random::pick(&[1, 2, 3]);
+        for number in numbers.clone() {
+            let key = random::within(0..8) as u8;
+            let mut value = number.to_be_bytes().to_vec();
+            value.extend(random::next().to_be_bytes().repeat(random::pick(&[1, 2, 12])));
+            let record = NewRecord {
+                timestamp: wall_clock(),
+                key: Some(&[key]),
+                value: Some(&value),
+                headers: &[],
+            };
+            builder.push(record).expect("a small record");
+            sent.push(SentRecord { key, value, transaction: transaction.cloned() });
+            producer.base_sequence += 1;
+        }
+        Batch { bytes: builder.build().expect("a batch"), numbers }
+    }
+
+    pub(super) fn acknowledged(&self, batch: &Batch, base_offset: i64) {
+        tracing::debug!(numbers = ?batch.numbers, base_offset, "SIM {self} acknowledged");
+        (base_offset..).zip(batch.numbers.clone()).for_each(|(at, number)| self.commit(at, number));
+    }
+
+    fn commit(&self, offset: i64, number: usize) {
+        let mut committed = self.committed.borrow_mut();
+        let known = *committed.entry(offset).or_insert(number);
+        assert!(known == number, "a committed record is lost: {self} reuses offset {offset}");
+        let is_ordered = committed.range(..offset).next_back().is_none_or(|(_, it)| *it < number)
+            && committed.range(offset + 1..).next().is_none_or(|(_, it)| *it > number);
+        assert!(is_ordered, "a record is duplicated or out of order: {self} at offset {offset}");
+    }
+
+    /// Checks the response to a Fetch from offset `from`.
+    pub(super) fn check_fetch(&self, node: BrokerId, from: i64, fetched: &Fetched) {
+        let sent = self.sent.borrow();
+        for FetchedRecord { offset, key, value, is_aborted } in &fetched.records {
+            let place = format_args!("{self} on node {node} at offset {offset}");
+            let value = value.as_deref().unwrap_or_default();
+            let number = value.first_chunk().map_or(usize::MAX, |it| usize::from_be_bytes(*it));
+            let record = sent
+                .get(number)
+                .filter(|it| it.value == value && key.as_deref() == Some(&[it.key]));
+            let record = record.unwrap_or_else(|| panic!("a record was never sent: {place}"));
+            self.commit(*offset, number);
+            if let Some(transaction) = &record.transaction {
+                transaction.observe(!is_aborted, place);
+            }
+        }
+        for (offset, number) in self.committed.borrow().range(from..fetched.end) {
+            let is_replaced = || sent[number + 1..].iter().any(|it| it.key == sent[*number].key);
+            assert!(
+                fetched.records.iter().any(|it| it.offset == *offset)
+                    || self.is_compacted && is_replaced(),
+                "a committed record is lost: {self} on node {node} skips offset {offset}"
+            );
+        }
+    }
+
+    /// Checks that a whole replica has caught up with all writes and deletions.
+    pub(super) fn check_replica(&self, node: BrokerId, copy: &Fetched) -> Outcome {
+        let (sent, committed) = (self.sent.borrow(), self.committed.borrow());
+        let kept = committed.range(self.kept_from.get()..);
+        let newest: BTreeMap<_, _> = kept.map(|(at, number)| (sent[*number].key, *at)).collect();
+        for offset in newest.into_values() {
+            ensure!(
+                copy.records.iter().any(|record| record.offset == offset),
+                "a committed record is lost: {self} on node {node} lacks offset {offset}"
+            );
+        }
+        ensure!(
+            copy.log_start >= self.deleted_below.get(),
+            "deleted records returned: {self} on node {node} starts at {}",
+            copy.log_start
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! A process's view of its simulated disk, with operations that take simulated time.
+
+use std::cell::RefCell;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use storage::disk::sim::Latency;
+use storage::disk::{Completion, Engine, EngineSetting, FileSystem, Op, Ticket};
+
+use super::process::Process;
+use crate::core::placement::CoreId;
+use crate::host::system;
+use crate::metrics::Metrics;
+use crate::sim::random;
+use crate::space::DiskSpace;
+
+const DISK_BYTES: u64 = 1 << 40;
+
+pub(crate) fn file_system() -> Arc<dyn FileSystem> {
+    Process::try_current()
+        .map_or_else(system::file_system, |process| Arc::new(process.disk.clone()))
+}
+
+pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
+    let Some(process) = Process::try_current() else { return system::disk_space(path) };
+    Some(DiskSpace {
+        total: DISK_BYTES,
+        usable: process.disk.free_bytes(path).ok()?.min(DISK_BYTES),
+    })
+}
+
+pub(crate) fn engine(
+    setting: EngineSetting,
+    dir: &Path,
+    core: CoreId,
+    metrics: &Metrics,
+) -> io::Result<Box<dyn Engine>> {
+    let Some(process) = Process::try_current() else {
+        return system::engine(setting, dir, core, metrics);
+    };
+    // An operation starts in `flush` and ends in the next `reap`.
+    process.disk.set_latency(Latency { write: 1..=1, sync: 1..=1, read: 1..=1 });
+    let writes_in_place = !random::one_in(3);
+    Ok(Box::new(TimedEngine {
+        core,
+        writes_in_place,
+        queued: Vec::new(),
+        completed: Rc::default(),
+        in_flight: 0,
+    }))
+}
+
+#[derive(Debug)]
+struct TimedEngine {
+    core: CoreId,
+    /// Like the plain engine; otherwise like io_uring.
+    writes_in_place: bool,
+    queued: Vec<(Ticket, Op)>,
+    completed: Rc<RefCell<Vec<Completion>>>,
+    in_flight: usize,
+}
+
+impl Engine for TimedEngine {
+    fn submit(&mut self, ticket: Ticket, op: Op) {
+        self.in_flight += 1;
+        self.queued.push((ticket, op));
+    }
+
+    fn flush(&mut self) {
+        for (ticket, op) in self.queued.drain(..) {
+            let process = Process::current();
+            let is_in_place = self.writes_in_place && matches!(op, Op::Write { .. });
+            let mut operation = process.disk.engine();
+            operation.submit(ticket, op);
+            operation.flush();
+            if is_in_place {
+                operation.reap(&mut self.completed.borrow_mut());
+                continue;
+            }
+            let core = process.cores.borrow().iter().find(|core| core.id == self.core).cloned();
+            let (core, completed) = (core.expect("a running core"), Rc::clone(&self.completed));
+            process.spawn_job(move || {
+                operation.reap(&mut completed.borrow_mut());
+                core.read_clocks();
+                core.turn.wake();
+            });
+        }
+    }
+
+    fn reap(&mut self, out: &mut Vec<Completion>) {
+        let mut completed = self.completed.borrow_mut();
+        self.in_flight -= completed.len();
+        out.append(&mut completed);
+    }
+
+    fn readiness(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    fn name(&self) -> &'static str {
+        "sim"
+    }
+}

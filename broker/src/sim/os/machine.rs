@@ -1,0 +1,102 @@
+//! A simulated machine: the state that outlives a process.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+use storage::disk::sim::SimDisk;
+
+use crate::sim::random;
+
+/// A condition that holds while at least one [`Hold`] exists, so that faults can overlap.
+#[derive(Clone, Default)]
+pub(in crate::sim) struct Condition(Rc<Holders>);
+
+#[derive(Default)]
+struct Holders {
+    count: Cell<usize>,
+    waiters: RefCell<Vec<Waker>>,
+}
+
+#[must_use]
+pub(in crate::sim) struct Hold(Rc<Holders>);
+
+impl Condition {
+    pub(in crate::sim) fn hold(&self) -> Hold {
+        self.0.count.update(|count| count + 1);
+        Hold(Rc::clone(&self.0))
+    }
+
+    pub(in crate::sim) fn is_held(&self) -> bool {
+        self.0.count.get() > 0
+    }
+
+    pub(super) fn poll_released(&self, waker: &Waker) -> Poll<()> {
+        if !self.is_held() {
+            return Poll::Ready(());
+        }
+        self.0.waiters.borrow_mut().push(waker.clone());
+        Poll::Pending
+    }
+
+    pub(in crate::sim) async fn released(&self) {
+        poll_fn(|context| self.poll_released(context.waker())).await;
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.count.update(|count| count - 1);
+        self.0.waiters.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+/// The faults that a machine currently has.
+#[derive(Default)]
+pub(in crate::sim) struct Conditions {
+    /// No thread runs.
+    pub paused: Condition,
+    /// No disk operation or blocking job completes.
+    pub hung_disk: Condition,
+    /// A thread that changes a file blocks.
+    pub blocking_writes: Condition,
+    pub slow_disk: Condition,
+    /// No socket can be opened or accepted.
+    pub no_descriptors: Condition,
+    /// Packets are delayed and connections break.
+    pub flaky_network: Condition,
+}
+
+pub(in crate::sim) struct Machine {
+    /// The node id, or 0 for the clients' machine.
+    pub id: u8,
+    pub disk: RefCell<SimDisk>,
+    pub conditions: Conditions,
+    pub wall_clock_skew_ms: Cell<i64>,
+    /// A fault has destroyed data here at some time in the run.
+    pub was_damaged: Cell<bool>,
+}
+
+impl Machine {
+    pub(in crate::sim) fn new(id: u8) -> Rc<Self> {
+        Rc::new(Self {
+            id,
+            disk: RefCell::new(SimDisk::new(random::next())),
+            conditions: Conditions::default(),
+            wall_clock_skew_ms: Cell::new(0),
+            was_damaged: Cell::new(false),
+        })
+    }
+
+    /// Waits for as long as one disk operation or blocking job takes.
+    pub(super) async fn disk_latency(&self) {
+        let limit = match self.conditions.slow_disk.is_held() {
+            true => 400,
+            false if random::one_in(16) => 30,
+            false => 3,
+        };
+        random::pause(0..limit).await;
+        self.conditions.hung_disk.released().await;
+    }
+}

@@ -1,0 +1,40 @@
+//! The test build's [`crate::host`]. Each item is simulated on the simulation's thread, and
+//! delegates to [`crate::host::system`] in all other tests.
+
+mod disk;
+pub(super) mod interpose;
+pub(super) mod machine;
+pub(super) mod network;
+pub(super) mod process;
+mod socket;
+mod threads;
+
+use std::io;
+
+pub(crate) use self::disk::*;
+pub(crate) use self::socket::*;
+pub(crate) use self::threads::*;
+// Simulated machines have numeric addresses, which need no resolver.
+pub(crate) use crate::host::system::lookup_host;
+
+#[derive(Debug)]
+enum Backend<R, S> {
+    Real(R),
+    Simulated(S),
+}
+
+impl<R, S> Backend<R, S> {
+    fn real(&self) -> Option<&R> {
+        match self {
+            Self::Real(real) => Some(real),
+            Self::Simulated(_) => None,
+        }
+    }
+
+    fn map_real<T>(self, convert: impl FnOnce(R) -> io::Result<T>) -> io::Result<Backend<T, S>> {
+        match self {
+            Self::Real(real) => convert(real).map(Backend::Real),
+            Self::Simulated(simulated) => Ok(Backend::Simulated(simulated)),
+        }
+    }
+}

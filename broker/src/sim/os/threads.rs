@@ -1,0 +1,163 @@
+//! The broker's threads as threads of a simulated process.
+
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::{
+    ControllerConfig, ControllerError, ControllerHandle, MetadataDelta, MetadataImage,
+};
+use storage::disk::FileSystem;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::time::timeout;
+
+use super::Backend::{self, Real, Simulated};
+use super::interpose::is_simulated;
+use super::process::Process;
+use crate::core::Core;
+use crate::core::pool::{Pool, PoolThreads};
+use crate::host::system;
+
+type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    let task: Task = Box::pin(task);
+    if is_simulated() { spawn_local(task) } else { system::spawn(task) }
+}
+
+pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let Some(process) = Process::try_current() else { return system::spawn_low_priority(job) };
+    process.spawn_job(job);
+    Ok(())
+}
+
+pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
+    let Some(process) = Process::try_current() else { return system::start_pool(threads) };
+    let (pool, no_threads) = Pool::without_threads(threads);
+    for _ in 0..threads {
+        let (pool, machine) = (pool.clone(), Rc::clone(&process.machine));
+        process.spawn(async move {
+            loop {
+                let job = pool.next_job().await;
+                machine.disk_latency().await;
+                job();
+            }
+        });
+    }
+    Ok((pool, no_threads))
+}
+
+/// Lets the simulated disk wake the core, and the checks inspect it.
+pub(crate) fn core_started(core: &Rc<Core>) {
+    if let Some(process) = Process::try_current() {
+        process.cores.borrow_mut().push(Rc::clone(core));
+    }
+}
+
+pub(crate) struct Controller;
+
+impl Controller {
+    pub(crate) fn start(
+        config: ControllerConfig,
+        fs: Arc<dyn FileSystem>,
+        mut publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
+    ) -> Result<ControllerHandle, ControllerError> {
+        let Some(process) = Process::try_current() else {
+            return system::Controller::start(config, fs, publisher);
+        };
+        let (handle, mut turns) = system::Controller::open(config, fs, move |image, delta| {
+            let process = Process::current();
+            if process.is_alive() {
+                (process.observer)(&image);
+            }
+            publisher(image, delta);
+        })?;
+        turns.spawn_jobs_with(|job| Process::current().spawn_job(job));
+        process.spawn(async move {
+            let notify = turns.notify();
+            while let Some(wait) = turns.timeout() {
+                let _ = timeout(wait.max(Duration::from_millis(1)), notify.notified()).await;
+                if let Err(error) = turns.take() {
+                    tracing::error!(%error, "the controller stops: its metadata log failed");
+                }
+            }
+        });
+        Ok(handle)
+    }
+}
+
+pub(crate) struct EventLoop(Backend<system::EventLoop, (mpsc::UnboundedSender<Task>, LocalSet)>);
+
+impl EventLoop {
+    pub(crate) fn new() -> io::Result<Self> {
+        if !is_simulated() {
+            return Ok(Self(Real(system::EventLoop::new()?)));
+        }
+        let (tasks, (sender, mut spawned)) = (LocalSet::new(), mpsc::unbounded_channel::<Task>());
+        tasks.spawn_local(async move {
+            while let Some(task) = spawned.recv().await {
+                spawn_local(task);
+            }
+        });
+        Ok(Self(Simulated((sender, tasks))))
+    }
+
+    pub(crate) fn spawner(&self) -> Spawner {
+        Spawner(match &self.0 {
+            Real(event_loop) => Real(event_loop.spawner()),
+            Simulated((sender, _)) => Simulated(sender.clone()),
+        })
+    }
+
+    pub(crate) fn start<F: Future<Output = ()> + 'static>(
+        self,
+        name: &str,
+        main: impl FnOnce() -> F + Send + 'static,
+    ) -> io::Result<Thread> {
+        let tasks = match self.0 {
+            Real(event_loop) => return Ok(Thread(Real(event_loop.start(name, main)?))),
+            Simulated((_, tasks)) => tasks,
+        };
+        // The caller may block until the closure has run.
+        let main = {
+            let _entered = tasks.enter();
+            main()
+        };
+        let (stop, stopped) = oneshot::channel();
+        Process::current().spawn_event_loop(tasks, async move {
+            tokio::select! {
+                biased;
+                _ = stopped => {}
+                () = main => {}
+            }
+        });
+        Ok(Thread(Simulated(stop)))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Spawner(Backend<system::Spawner, mpsc::UnboundedSender<Task>>);
+
+impl Spawner {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task: Task = Box::pin(task);
+        match &self.0 {
+            Real(spawner) => drop(spawner.spawn(task)),
+            Simulated(sender) => drop(sender.send(task)),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Thread(Backend<system::Thread, oneshot::Sender<()>>);
+
+impl Thread {
+    pub(crate) fn stop(self) {
+        if let Real(thread) = self.0 {
+            thread.stop();
+        }
+    }
+}

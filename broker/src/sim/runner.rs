@@ -1,0 +1,118 @@
+//! Runs each seed in a child process, which isolates global state, aborts and leaked memory.
+//!
+//! The child is the test binary itself, running only the calling test.
+
+use std::env;
+use std::ops::Range;
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use storage::mutation::Safeguard;
+
+use super::os::{interpose, process};
+use super::trace;
+
+const CHILD_SEED: &str = "KELDA_SIM_CHILD_SEED";
+const DISABLE: &str = "KELDA_SIM_DISABLE";
+/// Only a deadlock or an endless loop takes this much real time.
+const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
+
+const SAFEGUARDS: [Safeguard; 6] = [
+    Safeguard::TopicIdentity,
+    Safeguard::CrashElection,
+    Safeguard::EmptyVoter,
+    Safeguard::DamageDetection,
+    Safeguard::CheckpointOrder,
+    Safeguard::StallDetection,
+];
+
+/// The safeguards that an environment variable names, with commas between them, or `all`.
+pub(super) fn safeguards(variable: &str) -> Option<Vec<Safeguard>> {
+    let names = env::var(variable).ok()?;
+    let find = |name| {
+        let found = SAFEGUARDS.into_iter().find(|it| format!("{it:?}") == name);
+        found.unwrap_or_else(|| panic!("{variable} takes {SAFEGUARDS:?}"))
+    };
+    Some(if names == "all" { SAFEGUARDS.to_vec() } else { names.split(',').map(find).collect() })
+}
+
+pub(super) struct Runner {
+    test: String,
+}
+
+impl Runner {
+    /// Must be a test's first call. In a child process it runs `scenario` and exits.
+    pub(super) fn new<F: Future<Output = usize> + 'static>(scenario: fn() -> F) -> Self {
+        if let Ok(seed) = env::var(CHILD_SEED) {
+            run_child(seed.parse().expect("a seed"), scenario);
+        }
+        Self { test: std::thread::current().name().expect("the test's name").to_owned() }
+    }
+
+    /// Returns the summary of a run that passed, or the violation.
+    pub(super) fn run(&self, seed: u64, disabled: Option<Safeguard>) -> Result<String, String> {
+        let logs =
+            if env::var_os("KELDA_LOG").is_some() { Stdio::inherit() } else { Stdio::null() };
+        let output = Command::new(env::current_exe().expect("the test binary"))
+            .args(["--exact", &self.test, "--nocapture"])
+            .env(CHILD_SEED, seed.to_string())
+            .envs(disabled.map(|safeguard| (DISABLE, format!("{safeguard:?}"))))
+            .stdout(logs)
+            .output()
+            .expect("a child process");
+        let report = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
+        match output.status.code() {
+            Some(0) if !report.is_empty() => Ok(report),
+            Some(1) => Err(report),
+            _ => Err(format!("{}: {report}", output.status)),
+        }
+    }
+
+    /// Runs seeds on `KELDA_SIM_JOBS` CPUs, prints a line for each, and returns those that failed.
+    pub(super) fn run_all(&self, seeds: Range<u64>) -> Vec<u64> {
+        let jobs = match env::var("KELDA_SIM_JOBS") {
+            Ok(jobs) => jobs.parse().expect("KELDA_SIM_JOBS is a number"),
+            Err(_) => std::thread::available_parallelism().map_or(1, usize::from),
+        };
+        let (seeds, (failures, failed)) = (Mutex::new(seeds), mpsc::channel());
+        let work = || {
+            for seed in std::iter::from_fn(|| seeds.lock().expect("no panic").next()) {
+                match self.run(seed, None) {
+                    Ok(summary) => println!("seed {seed} passed {summary}"),
+                    Err(violation) => {
+                        println!("seed {seed} FAILED {violation}");
+                        failures.send(seed).expect("a receiver");
+                    }
+                }
+            }
+        };
+        std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+        failed.try_iter().collect()
+    }
+}
+
+fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F) -> ! {
+    // Tokio and the pool catch panics, but any panic fails the run.
+    std::panic::set_hook(Box::new(|panic| {
+        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        report(1, &format!("{} ({place})", panic.payload_as_str().unwrap_or("panic")));
+    }));
+    trace::start_logging();
+    let (running, ended) = mpsc::channel::<()>();
+    let simulate = move || {
+        let _running = running;
+        safeguards(DISABLE).into_iter().flatten().for_each(Safeguard::disable);
+        process::simulate(seed, async move { report(0, &format!("{} records", scenario().await)) });
+    };
+    std::thread::Builder::new().stack_size(16 << 20).spawn(simulate).expect("a thread");
+    let _ = ended.recv_timeout(CHILD_TIMEOUT);
+    panic!("the simulation's thread is stuck");
+}
+
+fn report(code: i32, text: &str) -> ! {
+    let seconds = interpose::elapsed().as_secs_f64();
+    eprintln!("at {seconds:.3} s, trace {:016x}: {text}", trace::hash());
+    interpose::exit(code)
+}

@@ -1,0 +1,133 @@
+//! The course of one run.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::checks::{self, eventually, within};
+use super::cluster::{Cluster, Durability};
+use super::faults::{Absence, Faults};
+use super::node::Stop;
+use super::random;
+use super::workload::Workload;
+
+const ROUNDS: usize = 2;
+const HUNG_DISK_FAILOVER: Duration = Duration::from_secs(10);
+
+/// Runs rounds of random faults and returns the number of committed records.
+pub(super) async fn random_faults() -> usize {
+    let durability = if random::one_in(5) { Durability::PageCache } else { Durability::Fsync };
+    let cluster = Cluster::start(durability);
+    if random::one_in(8) {
+        let node = random::pick(&cluster.nodes);
+        Faults::new(&cluster).interrupt_start(&node).await;
+    }
+    let workload = start_workload(&cluster).await;
+    for _ in 0..ROUNDS {
+        round(&cluster, &workload).await;
+    }
+    finish(&cluster, &workload).await
+}
+
+/// Cuts the power of all nodes at once, which only `fsync` promises to survive.
+pub(super) async fn power_failure(durability: Durability) -> usize {
+    let cluster = Cluster::start(durability);
+    let workload = start_workload(&cluster).await;
+    sleep(Duration::from_secs(3)).await;
+    for node in &cluster.nodes {
+        node.machine.was_damaged.set(durability == Durability::PageCache);
+        drop(node.stop(Stop::PowerLoss).await);
+    }
+    finish(&cluster, &workload).await
+}
+
+async fn start_workload(cluster: &Rc<Cluster>) -> Rc<Workload> {
+    await_health(cluster).await;
+    let start = Instant::now();
+    let workload = Workload::start(cluster).await;
+    eventually("no service at first", async || workload.served_since(start, None)).await;
+    await_health(cluster).await;
+    workload
+}
+
+async fn round(cluster: &Rc<Cluster>, workload: &Workload) {
+    let faults = Faults::new(cluster);
+    let absences =
+        [Absence::Down, Absence::Down, Absence::Down, Absence::Isolated, Absence::HungDisk];
+    let absence = random::one_in(3).then(|| random::pick(&absences));
+    // Faults share a few start times, so that they often coincide.
+    let starts = [(); 3].map(|()| random::millis(0..4000));
+    let mut running = JoinSet::new();
+    for _ in 0..random::within(if absence.is_some() { 0..4 } else { 2..6 }) {
+        let (faults, start) = (faults.clone(), random::pick(&starts));
+        running.spawn_local(async move {
+            sleep(start).await;
+            faults.inject().await;
+        });
+    }
+    let mut away = None;
+    if let Some(absence) = absence {
+        sleep(random::pick(&starts)).await;
+        away = Some(faults.remove_victim(absence).await);
+    }
+    running.join_all().await;
+    restart_failed_directories(cluster).await;
+    if let Some(absence) = absence {
+        await_service_without_victim(&faults, workload, absence).await;
+    }
+    drop(away);
+    tracing::info!("SIM round ended");
+    if random::one_in(2) {
+        await_health(cluster).await;
+    }
+}
+
+/// The two other nodes are intact. They form a quorum, and every ISR that was large enough to
+/// commit records included one of them, so every partition must return to service.
+async fn await_service_without_victim(faults: &Faults, workload: &Workload, absence: Absence) {
+    let (cluster, victim) = (&faults.cluster, faults.victim.id);
+    eventually("two nodes do not start", async || checks::nodes_run(cluster, Some(victim))).await;
+    let start = Instant::now();
+    if absence == Absence::HungDisk {
+        let check = async || checks::leads_nothing(cluster, victim);
+        within(HUNG_DISK_FAILOVER, "a hung disk keeps leading", check).await;
+    }
+    eventually("no service with two nodes", async || {
+        checks::partitions_have_leaders(cluster, victim)?;
+        workload.served_since(start, Some(victim))
+    })
+    .await;
+}
+
+/// The operator's only task: a failed log directory stays offline until its node restarts.
+async fn restart_failed_directories(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        if node.process().is_some_and(|process| checks::log_directories(&process)) {
+            drop(node.stop(random::pick(&[Stop::Terminate, Stop::Kill])).await);
+        }
+    }
+}
+
+async fn await_health(cluster: &Cluster) {
+    eventually("the cluster does not heal", async || {
+        restart_failed_directories(cluster).await;
+        checks::nodes_run(cluster, None)?;
+        checks::replicas_are_in_sync(cluster)
+    })
+    .await;
+    tracing::info!("SIM healthy");
+    cluster.nodes.iter().for_each(|node| node.has_lost_data.set(false));
+}
+
+async fn finish(cluster: &Rc<Cluster>, workload: &Workload) -> usize {
+    await_health(cluster).await;
+    let start = Instant::now();
+    eventually("no service", async || workload.served_since(start, None)).await;
+    eventually("clients do not finish", async || workload.stop()).await;
+    await_health(cluster).await;
+    eventually("replicas are wrong", async || checks::replicas_are_equal(workload).await).await;
+    eventually("deleted data stays", async || checks::deleted_data_is_gone(workload)).await;
+    workload.logs().iter().map(|log| log.committed_count()).sum()
+}

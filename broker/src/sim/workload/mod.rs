@@ -1,0 +1,139 @@
+//! The clients of a run. Each repeats one step and records when a step last succeeded.
+
+mod admin;
+mod groups;
+mod records;
+mod topics;
+mod transactions;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use protocol_compat::ids::BrokerId;
+use tokio::task::spawn_local;
+use tokio::time::Instant;
+
+use super::checks::eventually;
+use super::client::{Client, Outcome, ensure};
+use super::cluster::{Cluster, MIN_ISR};
+use super::model::LogModel;
+use super::random;
+
+const PLAIN: &str = "plain";
+const COMPACTED: &str = "compacted";
+const TRANSACTIONAL: &str = "txn";
+/// Deleted and created again throughout the run.
+pub(super) const CHURN: &str = "churn";
+
+trait Actor: 'static {
+    const NAME: &str;
+    /// The longest pause between two steps.
+    const PAUSE_MS: u64;
+
+    async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome;
+
+    /// The partition that the actor needs, if reassignment may leave it with two replicas.
+    fn partition(&self) -> Option<Rc<LogModel>> {
+        None
+    }
+}
+
+struct Progress {
+    name: &'static str,
+    partition: Option<Rc<LogModel>>,
+    /// When the last successful step started.
+    succeeded: Cell<Option<Instant>>,
+    last_error: RefCell<String>,
+    is_between_steps: Cell<bool>,
+}
+
+pub(super) struct Workload {
+    pub cluster: Rc<Cluster>,
+    logs: RefCell<Vec<Rc<LogModel>>>,
+    actors: RefCell<Vec<Rc<Progress>>>,
+    is_stopping: Cell<bool>,
+}
+
+impl Workload {
+    pub(super) async fn start(cluster: &Rc<Cluster>) -> Rc<Self> {
+        let (logs, actors, is_stopping) = Default::default();
+        let workload = Rc::new(Self { cluster: Rc::clone(cluster), logs, actors, is_stopping });
+        let mut client = Client::new(cluster);
+        for (name, partitions) in [(PLAIN, 2), (COMPACTED, 1), (TRANSACTIONAL, 2)] {
+            let create = async || topics::create(&workload, &mut client, name, partitions).await;
+            eventually("a topic is not created", create).await;
+        }
+        for log in workload.logs_of(&[PLAIN, COMPACTED]) {
+            workload.spawn(records::Producer::new(log));
+        }
+        workload.spawn(records::Reader);
+        workload.spawn(transactions::TransactionalProducer::default());
+        workload.spawn(groups::Member::default());
+        workload.spawn(topics::Churn);
+        workload.spawn(admin::Admin);
+        workload
+    }
+
+    fn spawn<A: Actor>(self: &Rc<Self>, mut actor: A) {
+        let (succeeded, last_error, is_between_steps) = Default::default();
+        let (name, partition) = (A::NAME, actor.partition());
+        let progress =
+            Rc::new(Progress { name, partition, succeeded, last_error, is_between_steps });
+        self.actors.borrow_mut().push(Rc::clone(&progress));
+        let workload = Rc::clone(self);
+        spawn_local(async move {
+            let mut client = Client::new(&workload.cluster);
+            while !(workload.is_stopping.get() && progress.is_between_steps.get()) {
+                progress.is_between_steps.set(false);
+                let start = Instant::now();
+                if let Err(error) = actor.step(&workload, &mut client).await {
+                    tracing::debug!(%error, "SIM {name} retries");
+                    progress.last_error.replace(error.to_string());
+                    client = Client::new(&workload.cluster);
+                    random::pause(20..600).await;
+                } else {
+                    progress.succeeded.set(Some(start));
+                    progress.is_between_steps.set(true);
+                    random::pause(1..A::PAUSE_MS).await;
+                }
+            }
+        });
+    }
+
+    pub(super) fn logs(&self) -> Vec<Rc<LogModel>> {
+        self.logs.borrow().clone()
+    }
+
+    fn logs_of(&self, topics: &[&str]) -> Vec<Rc<LogModel>> {
+        self.logs.borrow().iter().filter(|log| topics.contains(&&*log.topic)).cloned().collect()
+    }
+
+    /// Whether every client with enough replicas has completed a step that started after `start`.
+    pub(super) fn served_since(&self, start: Instant, absent: Option<BrokerId>) -> Outcome {
+        let image = self.cluster.metadata.image();
+        for actor in &*self.actors.borrow() {
+            let log = actor.partition.as_ref();
+            let partition = log.and_then(|log| image.topics().partition(log.topic_id, log.index));
+            let lacks_replicas = partition.is_some_and(|partition| {
+                partition.replicas.iter().filter(|id| Some(**id) != absent).count() < MIN_ISR
+            });
+            ensure!(
+                lacks_replicas || actor.succeeded.get() >= Some(start),
+                "{} {}: {}",
+                actor.name,
+                log.map(ToString::to_string).unwrap_or_default(),
+                actor.last_error.borrow()
+            );
+        }
+        Ok(())
+    }
+
+    /// Stops each client after a successful step; fails until all have stopped.
+    pub(super) fn stop(&self) -> Outcome {
+        self.is_stopping.set(true);
+        for actor in &*self.actors.borrow() {
+            ensure!(actor.is_between_steps.get(), "{}: {}", actor.name, actor.last_error.borrow());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! Creates topics, and keeps deleting and recreating one of them.
+
+use std::rc::Rc;
+
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest, TopicName};
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::TopicId;
+
+use super::records::Producer;
+use super::{Actor, CHURN, COMPACTED, Workload};
+use crate::metadata::text;
+use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
+use crate::sim::model::LogModel;
+use crate::sim::random;
+
+/// Creates a topic and adds it to the model.
+pub(super) async fn create(
+    workload: &Workload,
+    client: &mut Client,
+    name: &str,
+    partitions: i32,
+) -> Outcome {
+    let is_compacted = name == COMPACTED;
+    let configs = [
+        ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
+        ("internal.segment.bytes", random::pick(&["1024", "2048", "8192"])),
+    ];
+    let configs = configs.map(|(name, value)| {
+        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+    });
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text(name)))
+        .with_num_partitions(partitions)
+        .with_replication_factor(3)
+        .with_configs(configs.to_vec());
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+    let response = client.call_any(7, &request).await?;
+    let expected = [ErrorCode::TopicAlreadyExists, ErrorCode::InvalidReplicationFactor];
+    check(response.topics[0].error_code, &expected)?;
+    let (metadata, id) = (&workload.cluster.metadata, TopicId(response.topics[0].topic_id));
+    tracing::info!(name, %id, "SIM topic created");
+    metadata.topics.borrow_mut().insert(id, true);
+    let image = metadata.image();
+    let topic = image.topics().by_id(id).unwrap_or_else(|| panic!("topic {id} is lost"));
+    let logs = topic.partitions().map(|(index, _)| LogModel::new(topic, index, is_compacted));
+    workload.logs.borrow_mut().extend(logs.map(Rc::new));
+    Ok(())
+}
+
+async fn delete(workload: &Workload, name: &str) -> Outcome {
+    let metadata = &workload.cluster.metadata;
+    let Some(id) = metadata.image().topics().by_name(name).map(|it| it.id()) else { return Ok(()) };
+    metadata.topics.borrow_mut().remove(&id);
+    let topic = DeleteTopicState::default().with_name(None).with_topic_id(id.0);
+    let request =
+        DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
+    let response = Client::new(&workload.cluster).call_any(6, &request).await?;
+    check(response.responses[0].error_code, &[])?;
+    tracing::info!(name, %id, "SIM topic deleted");
+    metadata.topics.borrow_mut().insert(id, false);
+    Ok(())
+}
+
+pub(super) struct Churn;
+
+impl Actor for Churn {
+    const NAME: &str = "topic churn";
+    const PAUSE_MS: u64 = 3000;
+
+    async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome {
+        let recreate = async {
+            // A short pause puts both changes into one metadata delta.
+            random::pause(random::pick(&[2..8, 2..100])).await;
+            create(workload, client, CHURN, random::pick(&[1, 2])).await
+        };
+        let (_, created) = tokio::join!(delete(workload, CHURN), recreate);
+        let image = workload.cluster.metadata.image();
+        workload.logs.borrow_mut().retain(|log| image.topics().by_id(log.topic_id).is_some());
+        created?;
+        random::pause(0..200).await;
+        Producer::new(random::pick(&workload.logs_of(&[CHURN]))).step(workload, client).await
+    }
+}
