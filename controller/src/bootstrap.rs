@@ -15,9 +15,12 @@ use storage::format::names::{self, LOCK, META_PROPERTIES};
 use storage::format::partition_metadata;
 
 use crate::controller::QuorumConfig;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, io_error};
+use crate::identity::{self, IDENTITY_COPY};
 use crate::image::Endpoint;
 use crate::image::security::ScramCredential;
+use crate::raft::markers::{KnownVoter, VOTER_STATE, VoterState};
+use crate::raft::quorum::Status;
 use crate::raft::quorum_store::{create_dir, read_file, replace_file, sync_dir_of, write_synced};
 use crate::raft::snapshot;
 use crate::records::control::Voter;
@@ -135,7 +138,7 @@ struct Found {
 ///
 /// # Errors
 /// A directory of another cluster or node, two directories with one id, a metadata directory that is missing
-/// among others that hold data, or an IO failure: of the metadata directory, of any at the first start, or of all others.
+/// on a sole voter that holds data, or an IO failure: of the metadata directory, of any at the first start, or of all others.
 pub fn prepare(
     config: &BootstrapConfig,
     fs: &dyn FileSystem,
@@ -151,7 +154,7 @@ pub fn prepare(
     let mut found = Vec::with_capacity(paths.len());
     let mut failures = Vec::new();
     for path in paths {
-        match look(&path, fs) {
+        match look(config, &path, fs) {
             Ok(dir) => found.push(dir),
             // A disk that died is no reason to stay away from the others.
             Err(error @ ControllerError::Io { .. }) if path != metadata_dir => {
@@ -166,14 +169,34 @@ pub fn prepare(
         return Err(failures.swap_remove(0).1);
     }
     let cluster_id = agree(config, &found)?;
-    check_metadata_dir(&metadata_dir, &found, fs)?;
+    let is_lost = check_metadata_dir(config, &metadata_dir, &found, fs)?;
+    if is_lost {
+        let inner = metadata_dir.join(METADATA_DIR);
+        tracing::warn!("{} is missing: this node fetches it from the quorum", inner.display());
+        create_dir(fs, &inner)?;
+        let voters = config.initial_controllers.iter().flatten().map(|one| KnownVoter {
+            id: one.id.0,
+            directory: one.directory.to_string(),
+            address: Some((one.host.clone(), one.port)),
+        });
+        VoterState { voters: voters.collect(), ..VoterState::new(Status::Recovering) }
+            .store(fs, &inner)?;
+    }
+    // The metadata directory comes first, or an interrupted format would look like its loss.
+    found.sort_by_key(|dir| dir.path != metadata_dir);
 
     let mut directories = Vec::with_capacity(found.len());
     let mut formatted = false;
     for dir in found {
         let is_metadata = dir.path == metadata_dir;
         let id = match &dir.meta {
-            Some(MetaProperties { directory_id: Some(id), .. }) => *id,
+            Some(MetaProperties { directory_id: Some(id), .. }) => {
+                if is_metadata && is_lost {
+                    format_metadata(config, &dir.path, *id, fs)?;
+                    formatted = true;
+                }
+                *id
+            }
             meta => {
                 let initial = config.initial_controllers.iter().flatten();
                 let own = initial.filter(|_| is_metadata).find(|one| one.id == config.node_id);
@@ -191,6 +214,9 @@ pub fn prepare(
                 id
             }
         };
+        if let Err(error) = identity::save(fs, &dir.path) {
+            tracing::warn!(%error, "cannot keep a copy of {META_PROPERTIES}");
+        }
         directories.push((dir.path, id));
     }
     let metadata = directories
@@ -199,16 +225,23 @@ pub fn prepare(
         .expect("the metadata directory was put among the paths")
         .clone();
     directories.retain(|(path, _)| config.log_dirs.contains(path));
+    directories.sort_by_key(|(path, _)| config.log_dirs.iter().position(|it| it == path));
     let unreadable = failures.into_iter().map(|(path, error)| (path, error.to_string())).collect();
     Ok(NodeIdentity { cluster_id, directories, unreadable, metadata, formatted })
 }
 
-fn look(path: &Path, fs: &dyn FileSystem) -> Result<Found, ControllerError> {
+fn look(
+    config: &BootstrapConfig,
+    path: &Path,
+    fs: &dyn FileSystem,
+) -> Result<Found, ControllerError> {
     let failed = |source| ControllerError::Io {
         attempt: format!("log directory {}", path.display()),
         source,
     };
     create_dir(fs, path)?;
+    let entries = fs.list(path).map_err(failed)?;
+    identity::restore(config, fs, path, &entries)?;
     let meta_path = path.join(META_PROPERTIES);
     let meta = read_file(fs, &meta_path, META_BYTES_MAX)?
         .map(|bytes| {
@@ -216,7 +249,6 @@ fn look(path: &Path, fs: &dyn FileSystem) -> Result<Found, ControllerError> {
                 .map_err(|why| ControllerError::Refused(format!("{}: {why}", meta_path.display())))
         })
         .transpose()?;
-    let entries = fs.list(path).map_err(failed)?;
     Ok(Found { path: path.to_owned(), meta, entries })
 }
 
@@ -287,54 +319,65 @@ fn new_cluster_id(config: &BootstrapConfig) -> String {
 
 /// What is left over by the file system, by the lock, or by a format that a crash cut short.
 fn may_stand_in_an_empty_dir(entry: &DirEntry) -> bool {
-    matches!(entry.name.as_str(), LOCK | "lost+found" | "meta.properties.tmp")
+    matches!(entry.name.as_str(), LOCK | IDENTITY_COPY | "lost+found" | "meta.properties.tmp")
         || (entry.is_dir && entry.name == METADATA_DIR)
 }
 
+/// Returns whether a node that has run before has lost its metadata log and can fetch it again.
 fn check_metadata_dir(
+    config: &BootstrapConfig,
     metadata_dir: &Path,
     found: &[Found],
     fs: &dyn FileSystem,
-) -> Result<(), ControllerError> {
-    let Some(dir) = found.iter().find(|dir| dir.path == metadata_dir) else { return Ok(()) };
-    let has = |name: &str| dir.entries.iter().any(|entry| entry.name == name);
-    if dir.meta.is_some() {
-        if has(METADATA_DIR) || has(BOOTSTRAP_CHECKPOINT) {
-            return Ok(());
-        }
+) -> Result<bool, ControllerError> {
+    let Some(dir) = found.iter().find(|dir| dir.path == metadata_dir) else { return Ok(false) };
+    let has = |dir: &Found, name: &str| dir.entries.iter().any(|entry| entry.name == name);
+    let inner = metadata_dir.join(METADATA_DIR);
+    let mut files = Vec::new();
+    if has(dir, METADATA_DIR) {
+        files = fs.list(&inner).map_err(io_error("list", &inner))?;
+        files.retain(|entry| !entry.name.ends_with(names::TMP_SUFFIX));
+    }
+    if dir.meta.is_some() && (!files.is_empty() || has(dir, BOOTSTRAP_CHECKPOINT)) {
+        return Ok(false);
+    }
+    // A format that was cut short has at most these files.
+    if let Some(entry) = files.iter().find(|entry| {
+        !snapshot::is_first(&entry.name)
+            && !matches!(&*entry.name, names::PARTITION_METADATA | VOTER_STATE)
+    }) {
         return Err(ControllerError::Refused(format!(
-            "{} is a formatted log directory without {METADATA_DIR}: the cluster's metadata is missing. \
-             Set metadata.log.dir to the directory that holds it",
+            "{} holds {} but {} has no {META_PROPERTIES}",
+            inner.display(),
+            entry.name,
             metadata_dir.display()
         )));
     }
-    if let Some(other) = found.iter().find(|dir| dir.meta.is_some()) {
+    let Some(used) = found.iter().find(|dir| dir.meta.is_some()) else { return Ok(false) };
+    if let Some(other) = found.iter().find(|it| it.path != metadata_dir && has(it, METADATA_DIR)) {
         return Err(ControllerError::Refused(format!(
-            "{} is empty and should hold the cluster's metadata, but {} holds data already: \
-             set metadata.log.dir to the directory that holds {METADATA_DIR}",
+            "{} should hold the cluster's metadata, but {METADATA_DIR} is in {}: set metadata.log.dir to that directory",
             metadata_dir.display(),
             other.path.display()
         )));
     }
-    // A format that was cut short has at most these two files.
-    if has(METADATA_DIR) {
-        let inner = metadata_dir.join(METADATA_DIR);
-        let entries = fs.list(&inner).map_err(|source| ControllerError::Io {
-            attempt: format!("list {}", inner.display()),
-            source,
-        })?;
-        if let Some(entry) = entries.iter().find(|entry| {
-            !snapshot::is_first(&entry.name) && entry.name != names::PARTITION_METADATA
-        }) {
-            return Err(ControllerError::Refused(format!(
-                "{} holds {} but {} has no {META_PROPERTIES}",
-                inner.display(),
-                entry.name,
-                metadata_dir.display()
-            )));
+    let has_peers = match (&config.initial_controllers, &config.quorum) {
+        (Some(initial), _) => !matches!(&initial[..], [only] if only.id == config.node_id),
+        (None, QuorumConfig::Static(voters) | QuorumConfig::Joined(voters)) => {
+            voters.iter().any(|(id, ..)| *id != config.node_id)
         }
+        (None, QuorumConfig::Dynamic) => false,
+    };
+    if has_peers {
+        return Ok(true);
     }
-    Ok(())
+    Err(ControllerError::Refused(format!(
+        "the cluster's metadata is missing: {} is absent or empty, but {} is formatted, and this node knows no other voter. \
+         Restore it from a backup, set metadata.log.dir to the directory that holds it, or name the other controllers in \
+         controller.quorum.bootstrap.servers. To start a new cluster, empty all log directories",
+        inner.display(),
+        used.path.display()
+    )))
 }
 
 fn format_metadata(
@@ -369,10 +412,7 @@ fn format_metadata(
 /// A random id that Kafka would make too: none of the reserved small ones, and no leading `-`, which tools take for an option.
 pub(crate) fn random_id() -> Uuid {
     loop {
-        let id = crate::simulated::sources().map_or_else(Uuid::new_v4, |sources| {
-            let bits = Uuid::from_u64_pair((sources.random)(), (sources.random)());
-            uuid::Builder::from_random_bytes(bits.into_bytes()).into_uuid()
-        });
+        let id = Uuid::new_v4();
         if !to_base64(id).starts_with('-') {
             return id;
         }

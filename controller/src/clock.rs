@@ -16,9 +16,6 @@ fn instant() -> Instant {
 
 /// Milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> i64 {
-    if let Some(sources) = crate::simulated::sources() {
-        return (sources.wall_clock_ms)();
-    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

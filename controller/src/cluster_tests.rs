@@ -2,21 +2,28 @@
 //! twice, and all have the same image at the same offset. `KELDA_SEEDS=0-1000` runs that many.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kafka_protocol::messages::{self, AllocateProducerIdsRequest, BrokerRegistrationRequest};
 use kafka_protocol::protocol::StrBytes;
-use storage::disk::sim::{PowerLoss, SimDisk};
+use storage::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 
 use super::*;
-use crate::bootstrap::{BootstrapConfig, prepare};
+use crate::bootstrap::{BootstrapConfig, InitialController, METADATA_DIR, prepare};
 use crate::decide::producer_ids;
 use crate::decide::sessions::broker_features;
+use crate::driver::DiskJob;
 use crate::peers::wire::{self, Speaker};
 use crate::peers::{self, Heard, Peers, Request, RequestId, Standing, Token};
+use crate::raft::recovery::Inspection;
+
+#[path = "fault_tests.rs"]
+mod faults;
 
 const DIR: &str = "/srv/kelda";
+const SECOND_DIR: &str = "/srv/second";
 const NODES: i32 = 3;
 
 /// What a controller sends.
@@ -51,6 +58,10 @@ struct Member {
     outbox: Outbox,
     /// Messages of an older life reach nobody.
     life: u64,
+    /// Disk jobs with the time of their submission.
+    jobs: Arc<Mutex<Vec<(u64, DiskJob)>>>,
+    /// How long each disk job takes.
+    latency_ms: u64,
 }
 
 struct Sent {
@@ -63,6 +74,10 @@ struct Sent {
 struct Cluster {
     random: u64,
     keeps: bool,
+    /// Nodes with a higher id are only brokers.
+    voters: i32,
+    is_dynamic: bool,
+    segment_ms: u64,
     now: Arc<AtomicU64>,
     members: BTreeMap<BrokerId, Member>,
     mail: Vec<Sent>,
@@ -78,11 +93,30 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64) -> Self {
-        let members = (1..=NODES).map(|id| {
+        let mut cluster = Self::stopped(seed, NODES, NODES);
+        (1..=NODES).for_each(|id| cluster.start(BrokerId(id)));
+        cluster
+    }
+
+    fn stopped(seed: u64, voters: i32, nodes: i32) -> Self {
+        let members = (1..=nodes).map(|id| {
             let disk = SimDisk::new(seed * 10 + u64::try_from(id).expect("small"));
-            (BrokerId(id), Member { disk, core: None, outbox: Outbox::default(), life: 0 })
+            (
+                BrokerId(id),
+                Member {
+                    disk,
+                    core: None,
+                    outbox: Outbox::default(),
+                    life: 0,
+                    jobs: Arc::default(),
+                    latency_ms: 1,
+                },
+            )
         });
-        let mut cluster = Self {
+        Self {
+            voters,
+            is_dynamic: false,
+            segment_ms: 1,
             random: seed,
             keeps: seed.is_multiple_of(2),
             now: Arc::default(),
@@ -93,9 +127,7 @@ impl Cluster {
             cut: None,
             images: BTreeMap::new(),
             given: Arc::default(),
-        };
-        (1..=NODES).for_each(|id| cluster.start(BrokerId(id)));
-        cluster
+        }
     }
 
     fn chance(&mut self, below: u64) -> u64 {
@@ -104,34 +136,55 @@ impl Cluster {
     }
 
     fn start(&mut self, id: BrokerId) {
-        let quorum =
-            QuorumConfig::Static((1..=NODES).map(|id| (BrokerId(id), "h".into(), 9093)).collect());
+        self.try_start(id).unwrap_or_else(|error| panic!("{id}: {error}"));
+    }
+
+    fn try_start(&mut self, id: BrokerId) -> Result<(), ControllerError> {
+        let voters = (1..=self.voters).map(BrokerId);
+        let initial = voters.clone().map(|id| InitialController {
+            id,
+            directory: DirectoryId(Uuid::from_u128(1_000 + u128::from(id.0.unsigned_abs()))),
+            host: "h".into(),
+            port: 9093,
+        });
+        let quorum = if self.is_dynamic {
+            QuorumConfig::Dynamic
+        } else {
+            QuorumConfig::Static(voters.map(|id| (id, "h".into(), 9093)).collect())
+        };
         let seed = self.chance(u64::MAX >> 33);
         let member = self.members.get_mut(&id).expect("a member");
         let bootstrap = BootstrapConfig {
             node_id: id,
             cluster_id: Some("cluster".to_owned()),
-            log_dirs: vec![DIR.into()],
+            log_dirs: vec![DIR.into(), SECOND_DIR.into()],
             metadata_log_dir: None,
             quorum: quorum.clone(),
             controller_endpoints: Vec::new(),
-            initial_controllers: None,
+            initial_controllers: self.is_dynamic.then(|| initial.collect()),
             levels: BTreeMap::new(),
             users: Vec::new(),
         };
-        let identity = prepare(&bootstrap, &member.disk).expect("a directory");
+        let identity = prepare(&bootstrap, &member.disk)?;
         let (dir, directory) = identity.metadata;
         let mut config = ControllerConfig::new(id, identity.cluster_id, dir, directory);
         (config.quorum, config.seed) = (quorum, seed);
         config.peers = Some(Arc::new(member.outbox.clone()));
         config.snapshot_bytes_between = 5_000;
-        config.log_segment_ms = 1;
+        config.log_segment_ms = self.segment_ms;
+        config.is_controller = id.0 <= self.voters;
+        (config.timeouts.election_ms, config.timeouts.fetch_ms) = (500, 1_000);
         // Some keep several snapshots, and the log behind the oldest.
         config.retention_bytes = if self.keeps { 20_000 } else { 0 };
         let (disk, clock) = (Arc::new(member.disk.clone()), Monotonic::told(Arc::clone(&self.now)));
-        let core = Core::open(config, disk, Box::new(crate::raft::default_log), clock);
-        member.core = Some(core.unwrap_or_else(|error| panic!("{id}: {error}")));
+        let mut core = Core::open(config, disk, Box::new(crate::raft::default_log), clock)?;
+        let (jobs, now) = (Arc::clone(&member.jobs), Arc::clone(&self.now));
+        core.spawn_jobs_with(Arc::new(move |job| {
+            jobs.lock().expect("not poisoned").push((now.load(Ordering::Relaxed), job));
+        }));
+        member.core = Some(core);
         self.post(id);
+        Ok(())
     }
 
     fn crash(&mut self, id: BrokerId) {
@@ -140,7 +193,13 @@ impl Cluster {
         let member = self.members.get_mut(&id).expect("a member");
         (member.core, member.life) = (None, member.life + 1);
         member.outbox.0.lock().expect("not poisoned").clear();
+        member.jobs.lock().expect("not poisoned").clear();
         member.disk = member.disk.power_loss(style);
+        let found = Inspection::read(&member.disk, &Path::new(DIR).join(METADATA_DIR));
+        assert!(
+            !found.as_ref().is_ok_and(Inspection::needs_recovery),
+            "a crash looks like damage: {found:?}"
+        );
     }
 
     /// Puts what a member has said into the mail; some of it is lost.
@@ -187,6 +246,13 @@ impl Cluster {
     fn turn(&mut self, id: BrokerId, event: Event, answer: Option<Answer>) {
         let member = self.members.get_mut(&id).expect("a member");
         let Some(core) = &mut member.core else { return };
+        let now = self.now.load(Ordering::Relaxed);
+        member
+            .jobs
+            .lock()
+            .expect("not poisoned")
+            .extract_if(.., |(at, _)| now - *at >= member.latency_ms)
+            .for_each(|(_, job)| job());
         let run = || -> Result<(), ControllerError> {
             answer.into_iter().for_each(|answer| core.answer(answer));
             core.feed(event)?;
@@ -201,17 +267,23 @@ impl Cluster {
             }
             core.idle_record()?;
             if let Some(job) = core.begin_snapshot()? {
-                core.end_snapshot(Some(job.run()))?;
+                core.end_snapshot(job.run());
             }
             Ok(())
         };
-        run().unwrap_or_else(|error| panic!("{id}: {error}"));
+        let result = run();
+        if member.disk.is_off() {
+            return self.crash(id);
+        }
+        result.unwrap_or_else(|error| panic!("{id}: {error}"));
         self.post(id);
     }
 
     fn step(&mut self) {
         let deadlines = self.members.iter_mut().filter_map(|(id, member)| {
-            member.core.as_mut().map(|core| (core.next_deadline_ms(), *id))
+            let submitted = member.jobs.lock().expect("not poisoned").first().map(|(at, _)| *at);
+            let job = submitted.map_or(u64::MAX, |at| at.saturating_add(member.latency_ms));
+            member.core.as_mut().map(|core| (core.next_deadline_ms().min(job), *id))
         });
         let tick = deadlines.min();
         let next = self.mail.iter().enumerate().map(|(at, sent)| (sent.at, at)).min();
@@ -269,11 +341,30 @@ impl Cluster {
                 10 => self.cut = Some(id),
                 11..=13 => self.cut = None,
                 14..=30 => self.ask(),
+                31 if is_up => {
+                    let after = self.chance(30);
+                    let disk = &self.members[&id].disk;
+                    disk.power_off_at(disk.changes() + after);
+                }
+                32 if is_up => {
+                    let (after, errno) =
+                        (u32::try_from(self.chance(20)).expect("small"), libc::EMFILE);
+                    let fault = Fault {
+                        call: Call::Open,
+                        path_part: String::new(),
+                        after,
+                        times: 2,
+                        errno,
+                    };
+                    self.members[&id].disk.inject(fault);
+                }
+                33 => self.members.get_mut(&id).expect("a member").latency_ms = self.chance(20),
                 _ => {}
             }
         }
         self.cut = None;
         for id in (1..=NODES).map(BrokerId) {
+            self.members[&id].disk.power_off_at(u64::MAX);
             if self.members[&id].core.is_none() {
                 self.start(id);
             }

@@ -228,6 +228,7 @@ impl Controller {
                 publisher,
                 last_tick_ms: 0,
                 spawn: None,
+                stopping: Vec::new(),
             };
             driver.publish();
             Ok(driver)

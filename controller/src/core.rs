@@ -18,7 +18,7 @@ use crate::controller::{ControllerConfig, QuorumConfig};
 use crate::decide::quorum::{QuorumView, ReplicaView, VoterView};
 use crate::decide::sessions::Sessions;
 use crate::decide::{Context, Decision, Settings, activation, brokers, elections, features, text};
-use crate::driver::Leadership;
+use crate::driver::{Leadership, Spawn};
 use crate::error::{ControllerError, RequestError};
 use crate::image::features::KRAFT_VERSION;
 use crate::image::replay::Replay;
@@ -29,13 +29,14 @@ use crate::raft::log_port::OpenLog;
 use crate::raft::node::{Node, Opened, SnapshotJob, Task};
 use crate::raft::quorum::{Event, Progress};
 use crate::raft::snapshot::{self, SnapshotId};
-use crate::raft::syncer::Wake;
 use crate::records::MetadataRecord;
 use crate::records::control::Voter;
 use crate::records::metadata::NoOpRecord;
 
 /// What others had sent before a pause is read within this time after it: it says nothing of now.
 const AFTER_PAUSE_MS: u64 = 100;
+/// The backoff after a snapshot failed.
+const SNAPSHOT_RETRY_MS: u64 = 5_000;
 
 /// Sends an answer, once its turn is committed.
 pub(crate) type Answer = Box<dyn FnOnce() + Send>;
@@ -89,7 +90,10 @@ pub(crate) struct Core {
     has_published: bool,
     last_append_ms: u64,
     last_snapshot_ms: u64,
-    snapshot_running: bool,
+    /// No snapshot starts before this time, which is `u64::MAX` while one is written.
+    snapshot_after_ms: u64,
+    /// The due snapshot waits for an image that reaches this offset.
+    snapshot_target: Option<Offset>,
     last_balance_ms: u64,
     /// Who has led, and may be cut off.
     last_leader: Option<BrokerId>,
@@ -133,7 +137,8 @@ impl Core {
             has_published: false,
             last_append_ms: 0,
             last_snapshot_ms: 0,
-            snapshot_running: false,
+            snapshot_after_ms: 0,
+            snapshot_target: None,
             last_balance_ms: 0,
             last_leader: None,
             leaderless_since: None,
@@ -186,6 +191,7 @@ impl Core {
         self.last_leader = self.node.leader().or(self.last_leader);
         let tasks = self.node.handle(self.clock.now_ms(), event)?;
         self.carry_out(tasks)?;
+        self.tell_flushed();
         match (self.node.leader(), self.leaderless_since) {
             (None, None) => self.leaderless_since = Some(Instant::now()),
             (Some(_), Some(since)) => {
@@ -244,6 +250,7 @@ impl Core {
         self.turns.retain(|turn| turn.end <= committed);
         self.answers.clear();
         self.flushing.clear();
+        self.snapshot_target = None;
         (self.unflushed, self.changed) = (None, false);
         self.replay = Replay::new(self.newest_image().clone());
     }
@@ -569,17 +576,9 @@ impl Core {
         Ok(())
     }
 
-    /// Syncs have a thread of their own from now on. After each it calls `wake`, and [`Core::hear_disk`] is due.
-    pub(crate) fn sync_apart(&mut self, wake: Wake) {
-        self.node.sync_apart(wake);
-    }
-
-    /// A sync has ended.
-    pub(crate) fn hear_disk(&mut self) -> Result<(), ControllerError> {
-        let tasks = self.node.hear_disk(self.clock.now_ms())?;
-        self.carry_out(tasks)?;
-        self.tell_flushed();
-        Ok(())
+    /// Runs disk work in the background from now on. A turn is due after each job.
+    pub(crate) fn spawn_jobs_with(&mut self, spawn: Spawn) {
+        self.node.spawn_jobs_with(spawn);
     }
 
     fn tell_flushed(&mut self) {
@@ -660,7 +659,8 @@ impl Core {
     /// Timed work of the log.
     pub(crate) fn tick(&mut self) -> Result<(), ControllerError> {
         self.balance_leaders()?;
-        self.node.tick(clock::now_ms())
+        self.node.tick(self.clock.now_ms(), clock::now_ms());
+        Ok(())
     }
 
     /// Brokers that were away lead again what they should.
@@ -695,39 +695,58 @@ impl Core {
             return Ok(None);
         }
         if self.leads() {
-            self.flush()?;
+            // Idle records publish no image by themselves.
+            let target = *self.snapshot_target.get_or_insert_with(|| self.node.end());
+            if self.published.offset().0 + 1 < target.0 {
+                (self.changed, self.decided) = (true, self.node.end());
+                self.flush()?;
+                return Ok(None);
+            }
         }
-        let is_committed = !self.leads() || self.node.high_watermark() >= self.node.end();
-        let image = if is_committed { self.replay.image() } else { &*self.published };
-        let job = self.node.snapshot_job(&Arc::new(image.clone()));
-        (self.snapshot_running, self.last_snapshot_ms) = (true, self.clock.now_ms());
-        Ok(Some(job))
+        self.snapshot_target = None;
+        (self.snapshot_after_ms, self.last_snapshot_ms) = (u64::MAX, self.clock.now_ms());
+        Ok(Some(self.node.snapshot_job(&self.published)))
     }
 
-    /// A snapshot is written; `None` where it could not be tried.
-    pub(crate) fn end_snapshot(
-        &mut self,
-        written: Option<Result<SnapshotId, ControllerError>>,
-    ) -> Result<(), ControllerError> {
-        self.snapshot_running = false;
-        let Some(id) = written.transpose()? else { return Ok(()) };
-        tracing::info!(end_offset = %id.end_offset, epoch = %id.epoch, "metadata snapshot written");
-        self.node.snapshot_written(id, &self.config, clock::now_ms())
+    /// Takes the result of a snapshot. A failure loses nothing, because the log has all records.
+    pub(crate) fn end_snapshot(&mut self, written: Result<SnapshotId, ControllerError>) {
+        match written {
+            Ok(id) => {
+                tracing::info!(end_offset = %id.end_offset, epoch = %id.epoch, "metadata snapshot written");
+                self.snapshot_after_ms = 0;
+                self.node.snapshot_written(id, &self.config, clock::now_ms());
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a metadata snapshot failed; the controller retries it");
+                self.snapshot_after_ms = self.clock.now_ms() + SNAPSHOT_RETRY_MS;
+            }
+        }
     }
 
-    /// The clean stop.
-    pub(crate) fn close(mut self) -> Result<(), ControllerError> {
+    /// Begins the clean stop. Only [`Core::is_closed`] may be called afterwards.
+    pub(crate) fn close(&mut self) -> Result<(), ControllerError> {
         self.feed(Event::Resign)?;
-        self.node.close()
+        self.node.close();
+        Ok(())
+    }
+
+    /// Drives the clean stop and returns whether it has finished.
+    pub(crate) fn is_closed(&mut self) -> Result<bool, ControllerError> {
+        self.node.is_closed(self.clock.now_ms())
     }
 
     fn snapshot_is_due(&self) -> bool {
-        if self.snapshot_running || self.replay.in_transaction() || self.published.offset().0 < 0 {
+        if self.clock.now_ms() < self.snapshot_after_ms
+            || self.node.is_installing()
+            || self.replay.in_transaction()
+            || self.published.offset().0 < 0
+        {
             return false;
         }
         let bytes = self.node.bytes_since_snapshot();
         let interval = self.config.snapshot_interval_ms;
-        bytes >= self.config.snapshot_bytes_between
+        self.node.needs_snapshot()
+            || bytes >= self.config.snapshot_bytes_between
             || (interval > 0
                 && bytes > 0
                 && self.clock.now_ms() >= self.last_snapshot_ms.saturating_add(interval))

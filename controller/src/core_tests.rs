@@ -128,10 +128,15 @@ fn live(disk: &SimDisk, told: &mut Told, round: usize) -> Result<(), ControllerE
             core.node.flush(0)?;
             let image = Arc::new(core.replay.image().clone());
             let id = core.node.snapshot_job(&image).run()?;
-            core.node.snapshot_written(id, &core.config, clock::now_ms())?;
+            core.node.snapshot_written(id, &core.config, clock::now_ms());
         }
     }
-    core.node.close()
+    close(core)
+}
+
+fn close(mut core: Core) -> Result<(), ControllerError> {
+    core.close()?;
+    core.is_closed().map(|is_closed| assert!(is_closed))
 }
 
 /// One life after the other on one disk, each ended by a power loss but the last.
@@ -196,6 +201,8 @@ fn log_that_is_behind_its_snapshot_starts_anew_there() {
     for suffix in [".log", ".index", ".timeindex", ".snapshot", "leader-epoch-checkpoint"] {
         remove(&disk, names(&disk, suffix));
     }
+    assert!(open(&disk).is_err(), "synced records are lost");
+    crate::repair::repair(&disk, &Path::new(DIR).join(METADATA_DIR), true).expect("repaired");
     // Made after the snapshot, so gone with the log.
     told.topics.remove("t0-3");
     told.next_producer_id -= 1_000;
@@ -232,13 +239,14 @@ fn segments_before_the_oldest_snapshot_go() {
     assert!(names(&disk, ".log").len() > 4, "{:?}", names(&disk, ".log"));
     let image = Arc::new(core.replay.image().clone());
     let id = core.node.snapshot_job(&image).run().expect("written");
-    core.node.snapshot_written(id, &core.config, clock::now_ms()).expect("cleaned");
+    core.node.snapshot_written(id, &core.config, clock::now_ms());
+    core.node.flush(0).expect("cleaned");
     assert_eq!(names(&disk, ".checkpoint"), [id.file_name()]);
     assert_eq!(names(&disk, ".log").len(), 1, "{:?}", names(&disk, ".log"));
-    core.node.close().expect("closed");
+    close(core).expect("closed");
     let core = open_with(&disk, rolling).expect("opens again");
     assert_eq!(core.replay.image().features(), image.features());
-    core.node.close().expect("closed");
+    close(core).expect("closed");
     // Without the snapshot, what was before the log is gone.
     remove(&disk, names(&disk, ".checkpoint"));
     let refused = open_with(&disk, rolling).err().expect("something is missing").to_string();

@@ -3,7 +3,7 @@
 //! Nothing leaves before its records are committed: answers wait for the turn that they are of.
 
 use std::sync::mpsc::{Receiver, SendError, Sender, channel};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, LeaderEpoch};
@@ -21,6 +21,8 @@ use crate::raft::snapshot::SnapshotId;
 const TURN_COMMANDS: usize = 256;
 /// How often the log's own timed work runs.
 const TICK_MS: u64 = 1_000;
+/// The log, `quorum-state` and snapshots each have at most one job in flight.
+const DISK_THREADS: usize = 3;
 
 /// What is called with each new image.
 pub(crate) type Publisher = Box<dyn FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send>;
@@ -34,8 +36,8 @@ pub(crate) enum Command {
     /// With leave to have it waiting.
     Hear(Heard, OwnedSemaphorePermit),
     Shutdown(oneshot::Sender<()>),
-    /// The log was synced.
-    Synced,
+    /// A disk job has finished.
+    JobDone,
     SnapshotDone(Result<SnapshotId, ControllerError>),
 }
 
@@ -69,12 +71,17 @@ impl Mailbox {
     }
 }
 
-/// Starts a thread that runs jobs in order. If it cannot start, jobs run on the caller's thread.
-fn worker(name: &str) -> Spawn {
+/// Starts the threads that run disk jobs. If none starts, jobs run on the caller's thread.
+fn disk_threads() -> Spawn {
     let (sender, jobs) = channel::<DiskJob>();
-    let run = move || jobs.into_iter().for_each(|job| job());
-    if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(run) {
-        tracing::warn!(%error, name, "cannot start a thread; the quorum thread does its work");
+    let jobs = Arc::new(Mutex::new(jobs));
+    for _ in 0..DISK_THREADS {
+        let jobs = Arc::clone(&jobs);
+        let next = move || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+        let run = move || std::iter::from_fn(next).for_each(|job| job());
+        if let Err(error) = std::thread::Builder::new().name("quorum-disk".to_owned()).spawn(run) {
+            tracing::warn!(%error, "cannot start a thread for the metadata log");
+        }
     }
     Arc::new(move |job| {
         if let Err(SendError(job)) = sender.send(job) {
@@ -110,6 +117,8 @@ pub(crate) struct Driver {
     pub(crate) publisher: Publisher,
     /// When the log's own timed work ran last.
     pub(crate) last_tick_ms: u64,
+    /// The callers that wait for the clean stop in progress.
+    pub(crate) stopping: Vec<oneshot::Sender<()>>,
 }
 
 impl Driver {
@@ -128,8 +137,7 @@ impl Driver {
 
     /// Serves until it is told to stop, everybody is gone, or the disk fails.
     pub(crate) fn run(mut self) {
-        self.spawn_jobs_with(worker("quorum-sync"));
-        self.spawn = Some(worker("quorum-snapshot"));
+        self.spawn_jobs_with(disk_threads());
         loop {
             let timeout = self.timeout();
             let first = self.commands.recv_timeout(timeout).ok();
@@ -146,17 +154,20 @@ impl Driver {
     pub(crate) fn spawn_jobs_with(&mut self, spawn: Spawn) {
         self.spawn = Some(Arc::clone(&spawn));
         let sender = self.sender.clone();
-        self.core.sync_apart(Box::new(move |job| {
+        self.core.spawn_jobs_with(Arc::new(move |job| {
             let sender = sender.clone();
             spawn(Box::new(move || {
                 job();
-                sender.send(Command::Synced);
+                sender.send(Command::JobDone);
             }));
         }));
     }
 
     /// The time until the next turn is due.
     pub(crate) fn timeout(&mut self) -> Duration {
+        if !self.stopping.is_empty() {
+            return Duration::from_millis(clock::STEP_MS_MAX);
+        }
         let wait = self.core.next_deadline_ms().saturating_sub(self.core.now_ms());
         // Or the clock would stand still.
         Duration::from_millis(wait.min(clock::STEP_MS_MAX))
@@ -168,13 +179,23 @@ impl Driver {
         self.step(first)
     }
 
-    fn step(mut self, first: Option<Command>) -> Result<Option<Self>, ControllerError> {
-        let Some(stopped) = self.turn(first)? else { return Ok(Some(self)) };
-        match self.core.close() {
-            Ok(()) => tracing::info!("controller stopped"),
+    fn step(mut self, mut first: Option<Command>) -> Result<Option<Self>, ControllerError> {
+        if self.stopping.is_empty() {
+            let Some(stopped) = self.turn(first.take())? else { return Ok(Some(self)) };
+            self.stopping.push(stopped);
+            self.core.close()?;
+        }
+        // Dropping a request makes its caller respond with NOT_CONTROLLER.
+        for command in first.into_iter().chain(self.commands.try_iter()) {
+            if let Command::Shutdown(stopped) = command {
+                self.stopping.push(stopped);
+            }
+        }
+        match self.core.is_closed() {
+            Ok(false) => return Ok(Some(self)),
+            Ok(true) => tracing::info!("controller stopped"),
             Err(error) => tracing::error!(%error, "the metadata log was not closed cleanly"),
         }
-        drop(stopped);
         Ok(None)
     }
 
@@ -192,8 +213,8 @@ impl Driver {
                     self.core.answer(answer);
                 }
                 Command::Hear(heard, _permit) => self.core.feed(Event::Heard(heard))?,
-                Command::SnapshotDone(result) => self.core.end_snapshot(Some(result))?,
-                Command::Synced => self.core.hear_disk()?,
+                Command::SnapshotDone(result) => self.core.end_snapshot(result),
+                Command::JobDone => {}
                 Command::Shutdown(sender) => {
                     stop = Some(sender);
                     break;

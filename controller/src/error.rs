@@ -1,5 +1,8 @@
 //! What can go wrong in the controller: answered to a peer, or fatal to the process.
 
+use std::io;
+use std::path::Path;
+
 use protocol_compat::ErrorCode;
 
 /// A request that was refused; the code goes to the peer, the text is its error message.
@@ -38,7 +41,7 @@ pub enum ControllerError {
         /// What was attempted, on which path.
         attempt: String,
         /// What the disk said.
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The metadata log or a snapshot holds something that cannot be what Kafka wrote.
     #[error("metadata log: {0}")]
@@ -64,4 +67,29 @@ pub enum ControllerError {
     /// The directory belongs to another cluster or node, or the configuration contradicts itself.
     #[error("{0}")]
     Refused(String),
+}
+
+impl ControllerError {
+    fn errno(&self) -> Option<i32> {
+        if let Self::Io { source, .. } = self { source.raw_os_error() } else { None }
+    }
+
+    /// Whether the process or the system is out of file descriptors.
+    pub(crate) fn is_shortage(&self) -> bool {
+        matches!(self.errno(), Some(libc::EMFILE | libc::ENFILE))
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self.errno(), Some(libc::ENOSPC | libc::EDQUOT))
+    }
+}
+
+/// Adds the attempted operation and its path to an IO error.
+pub(crate) fn io_error(verb: &str, path: &Path) -> impl Fn(io::Error) -> ControllerError {
+    move |source| ControllerError::Io { attempt: format!("{verb} {}", path.display()), source }
+}
+
+/// Wraps a failed fsync so that it is never retried: the kernel may have dropped the data.
+pub(crate) fn sync_error(path: &Path) -> impl Fn(io::Error) -> ControllerError {
+    move |source| io_error("sync", path)(io::Error::other(source))
 }

@@ -132,10 +132,18 @@ fn varint(out: &mut Vec<u8>, value: i64) {
 /// All whole batches of a buffer, checksums verified. Bytes behind the last whole batch are an error.
 pub(crate) fn decode_all(bytes: &[u8]) -> Result<Vec<Batch>, ControllerError> {
     let mut iter = BatchIter::new(bytes);
-    let mut batches = Vec::new();
+    let (mut batches, mut position) = (Vec::new(), 0);
     for batch in iter.by_ref() {
-        let batch = batch.map_err(|error| ControllerError::Corrupt(error.to_string()))?;
-        batches.push(decode(&batch.header, batch.bytes)?);
+        let batch = batch.map_err(|error| ControllerError::Corrupt(error.to_string()));
+        let decoded = batch.and_then(|it| Ok((decode(&it.header, it.bytes)?, it.bytes.len())));
+        let (batch, size) = decoded.map_err(|error| match error {
+            ControllerError::Corrupt(why) => {
+                ControllerError::Corrupt(format!("position {position}: {why}"))
+            }
+            error => error,
+        })?;
+        batches.push(batch);
+        position += size;
     }
     if iter.position() != bytes.len() {
         return Err(ControllerError::Corrupt(format!(

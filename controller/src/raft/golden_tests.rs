@@ -135,3 +135,11 @@ fn format_of_a_standalone_node_is_read() {
     assert_eq!((voters.len(), voters[0].id.0), (1, 1));
     assert_eq!(content.records, crate::decide::activation::features(&BTreeMap::new()));
 }
+
+#[test]
+fn kafkas_snapshots_are_intact() {
+    for file in [STATIC_SNAPSHOT, STATIC_FIRST, STANDALONE_FIRST] {
+        assert!(snapshot::is_intact(&file.into()));
+        assert!(!snapshot::is_intact(&file[..file.len() - 1].into()));
+    }
+}

@@ -2,26 +2,16 @@
 
 #![cfg(test)]
 
-use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::ops::Range;
+use std::sync::{Arc, Condvar, Mutex};
 
 use bytes::Bytes;
 use protocol_compat::batch::{BatchHeader, BatchIter};
-use protocol_compat::ids::{LeaderEpoch, Offset};
+use protocol_compat::ids::Offset;
 
 use super::log_port::LogPort;
 use super::quorum::messages::LogEnd;
-use super::syncer::Wake;
 use crate::error::ControllerError;
-
-#[derive(Default)]
-struct Waker(Option<Wake>);
-
-impl fmt::Debug for Waker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Waker")
-    }
-}
 
 #[derive(Debug, Default)]
 struct State {
@@ -32,7 +22,6 @@ struct State {
     fail: bool,
     /// Flushes take until [`MemoryLog::end_flushes`].
     is_slow: bool,
-    waker: Waker,
     flushes: usize,
 }
 
@@ -40,6 +29,7 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemoryLog {
     state: Arc<Mutex<State>>,
+    resumed: Arc<Condvar>,
 }
 
 impl MemoryLog {
@@ -68,10 +58,12 @@ impl MemoryLog {
 
     /// All flushes end.
     pub(crate) fn end_flushes(&self) {
-        self.with(|state| {
-            (state.is_slow, state.flushed) = (false, state.batches.len());
-            state.waker.0.as_ref().expect("syncs are apart")(Box::new(|| ()));
-        });
+        self.with(|state| state.is_slow = false);
+        self.resumed.notify_all();
+    }
+
+    pub(crate) fn start(&self) -> Offset {
+        self.with(|state| Offset(state.start))
     }
 
     /// Flushes that did work so far.
@@ -81,29 +73,12 @@ impl MemoryLog {
 }
 
 impl LogPort for MemoryLog {
-    fn start(&self) -> Offset {
-        self.with(|state| Offset(state.start))
+    fn range(&mut self) -> Result<Range<Offset>, ControllerError> {
+        Ok(self.with(|state| Offset(state.start)..Offset(state.end)))
     }
 
-    fn end(&self) -> Offset {
-        self.with(|state| Offset(state.end))
-    }
-
-    fn epoch_ends(&self, from: Offset) -> Vec<LogEnd> {
-        self.with(|state| {
-            let mut ends: Vec<LogEnd> = Vec::new();
-            let batches = state.batches.iter().filter(|(header, _)| header.last_offset() >= from);
-            for (header, _) in batches {
-                let epoch = header.partition_leader_epoch;
-                ends.retain(|end| end.epoch != epoch);
-                ends.push(LogEnd { epoch, offset: header.next_offset() });
-            }
-            ends
-        })
-    }
-
-    fn size_bytes(&self) -> u64 {
-        self.with(|state| state.batches.iter().map(|(_, bytes)| bytes.len() as u64).sum())
+    fn size_bytes(&mut self) -> Result<u64, ControllerError> {
+        Ok(self.with(|state| state.batches.iter().map(|(_, bytes)| bytes.len() as u64).sum()))
     }
 
     fn read(&mut self, from: Offset) -> Result<Bytes, ControllerError> {
@@ -113,45 +88,29 @@ impl LogPort for MemoryLog {
         }))
     }
 
-    fn start_epoch(&mut self, _epoch: LeaderEpoch) {}
-
-    fn append(
-        &mut self,
-        batch: Bytes,
-        _epoch: LeaderEpoch,
-        _now_ms: i64,
-    ) -> Result<(), ControllerError> {
+    fn append(&mut self, batches: &Bytes, _now_ms: i64) -> Result<(), ControllerError> {
         self.with(|state| {
-            let header = BatchHeader::parse(&batch).expect("a batch");
-            assert_eq!(header.base_offset.0, state.end);
-            state.end = header.next_offset().0;
-            state.batches.push((header, batch));
+            for batch in BatchIter::new(batches).map(|batch| batch.expect("a batch")) {
+                assert_eq!(batch.header.base_offset.0, state.end);
+                state.end = batch.header.next_offset().0;
+                state.batches.push((batch.header, batches.slice_ref(batch.bytes)));
+            }
         });
         Ok(())
     }
 
-    fn append_replicated(&mut self, batches: Bytes, now_ms: i64) -> Result<(), ControllerError> {
-        for batch in BatchIter::new(&batches) {
-            let batch = batch.expect("a batch");
-            self.append(Bytes::copy_from_slice(batch.bytes), LeaderEpoch(0), now_ms)?;
-        }
-        Ok(())
-    }
-
-    fn truncate(&mut self, end: Offset) -> Result<(), ControllerError> {
+    fn truncate(&mut self, end: LogEnd) -> Result<(), ControllerError> {
         self.with(|state| {
-            state.batches.retain(|(header, _)| header.last_offset() < end);
+            state.batches.retain(|(header, _)| header.last_offset() < end.offset);
             state.flushed = state.flushed.min(state.batches.len());
             state.end = state.batches.last().map_or(state.start, |(h, _)| h.next_offset().0);
         });
         Ok(())
     }
 
-    fn write(&mut self) -> Result<(), ControllerError> {
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Result<(), ControllerError> {
+    fn flush(&mut self, _end: LogEnd) -> Result<(), ControllerError> {
+        let state = self.state.lock().expect("tests do not poison it");
+        drop(self.resumed.wait_while(state, |state| state.is_slow));
         self.with(|state| {
             if state.fail {
                 return Err(ControllerError::Io {
@@ -159,39 +118,24 @@ impl LogPort for MemoryLog {
                     source: std::io::Error::other("planted"),
                 });
             }
-            if state.is_slow {
-                return Ok(());
-            }
             state.flushes += usize::from(state.flushed != state.batches.len());
             state.flushed = state.batches.len();
             Ok(())
         })
     }
 
-    fn flushed(&mut self) -> Result<Offset, ControllerError> {
-        Ok(self.with(|state| match state.flushed.checked_sub(1) {
-            Some(last) => state.batches[last].0.next_offset(),
-            None => Offset(state.start),
-        }))
-    }
-
-    fn sync_apart(&mut self, wake: Wake) {
-        self.with(|state| state.waker.0 = Some(wake));
-    }
-
     fn trim(&mut self, start: Offset, _now_ms: i64) -> Result<(), ControllerError> {
         self.with(|state| {
-            let before = state.batches.len();
             state.batches.retain(|(header, _)| header.last_offset() >= start);
-            state.flushed -= before - state.batches.len();
+            state.flushed = state.batches.len();
             state.start = start.0;
         });
         Ok(())
     }
 
-    fn reset(&mut self, start: Offset) -> Result<(), ControllerError> {
+    fn reset(&mut self, start: LogEnd) -> Result<(), ControllerError> {
         self.with(|state| {
-            *state = State { start: start.0, end: start.0, ..State::default() };
+            *state = State { start: start.offset.0, end: start.offset.0, ..State::default() };
         });
         Ok(())
     }
@@ -200,7 +144,7 @@ impl LogPort for MemoryLog {
         Ok(())
     }
 
-    fn close(mut self: Box<Self>) -> Result<(), ControllerError> {
-        self.flush()
+    fn close(&mut self) -> Result<(), ControllerError> {
+        Ok(())
     }
 }

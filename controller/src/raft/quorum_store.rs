@@ -15,7 +15,7 @@ use crate::error::ControllerError;
 
 /// Largest file that is read: the real ones have some hundred bytes.
 const SIZE_BYTES_MAX: u64 = 1 << 20;
-const FILE_NAME: &str = "quorum-state";
+pub(crate) const FILE_NAME: &str = "quorum-state";
 
 /// What the file says.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -254,7 +254,11 @@ pub(crate) fn sync_dir_of(fs: &dyn FileSystem, path: &Path) -> Result<(), Contro
 }
 
 /// Writes a sibling, syncs it, and renames it over `path`.
-fn rename_over(fs: &dyn FileSystem, path: &Path, content: Bytes) -> Result<(), ControllerError> {
+pub(crate) fn rename_over(
+    fs: &dyn FileSystem,
+    path: &Path,
+    content: Bytes,
+) -> Result<(), ControllerError> {
     let failed =
         |source| ControllerError::Io { attempt: format!("write {}", path.display()), source };
     let mut name = path.file_name().unwrap_or_default().to_owned();

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use protocol_compat::batch::BatchIter;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset};
 use storage::disk::{FileSystem, OpenMode};
 
 use super::batch::{self, Batch, Content};
+use super::quorum::messages::{Batches, LogEnd};
 use super::quorum_store::{read_file, sync_dir_of, write_synced};
 use crate::bootstrap::ScramUser;
 use crate::decide::activation;
@@ -22,7 +24,7 @@ use crate::records::control::{ControlRecord, Voter};
 
 const SUFFIX: &str = ".checkpoint";
 /// Largest snapshot that is read.
-const SIZE_BYTES_MAX: u64 = 4 << 30;
+pub(crate) const SIZE_BYTES_MAX: u64 = 4 << 30;
 /// Records of one data batch: keeps batches well below Kafka's 8 MiB.
 const BATCH_RECORDS: usize = 2_048;
 
@@ -34,6 +36,10 @@ pub(crate) struct SnapshotId {
 }
 
 impl SnapshotId {
+    pub(crate) fn end(self) -> LogEnd {
+        LogEnd { epoch: self.epoch, offset: self.end_offset }
+    }
+
     pub(crate) fn file_name(self) -> String {
         format!("{:020}-{:010}{SUFFIX}", self.end_offset.0, self.epoch.0)
     }
@@ -106,11 +112,22 @@ pub(crate) fn write(
     content: &SnapshotContent,
     metadata_version: i16,
 ) -> Result<(), ControllerError> {
+    write_encoded(fs, dir, id, &encode(id.epoch, content, metadata_version))
+}
+
+/// Writes the bytes of a snapshot; durable on return.
+pub(crate) fn write_encoded(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    id: SnapshotId,
+    chunks: &[Bytes],
+) -> Result<(), ControllerError> {
     let path = dir.join(id.file_name());
     let part = dir.join(format!("{}.part", id.file_name()));
     let failed =
         |source| ControllerError::Io { attempt: format!("write {}", path.display()), source };
-    write_synced(fs, &part, &encode(id.epoch, content, metadata_version))?;
+    // The log needs the space that a failed attempt has taken.
+    write_synced(fs, &part, chunks).inspect_err(|_| drop(remove(fs, &part)))?;
     fs.rename(&part, &path).map_err(failed)?;
     sync_dir_of(fs, &path)
 }
@@ -175,26 +192,12 @@ pub(crate) fn read_piece(
     Ok(Some((size, bytes.into())))
 }
 
-/// Writes a piece of a snapshot that comes from the leader; with the last one it is there, and durable.
-pub(crate) fn write_piece(
-    fs: &dyn FileSystem,
-    path: &Path,
-    position: u64,
-    bytes: Bytes,
-    is_last: bool,
-) -> Result<(), ControllerError> {
-    let part = path.with_extension("checkpoint.part");
-    let failed =
-        |source| ControllerError::Io { attempt: format!("write {}", path.display()), source };
-    let mode = if position == 0 { OpenMode::Truncate } else { OpenMode::ReadWrite };
-    let file = fs.open(&part, mode).map_err(failed)?;
-    file.write_all_at(&[bytes], position).map_err(failed)?;
-    if !is_last {
-        return Ok(());
-    }
-    file.sync_data().map_err(failed)?;
-    fs.rename(&part, path).map_err(failed)?;
-    sync_dir_of(fs, path)
+/// Checks the checksums and the footer of a snapshot without decoding its metadata records.
+pub(crate) fn is_intact(bytes: &Bytes) -> bool {
+    let last = BatchIter::new(bytes).flatten().last();
+    let last = last.and_then(|it| batch::decode(&it.header, it.bytes).ok());
+    last.is_some_and(|it| it.content == Content::Control(vec![ControlRecord::SnapshotFooter]))
+        && Batches::read(bytes.clone()).is_ok_and(|whole| whole.bytes.len() == bytes.len())
 }
 
 /// Reads the snapshot that formats before 4.4 wrote beside the metadata log.

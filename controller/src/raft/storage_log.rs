@@ -1,24 +1,27 @@
-//! [`LogPort`] over [`storage::log::Log`]: runs the log's work in place, on the quorum's thread, but for syncs while it serves.
+//! [`LogPort`] over [`storage::log::Log`]: runs the log's work in place and maintains its durable end.
 //!
 //! The log is always opened as after a crash: it is read whole at the start anyway, and snapshots keep it short.
 
+use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol_compat::batch::{BatchHeader, BatchIter, TimestampType, produce::CheckedBatch};
-use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use protocol_compat::batch::{BatchIter, TimestampType, produce::CheckedBatch};
+use protocol_compat::ids::{Offset, Timestamp};
 use storage::disk::FileSystem;
 use storage::log::{
-    CleanupPolicy, Durability, LeaderAppend, Log, LogConfig, LogIo, OpenArgs, ReadError,
+    CleanupPolicy, DirectoryFailed, Durability, Log, LogConfig, LogError, LogIo, OpenArgs,
+    ReadError,
 };
 
 use super::batch::BATCH_BYTES_MAX;
 use super::log_port::LogPort;
+use super::markers::DurableEnd;
 use super::quorum::messages::LogEnd;
-use super::syncer::{Syncer, Wake};
 use crate::controller::ControllerConfig;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, io_error, sync_error};
 
 /// Bytes of one read of the log at start.
 const READ_BYTES: u32 = 4 << 20;
@@ -49,104 +52,115 @@ pub(crate) fn open(
         zeros_ahead: false,
         ..LogConfig::default()
     };
-    let args = OpenArgs {
-        recovery_point: Offset(0),
-        log_start: Offset(0),
-        clean_shutdown: false,
-        in_cache: false,
-        now: Timestamp(crate::clock::now_ms()),
-    };
-    let attempt = format!("open the metadata log in {}", dir.display());
-    let (log, report) =
-        Log::open(fs, dir, log_config, args).map_err(|error| storage_error(&attempt, error))?;
-    if report.cut_bytes > 0 {
-        tracing::warn!(
-            bytes = report.cut_bytes,
-            "the end of the metadata log was cut: it was no valid batch"
-        );
-    }
-    Ok(Box::new(StorageLog { log, syncer: None }))
+    let durable = DurableEnd::open(&*fs, &dir)?;
+    Ok(Box::new(StorageLog { fs, dir, config: log_config, log: None, durable }))
 }
 
 #[derive(Debug)]
 struct StorageLog {
-    log: Log,
-    syncer: Option<Syncer>,
+    fs: Arc<dyn FileSystem>,
+    dir: PathBuf,
+    config: LogConfig,
+    /// A log takes no work after an error, so it is dropped, and the retry opens it again.
+    log: Option<Log>,
+    durable: DurableEnd,
 }
 
 fn storage_error(attempt: &str, error: impl std::fmt::Display) -> ControllerError {
-    ControllerError::Io {
-        attempt: attempt.to_owned(),
-        source: std::io::Error::other(error.to_string()),
+    ControllerError::Io { attempt: attempt.to_owned(), source: io::Error::other(error.to_string()) }
+}
+
+/// Keeps the errno, which decides whether the operation is retried.
+fn directory_error(error: DirectoryFailed) -> ControllerError {
+    match error.cause.raw_os_error().map(io::Error::from_raw_os_error) {
+        Some(source) => ControllerError::Io { attempt: error.attempt, source },
+        None => storage_error("metadata log", error),
     }
 }
 
 impl StorageLog {
+    fn take_log(&mut self) -> Result<Log, ControllerError> {
+        if let Some(log) = self.log.take() {
+            return Ok(log);
+        }
+        let args = OpenArgs {
+            recovery_point: Offset(0),
+            log_start: Offset(0),
+            clean_shutdown: false,
+            in_cache: false,
+            now: Timestamp(crate::clock::now_ms()),
+        };
+        match Log::open(Arc::clone(&self.fs), self.dir.clone(), self.config.clone(), args) {
+            Ok((log, _)) => Ok(log),
+            Err(LogError::Directory(error)) => Err(directory_error(error)),
+            Err(error) => Err(storage_error("open the metadata log", error)),
+        }
+    }
+
+    fn log(&mut self) -> Result<&mut Log, ControllerError> {
+        let log = self.take_log()?;
+        Ok(self.log.insert(log))
+    }
+
     /// Does all work that the log asks for.
     fn drive(&mut self) -> Result<(), ControllerError> {
-        while let Some(io) = self.log.next_io() {
+        let mut log = self.take_log()?;
+        while let Some(io) = log.next_io() {
             match io {
                 LogIo::Write { file, pos, chunks } => {
-                    self.log.write_done(file.write_all_at(&chunks, pos))
+                    log.write_done(file.write_all_at(&chunks, pos))
                 }
-                LogIo::Sync { file } => match &mut self.syncer {
-                    Some(syncer) => {
-                        syncer.sync(file);
-                        Ok(())
-                    }
-                    None => self.log.sync_done(file.sync_data()),
-                },
-                LogIo::Job(job) => self.log.job_done(job.run()),
+                LogIo::Sync { file } => {
+                    file.sync_data().map_err(sync_error(&self.dir))?;
+                    log.sync_done(Ok(()))
+                }
+                LogIo::Job(job) => log.job_done(job.run()),
             }
-            .map_err(|error| storage_error("metadata log", error))?;
+            .map_err(directory_error)?;
         }
+        self.log = Some(log);
         Ok(())
     }
 
-    fn synced(&mut self, result: std::io::Result<()>) -> Result<(), ControllerError> {
-        self.log.sync_done(result).map_err(|error| storage_error("metadata log", error))?;
-        self.drive()
+    /// Syncs all records and returns the log end offset.
+    fn sync(&mut self) -> Result<Offset, ControllerError> {
+        self.log()?.request_sync();
+        self.drive()?;
+        let log = self.log()?;
+        if log.flushed() < log.staged() {
+            // The log skips the sync of a segment that it cannot open. Reopening reports any other cause.
+            self.log = None;
+            return Err(io_error("sync", &self.dir)(io::Error::from_raw_os_error(libc::EMFILE)));
+        }
+        log.advance_high_watermark(log.flushed());
+        Ok(log.flushed())
     }
 
-    /// Waits until no sync is under way.
-    fn settle(&mut self) -> Result<(), ControllerError> {
-        while let Some(result) = self.syncer.as_mut().and_then(Syncer::wait) {
-            self.synced(result)?;
+    fn expect_end(&self, end: Offset, expected: Offset) -> Result<(), ControllerError> {
+        if end == expected {
+            return Ok(());
         }
-        Ok(())
+        Err(ControllerError::Corrupt(format!(
+            "{} ends at offset {end} instead of {expected}",
+            self.dir.display()
+        )))
     }
 }
 
 impl LogPort for StorageLog {
-    fn start(&self) -> Offset {
-        self.log.log_start_offset()
+    fn range(&mut self) -> Result<Range<Offset>, ControllerError> {
+        self.log().map(|log| log.log_start_offset()..log.staged())
     }
 
-    fn end(&self) -> Offset {
-        self.log.staged()
-    }
-
-    fn epoch_ends(&self, mut from: Offset) -> Vec<LogEnd> {
-        let mut ends = Vec::new();
-        while from < self.end()
-            && let Some(epoch) = self.log.leader_epoch_at(from)
-            && let Some(end) = self.log.offset_for_leader_epoch(epoch)
-            && end.end_offset > from
-        {
-            from = end.end_offset;
-            ends.push(LogEnd { epoch, offset: from });
-        }
-        ends
-    }
-
-    fn size_bytes(&self) -> u64 {
-        self.log.size_bytes()
+    fn size_bytes(&mut self) -> Result<u64, ControllerError> {
+        Ok(self.log()?.size_bytes())
     }
 
     fn read(&mut self, from: Offset) -> Result<Bytes, ControllerError> {
+        let log = self.log()?;
         loop {
-            let end = self.log.written();
-            match self.log.read(from, READ_BYTES, end, true) {
+            let end = log.written();
+            match log.read(from, READ_BYTES, end, true) {
                 Ok(slice) => {
                     let whole = slice.len.max(slice.first_batch_size);
                     let length = usize::try_from(whole).unwrap_or(usize::MAX);
@@ -171,89 +185,62 @@ impl LogPort for StorageLog {
         }
     }
 
-    fn start_epoch(&mut self, epoch: LeaderEpoch) {
-        self.log.start_leader_epoch(epoch);
-    }
-
-    fn append(
-        &mut self,
-        batch: Bytes,
-        epoch: LeaderEpoch,
-        now_ms: i64,
-    ) -> Result<(), ControllerError> {
-        let header = BatchHeader::parse(&batch)
-            .map_err(|error| ControllerError::Corrupt(error.to_string()))?;
-        let checked = CheckedBatch { bytes: batch, header, unfinished: None };
-        let append = LeaderAppend { leader_epoch: epoch, now: Timestamp(now_ms) };
-        self.log
-            .stage(checked, append)
-            .map(|_| ())
-            .map_err(|error| storage_error("append to the metadata log", error))
-    }
-
-    fn append_replicated(&mut self, batches: Bytes, now_ms: i64) -> Result<(), ControllerError> {
-        for batch in BatchIter::new(&batches) {
+    fn append(&mut self, batches: &Bytes, now_ms: i64) -> Result<(), ControllerError> {
+        for batch in BatchIter::new(batches) {
             let batch = batch.map_err(|error| ControllerError::Corrupt(error.to_string()))?;
-            let bytes = batches.slice(batch.position..batch.position + batch.bytes.len());
+            let end = self.log()?.staged();
+            if batch.header.last_offset() < end {
+                continue;
+            }
+            self.expect_end(end, batch.header.base_offset)?;
+            let bytes = batches.slice_ref(batch.bytes);
             let checked = CheckedBatch { bytes, header: batch.header, unfinished: None };
-            self.log
+            self.log()?
                 .stage_replicated(checked, Timestamp(now_ms))
                 .map_err(|error| storage_error("append to the metadata log", error))?;
         }
         self.drive()
     }
 
-    fn truncate(&mut self, end: Offset) -> Result<(), ControllerError> {
-        self.settle()?;
-        self.log.truncate_to(end);
-        self.drive()
-    }
-
-    fn write(&mut self) -> Result<(), ControllerError> {
-        self.drive()
-    }
-
-    fn flush(&mut self) -> Result<(), ControllerError> {
-        self.log.request_sync();
-        self.drive()
-    }
-
-    fn flushed(&mut self) -> Result<Offset, ControllerError> {
-        if let Some(result) = self.syncer.as_mut().and_then(Syncer::ended) {
-            self.synced(result)?;
+    fn truncate(&mut self, end: LogEnd) -> Result<(), ControllerError> {
+        self.durable.lower(end)?;
+        let log = self.log()?;
+        // A failed attempt may have removed every segment.
+        if log.size_bytes() == 0 {
+            return self.reset(end);
         }
-        let flushed = self.log.flushed();
-        self.log.advance_high_watermark(flushed);
-        Ok(flushed)
+        log.truncate_to(end.offset);
+        self.drive()
     }
 
-    fn sync_apart(&mut self, wake: Wake) {
-        self.syncer = Some(Syncer::new(wake));
+    fn flush(&mut self, end: LogEnd) -> Result<(), ControllerError> {
+        let flushed = self.sync()?;
+        self.expect_end(flushed, end.offset)?;
+        self.durable.advance(end)
     }
 
     fn trim(&mut self, start: Offset, now_ms: i64) -> Result<(), ControllerError> {
-        self.log.advance_log_start(start);
-        self.log.start_retention(Timestamp(now_ms));
+        self.sync()?;
+        let log = self.log()?;
+        log.advance_log_start(start);
+        log.start_retention(Timestamp(now_ms));
         self.drive()
     }
 
-    fn reset(&mut self, start: Offset) -> Result<(), ControllerError> {
-        self.settle()?;
-        self.log.truncate_fully_and_start_at(start);
+    fn reset(&mut self, start: LogEnd) -> Result<(), ControllerError> {
+        self.durable.lower(start)?;
+        self.log()?.truncate_fully_and_start_at(start.offset);
         self.drive()
     }
 
     fn tick(&mut self, now_ms: i64) -> Result<(), ControllerError> {
-        self.log.tick(Timestamp(now_ms));
+        self.log()?.tick(Timestamp(now_ms));
         self.drive()
     }
 
-    fn close(mut self: Box<Self>) -> Result<(), ControllerError> {
-        self.flush()?;
-        self.settle()?;
-        let closed = self.log.close().run();
-        tracing::debug!(?closed, "metadata log closed");
-        Ok(())
+    fn close(&mut self) -> Result<(), ControllerError> {
+        self.drive()?;
+        self.take_log()?.close().run().into_result().map_err(directory_error)
     }
 }
 

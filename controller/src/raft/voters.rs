@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol_compat::batch::{BatchIter, BatchRef};
+use protocol_compat::batch::BatchRef;
 use protocol_compat::ids::{BrokerId, DirectoryId, Offset};
 
 use super::batch::{self, Content};
-use super::log_port::LogPort;
 use super::quorum_store::QuorumState;
 use super::snapshot::{SnapshotContent, SnapshotId};
 use crate::bootstrap::METADATA_DIR;
@@ -113,27 +112,6 @@ pub(super) fn control_records(
         Content::Control(records) => Ok(Some(records)),
         Content::Data(_) => Ok(None),
     }
-}
-
-/// Looks through the log for what its control records say; how many bytes it has.
-pub(super) fn scan(
-    log: &mut dyn LogPort,
-    mut from: Offset,
-    said: &mut History,
-) -> Result<u64, ControllerError> {
-    let mut size = 0;
-    while from < log.end() {
-        let bytes = super::node::read(log, from)?;
-        size += bytes.len() as u64;
-        for raw in BatchIter::new(&bytes) {
-            let raw = raw.map_err(|error| ControllerError::Corrupt(error.to_string()))?;
-            if let Some(records) = control_records(&raw)? {
-                said.hear(raw.header.base_offset, records);
-            }
-            from = raw.header.next_offset();
-        }
-    }
-    Ok(size)
 }
 
 /// Who votes where the log does not say it. Refuses a quorum that this node cannot be part of as it is set.

@@ -6,13 +6,15 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, LeaderEpoch};
 
 use super::messages::{Reply, Request, RequestId, Standing, Token, Vote};
-use super::{Action, Out, Quorum, Role};
+use super::{Action, Out, Quorum, Role, Status};
 
 /// What the voters have said in one round.
 #[derive(Debug)]
 pub(super) struct Votes {
     round: RequestId,
-    /// `None`: it cannot be reached.
+    /// The time allowed for a voter to sync its vote.
+    pub(super) sync_ms: u64,
+    /// `None`: it cannot be reached, or it responded with an error.
     said: BTreeMap<BrokerId, Option<bool>>,
 }
 
@@ -37,13 +39,23 @@ impl Quorum {
             return self.reply(token, Reply::Refused(ErrorCode::InvalidRequest), out);
         }
         self.learn(now, Standing { epoch: vote.epoch, leader: None }, out);
+        if self.abstains(&vote) {
+            // The survey of another recovering voter must not count this node as intact.
+            let reply = match vote.last.offset.0 {
+                0 => Reply::Refused(ErrorCode::ReplicaNotAvailable),
+                _ => Reply::Vote { is_granted: false },
+            };
+            return self.reply(token, reply, out);
+        }
         let has_all = vote.last >= self.log.last();
         let is_granted = if vote.is_pre_vote {
             has_all
                 && match &self.role {
                     Role::Leader(_) => false,
                     // Its leader lives.
-                    Role::Follower(follower) => !follower.has_fetched,
+                    Role::Follower(follower) => {
+                        !follower.has_fetched || now >= follower.heard_at + self.timeouts.fetch_ms
+                    }
                     Role::Unattached { .. } | Role::Prospective { .. } | Role::Candidate { .. } => {
                         true
                     }
@@ -53,14 +65,42 @@ impl Quorum {
         };
         if is_granted && !vote.is_pre_vote && self.voted.is_none() {
             self.voted = Some(vote.candidate);
+            if self.status == Status::New {
+                self.status = Status::Voting;
+            }
             self.store(out);
             self.wait_for_leader(now);
         }
         self.reply(token, Reply::Vote { is_granted }, out);
     }
 
+    /// Ends a round of votes, or the wait for a leader.
+    pub(super) fn time_out(&mut self, now: u64, out: &mut Out) {
+        match &self.role {
+            // A node with an empty log has waited long enough for the remaining voters.
+            Role::Prospective { votes, .. }
+                if self.granted(votes).len() >= self.majority() && !self.is_vetoed(votes) =>
+            {
+                self.stand(now, out)
+            }
+            _ => self.look_for_leader(now, out),
+        }
+    }
+
+    fn granted(&self, votes: &Votes) -> Vec<BrokerId> {
+        votes.granted().filter(|id| self.voters.contains_key(id)).collect()
+    }
+
+    /// Voters with empty logs must not outvote a reachable voter that has records.
+    fn is_vetoed(&self, votes: &Votes) -> bool {
+        self.log.last().offset.0 == 0 && votes.said.values().any(|vote| *vote == Some(false))
+    }
+
     /// Asks the others whether they would elect this node, if it can be elected; else who leads.
     pub(super) fn look_for_leader(&mut self, now: u64, out: &mut Out) {
+        if !self.may_stand() {
+            return self.ask_for_leader(now, out);
+        }
         // One that has taken itself out is needed until that is committed: it may be the only one that has everything.
         let is_needed = self.may_vote && self.voters_at >= self.high_watermark;
         // Or its log has only the beginning, where the voters were others.
@@ -78,6 +118,9 @@ impl Quorum {
             return out.push(Action::Halt("the quorum's epoch is at its end".to_owned()));
         };
         (self.epoch, self.leader, self.voted) = (LeaderEpoch(epoch), None, Some(self.me));
+        if self.status == Status::New {
+            self.status = Status::Voting;
+        }
         self.store(out);
         let votes = self.ask_for_votes(false, out);
         self.role = Role::Candidate { votes, until: self.end_of_round(now) };
@@ -96,7 +139,11 @@ impl Quorum {
             let vote = Vote { candidate, epoch, last, voter: *voter, is_pre_vote };
             Action::Send { id: round, to: *to, request: Request::Vote(vote) }
         }));
-        Votes { round, said: BTreeMap::from([(self.me.id, Some(self.is_voter(self.me)))]) }
+        Votes {
+            round,
+            sync_ms: 0,
+            said: BTreeMap::from([(self.me.id, Some(self.is_voter(self.me)))]),
+        }
     }
 
     pub(super) fn take_vote(
@@ -120,19 +167,24 @@ impl Quorum {
             return;
         };
         let voters = &self.voters;
-        let granted: Vec<_> = votes.granted().filter(|id| voters.contains_key(id)).collect();
+        let granted = self.granted(votes);
         let open = voters.keys().filter(|id| !votes.said.contains_key(id)).count();
         let can_win = granted.len() + open >= self.majority();
         if granted.len() >= self.majority() {
-            let is_candidate = matches!(self.role, Role::Candidate { .. });
-            return if is_candidate { self.lead(now, granted, out) } else { self.stand(now, out) };
+            if matches!(self.role, Role::Candidate { .. }) {
+                return self.lead(now, granted, out);
+            }
+            let awaits_veto = open > 0 && self.log.last().offset.0 == 0;
+            if !awaits_veto && !self.is_vetoed(votes) {
+                return self.stand(now, out);
+            }
         }
         if can_win && open > 0 {
             // The leader is silent, and another has said no: it hears the leader still, or thinks so for a moment, or stands itself. Asking
             // again soon costs little; but those who are far away need time to answer.
             if granted.len() + open < voters.len() {
                 let soon = (self.timeouts.election_ms / 8) << self.fruitless.min(3);
-                let again = now + soon + self.chance(soon);
+                let again = now + votes.sync_ms + soon + self.chance(soon);
                 if let Role::Prospective { until, .. } | Role::Candidate { until, .. } =
                     &mut self.role
                     && again < *until

@@ -75,6 +75,15 @@ impl LogEnds {
         known.copied().unwrap_or(self.begin)
     }
 
+    /// The end of the records before `offset`; that of an empty log if only a snapshot has them.
+    pub(crate) fn prefix(&self, offset: Offset) -> LogEnd {
+        if offset < self.begin.offset {
+            return LogEnd::default();
+        }
+        let holder = [&self.begin].into_iter().chain(&self.ends).find(|end| end.offset >= offset);
+        holder.map_or_else(|| self.last(), |end| LogEnd { epoch: end.epoch, offset })
+    }
+
     /// What a replica is to hear whose log ends so.
     pub(crate) fn judge(&self, its: LogEnd) -> Verdict {
         let begin = self.begin;

@@ -7,6 +7,10 @@ use super::{Action, LogEnds, Out, Quorum, Role, Timeouts};
 
 /// Tries that find nobody before the leader counts as gone. The first may be a connection that was only cut.
 const MISSES_MAX: u32 = 2;
+/// The most unsynced records that an observer accepts. This bounds memory when its disk hangs.
+const OBSERVER_UNSYNCED_MAX: i64 = 100_000;
+/// The number of keep-alive fetches during one sync, four per fetch timeout.
+const KEEP_ALIVES_MAX: u32 = 40;
 
 #[derive(Debug)]
 pub(super) struct Follower {
@@ -15,7 +19,7 @@ pub(super) struct Follower {
     pub(super) has_fetched: bool,
     /// Whether it has all that was committed when the leader spoke last.
     pub(super) has_all: bool,
-    heard_at: u64,
+    pub(super) heard_at: u64,
     asking: Asking,
     misses: u32,
 }
@@ -27,7 +31,8 @@ enum Asking {
     /// Waits for an answer.
     For(RequestId),
     /// Waits for its own disk: a request is its word for all before.
-    Synced,
+    /// Meanwhile the follower fetches at its durable end, so that the leader keeps its majority.
+    Synced { keep_alive_at: u64, sent: u32 },
 }
 
 impl Follower {
@@ -36,13 +41,16 @@ impl Follower {
         match self.asking {
             Asking::At(at) => at.min(silence),
             Asking::For(_) => silence,
-            Asking::Synced => u64::MAX,
+            Asking::Synced { keep_alive_at, .. } => keep_alive_at,
         }
     }
 }
 
 impl Quorum {
     pub(super) fn follow(&mut self, now: u64, leader: BrokerId, out: &mut Out) {
+        if self.survey.is_some() {
+            return;
+        }
         self.fruitless = 0;
         self.role = Role::Follower(Follower {
             leader,
@@ -56,8 +64,18 @@ impl Quorum {
     }
 
     pub(super) fn tick_follower(&mut self, now: u64, out: &mut Out) {
-        let Role::Follower(follower) = &self.role else { return };
-        if follower.asking == Asking::Synced {
+        let Role::Follower(follower) = &mut self.role else { return };
+        let leader = follower.leader;
+        if let Asking::Synced { keep_alive_at, sent } = &mut follower.asking {
+            if now >= *keep_alive_at {
+                *sent += 1;
+                *keep_alive_at = if *sent < KEEP_ALIVES_MAX {
+                    now + self.timeouts.fetch_ms / 4
+                } else {
+                    u64::MAX
+                };
+                self.send_fetch(leader, self.log.prefix(self.flushed), out);
+            }
             return;
         }
         if now >= follower.heard_at + self.timeouts.fetch_ms {
@@ -67,40 +85,46 @@ impl Quorum {
         if let Asking::At(at) = follower.asking
             && now >= at
         {
-            self.ask(follower.leader, out);
+            self.ask(now, leader, out);
         }
     }
 
-    fn ask(&mut self, leader: BrokerId, out: &mut Out) {
-        if self.may_vote
-            && self.flushed < self.log.last().offset
+    fn ask(&mut self, now: u64, leader: BrokerId, out: &mut Out) {
+        let unsynced_max = if self.may_vote { 0 } else { OBSERVER_UNSYNCED_MAX };
+        if self.log.last().offset.0 - self.flushed.0 > unsynced_max
             && let Role::Follower(follower) = &mut self.role
         {
-            follower.asking = Asking::Synced;
+            let keep_alive_at = now + self.timeouts.fetch_ms / 16;
+            follower.asking = Asking::Synced { keep_alive_at, sent: 0 };
             return out.push(Action::Sync);
         }
+        let id = self.send_fetch(leader, self.log.last(), out);
+        self.wait_for(id);
+    }
+
+    fn send_fetch(&mut self, leader: BrokerId, end: LogEnd, out: &mut Out) -> RequestId {
         let id = self.new_id();
         let fetch = Fetch {
             replica: self.me,
             epoch: self.epoch,
-            end: self.log.last(),
+            end,
             high_watermark: self.high_watermark,
             wait_ms: self.timeouts.fetch_ms / 4,
         };
         out.push(Action::Send { id, to: leader, request: Request::Fetch(fetch) });
-        self.wait_for(id);
+        id
     }
 
     /// Goes on once all that it has is on its disk.
     pub(super) fn ask_after_sync(&mut self, now: u64, out: &mut Out) {
         if let Role::Follower(follower) = &mut self.role
-            && follower.asking == Asking::Synced
+            && matches!(follower.asking, Asking::Synced { .. })
             && self.flushed >= self.log.last().offset
         {
             // The leader was not silent meanwhile.
             follower.heard_at = now;
             let leader = follower.leader;
-            self.ask(leader, out);
+            self.ask(now, leader, out);
         }
     }
 
@@ -117,7 +141,7 @@ impl Quorum {
         let count = u64::try_from(known.len()).unwrap_or(0);
         if count > 0 {
             let at = usize::try_from(self.chance(count - 1)).unwrap_or(0);
-            self.ask(known[at], out);
+            self.send_fetch(known[at], self.log.prefix(self.flushed), out);
         }
         self.role = Role::Unattached { until: now + self.timeouts.retry_ms * 5 };
     }
@@ -143,6 +167,10 @@ impl Quorum {
     pub(super) fn take_fetched(&mut self, now: u64, id: RequestId, answer: Answer, out: &mut Out) {
         let Role::Follower(follower) = &mut self.role else { return };
         if follower.asking != Asking::For(id) {
+            let is_keep_alive = matches!(follower.asking, Asking::Synced { .. });
+            if is_keep_alive && !matches!(answer, Answer::Refused(_)) {
+                follower.heard_at = now;
+            }
             return;
         }
         let leader = follower.leader;
@@ -164,7 +192,7 @@ impl Quorum {
             Answer::Diverging(end) => self.cut(self.log.cut_at(end), out),
             Answer::Snapshot(snapshot) => return self.ask_for_piece(leader, snapshot, 0, out),
             Answer::Piece { snapshot, size, position, bytes } => {
-                let next = position + u64::try_from(bytes.len()).unwrap_or(0);
+                let next = position.saturating_add(bytes.len() as u64);
                 let is_last = next >= size;
                 out.push(Action::Keep { snapshot, position, bytes, is_last });
                 if !is_last {
@@ -172,12 +200,12 @@ impl Quorum {
                 }
                 // The shell tells what it has.
                 self.log = LogEnds::new(snapshot, Vec::new(), Some(snapshot));
-                self.flushed = snapshot.offset;
+                self.flushed = Offset(0);
                 self.commit(snapshot.offset, out);
             }
             Answer::Refused(_) | Answer::Vote { .. } | Answer::Heard => {}
         }
-        self.ask(leader, out);
+        self.ask(now, leader, out);
     }
 
     fn ask_for_piece(&mut self, leader: BrokerId, snapshot: LogEnd, position: u64, out: &mut Out) {

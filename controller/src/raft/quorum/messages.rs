@@ -187,6 +187,11 @@ impl Batches {
                 let what = format!("the checksum at offset {} is wrong", batch.header.base_offset);
                 return Err(BatchError::new(ErrorCode::CorruptMessage, what));
             }
+            // The checksum does not cover the base offset.
+            if ends.last().is_some_and(|end: &LogEnd| end.offset != batch.header.base_offset) {
+                let what = format!("offset {} is out of sequence", batch.header.base_offset);
+                return Err(BatchError::new(ErrorCode::CorruptMessage, what));
+            }
             base = base.or(Some(batch.header.base_offset));
             let epoch = batch.header.partition_leader_epoch;
             ends.push(LogEnd { epoch, offset: batch.header.next_offset() });

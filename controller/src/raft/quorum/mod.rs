@@ -8,15 +8,16 @@
 //!       └──── a newer epoch ─────── Follower ──┘             └─► again     └─► Unattached
 //! ```
 //!
-//! Nodes without a vote are followers all their life, or look for a leader. The shell carries out the actions in their order, each
-//! to its end: what is stored, appended and flushed is on the disk before the next message leaves. It holds the log; this holds
-//! where its epochs end.
+//! Nodes without a vote are followers all their life, or look for a leader. The shell carries out the actions in their order:
+//! a stored epoch or vote is on the disk before the next message leaves. The shell holds the log;
+//! this holds where its epochs end.
 
 mod election;
 mod ends;
 mod follower;
 mod leader;
 pub(crate) mod messages;
+mod rejoin;
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset};
+use storage::mutation::Safeguard;
 
 use election::Votes;
 pub(crate) use ends::LogEnds;
@@ -34,6 +36,8 @@ use follower::Follower;
 use leader::Leader;
 pub(crate) use leader::Progress;
 use messages::{Answer, LogEnd, Replica, Reply, Request, RequestId, Standing, Token};
+pub(crate) use rejoin::Status;
+use rejoin::Survey;
 
 use crate::peers::Heard;
 
@@ -67,6 +71,8 @@ pub(crate) enum Event {
     Appended(Offset),
     /// The log is on its disk, as far as this.
     Flushed(Offset),
+    /// Outgoing messages waited this long for [`Action::Store`].
+    Stored { took_ms: u64 },
     /// The last voter set of the log, and where it stands.
     Voters { offset: Offset, voters: BTreeMap<BrokerId, Option<DirectoryId>> },
     /// There is another snapshot, and the log begins there.
@@ -83,6 +89,7 @@ pub(crate) enum Action {
         epoch: LeaderEpoch,
         leader: Option<BrokerId>,
         voted: Option<Replica>,
+        status: Status,
     },
     Send {
         id: RequestId,
@@ -158,6 +165,9 @@ pub(crate) struct Start {
     pub(crate) epoch: LeaderEpoch,
     pub(crate) leader: Option<BrokerId>,
     pub(crate) voted: Option<Replica>,
+    pub(crate) status: Status,
+    /// The voters at the time of a loss. A truncated log may name an older set.
+    pub(crate) former_voters: Vec<BrokerId>,
     /// What a snapshot holds is committed.
     pub(crate) high_watermark: Offset,
 }
@@ -183,6 +193,9 @@ pub(crate) struct Quorum {
     voted: Option<Replica>,
     high_watermark: Offset,
     role: Role,
+    status: Status,
+    former_voters: Vec<BrokerId>,
+    survey: Option<Survey>,
     requests: u64,
     /// Elections without a leader since the last one.
     fruitless: u32,
@@ -207,10 +220,20 @@ impl Quorum {
             voted: start.voted,
             high_watermark: start.high_watermark,
             role: Role::Unattached { until: now },
+            status: Status::Voting,
+            former_voters: start.former_voters,
+            survey: None,
             requests: 0,
             fruitless: 0,
             was_silent: false,
         };
+        match start.status {
+            _ if !node.may_vote || Safeguard::EmptyVoter.is_disabled() => {}
+            Status::Recovering => node.begin_recovery(now),
+            Status::New if node.is_voter(node.me) => node.status = Status::New,
+            // A node that joins with a new directory id has never been part of a majority.
+            Status::New | Status::Voting => {}
+        }
         match node.leader.filter(|leader| *leader != node.me.id) {
             Some(leader) => node.follow(now, leader, out),
             // Nobody knows yet who is there: asking costs nothing.
@@ -221,6 +244,9 @@ impl Quorum {
 
     /// Feeds one event. Never blocks, never panics on what a peer says.
     pub(crate) fn handle(&mut self, now: u64, event: Event, out: &mut Out) {
+        if let Event::Heard(heard) = &event {
+            self.detect_existing_cluster(now, heard, out);
+        }
         match event {
             Event::Tick => self.tick(now, out),
             Event::Heard(Heard::Asked { token, request }) => self.asked(now, token, request, out),
@@ -228,7 +254,8 @@ impl Quorum {
                 self.learn(now, standing, out);
                 if let (Role::Unattached { .. }, Some(leader)) = (&self.role, standing.leader)
                     && standing.epoch == self.epoch
-                    && !self.is_voter(self.me)
+                    && leader != self.me.id
+                    && (!self.is_voter(self.me) || self.status == Status::Recovering)
                 {
                     self.follow(now, leader, out);
                 }
@@ -249,13 +276,33 @@ impl Quorum {
                 self.seat_replicas();
                 self.advance(out);
             }
-            Event::Snapshots { begin, newest } => self.log.set_snapshot(begin, newest),
+            Event::Snapshots { begin, newest } => return self.log.set_snapshot(begin, newest),
             Event::Resign => self.resign(now, out),
+            Event::Stored { took_ms } => self.extend_timeouts(now, took_ms),
+        }
+        self.finish_recovery(out);
+    }
+
+    /// Keeps slow disks from timing out every election: the other side has to sync a vote, too.
+    fn extend_timeouts(&mut self, now: u64, took_ms: u64) {
+        match &mut self.role {
+            Role::Candidate { until, votes } => {
+                votes.sync_ms = (2 * took_ms).min(10 * self.timeouts.election_ms);
+                *until += took_ms + votes.sync_ms;
+            }
+            Role::Unattached { until } | Role::Prospective { until, .. } => {
+                *until = until.saturating_add(took_ms)
+            }
+            Role::Follower(follower) => follower.heard_at = now,
+            Role::Leader(_) => {}
         }
     }
 
     /// When `handle(Tick)` must be called next.
     pub(crate) fn next_deadline(&self) -> u64 {
+        if let Some(survey) = &self.survey {
+            return survey.next_round_at;
+        }
         match &self.role {
             Role::Unattached { until }
             | Role::Prospective { until, .. }
@@ -266,12 +313,15 @@ impl Quorum {
     }
 
     fn tick(&mut self, now: u64, out: &mut Out) {
+        if self.survey.is_some() {
+            return self.tick_survey(now, out);
+        }
         match &self.role {
             Role::Unattached { until }
             | Role::Prospective { until, .. }
             | Role::Candidate { until, .. } => {
                 if now >= *until {
-                    self.look_for_leader(now, out);
+                    self.time_out(now, out);
                 }
             }
             Role::Leader(_) => self.tick_leader(now, out),
@@ -361,7 +411,12 @@ impl Quorum {
     fn store(&self, out: &mut Out) {
         // Who leads has voted for itself.
         let voted = self.voted.filter(|_| self.leader != Some(self.me.id));
-        out.push(Action::Store { epoch: self.epoch, leader: self.leader, voted });
+        out.push(Action::Store {
+            epoch: self.epoch,
+            leader: self.leader,
+            voted,
+            status: self.status,
+        });
     }
 
     fn reply(&self, token: Token, reply: Reply, out: &mut Out) {
@@ -451,11 +506,14 @@ impl Quorum {
 
     fn answered(&mut self, now: u64, id: RequestId, from: BrokerId, answer: Answer, out: &mut Out) {
         match answer {
+            Answer::Vote { is_granted: false } if self.survey.is_some() => {
+                self.count_survey(now, id, from, out)
+            }
             Answer::Vote { is_granted } => self.take_vote(now, id, from, Some(is_granted), out),
             Answer::Heard => {}
             // It is another node than is meant, or in another epoch.
             Answer::Refused(_) if !matches!(self.role, Role::Follower(_)) => {
-                self.take_vote(now, id, from, Some(false), out);
+                self.take_vote(now, id, from, None, out);
             }
             answer => self.take_fetched(now, id, answer, out),
         }

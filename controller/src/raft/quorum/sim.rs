@@ -68,6 +68,8 @@ pub(super) enum Planted {
     CommitsEarly,
     /// A node with a new disk votes as if it knew what it has promised.
     VotesAnew,
+    /// A voter that lost data votes at once.
+    HidesLoss,
     /// Voters change before those before them are committed.
     ChangesTwice,
     /// A leader commits what others have written before anything of its own.
@@ -88,6 +90,9 @@ struct Node {
     /// What is before is only in a snapshot.
     start: usize,
     stored: (LeaderEpoch, Option<BrokerId>, Option<Replica>),
+    status: Status,
+    /// The voters when it last lost data.
+    former_voters: Vec<BrokerId>,
     piece: Vec<u8>,
     committed: usize,
     leads: bool,
@@ -221,6 +226,8 @@ impl Sim {
             let stored = (LeaderEpoch(0), None, None);
             let node = Node {
                 quorum: None,
+                status: Status::New,
+                former_voters: fixed.keys().copied().collect(),
                 directory,
                 fixed,
                 log: Vec::new(),
@@ -260,10 +267,12 @@ impl Sim {
             may_vote,
             voters,
             voters_at,
-            known: node.fixed.keys().copied().collect(),
+            known: node.fixed.keys().chain(&node.former_voters).copied().collect(),
             epoch,
             leader,
             voted,
+            status: node.status,
+            former_voters: node.former_voters.clone(),
             high_watermark: offset(node.start),
         };
         let mut out = Vec::new();
@@ -313,7 +322,8 @@ impl Sim {
             let planted = self.planted;
             let node = self.nodes.get_mut(&id).expect("a node");
             match action {
-                Action::Store { epoch, leader, voted } => {
+                Action::Store { epoch, leader, voted, status } => {
+                    node.status = status;
                     let voted = if planted == Planted::ForgetsVotes { None } else { voted };
                     node.stored = (epoch, leader, voted);
                 }
@@ -399,6 +409,13 @@ impl Sim {
         if !may_change && self.planted != Planted::ChangesTwice {
             return;
         }
+        // An operator changes the voters only while none of them recovers.
+        let is_behind = |node: &Node| {
+            node.quorum.as_ref().map_or(node.status, Quorum::status) != Status::Voting
+        };
+        if self.nodes.values().any(is_behind) {
+            return;
+        }
         let mut voters = self.nodes[&id].voters(&self.sets).1;
         let lost = voters.iter().find(|(id, voter)| !self.nodes[id].is(**voter));
         let other = lost.map(|(id, _)| *id).unwrap_or_else(|| self.any());
@@ -418,7 +435,9 @@ impl Sim {
             .nodes
             .values()
             .all(|node| node.voters(&self.sets) == voters && offset(node.committed) > voters.0);
-        let has_all = |(id, voter): (&BrokerId, &Option<DirectoryId>)| self.nodes[id].is(*voter);
+        let has_all = |(id, voter): (&BrokerId, &Option<DirectoryId>)| {
+            self.nodes[id].is(*voter) && self.nodes[id].status == Status::Voting
+        };
         if !agree || voters.1.len() < 3 || !voters.1.iter().all(has_all) {
             return;
         }
@@ -434,6 +453,44 @@ impl Sim {
         (node.synced, node.start, node.committed) = (0, 0, 0);
         node.stored = (LeaderEpoch(0), None, None);
         node.log.clear();
+        node.status = Status::New;
+        self.start(id);
+    }
+
+    /// A node keeps its identity but loses its whole disk, the end of its log, or its vote. A
+    /// majority stays intact, and each of them has a record.
+    fn lose_data(&mut self, id: BrokerId) {
+        let (set_at, voters) = self.nodes[&id].voters(&self.sets);
+        let agree = self.nodes.values().all(|node| {
+            node.voters(&self.sets) == (set_at, voters.clone()) && offset(node.committed) > set_at
+        });
+        let intact = voters.iter().filter(|(other, directory)| {
+            let node = &self.nodes[other];
+            **other != id
+                && node.is(**directory)
+                && node.status == Status::Voting
+                && node.committed > 0
+        });
+        if !agree || intact.count() < if voters.len() == 2 { 1 } else { voters.len() / 2 + 1 } {
+            return;
+        }
+        self.crash(id);
+        self.mail.retain(|sent| sent.from != id && sent.to != id);
+        let (kind, cut) = (self.chance(3), usize::try_from(self.chance(20)).expect("small"));
+        let node = self.nodes.get_mut(&id).expect("a node");
+        (node.status, node.former_voters) = (Status::Recovering, voters.into_keys().collect());
+        match kind {
+            0 if !self.is_dynamic => {
+                (node.status, node.start, node.log) = (Status::New, 0, Vec::new());
+                node.stored = (LeaderEpoch(0), None, None);
+            }
+            1 => node.stored = (node.ends().last().epoch, None, None),
+            _ => node.log.truncate(node.log.len().saturating_sub(cut).max(node.start)),
+        }
+        node.synced = node.log.len();
+        if self.planted == Planted::HidesLoss {
+            node.status = Status::Voting;
+        }
         self.start(id);
     }
 
@@ -491,7 +548,9 @@ impl Sim {
             let has = |(id, voter): &(&BrokerId, &Option<DirectoryId>)| {
                 let node = &self.nodes[id];
                 // A disk that is lost may have had it.
-                !node.is(**voter) || node.synced >= all.len() && node.log.starts_with(&all)
+                !node.is(**voter)
+                    || node.status != Status::Voting
+                    || node.synced >= all.len() && node.log.starts_with(&all)
             };
             let count = voters.iter().filter(has).count();
             assert!(
@@ -606,6 +665,7 @@ impl Sim {
             11..=12 if self.is_dynamic && self.nodes[&one].leads => self.change_voters(one),
             13 if self.is_dynamic => self.replace_disk(one),
             14..=28 if self.nodes[&one].leads => self.write(one),
+            29 if self.seed.is_multiple_of(3) => self.lose_data(one),
             _ => {}
         }
     }
@@ -640,8 +700,14 @@ impl Sim {
         down.into_iter().for_each(|id| self.start(id));
         let (healed, before) = (self.now, self.committed.len());
         let mut written = false;
-        while !written || self.nodes.values().any(|node| node.committed <= before) {
-            assert!(self.now < healed + 30_000, "seed {}: nothing new is committed", self.seed);
+        while !written
+            || self.nodes.values().any(|node| {
+                node.committed <= before
+                    || node.quorum.as_ref().map(Quorum::status) != Some(Status::Voting)
+            })
+        {
+            let machines = || self.nodes.values().map(|node| &node.quorum).collect::<Vec<_>>();
+            assert!(self.now < healed + 30_000, "nothing new is committed: {:?}", machines());
             self.step();
             let leader = self.nodes.iter().find(|(_, node)| node.leads).map(|(id, _)| *id);
             if let Some(leader) = leader.filter(|_| self.chance(10) == 0) {

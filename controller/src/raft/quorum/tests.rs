@@ -47,6 +47,8 @@ fn start() -> Start {
         epoch: LeaderEpoch(0),
         leader: None,
         voted: None,
+        status: Status::Voting,
+        former_voters: (1..=3).map(BrokerId).collect(),
         high_watermark: Offset(0),
     }
 }
@@ -62,6 +64,8 @@ fn leader_of(start: Start) -> Quorum {
     let end = Offset(start.log.last().offset.0 + 1);
     let mut node = Quorum::new(0, start, &mut out);
     for round in [1, 2] {
+        let down = Heard::Unreachable { id: RequestId(round), to: BrokerId(3) };
+        node.handle(0, Event::Heard(down), &mut out);
         let standing = Standing { epoch: node.epoch(), leader: None };
         let answer = Answer::Vote { is_granted: true };
         let vote = Heard::Answered { id: RequestId(round), from: BrokerId(2), standing, answer };
@@ -149,6 +153,28 @@ fn what_earlier_leaders_wrote_is_committed_with_the_first_record_of_the_next() {
     assert_eq!([has(1, 1, 5), has(2, 2, 6)], [Offset(0), Offset(6)]);
 }
 
+/// Node 2 still leads epoch 1, although this node helped to elect node 3 before it lost its disk.
+#[test]
+fn a_recovering_voter_does_not_fetch_from_a_deposed_leader() {
+    let mut out = Vec::new();
+    let mut node = Quorum::new(0, Start { status: Status::New, ..start() }, &mut out);
+    let rejection = |id, epoch| {
+        let standing = Standing { epoch: LeaderEpoch(epoch), leader: Some(BrokerId(id)) };
+        let answer = Answer::Vote { is_granted: false };
+        Event::Heard(Heard::Answered { id: RequestId(1), from: BrokerId(id), standing, answer })
+    };
+    for now in (0..10_000).step_by(100) {
+        node.handle(now, rejection(2, 1), &mut out);
+        node.handle(now, Event::Tick, &mut out);
+    }
+    node.handle(10_000, rejection(3, 2), &mut out);
+    let fetched = out.iter().filter_map(|action| match action {
+        Action::Send { to, request: Request::Fetch(_), .. } => Some(to.0),
+        _ => None,
+    });
+    assert_eq!(fetched.collect::<Vec<_>>(), [3]);
+}
+
 #[test]
 fn quorums_agree_under_faults() {
     for seed in seeds() {
@@ -165,9 +191,10 @@ fn the_simulation_notices_what_is_wrong() {
         (Planted::KeepsItsEnd, 0),
         (Planted::CommitsEarly, 0),
         (Planted::VotesAnew, 0),
+        (Planted::HidesLoss, 0),
         (Planted::ChangesTwice, 0),
         // One of a few thousand shows it.
-        (Planted::CommitsForOthers, 5536),
+        (Planted::CommitsForOthers, 4552),
     ] {
         let is_found = |seed| {
             let run = AssertUnwindSafe(|| Sim::new(seed, planted).run(STEPS));

@@ -1,0 +1,100 @@
+//! Offline verification and repair of `__cluster_metadata-0`, for `kelda log`.
+//!
+//! The caller makes sure that no node uses the directory while it is repaired.
+
+use std::path::Path;
+
+use storage::disk::FileSystem;
+
+use crate::bootstrap::BOOTSTRAP_CHECKPOINT;
+use crate::error::{ControllerError, io_error};
+use crate::raft::quorum::Status;
+use crate::raft::recovery::Inspection;
+
+/// Returns one line for each problem in the directory.
+///
+/// # Errors
+/// A file cannot be read, or a snapshot holds an unknown record.
+pub fn verify(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>, ControllerError> {
+    Ok(problems(&Inspection::read(fs, dir)?))
+}
+
+fn problems(found: &Inspection) -> Vec<String> {
+    found.loss.clone().map_or_else(|| found.repairable.clone(), |loss| vec![loss])
+}
+
+/// Describes the repair of the directory and, with `apply`, carries it out. A sole voter then starts
+/// with the metadata that is left. A member of a cluster still catches up before it votes.
+///
+/// # Errors
+/// As for [`verify`], or no metadata would be left.
+pub fn repair(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    apply: bool,
+) -> Result<Vec<String>, ControllerError> {
+    let mut found = Inspection::read(fs, dir)?;
+    let mut steps = problems(&found);
+    if found.loss.is_some() {
+        let bootstrap = dir.with_file_name(BOOTSTRAP_CHECKPOINT);
+        if found.end.offset.0 == 0
+            && found.snapshot.is_none()
+            && !fs.exists(&bootstrap).map_err(io_error("read", &bootstrap))?
+        {
+            return Err(ControllerError::Refused(format!(
+                "{}. No metadata is left to keep. A member of a cluster recovers when it starts; a single node needs a backup of {}",
+                steps.join("; "),
+                dir.display()
+            )));
+        }
+        steps.push(format!(
+            "keep the metadata before offset {} and move the rest to *.damaged files. A single node loses all later changes, and renames the partitions of topics created later to *-stray",
+            found.end.offset
+        ));
+    } else if !steps.is_empty() {
+        steps.push("rebuild the damaged files; no record is lost".to_owned());
+    }
+    if apply && !steps.is_empty() {
+        if found.needs_recovery() {
+            (found.state.status, found.state.loss_accepted) = (Status::Recovering, true);
+        }
+        found.apply(fs)?;
+        if let Some(election) = found.state.election() {
+            crate::raft::quorum_store::QuorumStore::new(dir).store(fs, &election)?;
+        }
+    }
+    Ok(steps)
+}
+
+/// Lets a voter that lost data vote without catching up. This is the way out when a majority of the
+/// voters lost data, and it can lose committed metadata. Without `apply`, it only reports how much
+/// metadata the node has.
+///
+/// # Errors
+/// As for [`verify`].
+pub fn force_vote(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    apply: bool,
+) -> Result<Vec<String>, ControllerError> {
+    let mut found = Inspection::read(fs, dir)?;
+    let mut steps = problems(&found);
+    steps.push(format!(
+        "the valid metadata ends at epoch {}, offset {}",
+        found.end.epoch, found.end.offset
+    ));
+    for voter in &found.state.voters {
+        let (host, port) = voter.address.clone().unwrap_or_default();
+        steps.push(format!("voter {}@{host}:{port}:{}", voter.id, voter.directory));
+    }
+    if found.state.status == Status::Voting && !found.needs_recovery() {
+        steps.push("this node is intact and votes already".to_owned());
+        return Ok(steps);
+    }
+    steps.push("let this node vote. Metadata that no running voter has is lost".to_owned());
+    if apply {
+        found.state.status = Status::Voting;
+        found.apply(fs)?;
+    }
+    Ok(steps)
+}
