@@ -315,7 +315,7 @@ impl LogDir {
         let path = self.path.join(names::PAGE_CACHE);
         // Not synced: after a power loss it must not count anyway.
         let write = || {
-            if !self.in_cache && !self.was_clean {
+            if !self.in_cache && !self.was_clean && !self.checkpoints.partitions().is_empty() {
                 // The marker vouches for the recorded high watermarks, which recovery may have lowered.
                 self.checkpoints.write()?;
             }

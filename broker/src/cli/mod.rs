@@ -10,6 +10,7 @@ mod consume;
 mod format;
 mod group;
 mod health;
+mod log;
 mod new_node;
 mod produce;
 mod reader;
@@ -54,6 +55,8 @@ enum Command {
     Produce(produce::Produce),
     /// Print the records of a topic of any Kafka cluster.
     Consume(consume::Consume),
+    /// Dump, verify and repair the files of a log directory.
+    Log(log::Log),
     /// Load any Kafka broker and measure it.
     Bench(crate::bench::Bench),
     /// Ask a broker of this machine, by its admin port, whether it is ready.
@@ -150,6 +153,7 @@ pub fn main() -> ExitCode {
         Command::Txn(txn) => txn.run(),
         Command::Produce(produce) => produce.run(),
         Command::Consume(consume) => consume.run(),
+        Command::Log(log) => log.run(),
         Command::Bench(bench) => bench.run(),
         Command::Health(health) => health.run(),
         Command::Completions { shell } => {

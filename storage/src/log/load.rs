@@ -369,6 +369,10 @@ impl Loader<'_> {
 
     /// A segment that is complete and durable: only its index files are looked at.
     fn open_sealed(&mut self, segment: &mut Segment, earlier: &[Extent]) -> Result<(), LogError> {
+        if self.is_suspect(segment) {
+            // The damage may be in the cached copy only.
+            self.uncache(segment, 0)?;
+        }
         let starts_well = self.read_first(segment)?;
         let trusted = self.sealed_entry(segment)?;
         let entry = match trusted.filter(|_| starts_well && !self.is_suspect(segment)) {

@@ -152,7 +152,7 @@ impl Loader<'_> {
     /// When a sync fails, the kernel takes the pages that it could not write for clean: readers see them still, the next sync
     /// succeeds without them, and on ext4 it does so even where they are written again. The kernel tells the failure once,
     /// perhaps to a process that was killed before it could note it.
-    fn uncache(&self, segment: &Segment, position: u64) -> Result<(), LogError> {
+    pub(super) fn uncache(&self, segment: &Segment, position: u64) -> Result<(), LogError> {
         let uncache = || {
             let file = segment.files.open_log()?;
             // Only what is clean can be let go. Whether it arrived is seen by reading.

@@ -37,6 +37,7 @@ use self::storage::Storage;
 use self::topics::KafkaTopics;
 use super::client::{Client, name_of};
 use super::connect::brokers;
+use super::log::dump::DumpLog;
 use super::{CliError, say, time};
 use crate::core::reactor::wall_clock;
 
@@ -69,6 +70,7 @@ pub(super) fn run(called_as: &str, arguments: Vec<OsString>) -> Option<Result<()
             parse::<ConsoleProducer>(arguments).and_then(ConsoleProducer::run)
         }
         "kafka-consumer-groups" => parse::<ConsumerGroups>(arguments).and_then(ConsumerGroups::run),
+        "kafka-dump-log" => parse::<DumpLog>(arguments).and_then(DumpLog::run),
         "kafka-get-offsets" => parse::<GetOffsets>(arguments).and_then(GetOffsets::run),
         "kafka-metadata-quorum" => parse::<MetadataQuorum>(arguments).and_then(MetadataQuorum::run),
         "kafka-topics" => parse::<KafkaTopics>(arguments).and_then(KafkaTopics::run),
@@ -244,6 +246,7 @@ mod tests {
             ConsoleConsumer::command(),
             ConsoleProducer::command(),
             ConsumerGroups::command(),
+            DumpLog::command(),
             GetOffsets::command(),
             KafkaTopics::command(),
             MetadataQuorum::command(),
