@@ -84,16 +84,18 @@ fn delete(
         };
         core.partitions.mark_dirty(&core, &partition);
         loop {
-            let (own, followers) = {
+            let (own, is_replicated) = {
                 let replica = partition.replica.borrow();
                 if replica.is_offline() {
                     // Who closes it waits for this.
                     return Err(ErrorCode::NotLeaderOrFollower);
                 }
-                let followers = replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?.lowest_start();
-                (replica.log().durable_log_start(), followers)
+                let isr = replica.isr().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                // Below the minimum ISR, an eligible replica outside it may become the next leader.
+                let is_replicated = isr.members().len() >= partition.min_isr()
+                    && isr.lowest_start().is_none_or(|lowest| lowest >= start);
+                (replica.log().durable_log_start(), is_replicated)
             };
-            let is_replicated = followers.is_none_or(|lowest| lowest >= start);
             if is_replicated && own >= start {
                 return Ok(start.0);
             }
