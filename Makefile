@@ -5,8 +5,14 @@ CARGO ?= cargo
 ROUNDS ?= 200
 SEEDS ?= 10000
 TIME ?= 60
+SEED ?= 1
+EPISODES ?= compound
+# shellcheck runs on every shell script except these, which predate it.
+UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure launch run) \
+  integration/compat/kcat/run integration/compat/tools/run integration/kafka/kafka.sh
 
 .PHONY: run build test compat compat-kafka compat-docs verify fix bench bench-compaction sim kill-loop clean-loop power-loop fuzz commit-loop transaction-loop cluster-loop failover
+.PHONY: setup setup-faults setup-clients recreate-loop damage-matrix
 
 run:
 	$(CARGO) run --release --locked -p broker --bin kelda -- serve $(FILE)
@@ -31,10 +37,22 @@ compat-docs:
 	UPDATE_GOLDEN=1 integration/test.sh -p integration --test compat -- --skip the_page
 	UPDATE_GOLDEN=1 integration/test.sh -p integration --test compat -- the_page
 
+# Installs everything in advance. Each target also installs what it needs.
+setup:
+	integration/setup.sh lint faults clients downloads
+
+setup-faults setup-clients:
+	integration/setup.sh $(@:setup-%=%)
+
+kill-loop clean-loop power-loop commit-loop transaction-loop cluster-loop failover bench bench-compaction: setup-faults
+failover bench bench-compaction: setup-clients
+
 verify:
+	integration/setup.sh lint
+	git grep -lzE --untracked '^#!/.*\b(ba)?sh$$' -- $(UNLINTED:%=':!%') | xargs -0 shellcheck
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features integration/live,integration/kafka --locked -- -D warnings
-	if command -v cargo-deny > /dev/null; then $(CARGO) deny check bans licenses sources; fi
+	if command -v cargo-deny > /dev/null; then $(CARGO) deny check bans licenses sources; else echo "cargo-deny is not installed: skipped"; fi
 
 fix:
 	$(CARGO) fmt --all
@@ -83,9 +101,19 @@ commit-loop:
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 commits
 
 # Three brokers, broken ROUNDS times in every way that processes and, as root, networks break.
+# Each episode has several faults at once; EPISODES=cluster has one at a time, under full load.
 cluster-loop:
 	$(CARGO) build --release --locked -p broker --bin kelda
-	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 cluster
+	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) $(SEED) $(EPISODES)
+
+# Deletes and recreates a topic ROUNDS times on a broker with four cores.
+recreate-loop: ROUNDS = 1000
+recreate-loop:
+	KELDA_TEST_ROUNDS=$(ROUNDS) integration/test.sh --workspace --test durability -- --nocapture identity::recreating
+
+# Every kind of file, damaged in every way. CELLS=timeindex runs the cells whose names contain that text.
+damage-matrix:
+	KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) integration/test.sh --workspace --test durability -- --nocapture --test-threads 4 matrix::
 
 # How long a stock producer waits when a leader or the active controller of three nodes fails, as root; with PARTITIONS=100000 how long
 # the next controller and a broker's start take with so many; with PARTITIONS=10000 REAL=real how long three real nodes elect leaders.

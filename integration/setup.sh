@@ -1,0 +1,81 @@
+#!/usr/bin/env bash
+# Installs what the make targets need, unless it is already installed: setup.sh GROUP...
+#
+#   lint       system packages for `make verify`
+#   faults     system packages to start brokers and to inject disk and network faults
+#   clients    system packages for the stock clients, Apache Kafka and the test runner
+#   downloads  the stock clients and jars, into $KELDA_CACHE (default: ~/.cache/kelda)
+set -euo pipefail
+cd "$(dirname "$0")"
+PATH=$PATH:/usr/sbin:/sbin
+
+missing=()
+need() { command -v "$1" > /dev/null || missing+=("$2"); }
+
+install_missing() {
+  [ ${#missing[@]} -gt 0 ] || return 0
+  local apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qq)
+  [ "$EUID" -eq 0 ] || apt=(sudo "${apt[@]}")
+  if command -v apt-get > /dev/null && command -v "${apt[0]}" > /dev/null; then
+    echo "setup.sh: installing ${missing[*]}" >&2
+    if "${apt[@]}" update && "${apt[@]}" install -y "${missing[@]}" > /dev/null; then return; fi
+  fi
+  echo "setup.sh: cannot install system packages. Run this as root (or install your" >&2
+  echo "distribution's equivalents), then retry: apt-get install ${missing[*]}" >&2
+  exit 1
+}
+
+# Sequential, because Maven's local repository does not support concurrent writers.
+download_jars() {
+  local version folder
+  kafka/kafka.sh fetch
+  kafka/kafka.sh agent
+  for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
+  for folder in java tools; do compat/compat.sh --installed "$folder"; done
+  for folder in */pom.xml; do
+    [ "$folder" = kafka/pom.xml ] || ./java.sh "${folder%/*}" --version
+  done
+}
+
+download() {
+  local jars folder status=0
+  download_jars &
+  jars=$!
+  for folder in python node kcat go rust; do
+    compat/compat.sh --installed "$folder" || status=1
+  done
+  wait "$jars"
+  return "$status"
+}
+
+downloads=false
+for group in "$@"; do
+  case $group in
+    lint) need shellcheck shellcheck ;;
+    faults)
+      need setpriv util-linux
+      # Only root can use these; the tests that need them are skipped for other users.
+      if [ "$EUID" -eq 0 ]; then
+        need mkfs.ext4 e2fsprogs
+        need losetup mount
+        need ip iproute2
+        need iptables iptables
+      fi
+      ;;
+    clients)
+      need jq jq
+      need kcat kcat
+      need javac default-jdk-headless
+      need mvn maven
+      need go golang-go
+      need node nodejs
+      need npm npm
+      need g++ g++
+      python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+      ;;
+    downloads) downloads=true ;;
+    *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;
+  esac
+done
+install_missing
+if $downloads; then download > /dev/null; fi
