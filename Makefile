@@ -112,8 +112,9 @@ recreate-loop:
 	KELDA_TEST_ROUNDS=$(ROUNDS) integration/test.sh --workspace --test durability -- --nocapture identity::recreating
 
 # Every kind of file, damaged in every way. CELLS=timeindex runs the cells whose names contain that text.
-damage-matrix:
-	KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) integration/test.sh --workspace --test durability -- --nocapture --test-threads 4 matrix::
+damage-matrix: $(if $(KELDA_BIN),,build)
+	KELDA_BIN="$${KELDA_BIN:-$${CARGO_TARGET_DIR:-target}/release/kelda}" \
+	  KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) integration/test.sh --workspace --test durability -- --nocapture --test-threads 4 matrix::
 
 # How long a stock producer waits when a leader or the active controller of three nodes fails, as root; with PARTITIONS=100000 how long
 # the next controller and a broker's start take with so many; with PARTITIONS=10000 REAL=real how long three real nodes elect leaders.

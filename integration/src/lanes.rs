@@ -27,6 +27,8 @@ pub(crate) struct Target {
     pub(crate) leader: Arc<dyn Fn(i32) -> Option<String> + Send + Sync>,
     /// How long an answer may take before it is asked for again.
     pub(crate) patience: Duration,
+    /// The pause after each batch, with one batch in flight. `None` is full speed.
+    pub(crate) pace: Option<Duration>,
 }
 
 impl Target {
@@ -34,7 +36,7 @@ impl Target {
     pub(crate) fn at(address: &str, topic: &str) -> Self {
         let address = address.to_owned();
         let leader = Arc::new(move |_| Some(address.clone()));
-        Self { topic: topic.to_owned(), leader, patience: Duration::from_secs(30) }
+        Self { topic: topic.to_owned(), leader, patience: Duration::from_secs(30), pace: None }
     }
 
     fn connect(&self, partition: i32) -> Option<Client> {
@@ -104,8 +106,9 @@ pub(crate) fn drive(
         let Ok(id) = client.send(9, &request) else { return Ok((lane, events)) };
         sent.push_back(id);
     }
+    let in_flight = if target.pace.is_some() { 1 } else { IN_FLIGHT };
     loop {
-        while sent.len() < IN_FLIGHT && !stop.load(Ordering::Relaxed) {
+        while sent.len() < in_flight && !stop.load(Ordering::Relaxed) {
             let base = u64::from(lane.process) << 40;
             let values: Vec<u64> = (0..RECORDS).map(|n| base + lane.next_value + n).collect();
             lane.next_value += RECORDS;
@@ -143,6 +146,9 @@ pub(crate) fn drive(
             });
         }
         acked.fetch_add(1, Ordering::Relaxed);
+        if let Some(pace) = target.pace {
+            std::thread::sleep(pace);
+        }
     }
 }
 
@@ -176,15 +182,25 @@ pub(crate) fn read_everything(target: &Target, partitions: i32) -> Result<Vec<Ev
             let end = client.list_offset(7, topic, partition, -1).offset;
             let (batches, records) = client.read_all(topic, partition, 0);
             let position = batches.last().map_or(0, Header::next_offset);
-            let records = records
-                .into_iter()
-                .map(|record| {
-                    let text = String::from_utf8(record.value.context("a value")?)?;
-                    Ok((record.offset, text.parse()?))
-                })
-                .collect::<Result<_>>()?;
-            let partition = Partition::try_from(partition)?;
-            Ok(Event::Final { partition, start: 0, end, position, records })
+            final_event(partition, end, position, records)
         })
         .collect()
+}
+
+/// The event for a read of a whole partition that reached `position`.
+pub(crate) fn final_event(
+    partition: i32,
+    end: i64,
+    position: i64,
+    records: Vec<Record>,
+) -> Result<Event> {
+    let records = records
+        .into_iter()
+        .map(|record| {
+            let text = String::from_utf8(record.value.context("a value")?)?;
+            Ok((record.offset, text.parse()?))
+        })
+        .collect::<Result<_>>()?;
+    let partition = Partition::try_from(partition)?;
+    Ok(Event::Final { partition, start: 0, end, position, records })
 }

@@ -1,10 +1,16 @@
 //! A cluster under load is broken in each way once; `make cluster-loop` goes on with it.
 
-use integration::killcluster::run;
+use integration::killcluster::{compound, run};
 
 #[test]
 fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {
     let outcomes = run(12, 1, &[]).expect("the cluster comes back");
     assert_eq!(outcomes.verdicts, [], "{outcomes:?}");
     assert!(outcomes.acked > 0);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_under_several_faults_at_once() {
+    let summary = compound::run(5, 1).expect("no anomaly");
+    assert!(summary.records > 0, "{summary:?}");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use integration::harness::{Broker, Kind, LoopDisk, wait_for};
+use integration::harness::{Broker, Kind, LoopDisk, skip, wait_for};
 use integration::killloop::{Outcomes, run};
 use integration::wire::batch::Batch;
 use integration::wire::requests::topic_name;
@@ -178,7 +178,7 @@ impl TwoDisks {
 /// Every write and every sync of the disk fails from one moment on.
 fn failing(engine: &str) {
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let Some(two) = TwoDisks::start(64, engine) else { return };
     let mut client = two.broker.connect();
@@ -205,7 +205,7 @@ fn a_disk_that_fails_goes_offline_alone_without_the_ring() {
 #[test]
 fn a_full_disk_goes_offline_alone_and_keeps_what_was_acknowledged() {
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let Some(two) = TwoDisks::start(64, "auto") else { return };
     let ballast = two.disk.path().join("ballast");

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use integration::harness::{Broker, Kind, wait_for};
+use integration::harness::{Broker, Kind, skip, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{fetch_request, text, topic_name};
 use integration::wire::{Client, create_topic, create_topic_with, frame};
@@ -119,7 +119,7 @@ type Case<'a> = (&'static str, u32, Box<dyn Fn(u32) + 'a>);
 fn hostile_input_costs_good_clients_nothing_and_its_memory_comes_back() {
     // Apache Kafka allocates what a peer claims, and ends.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let broker = Broker::start(&[]);
     let address = &*broker.address();

@@ -1,8 +1,9 @@
-//! `killloop ROUNDS [SEED [power|clean|commits|cluster|cluster-transactions|transactions|stock-transactions]]`: kills a broker ROUNDS times under load and says whether anything
+//! `killloop ROUNDS [SEED [power|clean|commits|cluster|compound|cluster-transactions|transactions|stock-transactions]]`: kills a broker ROUNDS times under load and says whether anything
 //! acknowledged was lost; with `power` by cutting the power of its disk, which only root may do; with `clean` while it compacts logs;
 //! with `commits` while offsets are committed and groups rebalance. With `cluster` three brokers are broken in every way, ROUNDS times; with
 //! `cluster-transactions` while Kafka's own clients have transactions there. With `transactions` each round is a history of transactions with
 //! faults of all kinds, which is checked; with `stock-transactions` Kafka's own clients take part.
+//! With `compound` each round injects several faults at once into three multi-core brokers.
 
 use std::process::ExitCode;
 
@@ -22,6 +23,7 @@ fn main() -> ExitCode {
         Some("clean") => return clean(rounds, seed),
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),
+        Some("compound") => return compound(rounds, seed),
         Some("transactions") => return transactions(rounds, seed, Clients::Raw),
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
@@ -82,6 +84,19 @@ fn cluster(rounds: u32, seed: u64) -> ExitCode {
             outcomes.verdicts.iter().take(20).for_each(|verdict| println!("{verdict}"));
             println!("{} anomalies", outcomes.verdicts.len());
             if outcomes.verdicts.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }
+        Err(error) => {
+            println!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn compound(rounds: u32, seed: u64) -> ExitCode {
+    match integration::killcluster::compound::run(rounds, seed) {
+        Ok(summary) => {
+            println!("{summary:?}\n{rounds} episodes, 0 anomalies");
+            ExitCode::SUCCESS
         }
         Err(error) => {
             println!("{error:#}");

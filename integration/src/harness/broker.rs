@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use tempfile::TempDir;
 
 use super::network::Home;
@@ -401,13 +401,40 @@ impl Broker {
     /// # Panics
     /// Without a process.
     pub fn thaw(&mut self) {
-        let child = self.child.as_ref().expect("it runs");
-        kill_process(Pid::from_child(child), Signal::CONT).ok();
+        self.signal(Signal::CONT);
+    }
+
+    /// Makes every call that needs a new file descriptor fail with EMFILE.
+    pub fn exhaust_descriptors(&mut self) {
+        self.limit_descriptors(Some(3));
+    }
+
+    /// Undoes [`Self::exhaust_descriptors`].
+    pub fn restore_descriptors(&mut self) {
+        self.limit_descriptors(getrlimit(Resource::Nofile).maximum);
+    }
+
+    fn limit_descriptors(&mut self, current: Option<u64>) {
+        if let Some(pid) = self.live_pid() {
+            let limit = Rlimit { current, ..getrlimit(Resource::Nofile) };
+            prlimit(Some(pid), Resource::Nofile, limit).expect("the soft limit can be changed");
+        }
+    }
+
+    /// `None` after the process exited, because its id may have been reused.
+    fn live_pid(&mut self) -> Option<Pid> {
+        let pid = Pid::from_child(self.child.as_ref().expect("it runs"));
+        self.is_running().then_some(pid)
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        if let Some(pid) = self.live_pid() {
+            kill_process(pid, signal).ok();
+        }
     }
 
     fn end(&mut self, signal: Signal) -> ExitStatus {
-        let pid = Pid::from_child(self.child.as_ref().expect("it runs"));
-        kill_process(pid, signal).ok();
+        self.signal(signal);
         self.wait()
     }
 
@@ -429,7 +456,14 @@ impl Broker {
         self.log().contains(text)
     }
 
-    fn log(&self) -> String {
+    /// Discards what the broker has logged so far.
+    pub fn clear_log(&self) {
+        fs::write(self.folder.join("broker.log"), "").expect("the log is writable");
+    }
+
+    /// Everything that the broker has logged.
+    #[must_use]
+    pub fn log(&self) -> String {
         let text = fs::read(self.folder.join("broker.log")).unwrap_or_default();
         String::from_utf8_lossy(&text).into_owned()
     }
@@ -446,6 +480,15 @@ impl Broker {
     #[must_use]
     pub fn settings(&self) -> PathBuf {
         self.folder.join("server.properties")
+    }
+
+    /// Changes a setting for the next start.
+    pub fn set(&self, name: &str, value: &str) {
+        let text = fs::read_to_string(self.settings()).expect("server.properties");
+        let others = text.lines().filter(|line| line.split('=').next() != Some(name));
+        let others = others.collect::<Vec<_>>().join("\n");
+        fs::write(self.settings(), format!("{others}\n{name}={value}\n"))
+            .expect("server.properties");
     }
 
     /// Formats its log directories.
@@ -494,7 +537,7 @@ impl Drop for Broker {
             child.kill().ok();
             child.wait().ok();
         }
-        if std::thread::panicking() {
+        if std::thread::panicking() || super::HAS_TIMED_OUT.get() {
             eprintln!("--- end of the log of {:?}\n{}\n---", self.kind, self.log_tail());
         }
     }

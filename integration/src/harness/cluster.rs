@@ -244,7 +244,26 @@ impl Cluster {
         leader.expect("an active controller")
     }
 
-    fn of(mut nodes: Vec<Broker>, settings: &[(&str, &str)]) -> Self {
+    /// Configures `size` nodes without starting them.
+    #[must_use]
+    pub fn unstarted(size: usize, settings: &[(&str, &str)]) -> Self {
+        let node = |_| Broker::unstarted(Kind::Kelda, free_port_pair(), temporary());
+        Self::configured((0..size).map(node).collect(), settings)
+    }
+
+    /// Starts all nodes and waits until each serves.
+    pub fn start_all(&mut self) {
+        self.nodes.iter_mut().for_each(Broker::spawn);
+        self.nodes.iter_mut().for_each(Broker::wait_until_served);
+    }
+
+    fn of(nodes: Vec<Broker>, settings: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::configured(nodes, settings);
+        cluster.start_all();
+        cluster
+    }
+
+    fn configured(nodes: Vec<Broker>, settings: &[(&str, &str)]) -> Self {
         let voters = (1..).zip(&nodes).map(|(id, node)| format!("{id}@{}", node.controller()));
         let voters = voters.collect::<Vec<_>>().join(",");
         let mut admin = Vec::new();
@@ -265,8 +284,6 @@ impl Cluster {
             broker.configure(&[&own, settings].concat());
             admin.push(listener);
         }
-        nodes.iter_mut().for_each(Broker::spawn);
-        nodes.iter_mut().for_each(Broker::wait_until_served);
         Self { nodes, admin }
     }
 

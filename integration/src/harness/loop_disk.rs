@@ -10,6 +10,7 @@ use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open};
 use rustix::ioctl::{Setter, ioctl, opcode};
 use tempfile::TempDir;
 
+use super::skip::{root_can, skip};
 use super::{run, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -39,6 +40,7 @@ fn text(path: &Path) -> &str {
 
 impl LoopDisk {
     /// Makes one of this size; `None` where the process may not: loop devices are root's.
+    /// The test is then reported as skipped.
     ///
     /// # Panics
     /// When a tool that makes or mounts file systems fails.
@@ -57,8 +59,8 @@ impl LoopDisk {
     }
 
     fn make(mebibytes: u64, mount: Option<PathBuf>) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("left out: only root may mount a disk");
+        if !root_can("unshare", &["--mount", "losetup", "--find"]) {
+            skip("needs root and a loop device");
             return None;
         }
         let folder = TempDir::with_prefix("kelda-disk-").expect("a temporary folder");
@@ -131,6 +133,8 @@ impl LoopDisk {
     /// When that cannot be.
     pub fn make_room(&self) {
         fs::remove_file(self.mount.join("filler")).expect("it was filled");
+        // A power cut must not bring the filler back.
+        fs::File::open(&self.mount).and_then(|root| root.sync_all()).expect("the mount syncs");
     }
 
     /// The power is back. Nobody may have files open.

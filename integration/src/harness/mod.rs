@@ -2,12 +2,15 @@
 
 mod broker;
 mod cluster;
+pub mod damage;
 pub mod http;
 mod loop_disk;
 mod network;
 mod paths;
 mod ports;
 mod program;
+mod recovery;
+mod skip;
 mod spawn;
 
 pub use broker::{Broker, Kind, kafka_script};
@@ -17,9 +20,30 @@ pub use network::Network;
 pub use paths::{build_kelda, repository};
 pub use ports::free_port_pair;
 pub use program::Program;
+pub use recovery::FAST_SCRUBBER;
+pub use skip::skip;
 pub use spawn::{run, spawn_bound};
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
+
+thread_local! {
+    /// Set by [`eventually`], so that brokers print their logs when the test returns the error.
+    static HAS_TIMED_OUT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Retries `attempt` until it succeeds.
+///
+/// # Errors
+/// The last attempt's error, after a minute.
+#[track_caller]
+pub fn eventually<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let caller = std::panic::Location::caller();
+    wait_for(Duration::from_secs(60), || attempt().ok())
+        .map_or_else(attempt, Ok)
+        .inspect_err(|_| HAS_TIMED_OUT.set(true))
+        .map_err(|error| error.context(format!("timed out at {caller}")))
+}
 
 /// Calls `condition` until it gives something or `limit` has passed; the pause between calls grows to 50 ms.
 pub fn wait_for<T>(limit: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use super::run;
+use super::skip::{root_can, skip};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -39,14 +40,15 @@ fn within(bridge: &str) -> String {
 
 impl Network {
     /// Makes one for so many nodes; `None` where this process may not.
+    /// The test is then reported as skipped.
     ///
     /// # Panics
     /// When a tool that makes or cuts networks fails.
     #[must_use]
     pub fn new(nodes: u8) -> Option<Self> {
         static MADE: AtomicU8 = AtomicU8::new(0);
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("left out: only root may make a network");
+        if !root_can("unshare", &["--net", "iptables", "-w", "-S"]) {
+            skip("needs root, network namespaces and iptables");
             return None;
         }
         let made = MADE.fetch_add(1, Ordering::Relaxed);

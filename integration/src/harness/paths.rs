@@ -23,7 +23,8 @@ pub fn build_kelda() -> PathBuf {
     BINARY
         .get_or_init(|| {
             if let Some(path) = std::env::var_os("KELDA_BIN") {
-                return PathBuf::from(path);
+                // Brokers run in their own working directory.
+                return std::fs::canonicalize(&path).unwrap_or_else(|_| path.into());
             }
             // This program is target/PROFILE/deps/NAME-HASH or target/PROFILE/NAME.
             let own = std::env::current_exe().expect("a program knows its path");

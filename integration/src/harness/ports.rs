@@ -1,28 +1,44 @@
 //! Ports for brokers: below the range that the kernel gives to outgoing connections, so that none is taken by chance.
 
+use std::collections::VecDeque;
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::{Mutex, PoisonError};
 
 const FIRST: u16 = 26_000;
-const PAIRS: u16 = 100;
+const PAIRS: u16 = 1_500;
+/// A process keeps its most recent pairs reserved, at the cost of one descriptor each.
+const RESERVED_MAX: usize = 300;
 
-/// A port P such that P and P + 1 are free on loopback just now. Within one process no pair is given twice in a row.
+/// A port P such that P and P + 1 are free on loopback. The pair is reserved, so that no other
+/// test process takes it while its broker is down.
 ///
 /// # Panics
 /// When all are taken.
 #[must_use]
 pub fn free_port_pair() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test programs that run side by side begin at different places.
+    static RESERVED: Mutex<VecDeque<(u16, UnixDatagram)>> = Mutex::new(VecDeque::new());
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     let offset = u16::try_from(std::process::id() % u32::from(PAIRS)).unwrap_or(0);
-    for _ in 0..PAIRS {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(offset) % PAIRS;
-        let port = FIRST + step * 2;
-        if is_free(port) && is_free(port + 1) {
+    let next = reserved.back().map_or(offset, |(pair, _)| pair + 1);
+    for pair in (next..next + PAIRS).map(|pair| pair % PAIRS) {
+        let port = FIRST + pair * 2;
+        if let Some(reservation) = reserve(port).filter(|_| is_free(port) && is_free(port + 1)) {
+            if reserved.len() == RESERVED_MAX {
+                reserved.pop_front();
+            }
+            reserved.push_back((pair, reservation));
             return port;
         }
     }
     panic!("no two neighbouring ports are free from {FIRST} on");
+}
+
+/// An abstract socket name is a lock across processes and users that leaves no file behind.
+fn reserve(port: u16) -> Option<UnixDatagram> {
+    let name = SocketAddr::from_abstract_name(format!("kelda-test-port-{port}")).ok()?;
+    UnixDatagram::bind_addr(&name).ok()
 }
 
 fn is_free(port: u16) -> bool {

@@ -13,7 +13,7 @@ const IN_SYNC_WITHIN: Duration = Duration::from_secs(30);
 /// The disk of a node.
 const DISK_MEBIBYTES: u64 = 16 << 10;
 /// How many of a hundred packets get lost.
-const LOST_PERCENT: u8 = 30;
+pub(super) const LOST_PERCENT: u8 = 30;
 /// How often a connection comes and goes.
 const FLAPS: u32 = 10;
 
@@ -87,8 +87,8 @@ pub struct Faults {
     /// The nodes.
     pub cluster: Cluster,
     /// One for each node, or none.
-    disks: Vec<LoopDisk>,
-    network: Option<Network>,
+    pub(super) disks: Vec<LoopDisk>,
+    pub(super) network: Option<Network>,
     random: Random,
     /// Whether the nodes run another release.
     is_before: bool,
@@ -164,7 +164,7 @@ impl Faults {
     }
 
     /// Makes a fault, and ends it.
-    fn make(&mut self, fault: Fault, victim: usize, lasts: Duration, topic: &str) {
+    pub(super) fn make(&mut self, fault: Fault, victim: usize, lasts: Duration, topic: &str) {
         let others = [(victim + 1) % 3, (victim + 2) % 3];
         let nodes = &mut self.cluster.nodes;
         let killed: &[usize] = match fault {

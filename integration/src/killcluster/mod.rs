@@ -1,6 +1,7 @@
 //! Breaks a cluster of three again and again under load, in every way that processes and networks break, and checks that no acknowledged
 //! record is lost, doubled or moved, and that all replicas are in sync again soon after.
 
+pub mod compound;
 pub mod faults;
 
 use std::collections::BTreeMap;
@@ -10,9 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use self::faults::{Fault, Faults};
+use crate::harness::eventually;
 use crate::history::{Event, Rules, Verdict, check};
 use crate::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::wire::Client;
@@ -43,17 +45,33 @@ pub struct Outcomes {
 struct Load {
     stop: Arc<AtomicBool>,
     running: Vec<JoinHandle<Result<Driven>>>,
+    /// Acknowledged batches of each producer.
+    acked: Vec<Arc<AtomicU64>>,
 }
 
 impl Load {
     fn start(lanes: Vec<Lane>, target: &Target, resent: &Arc<AtomicU64>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let start = |lane| {
+        let acked: Vec<_> = lanes.iter().map(|_| Arc::default()).collect();
+        let start = |(lane, acked): (Lane, Arc<AtomicU64>)| {
             let (target, stop, resent) = (target.clone(), stop.clone(), resent.clone());
-            std::thread::spawn(move || run_lane(lane, &target, &stop, &resent))
+            std::thread::spawn(move || run_lane(lane, &target, &stop, &acked, &resent))
         };
-        let running = lanes.into_iter().map(start).collect();
-        Self { stop, running }
+        let running = lanes.into_iter().zip(acked.clone()).map(start).collect();
+        Self { stop, running, acked }
+    }
+
+    /// Waits until each of the first `producers` has written a new batch.
+    fn await_progress(&self, producers: usize) -> Result<()> {
+        let counts = || self.acked[..producers].iter().map(|it| it.load(Ordering::Relaxed));
+        let before: Vec<_> = counts().collect();
+        eventually(|| {
+            for (producer, (now, before)) in counts().zip(&before).enumerate() {
+                // The first response may have been sent before this call.
+                ensure!(now > before + 1, "producer {producer} gets no acknowledgement");
+            }
+            Ok(())
+        })
     }
 
     fn stop(self, events: &mut Vec<Event>) -> Result<Vec<Lane>> {
@@ -73,14 +91,15 @@ fn run_lane(
     mut lane: Lane,
     target: &Target,
     stop: &AtomicBool,
+    acked: &AtomicU64,
     resent: &AtomicU64,
 ) -> Result<Driven> {
-    let (mut events, acked) = (Vec::new(), AtomicU64::new(0));
+    let mut events = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        let (back, new) = drive(lane, target, stop, &acked, resent)?;
+        let (back, new) = drive(lane, target, stop, acked, resent)?;
         lane = back;
         events.extend(new);
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(target.pace.unwrap_or(Duration::from_millis(10)));
     }
     Ok((lane, events))
 }
@@ -139,7 +158,8 @@ impl Scene {
         let addresses: Vec<_> =
             self.faults.cluster.nodes.iter().map(|node| node.address()).collect();
         let leader = leaders(addresses.clone(), topic.clone());
-        let target = Target { topic: topic.clone(), leader, patience: Duration::from_secs(3) };
+        let target =
+            Target { topic: topic.clone(), leader, patience: Duration::from_secs(3), pace: None };
         let mut lanes = Vec::new();
         for producer in 0..PRODUCERS {
             for partition in 0..PARTITIONS {

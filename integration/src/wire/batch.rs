@@ -264,6 +264,19 @@ pub fn read(bytes: &[u8]) -> (Vec<Header>, Vec<Record>) {
     (headers, records)
 }
 
+/// Whether every whole batch has a valid length, magic byte and checksum.
+pub(super) fn is_intact(mut bytes: &[u8]) -> bool {
+    while bytes.len() >= 61 {
+        let Ok(length @ 49..) = usize::try_from(i32_at(bytes, 8)) else { return false };
+        let Some((batch, rest)) = bytes.split_at_checked(12 + length) else { break };
+        if batch[16] != 2 || crc32c(&batch[21..]) != i32_at(batch, 17).cast_unsigned() {
+            return false;
+        }
+        bytes = rest;
+    }
+    true
+}
+
 fn i32_at(bytes: &[u8], at: usize) -> i32 {
     i32::from_be_bytes(bytes[at..at + 4].try_into().expect("4 bytes"))
 }

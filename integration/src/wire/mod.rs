@@ -3,6 +3,7 @@
 pub mod batch;
 mod client;
 pub mod requests;
+pub mod router;
 mod topics;
 pub mod transactions;
 

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use integration::harness::http::get;
-use integration::harness::{Broker, Kind, free_port_pair, wait_for};
+use integration::harness::{Broker, Kind, free_port_pair, skip, wait_for};
 use integration::scrape::Scrape;
 use integration::wire::batch::Batch;
 use integration::wire::requests::{fetch_request, produce_request, topic_name};
@@ -30,7 +30,7 @@ fn produce_to_all(client: &mut Client, topic: &str, partitions: i32) -> Vec<i16>
 fn a_lack_of_descriptors_costs_what_needs_them_and_no_more() {
     // Apache Kafka loses its only log directory, and ends.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let mut broker = Broker::start(&[
         ("num.partitions", "30"),
@@ -87,7 +87,7 @@ fn a_lack_of_descriptors_costs_what_needs_them_and_no_more() {
 fn requests_that_never_end_hold_large_ones_up_for_a_while_and_small_ones_not_at_all() {
     // Apache Kafka's pool would be held for as long as they like.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let broker = Broker::start(&[("queued.max.request.bytes", "4194304")]);
     let mut client = broker.connect();
@@ -120,7 +120,7 @@ fn requests_that_never_end_hold_large_ones_up_for_a_while_and_small_ones_not_at_
 fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
     // Apache Kafka compresses on the threads that read requests.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     const REQUESTS: usize = 40;
     const BOUND: f64 = 4_194_304.0;
@@ -227,7 +227,7 @@ fn ballast(path: &std::path::Path, bytes: u64) {
 fn producers_are_refused_while_little_space_is_left_and_all_else_goes_on() {
     // Apache Kafka takes its log directory offline when the disk is full.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     // A gibibyte each way, so that others who use the disk do not matter.
     const STEP: u64 = 1 << 30;

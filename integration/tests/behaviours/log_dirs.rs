@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use integration::harness::{Broker, Kind, wait_for};
+use integration::harness::{Broker, Kind, skip, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{text, topic_name};
 use integration::wire::{Client, create_topic};
@@ -165,7 +165,7 @@ fn a_move_survives_crashes_and_loses_nothing() {
 #[test]
 fn of_two_whole_copies_the_one_that_the_metadata_names_counts() {
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let mut broker = broker();
     let mut client = broker.connect();

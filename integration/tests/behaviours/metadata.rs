@@ -212,9 +212,6 @@ fn o12_authorized_operations_only_when_asked() {
 #[test]
 fn o13_find_coordinator_in_every_version() {
     let mut client = connect();
-    if !super::versions::advertised().contains_key(&10) {
-        return; // This build has no coordinators yet.
-    }
     for version in 0..=6 {
         let found = wait_for(Duration::from_secs(30), || {
             let (error, node) = find(&mut client, version, "o13-group", 0);

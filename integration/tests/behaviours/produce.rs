@@ -298,9 +298,6 @@ fn o25_batches_are_stored_in_the_codec_of_the_topic() {
 #[test]
 fn o26_clients_may_not_write_internal_topics() {
     let mut client = connect();
-    if !super::versions::advertised().contains_key(&10) {
-        return; // This build has no coordinators yet.
-    }
     let find = FindCoordinatorRequest::default().with_key("o26".into());
     let made =
         wait_for(Duration::from_secs(30), || (client.call(3, &find).error_code == 0).then_some(()));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use integration::harness::{Kind, wait_for};
+use integration::harness::{Kind, skip, wait_for};
 use integration::wire::batch::{Batch, read};
 use integration::wire::requests::{fetch_request, topic_name};
 use integration::wire::{Client, create_topic};
@@ -181,7 +181,7 @@ fn resident_bytes(pid: u32) -> u64 {
 fn o41_fetches_that_nobody_reads_take_no_memory_for_their_records() {
     // Apache Kafka keeps what it sends in its heap's bounds by other means.
     if Kind::selected() == Kind::Kafka {
-        return;
+        return skip("does not apply to Apache Kafka");
     }
     let mut broker = integration::harness::Broker::start(&[]);
     let mut client = broker.connect();

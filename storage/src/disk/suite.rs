@@ -1,7 +1,7 @@
 //! The conformance suite: what every [`Engine`] and [`FileSystem`] does alike.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,7 +34,11 @@ impl Rig {
         match RingEngine::new(append) {
             Ok(engine) => Some(Self::on_disk(Box::new(engine))),
             Err(error) => {
-                eprintln!("no io_uring here: {error}");
+                // integration/test.sh counts these lines. libtest would capture `eprintln!`.
+                let thread = std::thread::current();
+                let test = thread.name().unwrap_or("test");
+                let line = format!("\nSKIPPED {test}: needs io_uring: {error}\n");
+                io::stderr().write_all(line.as_bytes()).expect("stderr is writable");
                 None
             }
         }

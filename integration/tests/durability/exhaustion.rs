@@ -1,0 +1,71 @@
+//! Nodes that run short of file descriptors or disk space.
+
+use anyhow::Result;
+use integration::wire::set_topic_config;
+
+use crate::support::{ALL, find, lead, metadata_files, start, unstarted, until, values, write};
+
+#[test]
+fn emfile_delays_a_metadata_snapshot_without_stopping_the_node() -> Result<()> {
+    let (mut cluster, router) = start(1, &[("metadata.log.max.snapshot.interval.ms", "500")]);
+    router.create("t", &[&[1]], &[])?;
+    let mut written = write(&router, "t", 0, "before", 2)?;
+    let node = cluster.node(1);
+    let mut client = node.connect();
+    assert!(client.metadata_has_brokers());
+    node.exhaust_descriptors();
+    set_topic_config(&mut client, "t", "retention.ms", "-1");
+    until("a snapshot fails", || {
+        Ok(node.log().lines().any(|it| it.contains("snapshot") && it.contains("os error 24")))
+    })?;
+    assert!(client.metadata_has_brokers());
+    let newest = metadata_files(node, ".checkpoint").pop();
+    node.restore_descriptors();
+    until("a new snapshot", || Ok(metadata_files(node, ".checkpoint").pop() > newest))?;
+    written.extend(write(&router, "t", 0, "after", 2)?);
+    assert_eq!(values(&router, "t", 0)?, written);
+    cluster.await_healthy()
+}
+
+#[test]
+fn a_follower_below_its_low_space_mark_stops_replicating() -> Result<()> {
+    let mut cluster = unstarted(3, &[("replica.lag.time.max.ms", "2000")]);
+    cluster.node(3).set("kelda.low.space.bytes", &(1_u64 << 60).to_string());
+    cluster.start_all();
+    until("low space", || Ok(cluster.metric(3, "kelda_log_dir_low_space")? > 0.0))?;
+    let router = cluster.router();
+    router.create("t", &[ALL], &[])?;
+    let written = write(&router, "t", 0, "payload", 10)?;
+    assert_eq!(find(&cluster.node(3).data(), "payload"), None);
+
+    cluster.node(3).stop();
+    cluster.node(3).set("kelda.low.space.bytes", "0");
+    cluster.start_nodes(&[3]);
+    assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn an_idle_node_trims_its_metadata_log() -> Result<()> {
+    let settings = [
+        ("metadata.log.max.snapshot.interval.ms", "500"),
+        ("metadata.log.segment.ms", "300"),
+        ("metadata.max.idle.interval.ms", "50"),
+        ("metadata.max.retention.ms", "1"),
+    ];
+    let (mut cluster, router) = start(1, &settings);
+    router.create("t", &[&[1]], &[])?;
+    let written = write(&router, "t", 0, "record", 2)?;
+    let node = cluster.node(1);
+    // In the second round only idle records are left to trim.
+    for _ in 0..2 {
+        let active = metadata_files(node, ".log").pop();
+        until("old segments are deleted", || {
+            Ok(metadata_files(node, ".log").first().copied() > active)
+        })?;
+    }
+    node.kill();
+    node.start_again();
+    assert_eq!(values(&router, "t", 0)?, written);
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Every name of the released version still exists. Additions need no change here.
+//!
+//! `KELDA_RECORD_RELEASE=1`, run in the tree of a release, writes the lists in `data/released`.
+//! The public Rust paths are checked by the compiler, in `generated/paths.rs`.
+
+#[rustfmt::skip]
+#[path = "generated/paths.rs"]
+mod paths;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::Result;
+use integration::harness::{Cluster, build_kelda, eventually, repository};
+use integration::wire::requests::text;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::{DescribeConfigsRequest, JoinGroupRequest};
+
+/// The names under which the binary can be called.
+const PROGRAMS: &str = "kelda cub kafka-broker-api-versions kafka-cluster kafka-configs \
+    kafka-console-consumer kafka-console-producer kafka-consumer-groups kafka-get-offsets \
+    kafka-metadata-quorum kafka-server-start kafka-storage kafka-topics";
+
+fn includes_released(list: &str, current: impl IntoIterator<Item = String>) -> Result<()> {
+    let current: BTreeSet<_> = current.into_iter().collect();
+    let path = repository().join(format!("integration/tests/data/released/{list}.txt"));
+    if std::env::var_os("KELDA_RECORD_RELEASE").is_some() {
+        fs::write(&path, current.iter().fold(String::new(), |text, name| text + name + "\n"))?;
+    }
+    let released = fs::read_to_string(path)?;
+    let missing: Vec<_> = released.lines().filter(|name| !current.contains(*name)).collect();
+    anyhow::ensure!(!released.is_empty() && missing.is_empty(), "missing {list}: {missing:#?}");
+    Ok(())
+}
+
+/// A command, its flags and their aliases, and the same for its subcommands, from `--help`.
+fn command_tree(words: &[&str]) -> Result<Vec<String>> {
+    let output =
+        Command::new(build_kelda()).arg0(words[0]).args(&words[1..]).arg("--help").output()?;
+    let help = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let command = words.join(" ");
+    assert!(help.contains("Usage:"), "{command}: {help}");
+    let mut names = Vec::new();
+    for line in help.lines() {
+        let aliases = line.split_once("[alias").and_then(|(_, rest)| rest.split_once(": "));
+        for list in [line, aliases.map_or("", |(_, list)| list)] {
+            let flags = list.split([' ', ',', '[', ']', '=']).filter(|word| !word.is_empty());
+            let flags = flags.take_while(|word| word.len() > 1 && word.starts_with('-'));
+            names.extend(flags.map(|flag| format!("{command} {flag}")));
+        }
+    }
+    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    for name in section.map_while(|line| line.strip_prefix("  ")?.split(' ').next()) {
+        if !["", "help"].contains(&name) {
+            names.extend(command_tree(&[words, &[name]].concat())?);
+        }
+    }
+    Ok(names)
+}
+
+#[test]
+fn commands_and_flags() -> Result<()> {
+    let trees = PROGRAMS.split(' ').map(|program| command_tree(&[program]));
+    includes_released("commands", trees.collect::<Result<Vec<_>>>()?.concat())
+}
+
+#[test]
+fn make_targets() -> Result<()> {
+    let makefile = fs::read_to_string(repository().join("Makefile"))?;
+    let lines: Vec<_> = makefile.lines().collect();
+    let rules = lines.windows(2).filter(|it| !it[0].starts_with('\t') && it[1].starts_with('\t'));
+    let targets =
+        rules.filter_map(|it| it[0].split_once(':')).flat_map(|(names, _)| names.split(' '));
+    includes_released("make-targets", targets.map(str::to_owned))
+}
+
+#[test]
+fn settings_loggers_routes_and_metrics() -> Result<()> {
+    let dialects = ("kelda.metrics.dialects", "jmx,exporter,confluent,strimzi,reporter,msk");
+    let mut cluster = Cluster::unstarted(1, &[dialects]);
+    cluster.start_all();
+    cluster.create("t", 1, &[]);
+    cluster.write("t", "record");
+    eventually(|| cluster.router().commit("g", "t", 0))?;
+    let join = JoinGroupRequest::default()
+        .with_group_id(text("g").into())
+        .with_session_timeout_ms(300_000)
+        .with_rebalance_timeout_ms(300_000)
+        .with_protocol_type(text("test"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
+    assert_eq!(cluster.connect().call(3, &join).error_code, 0);
+    for (list, kind, name) in
+        [("topic-settings", 2, "t"), ("broker-settings", 4, "1"), ("loggers", 8, "1")]
+    {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(name))
+            .with_configuration_keys(None);
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let configs = cluster.connect().call(4, &request).results.remove(0).configs;
+        includes_released(list, configs.iter().map(|config| config.name.to_string()))?;
+    }
+    cluster.await_healthy()?;
+    for route in
+        ["/", "/metrics", "/livez", "/readyz", "/readyz/news", "/healthz", "/groups/g/timeline"]
+    {
+        assert_eq!(cluster.status(1, route)?, 200, "{route}");
+    }
+    // Some series appear only after the broker's first periodic measurement.
+    eventually(|| {
+        let series = cluster.scrape(1).series.into_keys();
+        includes_released(
+            "metrics",
+            series.filter_map(|it| it.split('{').next().map(str::to_owned)),
+        )
+    })
+}
