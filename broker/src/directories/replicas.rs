@@ -95,13 +95,15 @@ impl Directories {
         name: &TopicPartition,
         topic: TopicId,
     ) -> Option<DirectoryId> {
-        let found = self.found.iter().find(|(_, found)| {
-            found.kind == PartitionDirKind::Current
-                && found.partition == *name
-                && found.topic_id.is_none_or(|id| id == topic)
-        });
-        let checkpointed = || self.all().find(|it| it.log_dir.checkpoints().get(name).is_some());
-        found.map(|(id, _)| *id).or_else(|| checkpointed().map(Directory::id))
+        let found = || {
+            self.found.iter().find(|(_, found)| {
+                found.kind == PartitionDirKind::Current
+                    && found.partition == *name
+                    && found.topic_id.is_none_or(|id| id == topic)
+            })
+        };
+        let checkpointed = self.all().find(|it| it.log_dir.checkpoints().get(name).is_some());
+        checkpointed.map(Directory::id).or_else(|| found().map(|(id, _)| *id))
     }
 
     /// Whether writes that the previous process did not flush are still readable.

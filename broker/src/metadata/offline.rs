@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use controller::image::PartitionImage;
-use controller::image::topics::{DIRECTORY_LOST, is_directory};
+use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use storage::log::DirectoryFailed;
@@ -112,7 +112,11 @@ pub(super) fn set(
         Cause::Shortage => {
             let min_isr = topic.config().min_insync_replicas;
             (is_repeated && eligibility::is_dispensable(me, image, min_isr))
-                .then_some(DIRECTORY_LOST)
+                .then_some(DIRECTORY_WITHDRAWN)
+        }
+        // A withdrawn replica whose files are gone is not intact any more.
+        Cause::Unavailable if eligibility::is_withdrawn(me, image) => {
+            directory.or(Some(DIRECTORY_LOST))
         }
         // The controller takes an unassigned replica for one that is online.
         Cause::Unavailable if image.directory(me).is_some_and(is_directory) => None,

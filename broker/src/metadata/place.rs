@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::image::PartitionImage;
-use controller::image::topics::{DIRECTORY_LOST, is_directory};
+use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicPartition};
 use storage::log::Log;
@@ -71,7 +71,7 @@ fn home(
     image: &PartitionImage,
 ) -> Option<DirectoryId> {
     match image.directory(core.shared.node_id())? {
-        DIRECTORY_LOST => {
+        DIRECTORY_LOST | DIRECTORY_WITHDRAWN => {
             let offline = core.shared.replicas.offline((topic.id, index));
             let found =
                 || core.shared.directories.known_holder(&topic.partition_name(index), topic.id);
@@ -118,8 +118,8 @@ pub(crate) fn set_withdrawn(core: &Core, partition: &Partition, is_withdrawn: bo
 /// Corrects the directory that the metadata has for an open replica.
 fn tell_directory(core: &Core, partition: &Partition, image: &PartitionImage) {
     let me = core.shared.node_id();
-    let is_lost = eligibility::stays_lost(me, image, partition.is_withdrawn.get());
-    let directory = if is_lost { DIRECTORY_LOST } else { partition.directory };
+    let offline = eligibility::offline_directory(me, image, partition.is_withdrawn.get());
+    let directory = offline.unwrap_or(partition.directory);
     if image.directory(me) != Some(directory) {
         core.shared.assignments.queue(
             &core.image(),
@@ -269,7 +269,10 @@ async fn open_at(
             let is_in_place = image.directory(core.shared.node_id()) == Some(directory);
             partition.is_confirmed.set(is_starting && was_clean && is_in_place);
             // The leader may remember a fetch offset from before the log was repaired.
-            partition.is_withdrawn.set(eligibility::is_lost(core.shared.node_id(), image));
+            let me = core.shared.node_id();
+            partition
+                .is_withdrawn
+                .set(eligibility::is_lost(me, image) || eligibility::is_withdrawn(me, image));
             assume(core, &partition, image);
             // The directory may have failed while the log was being opened.
             if let Some(error) = core.shared.directories.failure(directory) {

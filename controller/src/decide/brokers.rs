@@ -387,7 +387,7 @@ pub(crate) fn unregister(
         );
     };
     let mut records = Vec::new();
-    broker_changes(context, BrokerEvent::Leaves(id), &mut records);
+    broker_changes(context, BrokerEvent::UncleanShutdown(id), &mut records);
     records.push(MetadataRecord::UnregisterBroker(UnregisterBrokerRecord {
         broker_id: id.0,
         broker_epoch: broker.epoch.0,

@@ -15,7 +15,7 @@ use protocol_compat::{ErrorCode, codec};
 use super::partition_change::{PartitionChange, Rules};
 use super::partitions::{is_compared, may_lead};
 use super::{Context, Decision, brokers};
-use crate::image::topics::{DIRECTORY_LOST, is_directory};
+use crate::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use crate::image::{BrokerRegistration, PartitionImage, TopicImage};
 
 /// First `metadata.version` with cordoned directories.
@@ -80,8 +80,9 @@ fn assign_one(
     let is_online =
         |id: DirectoryId| context.image.broker(broker).is_some_and(|it| it.log_dirs.contains(&id));
     // A replica that leaves an offline directory starts with an empty log.
-    let was_offline =
-        partition.directory(broker).is_some_and(|id| is_directory(id) && !is_online(id));
+    let was_offline = partition
+        .directory(broker)
+        .is_some_and(|id| is_directory(id) && id != DIRECTORY_WITHDRAWN && !is_online(id));
     let is_lost = directory == DIRECTORY_LOST
         || is_news && was_offline && is_compared(context, partition, broker);
     // Its log could not be made: others must lead.

@@ -3,7 +3,7 @@
 //! | state of the partition | the controller waits for | and elects |
 //! | --- | --- | --- |
 //! | an ELR member is up | a confirmed log, a second log, or [`GRACE_MS`] | the most complete member |
-//! | the ELR is empty | every member of the last known ELR | the most complete replica |
+//! | the ELR is empty | the last known ELR, or every replica | the most complete replica |
 //! | unclean election is enabled | the replicas that are up | the most complete replica |
 //!
 //! The second row follows the balanced unclean recovery of KIP-966.
@@ -107,7 +107,7 @@ impl<'a, 'c> Comparison<'a, 'c> {
     }
 
     fn has_responded(&self, id: &BrokerId) -> bool {
-        self.context.is_active(*id) && !self.is_expected(*id)
+        self.context.image.broker(*id).is_none_or(|it| it.is_active() && !self.is_expected(*id))
     }
 
     fn choose(&self, rules: Rules, now_ms: u64) -> Option<Candidate> {
@@ -137,14 +137,16 @@ impl<'a, 'c> Comparison<'a, 'c> {
     /// Whether no replica that is down or damaged can hold more than `best`.
     fn may_recover_with(&self, best: &Candidate) -> bool {
         let last_known = &self.partition.last_known_elr;
-        let is_covered = |id: &BrokerId| {
-            self.has_intact_log(*id)
-                || self.damaged.iter().any(|it| it.id == *id && it.log.end <= best.log.end)
-        };
+        // Above its high watermark, `best` may hold other records than the damaged log.
+        let is_covered =
+            |it: &Candidate| last_known.contains(&it.id) && it.log.end <= best.log.high_watermark;
+        let intact = last_known.iter().filter(|id| self.has_intact_log(**id)).count();
+        // One log that lost records proves nothing about the replicas that left the ISR earlier.
+        let awaited = if intact > 1 { last_known } else { &self.partition.replicas };
         self.partition.isr.is_empty()
             && self.partition.elr.is_empty()
-            && last_known.iter().all(|id| self.has_responded(id))
-            && last_known.iter().any(is_covered)
+            && awaited.iter().all(|id| self.has_responded(id))
+            && (intact > 0 || self.damaged.iter().any(is_covered))
     }
 
     fn elect(&self, leader: BrokerId, rules: Rules) -> Option<MetadataRecord> {

@@ -6,11 +6,12 @@ use kafka_protocol::messages::{
     ElectLeadersRequest,
 };
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::DirectoryId;
 
 use super::*;
-use crate::decide::testkit::{Bed, registration};
+use crate::decide::testkit::{Bed, directory, registration};
 use crate::decide::{brokers, directories};
-use crate::image::topics::{DIRECTORY_LOST, LeaderRecoveryState};
+use crate::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, LeaderRecoveryState};
 use crate::log_report::LogState::{Confirmed, Damaged, Recovered};
 use crate::log_report::{announce, attach};
 
@@ -82,16 +83,15 @@ impl Cluster {
         self.partition().leader.map(|leader| leader.0)
     }
 
-    fn lose(&mut self, id: i32) {
+    fn assign(&mut self, id: i32, to: DirectoryId) {
         let topic = assign::TopicData::default()
             .with_topic_id(self.topic().0)
             .with_partitions(vec![assign::PartitionData::default()]);
-        let lost =
-            assign::DirectoryData::default().with_id(DIRECTORY_LOST.0).with_topics(vec![topic]);
+        let to = assign::DirectoryData::default().with_id(to.0).with_topics(vec![topic]);
         let request = AssignReplicasToDirsRequest::default()
             .with_broker_id(messages::BrokerId(id))
             .with_broker_epoch(self.epoch(id))
-            .with_directories(vec![lost]);
+            .with_directories(vec![to]);
         self.0.decide(|context, _, _| directories::assign(context, &request));
     }
 
@@ -138,15 +138,15 @@ fn unflushed_logs_wait_for_the_whole_last_isr_and_compare_epochs_first() {
 }
 
 #[test]
-fn a_replica_outside_the_isr_replaces_a_damaged_one_only_if_it_reaches_the_same_end() {
-    for (end, leader) in [(99, None), (100, Some(3))] {
+fn a_replica_outside_the_isr_replaces_a_damaged_one_only_if_it_committed_as_much() {
+    for (high_watermark, leader) in [(99, None), (100, Some(3))] {
         let mut cluster = Cluster::crashed(&[1]);
         cluster.restart(&[1, 2, 3], &[]);
-        cluster.lose(1);
+        cluster.assign(1, DIRECTORY_LOST);
         assert_eq!(cluster.partition().elr, []);
         cluster.report(1, Damaged, (-1, 100, 0));
         cluster.report(2, Recovered, (0, 50, 0));
-        assert_eq!(cluster.report(3, Recovered, (0, end, 0)), leader);
+        assert_eq!(cluster.report(3, Recovered, (0, 150, high_watermark)), leader);
         let unclean = ElectLeadersRequest::default().with_election_type(1);
         cluster.0.elect_leaders(&unclean.with_topic_partitions(None));
         assert_eq!(cluster.partition().leader, Some(BrokerId(3)));
@@ -190,4 +190,22 @@ fn fencing_waits_only_while_another_broker_is_silent() {
     cluster.heartbeat(2, &LogReports::new());
     cluster.0.fence_stale();
     assert_eq!(cluster.partition().isr, [2, 3].map(BrokerId));
+}
+
+#[test]
+fn a_last_leader_that_may_have_lost_records_waits_for_every_replica() {
+    let mut cluster = Cluster::crashed(&[1]);
+    cluster.restart(&[1, 2, 3], &[cluster.topic()]);
+    assert_eq!(cluster.report(1, Recovered, (0, 10, 10)), None);
+    assert_eq!(cluster.report(2, Recovered, (0, 50, 10)), None);
+    assert_eq!(cluster.report(3, Recovered, (0, 100, 10)), Some(3));
+}
+
+#[test]
+fn a_withdrawn_replica_stays_eligible() {
+    let mut cluster = Cluster::crashed(&[1, 2]);
+    cluster.assign(2, DIRECTORY_WITHDRAWN);
+    assert_eq!(cluster.report(2, Confirmed, (0, 10, 10)), None);
+    cluster.assign(2, directory(2));
+    assert_eq!(cluster.report(2, Confirmed, (0, 10, 10)), Some(2));
 }

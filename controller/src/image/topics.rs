@@ -12,6 +12,10 @@ pub const DIRECTORY_MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(0));
 pub const DIRECTORY_UNASSIGNED: DirectoryId = DirectoryId(Uuid::from_u128(1));
 /// A replica in a log directory that is offline (Kafka's `DirectoryId.LOST`).
 pub const DIRECTORY_LOST: DirectoryId = DirectoryId(Uuid::from_u128(2));
+/// An intact replica that cannot replicate for now, for lack of space or file descriptors. No
+/// broker has this directory, so every controller treats the replica as offline. Unlike a lost
+/// replica, it stays in the ELR.
+pub const DIRECTORY_WITHDRAWN: DirectoryId = DirectoryId(Uuid::from_bytes(*b"kelda.withdrawn."));
 /// Kafka keeps ids below this for such meanings.
 const RESERVED: u128 = 100;
 
