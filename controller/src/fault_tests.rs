@@ -231,6 +231,7 @@ fn a_single_node_recovers_exactly_or_refuses_until_it_is_repaired() {
             assert!(what.contains(".log ") || what.contains(".checkpoint "), "{text}");
             assert!(text.contains(LOG_DIR) && text.contains("kelda log repair"), "{text}");
             let disk = cluster.member(ONE).disk.clone();
+            assert!(!repair::verify(&disk, LOG_DIR.as_ref()).expect("read").is_empty());
             let is_repairable = repair::repair(&disk, LOG_DIR.as_ref(), false).is_ok();
             assert!(cluster.files(ONE) == before, "a refusal and a dry run change nothing");
             if !is_repairable {
@@ -242,8 +243,8 @@ fn a_single_node_recovers_exactly_or_refuses_until_it_is_repaired() {
         }
         cluster.commit(1);
         cluster.stop(ONE, true);
-        let problems = repair::verify(&cluster.member(ONE).disk, LOG_DIR.as_ref());
-        assert_eq!(problems.expect("read"), [""; 0]);
+        let found = Inspection::read(&cluster.member(ONE).disk, LOG_DIR.as_ref()).expect("read");
+        assert_eq!((found.loss, found.repairable), (None, Vec::new()));
     });
 }
 
@@ -454,4 +455,17 @@ fn an_idle_node_snapshots_once_descriptors_and_space_are_back() {
         };
         assert!(cluster.within(10_000, is_trimmed));
     }
+}
+
+#[test]
+fn a_directory_that_kafka_wrote_opens_whole() {
+    let log = include_bytes!("../testdata/kafka-static/00000000000000000000.log");
+    let snapshot =
+        include_bytes!("../testdata/kafka-static/00000000000000000070-0000000002.checkpoint");
+    let mut cluster = Cluster::stopped(0, 1, 1);
+    let path = format!("{LOG_DIR}/00000000000000000070-0000000002.checkpoint");
+    cluster.set_files(ONE, &[(SEGMENT.to_owned(), log.to_vec()), (path, snapshot.to_vec())].into());
+    let found = Inspection::read(&cluster.member(ONE).disk, LOG_DIR.as_ref()).expect("read");
+    let batches = peers::Batches::read(log[..].into()).expect("valid batches");
+    assert_eq!((found.loss, Some(&found.end)), (None, batches.ends.last()));
 }

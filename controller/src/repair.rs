@@ -16,7 +16,7 @@ use crate::raft::recovery::Inspection;
 /// # Errors
 /// A file cannot be read, or a snapshot holds an unknown record.
 pub fn verify(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>, ControllerError> {
-    Ok(problems(&Inspection::read(fs, dir)?))
+    Ok(problems(&Inspection::read_all(fs, dir)?))
 }
 
 fn problems(found: &Inspection) -> Vec<String> {
@@ -33,7 +33,7 @@ pub fn repair(
     dir: &Path,
     apply: bool,
 ) -> Result<Vec<String>, ControllerError> {
-    let mut found = Inspection::read(fs, dir)?;
+    let mut found = Inspection::read_all(fs, dir)?;
     let mut steps = problems(&found);
     if found.loss.is_some() {
         let bootstrap = dir.with_file_name(BOOTSTRAP_CHECKPOINT);

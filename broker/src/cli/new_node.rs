@@ -7,6 +7,7 @@ use clap::Args;
 use controller::bootstrap::{InitialController, ScramUser};
 use controller::{QuorumConfig, SUPPORTED_FEATURES};
 use protocol_compat::ids::{BrokerId, DirectoryId, from_base64};
+use storage::format::names::META_PROPERTIES;
 
 use super::releases::{METADATA_VERSION, levels};
 use super::{CliError, say, scram, serve};
@@ -164,9 +165,16 @@ impl NewNode {
                 "SCRAM is only supported in metadata.version 3.5-IV2 or later.".to_owned(),
             ));
         }
+        let is_formatted = |dir: &PathBuf| dir.join(META_PROPERTIES).exists();
+        let mut new_dirs = config.log_dirs.clone();
+        new_dirs.retain(|dir| !is_formatted(dir));
         let formatted = crate::server::format(&config, voters, chosen, self.users)
             .map_err(|error| CliError::Failed(error.to_string()))?;
-        let paths: Vec<_> = config.log_dirs.iter().map(|path| path.display().to_string()).collect();
+        // A replaced disk is formatted beside the directories that hold data.
+        new_dirs.retain(is_formatted);
+        let formatted = formatted || !new_dirs.is_empty();
+        let dirs = if new_dirs.is_empty() { &config.log_dirs } else { &new_dirs };
+        let paths: Vec<_> = dirs.iter().map(|path| path.display().to_string()).collect();
         if !formatted && !self.ignore_formatted {
             return Err(CliError::Failed(format!(
                 "Log directory {} is already formatted. Use --ignore-formatted to ignore this directory and format the others.",

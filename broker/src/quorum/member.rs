@@ -74,8 +74,14 @@ pub fn join(
     mut controller: ControllerConfig,
     fs: Arc<dyn FileSystem>,
     listener: Option<BoundListener>,
-    publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
+    mut publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
 ) -> Result<Member, ServerError> {
+    // The controller holds the lock for as long as it holds its publisher.
+    let lock = lock_metadata_dir(config, &controller, &*fs)?;
+    let publisher = move |image, delta| {
+        let _held = &lock;
+        publisher(image, delta);
+    };
     let own = config.node_id;
     let others: BTreeMap<_, _> = match &config.quorum {
         QuorumConfig::Static(known) | QuorumConfig::Joined(known) => {
@@ -104,6 +110,24 @@ pub fn join(
         links.attach(handle.clone());
     }
     Ok(Member { active: ActiveController::new(own, handle, links), thread, known })
+}
+
+/// Keeps other processes, such as `kelda log repair`, out of a directory that no broker locks.
+fn lock_metadata_dir(
+    config: &BrokerConfig,
+    controller: &ControllerConfig,
+    fs: &dyn FileSystem,
+) -> Result<Option<Box<dyn Send + Sync>>, ServerError> {
+    let dir = &controller.metadata_log_dir;
+    if config.roles.broker && config.log_dirs.contains(dir) {
+        return Ok(None);
+    }
+    match fs.lock(&dir.join(storage::format::names::LOCK)) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(storage::dirs::DirError::Locked { path: dir.clone() }.into())
+        }
+        result => Ok(Some(result?)),
+    }
 }
 
 impl Member {

@@ -1,6 +1,7 @@
 //! What a node tells over HTTP that is a controller and no broker: `/metrics`, `/livez`, `/readyz`, `/healthz`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::extract::State;
@@ -24,6 +25,8 @@ struct Served {
     metrics: Metrics,
     dialects: Dialects,
     meters: Arc<Mutex<Meters>>,
+    /// A controller that lost its disk votes only once it has caught up.
+    has_caught_up: Arc<AtomicBool>,
 }
 
 /// The pages.
@@ -36,11 +39,18 @@ pub(super) fn routes(controller: ActiveController, metrics: Metrics, dialects: D
         .route("/readyz", get(ready))
         .route("/readyz/news", get(ready))
         .route("/healthz", get(ready))
-        .with_state(Served { controller, metrics, dialects, meters })
+        .with_state(Served { controller, metrics, dialects, meters, has_caught_up: Arc::default() })
 }
 
 async fn ready(State(served): State<Served>) -> (StatusCode, &'static str) {
-    match served.controller.leadership().borrow().leader {
+    let leadership = *served.controller.leadership().borrow();
+    served
+        .has_caught_up
+        .fetch_or(leadership.is_current || served.controller.is_here(), Ordering::Relaxed);
+    match leadership.leader {
+        Some(_) if !served.has_caught_up.load(Ordering::Relaxed) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "not ready: this controller is catching up\n")
+        }
         Some(_) => (StatusCode::OK, "ready\n"),
         None => (StatusCode::SERVICE_UNAVAILABLE, "not ready: the metadata quorum has no leader\n"),
     }

@@ -61,7 +61,7 @@ pub(super) fn recover(
     if found.is_sole_voter(config) {
         if let Some(loss) = &found.loss {
             return Err(ControllerError::Corrupt(format!(
-                "{loss}. This node is the only voter, so it cannot fetch the records again. Restore {0} from a backup, or run `kelda log repair {0}` to see what `--apply` would discard",
+                "{loss}. This node is the only voter, so it cannot fetch the records again. Restore {0} from a backup, or run `kelda log repair --apply {0}` to discard the rest of the log (without --apply it is a dry run)",
                 dir.display()
             )));
         }
@@ -119,7 +119,12 @@ impl Inspection {
             }
             result => result?,
         };
-        found.read_snapshots(fs)?;
+        for id in found.snapshot_ids().into_iter().rev() {
+            if let Some(content) = found.read_snapshot(fs, id)? {
+                (found.end, found.snapshot) = (id.end(), Some((id, content)));
+                break;
+            }
+        }
         let marked_epoch = found.state.election().map(|it| it.epoch);
         let entered = file.as_ref().zip(marked_epoch).map(|(file, marked)| file.epoch.max(marked));
         let epoch_max = entered.map(|epoch| epoch.max(found.durable.unwrap_or_default().epoch));
@@ -131,6 +136,16 @@ impl Inspection {
         let is_stale = found.stored.is_none() || found.end.epoch > marked_epoch.unwrap_or_default();
         found.loss = found.find_loss(fs, is_stale)?;
         found.restore_state(file, is_stale);
+        Ok(found)
+    }
+
+    /// Also verifies the older snapshots, which a start does not need.
+    pub(crate) fn read_all(fs: &dyn FileSystem, dir: &Path) -> Result<Self, ControllerError> {
+        let mut found = Self::read(fs, dir)?;
+        let newest = found.snapshot.as_ref().map(|(id, _)| *id);
+        for id in found.snapshot_ids().into_iter().filter(|id| Some(*id) < newest) {
+            found.read_snapshot(fs, id)?;
+        }
         Ok(found)
     }
 
@@ -151,21 +166,25 @@ impl Inspection {
             }
     }
 
-    fn read_snapshots(&mut self, fs: &dyn FileSystem) -> Result<(), ControllerError> {
-        for id in self.entries.iter().rev().filter_map(|it| SnapshotId::from_file_name(&it.name)) {
-            match snapshot::read(fs, &self.dir, id) {
-                Ok(content) => {
-                    (self.end, self.snapshot) = (id.end(), Some((id, content)));
-                    break;
-                }
-                Err(ControllerError::Corrupt(problem)) => {
-                    self.repairable.push(problem);
-                    self.damaged_snapshots.push(self.dir.join(id.file_name()));
-                }
-                Err(error) => return Err(error),
+    /// Oldest first.
+    fn snapshot_ids(&self) -> Vec<SnapshotId> {
+        self.entries.iter().filter_map(|it| SnapshotId::from_file_name(&it.name)).collect()
+    }
+
+    /// Returns `None` if the snapshot is damaged.
+    fn read_snapshot(
+        &mut self,
+        fs: &dyn FileSystem,
+        id: SnapshotId,
+    ) -> Result<Option<SnapshotContent>, ControllerError> {
+        match snapshot::read(fs, &self.dir, id) {
+            Err(ControllerError::Corrupt(problem)) => {
+                self.repairable.push(problem);
+                self.damaged_snapshots.push(self.dir.join(id.file_name()));
+                Ok(None)
             }
+            result => result.map(Some),
         }
-        Ok(())
     }
 
     fn read_log(&mut self, fs: &dyn FileSystem, expected: Expected) -> Result<(), ControllerError> {
@@ -232,9 +251,7 @@ impl Inspection {
         if let Some(durable) = self.durable.filter(|durable| *durable > self.end) {
             return Ok(synced_to(durable.offset));
         }
-        let newest =
-            self.entries.iter().filter_map(|it| SnapshotId::from_file_name(&it.name)).max();
-        if let Some(id) = newest.filter(|id| id.end_offset > self.end.offset) {
+        if let Some(id) = self.snapshot_ids().pop().filter(|id| id.end_offset > self.end.offset) {
             return Ok(synced_to(id.end_offset));
         }
         if self.durable.is_some() && !is_stale {
