@@ -113,6 +113,12 @@ pub fn knows_controllers(
     fs: &dyn FileSystem,
 ) -> Result<bool, ControllerError> {
     let Some(dir) = config.metadata_dir() else { return Ok(false) };
+    // The log of a recovering node may name outdated voters.
+    if let Ok(Some(state)) = VoterState::load(fs, &dir.join(METADATA_DIR))
+        && state.status == Status::Recovering
+    {
+        return Ok(!state.voters.is_empty());
+    }
     let says = |dir: &Path, name: fn(&DirEntry) -> bool| {
         let exists = fs.exists(dir).and_then(|exists| Ok(exists && fs.list(dir)?.iter().any(name)));
         exists.map_err(|source| ControllerError::Io {
@@ -157,7 +163,9 @@ pub fn prepare(
         match look(config, &path, fs) {
             Ok(dir) => found.push(dir),
             // A disk that died is no reason to stay away from the others.
-            Err(error @ ControllerError::Io { .. }) if path != metadata_dir => {
+            Err(error @ ControllerError::Io { .. })
+                if path != metadata_dir && !error.is_shortage() =>
+            {
                 failures.push((path, error));
             }
             Err(error) => return Err(error),

@@ -469,3 +469,13 @@ fn a_directory_that_kafka_wrote_opens_whole() {
     let batches = peers::Batches::read(log[..].into()).expect("valid batches");
     assert_eq!((found.loss, Some(&found.end)), (None, batches.ends.last()));
 }
+
+#[test]
+fn a_lack_of_descriptors_fails_the_start_instead_of_a_log_directory() {
+    let mut cluster = Cluster::running(1, 1, false);
+    cluster.crash(ONE);
+    let path_part = SECOND_DIR.to_owned();
+    let fault = Fault { call: Call::Open, path_part, after: 0, times: 1, errno: libc::EMFILE };
+    cluster.member(ONE).disk.inject(fault);
+    assert!(cluster.try_start(ONE).is_err_and(|error| error.is_shortage()));
+}

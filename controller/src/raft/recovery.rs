@@ -315,7 +315,7 @@ impl Inspection {
         {
             self.state.status = Status::Voting;
         }
-        if is_stale || self.state.voters.is_empty() {
+        if self.state.status != Status::Recovering && (is_stale || self.state.voters.is_empty()) {
             let of_snapshot = self.snapshot.as_ref().and_then(|(_, it)| it.voters.as_ref());
             let voters = self.scan.voters.as_ref().or(of_snapshot);
             self.state.voters = voters.into_iter().flatten().map(KnownVoter::from).collect();

@@ -6,6 +6,7 @@ use protocol_compat::batch::BatchRef;
 use protocol_compat::ids::{BrokerId, DirectoryId, Offset};
 
 use super::batch::{self, Content};
+use super::quorum::Status;
 use super::quorum_store::QuorumState;
 use super::snapshot::{SnapshotContent, SnapshotId};
 use crate::bootstrap::METADATA_DIR;
@@ -119,9 +120,13 @@ pub(super) fn check_voters(
     config: &ControllerConfig,
     state: Option<&QuorumState>,
     said: &Said,
+    status: Status,
 ) -> Result<Voters, ControllerError> {
     if said.kraft_version > 0 {
-        check_own_place(config, said.voters.as_deref().unwrap_or_default())?;
+        // An incomplete log may end at a voter set from before this node got its directory.
+        if status != Status::Recovering {
+            check_own_place(config, said.voters.as_deref().unwrap_or_default())?;
+        }
         return Ok(Voters::new());
     }
     let fixed = match &config.quorum {
@@ -232,13 +237,24 @@ mod tests {
         let voters = |ids: &[i32]| Some(ids.iter().copied().map(BrokerId).collect());
         let check = |voters| {
             let state = QuorumState { epoch: LeaderEpoch(4), leader: None, voted: None, voters };
-            check_voters(&config, Some(&state), &Said::default()).map_err(|error| error.to_string())
+            check_voters(&config, Some(&state), &Said::default(), Status::Voting)
+                .map_err(|error| error.to_string())
         };
         // As if the line with all voters were forgotten.
         let refused = check(voters(&[1, 2, 3])).expect_err("others vote, too");
         assert!(refused.contains("has the voters 1, 2, 3"), "{refused}");
         assert!(refused.contains("settings have the voters 3"), "{refused}");
         assert!(check(voters(&[3])).is_ok());
+    }
+
+    #[test]
+    fn a_recovering_controller_accepts_a_log_that_names_its_former_directory() {
+        let directory = |id| DirectoryId(Uuid::from_u128(id));
+        let config = ControllerConfig::new(BrokerId(1), "c".into(), "/d".into(), directory(2));
+        let former = crate::raft::snapshot::new_voter(BrokerId(1), directory(1), &[]);
+        let said = Said { kraft_version: 1, voters: Some(vec![former]), ..Said::default() };
+        assert!(check_voters(&config, None, &said, Status::Voting).is_err());
+        assert!(check_voters(&config, None, &said, Status::Recovering).is_ok());
     }
 
     #[test]

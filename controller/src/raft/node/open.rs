@@ -66,7 +66,7 @@ impl Node {
         // What a restart finds must be durable before it counts.
         log.flush(recent.end().max(found.end))?;
         let (counts, election) = (said.now(), found.state.election());
-        let fixed_voters = check_voters(config, election.as_ref(), counts)?;
+        let fixed_voters = check_voters(config, election.as_ref(), counts, found.state.status)?;
         // What this release cannot read or serve is refused before anything is promised.
         let mut ahead = replay.clone();
         replay_log(&recent, &mut ahead, recent.end().offset)?;
