@@ -358,7 +358,7 @@ impl Cluster {
                     };
                     self.members[&id].disk.inject(fault);
                 }
-                33 => self.members.get_mut(&id).expect("a member").latency_ms = self.chance(20),
+                33 => self.members.get_mut(&id).expect("a member").latency_ms = 1 + self.chance(20),
                 _ => {}
             }
         }
