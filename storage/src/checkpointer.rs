@@ -178,6 +178,21 @@ impl Checkpoints {
         self.durable.forget(partition);
     }
 
+    /// Forgets every partition that `is_stale` selects. Blocks. Durable on return.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn prune(
+        &self,
+        is_stale: impl FnMut(&TopicPartition) -> bool,
+    ) -> Result<(), DirectoryFailed> {
+        let mut stale = self.durable.partitions();
+        stale.extend(self.positions().keys().cloned());
+        stale.retain(is_stale);
+        stale.iter().for_each(|partition| self.forget(partition));
+        if stale.is_empty() { Ok(()) } else { self.write() }
+    }
+
     /// Writes the files that have changed. Blocks: for a pool thread. Durable on return.
     ///
     /// # Errors

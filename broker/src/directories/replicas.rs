@@ -66,6 +66,31 @@ impl Directories {
         self.set_strays_aside(|found| apply::is_known(image, node, found));
         self.set_copies_aside(|found| apply::directory_of(image, node, found));
         self.tell_missing(apply::assigned(image, node));
+        self.prune_checkpoints(|name| {
+            let topic = image.topics().by_name(&name.topic);
+            let partition = topic.and_then(|topic| topic.partition(name.partition));
+            partition.is_some_and(|it| it.replicas.contains(&node))
+        });
+    }
+
+    /// Forgets partitions that an operator, Kafka or an earlier release moved or deleted. Their
+    /// entries would make the next replica of the same name look damaged.
+    fn prune_checkpoints(&self, is_replica: impl Fn(&TopicPartition) -> bool) {
+        let mut holders: BTreeMap<&TopicPartition, Vec<DirectoryId>> = BTreeMap::new();
+        for (id, found) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current)
+        {
+            holders.entry(&found.partition).or_default().push(*id);
+        }
+        for directory in self.all().filter(|directory| !directory.is_offline()) {
+            let pruned = directory.log_dir.checkpoints().prune(|name| match holders.get(name) {
+                Some(holders) => !holders.contains(&directory.id()),
+                // The entry of a replica that is in no directory is the evidence of its loss.
+                None => !is_replica(name),
+            });
+            if let Err(error) = pruned {
+                tracing::warn!(%error, "stale checkpoint entries stay until the next checkpoint");
+            }
+        }
     }
 
     /// The metadata offset of [`Self::reconcile`]. Older metadata must not touch any directory.
@@ -140,5 +165,44 @@ impl Directories {
 
     pub(crate) fn set_aside_count(&self) -> u64 {
         self.all().map(|directory| directory.log_dir.set_aside_count()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use controller::bootstrap::{BootstrapConfig, prepare};
+    use protocol_compat::ids::{PartitionIndex, Timestamp};
+    use storage::disk::OpenMode;
+    use storage::disk::sim::SimDisk;
+    use storage::log::LogConfig;
+
+    use super::*;
+    use crate::config::BrokerConfig;
+    use crate::server::bootstrap_config;
+
+    #[test]
+    fn checkpoints_forget_moved_and_deleted_partitions_but_not_lost_ones() {
+        let disk = SimDisk::new(1);
+        let log_dirs = vec!["/d1".into(), "/d2".into()];
+        let config = BootstrapConfig { log_dirs, ..bootstrap_config(&BrokerConfig::default()) };
+        let identity = prepare(&config, &disk).expect("formatted");
+        let entries = "0\n4\ndeleted 0 9\nemptied 0 9\nlost 0 9\nmoved 0 9\n";
+        let file = disk.open("/d1/recovery-point-offset-checkpoint".as_ref(), OpenMode::Create);
+        file.and_then(|file| file.write_all_at(&[entries.into()], 0)).expect("written");
+        for dir in ["/d1/emptied-0", "/d2/moved-0"] {
+            disk.create_dir_all(dir.as_ref()).expect("created");
+        }
+        let open = |fs: Arc<dyn FileSystem>| Directories::open(&fs, &identity).expect("opened");
+        open(Arc::new(disk.clone())).prune_checkpoints(|name| &*name.topic != "deleted");
+
+        let directories = open(Arc::new(disk.kill()));
+        let opens = ["deleted", "moved", "emptied", "lost"].map(|topic| {
+            let name = TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
+            let (dir, id) = (&directories.list[0].log_dir, Uuid::from_u128(7));
+            dir.open_log(&name, TopicId(id), LogConfig::default(), id, Timestamp(0)).is_ok()
+        });
+        assert_eq!(opens, [true, true, false, false]);
     }
 }

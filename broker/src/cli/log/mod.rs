@@ -76,6 +76,8 @@ impl Log {
 struct Target {
     log_dir: OfflineDir,
     partitions: Vec<PathBuf>,
+    /// The path names the whole log directory.
+    is_log_dir: bool,
 }
 
 impl Target {
@@ -101,7 +103,7 @@ impl Target {
                 error => failed(error),
             })?;
         }
-        Ok(Self { log_dir, partitions })
+        Ok(Self { log_dir, partitions, is_log_dir })
     }
 
     /// Visits every partition, also after an error. Returns for how many `visit` returned true.
@@ -160,6 +162,14 @@ fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
         if dir.ends_with(METADATA_DIR) {
             let steps = controller::repair::repair(&PlainFs, dir, apply).map_err(failed)?;
             return Ok(print_lines(dir, &steps));
+        }
+        if target.is_log_dir && !dir.exists() {
+            // The broker would take an empty log here for the replica, and delete a moved one.
+            return Err(failed(format!(
+                "{} is missing. If it was moved to another log directory or its topic was deleted, \
+                 start the broker. If it is lost, run the repair with this path",
+                dir.display()
+            )));
         }
         let (found, originals) = if apply {
             target.log_dir.repair(dir, Uuid::new_v4()).map_err(failed)?
@@ -222,4 +232,27 @@ fn print_inspection(dir: &Path, found: &Inspection) -> bool {
     }
     found.notes.iter().for_each(|note| say!("  {note}"));
     is_damaged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_partition_is_recreated_only_when_it_is_named() {
+        let root = tempfile::tempdir().expect("a directory");
+        std::fs::write(root.path().join(META_PROPERTIES), "").expect("written");
+        for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
+            std::fs::write(root.path().join(name), "0\n1\nt 0 9\n").expect("written");
+        }
+        let missing = root.path().join("t-0");
+        let whole = Target::open(root.path(), true).expect("opened");
+        assert!(
+            repair(&whole, true).is_err_and(|error| error.to_string().contains("t-0 is missing"))
+        );
+        assert!(!missing.exists());
+        let named = Target::open(&missing, false).expect("opened");
+        repair(&Target { log_dir: whole.log_dir, ..named }, true).expect("repaired");
+        assert!(missing.exists());
+    }
 }
