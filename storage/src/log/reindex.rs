@@ -117,12 +117,18 @@ impl Reindexer {
 
     /// Restores the transactions that are open at the start of a segment.
     fn seek(&mut self, files: &SegmentFiles, earlier: &[Extent]) -> io::Result<()> {
+        // When Kafka finds no producer snapshots, it writes empty ones whatever was open.
+        let listed = files.read_unchecked(IndexKind::Transaction)?.unwrap_or_default();
+        let expects_open = txn_index::parse(&listed)
+            .is_ok_and(|aborted| aborted.iter().any(|it| it.first_offset < files.base));
         let mut first = earlier.len();
         loop {
             let base = earlier.get(first).map_or(files.base, |extent| extent.base);
             let path = files.sibling(base).path(SNAPSHOT_SUFFIX);
             let snapshot = small_files::read_if_present(&*files.fs, &path)?;
-            if let Some(Ok(entries)) = snapshot.as_deref().map(producer_snapshot::parse) {
+            if let Some(Ok(entries)) = snapshot.as_deref().map(producer_snapshot::parse)
+                && !(expects_open && entries.is_empty())
+            {
                 self.producers = Producers::from_snapshot(&entries, Timestamp(0), 0);
             } else if self.replayed != Some(base) {
                 if first > 0 {
@@ -208,7 +214,7 @@ impl SegmentFiles {
         Ok(bytes.unwrap_or_default())
     }
 
-    /// Rebuilds the indexes of a sealed segment of an open log. Returns how many files changed.
+    /// Rebuilds the indexes of a sealed segment of an open log. Returns how many were damaged.
     pub(super) fn rebuild_indexes(&self) -> io::Result<u32> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let tracker = self.tracker.as_ref().ok_or_else(gone)?;
@@ -231,6 +237,7 @@ impl SegmentFiles {
                 break derived?;
             }
         };
+        let is_adopted = self.has_unchecked_index();
         let mut locked = tracker.lock()?;
         if self.is_obsolete() {
             return Err(gone());
@@ -243,6 +250,11 @@ impl SegmentFiles {
         })?;
         if replaced > 0 {
             let path = self.path(LOG_SUFFIX);
+            if is_adopted {
+                // Kafka spaces its entries differently, so a difference is no sign of damage.
+                tracing::info!(segment = %path.display(), files = replaced, "rewrote index files that had no checksum");
+                return Ok(0);
+            }
             tracing::warn!(segment = %path.display(), files = replaced, "rebuilt index files that did not match the segment");
         }
         Ok(replaced)

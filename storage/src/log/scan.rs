@@ -1,8 +1,10 @@
 //! Walks the batches of a segment file: headers only, or whole batches with their checksums.
 
 use std::io;
+use std::ops::Range;
 
-use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, MAGIC_OFFSET};
+use crc_fast::{CrcAlgorithm, Digest};
+use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START, MAGIC_OFFSET};
 use protocol_compat::ids::Offset;
 
 use super::{staging, zeros};
@@ -15,6 +17,8 @@ const HEADER_WINDOW_BYTES: usize = 32 * 1024;
 /// Bytes read at a time when headers are wanted and batches are larger than what a call costs.
 const SPARSE_WINDOW_BYTES: usize = 256;
 
+/// A larger batch is buffered only after its checksum matched, because its length may be damaged.
+const UNCHECKED_BYTES_MAX: usize = 16 << 20;
 /// Batches from this size on are found one by one.
 const SPARSE_FROM_BYTES: usize = 8 * 1024;
 /// What one write of batches holds at most, with the zeros behind it. A larger batch that was cut short is longer than its file.
@@ -150,8 +154,10 @@ impl<'a> Scanner<'a> {
             return Ok(Step::Bad(format!("offsets {} of no batch", header.base_offset)));
         }
         if whole {
-            let bytes = self.bytes(size, ahead)?;
-            if !header.crc_matches(bytes) {
+            let covered = self.position + CRC_START as u64..self.position + size as u64;
+            let may_buffer = size <= UNCHECKED_BYTES_MAX
+                || has_crc(self.file, covered, CrcAlgorithm::Crc32Iscsi, header.crc)?;
+            if !may_buffer || !header.crc_matches(self.bytes(size, ahead)?) {
                 return Ok(Step::Bad(format!(
                     "the checksum of the batch at offset {} does not match",
                     header.base_offset
@@ -225,9 +231,8 @@ impl<'a> Scanner<'a> {
         if size < 14 || u64::from(size) + 12 > self.end - self.position {
             return Ok(false);
         }
-        let mut body = vec![0; size as usize - 4];
-        let count = self.file.read_at(&mut body, self.position + 16)?;
-        Ok(count == body.len() && crc32(&body) == crc)
+        let covered = self.position + 16..self.position + 12 + u64::from(size);
+        has_crc(self.file, covered, CrcAlgorithm::Crc32IsoHdlc, crc)
     }
 }
 
@@ -250,19 +255,68 @@ pub(super) fn find_batch(
     }
 }
 
-/// CRC-32 of zip, which guards messages of magic 0 and 1. Slow; asked only about what looks like one.
-fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0u32, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
-            (crc >> 1) ^ (0xedb8_8320 & (crc & 1).wrapping_neg())
-        })
-    })
+/// Visits a range of a file in pieces of bounded size. Returns false if the file ends early.
+pub(super) fn read_pieces(
+    file: &dyn File,
+    range: Range<u64>,
+    mut visit: impl FnMut(&[u8]),
+) -> io::Result<bool> {
+    let mut piece = Vec::new();
+    for position in range.clone().step_by(WHOLE_WINDOW_BYTES) {
+        let left = usize::try_from(range.end - position).unwrap_or(usize::MAX);
+        piece.resize(left.min(WHOLE_WINDOW_BYTES), 0);
+        if file.read_at(&mut piece, position)? < piece.len() {
+            return Ok(false);
+        }
+        visit(&piece);
+    }
+    Ok(true)
+}
+
+fn has_crc(
+    file: &dyn File,
+    range: Range<u64>,
+    algorithm: CrcAlgorithm,
+    crc: u32,
+) -> io::Result<bool> {
+    let mut digest = Digest::new(algorithm);
+    Ok(read_pieces(file, range, |piece| digest.update(piece))?
+        && digest.finalize() == u64::from(crc))
 }
 
 #[cfg(test)]
 mod tests {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::disk::{FileRef, FileSystem, OpenMode};
+
+    fn file_of(bytes: bytes::Bytes) -> FileRef {
+        let file = SimDisk::new(1).open("/f".as_ref(), OpenMode::Create).expect("created");
+        file.write_all_at(&[bytes], 0).expect("written");
+        file
+    }
+
     #[test]
     fn crc32_is_that_of_zip() {
-        assert_eq!(super::crc32(b"123456789"), 0xcbf4_3926);
+        let file = file_of("123456789".into());
+        assert!(has_crc(&*file, 0..9, CrcAlgorithm::Crc32IsoHdlc, 0xcbf4_3926).expect("read"));
+    }
+
+    #[test]
+    fn a_large_batch_is_buffered_only_if_it_is_intact() {
+        let (mut batch, value) =
+            (BatchBuilder::new(BatchOptions::default()), vec![7; UNCHECKED_BYTES_MAX]);
+        batch.push(NewRecord { value: Some(&value), ..NewRecord::default() }).expect("added");
+        let file = file_of(batch.build().expect("built"));
+        let size = file.size().expect("a size");
+        assert!(matches!(Scanner::whole(&*file, 0, size).step(), Ok(Step::Batch(_))));
+
+        file.write_all_at(&["x".into()], size / 2).expect("damaged");
+        let mut scanner = Scanner::whole(&*file, 0, size);
+        assert!(matches!(scanner.step(), Ok(Step::Bad(_))));
+        assert!(scanner.window.capacity() <= WHOLE_WINDOW_BYTES);
+        assert!(crate::log::verify::was_written_completely(&*file, 0).expect("read"));
     }
 }

@@ -8,7 +8,7 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START};
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use super::Damage;
-use super::scan::{Scanner, Step};
+use super::scan::{Scanner, Step, read_pieces};
 use super::segment::SegmentFiles;
 use crate::disk::File;
 use crate::format::manifest::{Checksum, HeaderRules};
@@ -156,23 +156,31 @@ pub(super) fn was_written_completely(file: &dyn File, position: u64) -> io::Resu
     let Step::Batch(header) = Scanner::header_at(file, position, file.size()?)? else {
         return Ok(false);
     };
-    let mut bytes = vec![0; header.batch_size() + BATCH_OVERHEAD_BYTES];
-    file.read_at(&mut bytes, position)?;
-    let (batch, after) = bytes.split_at(header.batch_size());
+    let end = position + header.batch_size() as u64;
     let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-    let in_sector = usize::try_from(position % SECTOR_BYTES as u64).unwrap_or(0);
-    let (first, rest) = batch.split_at(batch.len().min(SECTOR_BYTES - in_sector));
-    if is_blank(first) || rest.chunks(SECTOR_BYTES).any(is_blank) {
+    let boundary = position.next_multiple_of(SECTOR_BYTES as u64).min(end);
+    let mut has_blank_sector = false;
+    for range in [position..boundary, boundary..end] {
+        read_pieces(file, range, |piece| {
+            has_blank_sector |= piece.chunks(SECTOR_BYTES).any(is_blank)
+        })?;
+    }
+    if has_blank_sector {
         return Ok(false);
     }
-    Ok(match &batch[CRC_START..] {
-        _ if !is_blank(after) || header.crc_matches(batch) => true,
-        [.., 0, 0] => false,
+    let mut but_last = Checksum::of(&[]);
+    read_pieces(file, position + CRC_START as u64..end - 1, |piece| {
+        but_last = but_last.extended(piece)
+    })?;
+    let matches_with = |last| but_last.extended(&[last]).crc == Some(header.crc);
+    let mut around_end = [0; 2 + BATCH_OVERHEAD_BYTES];
+    file.read_at(&mut around_end, end - 2)?;
+    let [second_last, last, after @ ..] = around_end;
+    Ok(match (second_last, last) {
+        _ if !is_blank(&after) || matches_with(last) => true,
+        (0, 0) => false,
         // Most batches end in one zero. Only that byte could be unwritten, so try every value.
-        [written @ .., 0] => {
-            let written = Checksum::of(written);
-            (1..=u8::MAX).all(|last| written.extended(&[last]).crc != Some(header.crc))
-        }
+        (_, 0) => !(1..=u8::MAX).any(matches_with),
         _ => true,
     })
 }

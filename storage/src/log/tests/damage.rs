@@ -9,7 +9,7 @@ use super::node::{
     Harm, NOW, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, files_in, formatted, open_dir,
     partition,
 };
-use super::testkit::{DIR, Spec, T, args, batch};
+use super::testkit::{DIR, Spec, T, args, batch, marker};
 use crate::disk::FileSystem;
 use crate::disk::plain::PlainFs;
 use crate::disk::sim::PowerLoss;
@@ -219,4 +219,28 @@ fn uncached_reads_need_no_alignment() {
         let count = file.read_at(&mut read, position as u64).expect("read");
         assert_eq!(read[..count], bytes[position..bytes.len().min(position + len)]);
     }
+}
+
+#[test]
+fn scrubbing_the_indexes_of_another_program_reports_nothing_and_keeps_aborted_transactions() {
+    let mut node = Node::start(&formatted(1), config()).expect("started");
+    let data = Spec { producer: Some((5, 0, 0)), attributes: 0x10, ..Spec::default() };
+    for first in [batch(data), marker(5, 0, true, 1000)] {
+        node.append(first, 0).expect("appended");
+        for _ in 0..25 {
+            node.append(batch(Spec::default()), 0).expect("appended");
+        }
+    }
+    let expected = node.view().expect("readable").aborted;
+    assert_eq!(expected.len(), 1);
+    let disk = node.stop(Stop::Clean);
+    Harm::Remove.apply(&disk, &Path::new(DIR).join(MANIFEST));
+    for path in files(&disk, ".snapshot").keys() {
+        let empty = crate::format::producer_snapshot::encode(&[]);
+        crate::small_files::replace(&disk, path, empty).expect("written");
+    }
+    let config = LogConfig { index_interval_bytes: 400, ..config() };
+    let mut node = Node::start(&disk, config).expect("started");
+    assert_eq!(node.scrub().expect("intact"), 0);
+    assert_eq!(node.view().expect("readable").aborted, expected);
 }
