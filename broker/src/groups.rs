@@ -12,7 +12,7 @@ use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
-use storage::log::{Cold, ReadError};
+use storage::log::{Cold, Log, LogSlice, ReadError};
 use tokio::sync::oneshot;
 
 use crate::config::BrokerConfig;
@@ -576,14 +576,9 @@ async fn load<S: Kind>(
     while S::of(core).runtime.borrow().awaits_load(loading.id()) {
         let read = {
             let mut replica = partition.replica.borrow_mut();
-            let (end, high_watermark) = (replica.log().written(), replica.log().high_watermark());
-            let is_written = end >= replica.log().staged();
-            match replica.log_mut().read(next, LOAD_STEP_BYTES, end, true) {
-                // Nothing is left before the end, or compaction took it.
-                Ok(slice) if slice.len == 0 && is_written => {
-                    return Ok(Some((loading, high_watermark)));
-                }
-                read => read,
+            match read_for_load(replica.log_mut(), next).transpose() {
+                None => return Ok(Some((loading, replica.log().high_watermark()))),
+                Some(read) => read,
             }
         };
         match read {
@@ -630,9 +625,45 @@ async fn load<S: Kind>(
     Ok(None)
 }
 
+/// The next records of a load: an empty slice while they are still staged, and `None` at the end.
+fn read_for_load(log: &mut Log, next: Offset) -> Result<Option<LogSlice>, ReadError> {
+    let slice = log.read(next, LOAD_STEP_BYTES, log.written(), true)?;
+    Ok((slice.len > 0 || log.written() < log.staged()).then_some(slice))
+}
+
 /// Damage or a failing disk takes the replica offline, which ends the load. Otherwise it retries.
 async fn read_failed(core: &Rc<Core>, partition: &Rc<Partition>, cause: std::io::Error) {
     if report_io(core, partition, cause).is_err() && !partition.replica.borrow().is_offline() {
         tokio::time::sleep(LOAD_RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::ids::Timestamp;
+    use storage::disk::sim::SimDisk;
+
+    use super::*;
+    use crate::replica::testkit;
+
+    #[test]
+    fn a_load_waits_for_replicated_records_that_are_still_staged() {
+        let mut replica = testkit::open::<()>(&SimDisk::new(1), "/offsets-0");
+        let step = |log: &mut Log, next| {
+            read_for_load(log, Offset(next)).expect("readable").map(|slice| slice.len as usize)
+        };
+        assert_eq!(step(replica.log_mut(), 0), None);
+
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(NewRecord::default()).expect("added");
+        let bytes = builder.build().expect("built");
+        let batch = trusted_batch(bytes.clone()).expect("valid");
+        replica.log_mut().stage_replicated(batch, Timestamp(1)).expect("staged");
+        assert_eq!(step(replica.log_mut(), 0), Some(0));
+
+        testkit::run(&mut replica);
+        assert_eq!(step(replica.log_mut(), 0), Some(bytes.len()));
+        assert_eq!(step(replica.log_mut(), 1), None);
     }
 }

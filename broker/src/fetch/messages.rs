@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::assemble::trim;
 use super::long_poll::read_enough;
-use super::read::{Read, ReadRules, read};
+use super::read::{Read, ReadRules, bytes_of, read, report_io_to_owner};
 use super::session::Planned;
 use crate::core::Core;
 use crate::metrics::Flow;
@@ -85,9 +85,17 @@ async fn convert(
             max_bytes: (*room).min(limit(planned) as usize),
             max_decompressed_bytes: core.config().socket_request_max_bytes,
         };
-        let set = match core.shared.pool.call_heavy(move || messages(&slice, &wanted)).await {
-            Ok(Ok(set)) => set,
-            Ok(Err(error)) => {
+        let job = move || bytes_of(&slice).map(|bytes| messages(&slice, &bytes, &wanted));
+        let set = match core.shared.pool.call_heavy(job).await {
+            Ok(Ok(Ok(set))) => set,
+            Ok(Err(cause)) => {
+                if let Some(topic) = core.partitions.topic(&planned.topic) {
+                    report_io_to_owner(core, topic.id, planned.partition.partition, cause).await;
+                }
+                *result = Read::failed(ErrorCode::KafkaStorageError);
+                return;
+            }
+            Ok(Ok(Err(error))) => {
                 *result = Read::failed(told(planned, &error));
                 return;
             }
@@ -129,12 +137,13 @@ fn told(planned: &Planned, error: &BatchError) -> ErrorCode {
 }
 
 /// Runs on the pool.
-fn messages(slice: &LogSlice, wanted: &DowngradeRules) -> Result<MessageSet, BatchError> {
-    let mut bytes = vec![0; slice.len as usize];
-    match slice.file.read_at(&mut bytes, slice.pos) {
-        Ok(count) if count == bytes.len() => {}
-        Ok(_) => return Err(BatchError::new(ErrorCode::KafkaStorageError, "the file ends early")),
-        Err(error) => return Err(BatchError::new(ErrorCode::KafkaStorageError, error.to_string())),
+fn messages(
+    slice: &LogSlice,
+    bytes: &Bytes,
+    wanted: &DowngradeRules,
+) -> Result<MessageSet, BatchError> {
+    if bytes.len() < slice.len as usize {
+        return Err(BatchError::new(ErrorCode::KafkaStorageError, "the file ends early"));
     }
-    downgrade(&Bytes::from(bytes), wanted)
+    downgrade(bytes, wanted)
 }

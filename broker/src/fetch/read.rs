@@ -380,6 +380,31 @@ pub(crate) fn report_io(
     }
 }
 
+/// As [`report_io`], from any core.
+pub(crate) async fn report_io_to_owner(
+    core: &Rc<Core>,
+    topic: TopicId,
+    index: PartitionIndex,
+    cause: std::io::Error,
+) {
+    let report = move |core: &Rc<Core>| {
+        let place = core.partitions.topic_by_id(topic).map(|topic| topic.place(index));
+        if let Some(partition) = place.as_ref().and_then(Place::here) {
+            let _ = report_io(core, partition, cause);
+        }
+    };
+    // If the owner is overloaded, the next read of these bytes reports the error.
+    let _ = core.on_core(core.shared.placement.owner(topic, index), report).await;
+}
+
+/// The bytes of a slice; fewer if the log was truncated meanwhile. Blocks.
+pub(crate) fn bytes_of(slice: &LogSlice) -> std::io::Result<Bytes> {
+    let mut bytes = vec![0; slice.len as usize];
+    let count = slice.file.read_at(&mut bytes, slice.pos)?;
+    bytes.truncate(count);
+    Ok(bytes.into())
+}
+
 /// Fails the replica if a read found damage or a failing disk, so that another replica takes over.
 /// Returns the error code for the response.
 pub(crate) fn report(core: &Rc<Core>, partition: &Rc<Partition>, error: &ReadError) -> ErrorCode {

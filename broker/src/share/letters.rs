@@ -28,6 +28,7 @@ use crate::config::dynamic;
 use crate::coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
 use crate::coordinator::share::ShareKey;
 use crate::core::Core;
+use crate::fetch::read::{bytes_of, report_io_to_owner};
 
 /// A topic takes letters only with this set to true.
 pub const ENABLED: &str = "errors.deadletterqueue.group.enable";
@@ -58,6 +59,8 @@ enum Undelivered {
     Batch(#[from] BatchError),
     #[error("the broker is stopping")]
     Stopping,
+    #[error("the replica has failed")]
+    Unreadable,
 }
 
 /// Writes letters of records that are kept as on their way. Then these are done, also where nobody takes the letters.
@@ -66,8 +69,8 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
     for batch in dead {
         match deliver(&core, key, batch).await {
             Ok(()) => {}
-            // The next start goes on with them.
-            Err(Undelivered::Stopping) => return,
+            // The next start or the next leader goes on with them.
+            Err(Undelivered::Stopping | Undelivered::Unreadable) => return,
             Err(error) => tracing::error!(
                 group = %key.group, topic = %key.topic, partition = %key.partition, first = batch.first,
                 last = batch.last, %error, "records that a share group gives up leave no dead letters"
@@ -99,20 +102,29 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
     let has_copies = copies_dead_letters(&image, &key.group);
     let mut next = dead.first;
     while next <= dead.last {
-        let slice =
-            if has_copies { read_from(core, key, next, READ_BYTES).await.slice } else { None };
+        let mut slice = None;
+        if has_copies {
+            let read = read_from(core, key, next, READ_BYTES).await;
+            // A replica that stays online, for example without a free descriptor, has no successor.
+            let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
+            if read.error != ErrorCode::None && has_failed() {
+                return Err(Undelivered::Unreadable);
+            }
+            slice = read.slice;
+        }
         let (letters, now) = (letters.clone(), core.wall_clock());
         let written = core.shared.pool.call_heavy(move || {
-            // What cannot be read has gone: the letter says where it was.
-            let bytes = slice.and_then(|slice| {
-                let mut bytes = vec![0; slice.len as usize];
-                let read = slice.file.read_at(&mut bytes, slice.pos).ok()?;
-                bytes.truncate(read);
-                Some(Bytes::from(bytes))
-            });
-            letters.write(next, &bytes.unwrap_or_default(), now)
+            // A record that is no longer in the log gets a letter that says where it was.
+            let bytes = slice.as_ref().map(bytes_of).transpose();
+            bytes.map(|bytes| letters.write(next, &bytes.unwrap_or_default(), now))
         });
-        let (batches, end) = written.await.map_err(|_| Undelivered::Stopping)??;
+        let (batches, end) = match written.await.map_err(|_| Undelivered::Stopping)? {
+            Ok(written) => written?,
+            Err(cause) => {
+                report_io_to_owner(core, key.topic, key.partition, cause).await;
+                return Err(Undelivered::Unreadable);
+            }
+        };
         for batch in batches {
             append(core, &queue, PartitionIndex(index), batch).await?;
         }
