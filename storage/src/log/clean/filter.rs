@@ -6,6 +6,9 @@
 //! - Markers stay until all batches of their transactions are gone, and then as long as tombstones.
 //! - The last batch of each producer stays, if need be without records: it has the producer's sequence and epoch. So does the
 //!   last batch of all, so that the log does not seem to end earlier.
+//! - Unlike in Kafka, the batches at changes of the leader epoch stay too, possibly empty. A
+//!   replica that copies the compacted log derives its epochs from them, and as leader would
+//!   otherwise make followers truncate at the wrong offsets.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -64,6 +67,8 @@ pub(in crate::log) struct Filter {
     pub(super) mapped_to: Offset,
     /// The first offset that cannot be cleaned.
     pub(super) upto: Offset,
+    /// The start offsets of all leader epochs but the first, in order.
+    pub(super) epoch_changes: Vec<Offset>,
     pub(super) transactions: Transactions,
     pub(super) now: Timestamp,
     pub(super) delete_retention_ms: i64,
@@ -118,7 +123,10 @@ impl Filter {
         } else {
             self.transactions.data(header)
         };
-        let stays_empty = header.next_offset() == self.upto || is_last(header, producers);
+        let stays_empty = header.next_offset() == self.upto
+            || is_last(header, producers)
+            || self.epoch_changes.first() == Some(&header.next_offset())
+            || self.epoch_changes.binary_search(&header.base_offset).is_ok();
         self.report.records_read += u64::from(header.records_count.unsigned_abs());
         if all_go && !stays_empty {
             return Ok(Verdict::Gone);

@@ -302,6 +302,7 @@ impl Log {
             from,
             upto,
             delete_retention_ms: self.config.delete_retention_ms,
+            epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
         };
         LogJob::slow("map keys", Slot::Clean, move || work::outcome(work.run()))
     }

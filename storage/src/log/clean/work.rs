@@ -215,6 +215,7 @@ pub(in crate::log) struct Mapping {
     pub(in crate::log) from: Offset,
     pub(in crate::log) upto: Offset,
     pub(in crate::log) delete_retention_ms: i64,
+    pub(in crate::log) epoch_changes: Vec<Offset>,
 }
 
 impl Mapping {
@@ -289,6 +290,7 @@ impl Mapping {
             keys,
             mapped_to,
             upto: *upto,
+            epoch_changes: self.epoch_changes.clone(),
             transactions: Transactions::new(aborted),
             now: order.now,
             delete_retention_ms: self.delete_retention_ms,

@@ -9,12 +9,12 @@ use protocol_compat::batch::{
     BatchBuilder, BatchHeader, BatchOptions, NewRecord, ProducerStamp, records,
 };
 use protocol_compat::compression::Codec;
-use protocol_compat::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::testkit::{T, marker};
 use crate::log::{
-    CleaningOrder, CleaningOutcome, CleaningReport, CleanupPolicy, LogConfig, LogIo, Lookup, Pace,
-    StageOutcome,
+    CleaningOrder, CleaningOutcome, CleaningReport, CleanupPolicy, LeaderAppend, LogConfig, LogIo,
+    Lookup, Pace, StageOutcome,
 };
 
 /// A record as tests see it.
@@ -203,6 +203,21 @@ impl T {
         };
         seen.map(line).collect()
     }
+}
+
+#[test]
+fn changes_of_the_leader_epoch_survive() {
+    let mut t = T::new(config());
+    for epoch in (0..3).flat_map(|epoch| [LeaderEpoch(epoch); 4]) {
+        let batch = Pairs { records: &[(b"a", Some(b"1"))], ..Pairs::default() }.batch();
+        let append = LeaderAppend { leader_epoch: epoch, now: Timestamp(t.now) };
+        t.log.stage(batch, append).expect("appended");
+        t.run();
+    }
+    t.clean();
+    let headers = t.batches(0).into_iter().map(|(header, _)| header).take(3);
+    let kept: Vec<_> = headers.map(|it| (it.base_offset.0, it.partition_leader_epoch.0)).collect();
+    assert_eq!(kept, [(3, 0), (4, 1), (8, 2)]);
 }
 
 #[test]
