@@ -58,6 +58,9 @@ impl Log {
         self.now = now;
         self.graveyard.now = now;
         self.graveyard.delay_ms = self.config.file_delete_delay_ms;
+        // A wall clock that jumped back must not postpone removals.
+        let latest = Timestamp(now.0.saturating_add(self.graveyard.delay_ms));
+        self.graveyard.renamed.iter_mut().for_each(|(due, _)| *due = latest.min(*due));
         if self.cut.is_some() || self.dead.is_some() || self.defer_retention() {
             return;
         }
