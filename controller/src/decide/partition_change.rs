@@ -64,10 +64,14 @@ impl Replicas {
     }
 
     /// Takes the removed ones away once all that are added are in sync; the ISR goes with them.
-    fn complete(&mut self, isr: &mut Vec<BrokerId>) {
+    /// The remaining ISR must reach the minimum, because removed replicas delete their copies.
+    fn complete(&mut self, isr: &mut Vec<BrokerId>, min_isr: usize) {
+        let remaining =
+            |ids: &[BrokerId]| ids.iter().filter(|id| !self.removing.contains(id)).count();
+        let needed = if self.removing.is_empty() { 1 } else { min_isr.min(remaining(&self.all)) };
         if (self.adding.is_empty() && self.removing.is_empty())
             || !self.adding.iter().all(|id| isr.contains(id))
-            || isr.iter().all(|id| self.removing.contains(id))
+            || remaining(isr) < needed.max(1)
         {
             return;
         }
@@ -146,7 +150,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             .copied()
             .filter(|&id| !gone(id) && replicas.all.contains(&id))
             .collect();
-        replicas.complete(&mut isr);
+        replicas.complete(&mut isr, self.rules.min_isr);
         let mut elr = self.target_elr(&isr, &replicas.all);
         let mut last_known = before.last_known_elr.clone();
         let mut recovery = if self.is_recovered {
@@ -336,6 +340,15 @@ mod tests {
         let topic = TopicId(Uuid::from_u128(9));
         let at = (PartitionIndex(0), partition);
         PartitionChange::new(topic, at, RULES, move |id: BrokerId| alive.contains(&id.0))
+    }
+
+    #[test]
+    fn a_reassignment_removes_no_replica_that_the_minimum_isr_needs() {
+        let mut replicas = Replicas { all: ids(&[1, 2, 3]), adding: ids(&[]), removing: ids(&[3]) };
+        replicas.complete(&mut ids(&[2, 3]), 2);
+        assert_eq!(replicas.all, ids(&[1, 2, 3]));
+        replicas.complete(&mut ids(&[1, 2, 3]), 3);
+        assert_eq!(replicas.all, ids(&[1, 2]));
     }
 
     /// As Apache Kafka 4.4.0 wrote it when its only broker shut down.
