@@ -94,6 +94,8 @@ pub struct Isr {
     partition_epoch: i32,
     proposal: Proposal,
     followers: Vec<Follower>,
+    /// A follower joins only once it has deleted the records below this offset.
+    log_start: Offset,
     /// The latest time that it was told.
     now: Instant,
 }
@@ -108,6 +110,7 @@ impl Isr {
             partition_epoch: -1,
             proposal: Proposal::None,
             followers: Vec::new(),
+            log_start: Offset(0),
             now,
         };
         isr.update(assignment);
@@ -216,8 +219,12 @@ impl Isr {
     /// The lowest start of a log in sync, without the leader's own; `None` where it is alone.
     #[must_use]
     pub fn lowest_start(&self) -> Option<Offset> {
-        let in_sync = |follower: &&Follower| self.members().contains(&follower.id);
+        let in_sync = |follower: &&Follower| self.may_count(follower.id);
         self.followers.iter().filter(in_sync).map(|follower| follower.start).min()
+    }
+
+    pub(super) fn set_log_start(&mut self, start: Offset) {
+        self.log_start = start;
     }
 
     /// A follower has said where its log begins.
@@ -277,7 +284,10 @@ impl Isr {
                 return !self.lags(follower, ends.log_end, lag_max);
             }
             let has = |offset: Offset| follower.end.is_some_and(|end| end >= offset);
-            follower.is_active && has(ends.high_watermark) && has(ends.lead_from)
+            follower.is_active
+                && has(ends.high_watermark)
+                && has(ends.lead_from)
+                && follower.start >= self.log_start
         };
         let in_sync = self.followers.iter().filter(|it| is_in_sync(it)).map(|it| it.id);
         let members: Vec<_> = [self.me].into_iter().chain(in_sync).collect();
@@ -371,6 +381,18 @@ mod tests {
             let new = self.isr.propose(ends, LAG)?;
             Some(new.members.iter().map(|(id, _)| id.0).collect())
         }
+    }
+
+    #[test]
+    fn a_follower_joins_once_it_has_deleted_what_the_leader_has() {
+        let mut bed = Bed::new(&[1]);
+        bed.own = 10;
+        bed.isr.set_log_start(Offset(4));
+        bed.fetch(2, 10, 0);
+        assert_eq!(bed.propose(), None);
+        bed.isr.begins(BrokerId(2), Offset(4));
+        assert_eq!(bed.propose(), Some(vec![1, 2]));
+        assert_eq!(bed.isr.lowest_start(), Some(Offset(4)), "a proposed member counts");
     }
 
     #[test]

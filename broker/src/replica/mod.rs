@@ -419,6 +419,7 @@ impl<T> Replica<T> {
     pub fn follower_begins(&mut self, id: BrokerId, start: Offset) {
         if let Role::Leader { isr, .. } = &mut self.role {
             isr.begins(id, start);
+            isr.set_log_start(self.log.log_start_offset());
         }
     }
 
