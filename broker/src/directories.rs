@@ -149,7 +149,9 @@ impl Directories {
             let (partitions, log_dir) = match opened {
                 Ok(opened) => opened,
                 // Without the cluster's metadata there is nothing to serve.
-                Err(DirError::Disk(failure)) if *path != identity.metadata.0 => {
+                Err(DirError::Disk(failure))
+                    if *path != identity.metadata.0 && !failure.is_shortage() =>
+                {
                     unreadable.push((path.clone(), failure.to_string()));
                     continue;
                 }

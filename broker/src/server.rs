@@ -204,8 +204,9 @@ impl Server {
             publisher,
         )?;
         if !member.is_current(&mut stop).await {
+            let outcome = member.check_running();
             member.stop().await;
-            return Ok(None);
+            return outcome.map(|()| None);
         }
         let image = member.active.image();
         tell_overridden(&config, &image);

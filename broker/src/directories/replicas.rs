@@ -46,7 +46,7 @@ impl Directory {
 fn has_no_records(fs: &dyn FileSystem, found: &FoundPartition) -> bool {
     let Ok(entries) = fs.list(&found.path) else { return false };
     let segments: Vec<_> = entries.iter().filter(|entry| entry.name.contains(LOG_SUFFIX)).collect();
-    entries.is_empty() || matches!(segments[..], [only] if only.size == 0)
+    segments.is_empty() || matches!(segments[..], [only] if only.size == 0)
 }
 
 impl Directories {

@@ -152,6 +152,12 @@ impl Member {
         }
     }
 
+    /// Fails if the quorum thread has ended, so that the process exits with an error.
+    pub(crate) fn check_running(&self) -> Result<(), ServerError> {
+        let stopped = |_| ServerError::Refused("the metadata quorum has stopped".to_owned());
+        self.active.leadership().has_changed().map(drop).map_err(stopped)
+    }
+
     /// The controllers that cannot be reached, with the reasons.
     async fn missing(&self) -> String {
         let mut missing = Vec::new();
@@ -253,15 +259,13 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         let introducing = host::spawn(async move {
             introduce_controller(&active, &controller, joins).await;
         });
-        let failed = tokio::select! {
-            () = &mut stop => false,
-            () = member.active.own().stopped() => true,
-        };
-        introducing.abort();
-        if failed {
-            return Err(ServerError::Refused("the metadata quorum has stopped".to_owned()));
+        tokio::select! {
+        () = &mut stop => {}
+        () = member.active.own().stopped() => {}
         }
+        introducing.abort();
     }
+    member.check_running()?;
     member.stop().await;
     if let Some(admin) = admin {
         admin.stop();

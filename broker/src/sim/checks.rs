@@ -48,7 +48,7 @@ pub(super) fn log_line(process: &Process, level: Level, line: &str) {
     let is_explained = if line.starts_with("a batch of the leader is not taken") {
         // The damage is on the leader.
         true
-    } else if line.contains("damage") || line.contains("corrupt") {
+    } else if line.contains("damaged") || line.contains("corrupt") {
         was_damaged
     } else if line.contains("stall") {
         exposure.stall.get()
