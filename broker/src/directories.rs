@@ -44,6 +44,7 @@ pub struct Directories {
     /// Told when one fails.
     failed: Notify,
     reconciled_offset: i64,
+    holders: BTreeMap<(TopicId, PartitionIndex), DirectoryId>,
 }
 
 /// A log directory.
@@ -182,7 +183,14 @@ impl Directories {
             tracing::error!(path = %path.display(), %error, "a log directory cannot be read and is offline until the broker is restarted");
         }
         let unreadable = unreadable.into_iter().map(|(path, _)| path).collect();
-        Ok(Self { list, unreadable, found, failed: Notify::new(), reconciled_offset: -1 })
+        Ok(Self {
+            list,
+            unreadable,
+            found,
+            failed: Notify::new(),
+            reconciled_offset: -1,
+            holders: BTreeMap::new(),
+        })
     }
 
     /// All directories.
@@ -500,7 +508,7 @@ impl Directories {
             }
             tracing::warn!(
                 path = %directory.path().display(), count = strays.len(), first = %strays[0],
-                "partitions that the metadata does not know are set aside: their directories end in -stray now, and may be removed"
+                "partitions that the metadata does not know are set aside: their directories end in -stray now; remove them only if their topics were deleted"
             );
         }
         self.found.retain(|(_, found)| !is_stray(found));

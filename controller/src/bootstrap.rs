@@ -209,6 +209,12 @@ pub fn prepare(
                 let initial = config.initial_controllers.iter().flatten();
                 let own = initial.filter(|_| is_metadata).find(|one| one.id == config.node_id);
                 let id = own.map_or_else(new_directory_id, |own| own.directory);
+                for stale in dir.entries.iter().filter(|it| meta.is_none() && is_hidden_state(it)) {
+                    let path = dir.path.join(&stale.name);
+                    fs.remove_file(&path)
+                        .and_then(|()| fs.sync_dir(&dir.path))
+                        .map_err(io_error("remove", &path))?;
+                }
                 if meta.is_none() && is_metadata {
                     format_metadata(config, &dir.path, id, fs)?;
                     formatted = true;
@@ -329,6 +335,12 @@ fn new_cluster_id(config: &BootstrapConfig) -> String {
 fn may_stand_in_an_empty_dir(entry: &DirEntry) -> bool {
     matches!(entry.name.as_str(), LOCK | IDENTITY_COPY | "lost+found" | "meta.properties.tmp")
         || (entry.is_dir && entry.name == METADATA_DIR)
+        || is_hidden_state(entry)
+}
+
+/// The broker's own files that `rm -r DIR/*` leaves behind. A format removes them.
+fn is_hidden_state(entry: &DirEntry) -> bool {
+    !entry.is_dir && (entry.name == names::CLEAN_SHUTDOWN || entry.name.starts_with(".kelda_"))
 }
 
 /// Returns whether a node that has run before has lost its metadata log and can fetch it again.

@@ -35,7 +35,7 @@ pub(crate) fn restore(
             || PartitionDirName::parse(&it.name).is_some()
     });
     let differing = file.iter().zip(copy).filter(|(a, b)| a != b).count();
-    let is_damaged = MetaProperties::parse(&file).is_err()
+    let is_damaged = !MetaProperties::parse(&file).is_ok_and(|meta| meta.directory_id.is_some())
         || (file.len() == copy.len() && differing == 1)
         || (file.len() < copy.len() && differing == 0);
     if is_own && is_used && is_damaged {
@@ -53,4 +53,50 @@ pub(crate) fn save(fs: &dyn FileSystem, dir: &Path) -> Result<(), ControllerErro
     let copy = with_checksum(&read_small(fs, &dir.join(META_PROPERTIES))?);
     let path = dir.join(IDENTITY_COPY);
     if read_small(fs, &path)? == copy { Ok(()) } else { replace_file(fs, &path, copy) }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::ids::BrokerId;
+    use storage::disk::sim::SimDisk;
+
+    use super::*;
+    use crate::QuorumConfig;
+    use crate::bootstrap::prepare;
+
+    fn config() -> BootstrapConfig {
+        BootstrapConfig {
+            node_id: BrokerId(1),
+            cluster_id: None,
+            log_dirs: vec!["/d".into()],
+            metadata_log_dir: None,
+            quorum: QuorumConfig::Dynamic,
+            controller_endpoints: Vec::new(),
+            initial_controllers: None,
+            levels: [].into(),
+            users: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_garbled_key_does_not_change_the_directory_id() {
+        let (disk, path) = (SimDisk::new(1), Path::new("/d/meta.properties"));
+        let before = prepare(&config(), &disk).expect("formatted");
+        let text = read_small(&disk, path).expect("read");
+        let text = String::from_utf8_lossy(&text).replace("directory.id", "directoryZZZ");
+        replace_file(&disk, path, text.into()).expect("written");
+        assert_eq!(prepare(&config(), &disk).expect("opened").directories, before.directories);
+    }
+
+    #[test]
+    fn hidden_files_of_a_wiped_directory_do_not_survive_the_format() {
+        let disk = SimDisk::new(1);
+        disk.create_dir_all(Path::new("/d")).expect("created");
+        let hidden = ["/d/.kafka_cleanshutdown", "/d/.kelda_checkpoint"].map(Path::new);
+        for path in hidden {
+            replace_file(&disk, path, "old".into()).expect("written");
+        }
+        assert!(prepare(&config(), &disk).expect("formatted").formatted);
+        assert!(hidden.iter().all(|path| !disk.exists(path).expect("read")));
+    }
 }

@@ -5,7 +5,8 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use controller::MetadataImage;
-use protocol_compat::ids::{BrokerId, DirectoryId, TopicId, TopicPartition};
+use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
+use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId, TopicPartition};
 use storage::dirs::FoundPartition;
 use storage::disk::FileSystem;
 use storage::format::names::{LOG_SUFFIX, PartitionDirKind};
@@ -64,8 +65,16 @@ impl Directories {
             None => !apply::is_known(image, node, found) && has_no_records(fs, found),
         });
         self.set_strays_aside(|found| apply::is_known(image, node, found));
+        self.keep_only_copies_with_records(fs);
         self.set_copies_aside(|found| apply::directory_of(image, node, found));
         self.tell_missing(apply::assigned(image, node));
+        let current = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current);
+        self.holders = current
+            .filter_map(|(id, it)| {
+                let topic = image.topics().by_name(&it.partition.topic)?.id();
+                Some(((topic, it.partition.partition), *id))
+            })
+            .collect();
         self.prune_checkpoints(|name| {
             let topic = image.topics().by_name(&name.topic);
             let partition = topic.and_then(|topic| topic.partition(name.partition));
@@ -91,6 +100,38 @@ impl Directories {
                 tracing::warn!(%error, "stale checkpoint entries stay until the next checkpoint");
             }
         }
+    }
+
+    /// Of two copies of a partition, the metadata names the one to keep. An empty copy, such as a
+    /// repair leaves at the old place of a moved partition, must not displace one with records.
+    fn keep_only_copies_with_records(&mut self, fs: &dyn FileSystem) {
+        let mut copies: BTreeMap<&TopicPartition, Vec<&FoundPartition>> = BTreeMap::new();
+        for (_, found) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current) {
+            copies.entry(&found.partition).or_default().push(found);
+        }
+        // A repair covers lost offsets with one batch that has only a header.
+        let is_placeholder = |found: &FoundPartition| {
+            fs.list(&found.path).is_ok_and(|entries| {
+                let segments = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX));
+                segments.map(|entry| entry.size).sum::<u64>() == BATCH_OVERHEAD_BYTES as u64
+            })
+        };
+        let contested = copies.into_values().filter(|all| {
+            all.len() > 1 && all.iter().any(|it| !is_placeholder(it) && !has_no_records(fs, it))
+        });
+        let empty: BTreeSet<_> =
+            contested.flatten().filter(|it| is_placeholder(it)).map(|it| it.path.clone()).collect();
+        self.delete_found(|found| empty.contains(&found.path));
+        for directory in self.all().filter(|_| !empty.is_empty()) {
+            if let Err(error) = directory.finish_deletions() {
+                directory.log_dir.fail(&error);
+            }
+        }
+    }
+
+    /// The directory in which the broker found a partition when it started.
+    pub(crate) fn found_in(&self, topic: TopicId, index: PartitionIndex) -> Option<DirectoryId> {
+        self.holders.get(&(topic, index)).copied()
     }
 
     /// The metadata offset of [`Self::reconcile`]. Older metadata must not touch any directory.
@@ -120,15 +161,8 @@ impl Directories {
         name: &TopicPartition,
         topic: TopicId,
     ) -> Option<DirectoryId> {
-        let found = || {
-            self.found.iter().find(|(_, found)| {
-                found.kind == PartitionDirKind::Current
-                    && found.partition == *name
-                    && found.topic_id.is_none_or(|id| id == topic)
-            })
-        };
         let checkpointed = self.all().find(|it| it.log_dir.checkpoints().get(name).is_some());
-        checkpointed.map(Directory::id).or_else(|| found().map(|(id, _)| *id))
+        checkpointed.map(Directory::id).or_else(|| self.found_in(topic, name.partition))
     }
 
     /// Whether writes that the previous process did not flush are still readable.

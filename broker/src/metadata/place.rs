@@ -77,7 +77,12 @@ fn home(
                 || core.shared.directories.known_holder(&topic.partition_name(index), topic.id);
             Some(offline.and_then(|it| it.directory).or_else(found).unwrap_or(DIRECTORY_LOST))
         }
-        id => is_directory(id).then_some(id),
+        id if !is_directory(id) => None,
+        // An operator may have restored the partition to the disk that replaced its own.
+        id if core.shared.directories.is_gone(id) => {
+            core.shared.directories.found_in(topic.id, index).or(Some(id))
+        }
+        id => Some(id),
     }
 }
 

@@ -141,7 +141,7 @@ impl Member {
                     known = &mut known => return known.is_ok(),
                     () = tokio::time::sleep(TOLD_AFTER) => {
                         let missing = self.missing().await;
-                        tracing::warn!(%missing, "waiting for the metadata quorum: most of controller.quorum.voters must run, and reach each other");
+                        tracing::warn!(%missing, "waiting for the metadata quorum: most of controller.quorum.voters must run, and reach each other; a voter that lost its metadata does not count (see docs/durability.md)");
                     }
                 }
             }

@@ -9,7 +9,9 @@ use anyhow::Result;
 use integration::harness::damage::files_in;
 use integration::harness::{FAST_SCRUBBER, build_kelda};
 
-use crate::support::{ALL, METADATA, corrupt, lead, name, start, until, values, write};
+use crate::support::{
+    ALL, METADATA, corrupt, lead, name, start, two_directories, unstarted, until, values, write,
+};
 
 const SMALL_SEGMENTS: &[(&str, &str)] = &[("internal.segment.bytes", "1024")];
 
@@ -112,5 +114,21 @@ fn dump_prints_batches_under_both_names() -> Result<()> {
     let text = String::from_utf8(stock.output()?.stdout)?;
     let payloads = text.lines().filter_map(|line| Some(line.split_once("payload: ")?.1));
     assert_eq!(payloads.collect::<Vec<_>>(), written);
+    Ok(())
+}
+
+#[test]
+fn a_repair_at_the_old_place_of_a_moved_partition_loses_nothing() -> Result<()> {
+    let mut cluster = unstarted(1, &[]);
+    let [old, new] = two_directories(cluster.node(1)).map(|directory| directory.join("t-0"));
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1]], &[])?;
+    let written = write(&router, "t", 0, "record", 5)?;
+    cluster.node(1).stop();
+    fs::rename(&old, new)?;
+    assert!(kelda_log(&["repair", "--apply"], &old)?.0);
+    cluster.node(1).start_again();
+    assert_eq!(values(&router, "t", 0)?, written);
     Ok(())
 }

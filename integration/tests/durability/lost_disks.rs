@@ -60,3 +60,28 @@ fn a_node_rejoins_after_either_of_its_two_disks_was_replaced() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_single_node_serves_a_partition_that_was_restored_to_its_new_disk() -> Result<()> {
+    let mut cluster = unstarted(1, &[]);
+    let [first, second] = two_directories(cluster.node(1));
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1]], &[])?;
+    let written = write(&router, "t", 0, "record", 5)?;
+    let node = cluster.node(1);
+    node.stop();
+    fs::rename(first.join("t-0"), second.join("t-0"))?;
+    node.start_again();
+    node.stop();
+
+    let backup = first.with_file_name("backup");
+    fs::rename(&second, &backup)?;
+    node.start_again();
+    assert_eq!(cluster.status(1, "/healthz")?, 503);
+    cluster.node(1).stop();
+    fs::rename(backup.join("t-0"), second.join("t-0"))?;
+    cluster.node(1).start_again();
+    assert_eq!(values(&router, "t", 0)?, written);
+    Ok(())
+}

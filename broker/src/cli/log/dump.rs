@@ -75,6 +75,12 @@ pub(super) struct DumpOptions {
     share_group_state_decoder: bool,
 }
 
+/// Whether [`DumpOptions::dump`] prints this file. Like Kafka's tool, it ignores all others.
+pub(super) fn is_supported(path: &Path) -> bool {
+    let known = ["log", "checkpoint", "index", "timeindex", "txnindex", "snapshot"];
+    path.extension().is_some_and(|extension| known.iter().any(|it| extension == *it))
+}
+
 impl DumpOptions {
     pub(super) fn dump(&self, path: &Path) -> Result<(), CliError> {
         say!("Dumping {}", path.display());

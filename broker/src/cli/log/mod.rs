@@ -20,6 +20,9 @@ use super::{CliError, counted, say};
 const METADATA_DIR: &str = "__cluster_metadata-0";
 const REPLICA_ADVICE: &str = "If the partition has another intact replica, do not apply a repair: \
     start the broker, and it fetches the damaged records from the leader.";
+const DIVERGENCE_ADVICE: &str = "If the partition has other replicas, stop their brokers and move \
+    its directory out of their log directories before you start this broker. Otherwise the \
+    replicas keep different records.";
 
 #[derive(Debug, Args)]
 pub(super) struct Log {
@@ -93,7 +96,7 @@ impl Target {
             // A missing partition directory is valid if a checkpoint names it.
             if !partitions.iter().any(|known| known == dir) && segments(dir)?.is_empty() {
                 let what = if dir.exists() { "holds no log" } else { "does not exist" };
-                return Err(CliError::NotFound(format!("{} {what}", dir.display())));
+                return Err(CliError::NotFound(format!("{} {what}", path.display())));
             }
             partitions = vec![dir.to_owned()];
         }
@@ -132,6 +135,9 @@ fn segments(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
 
 fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
     if path.is_file() {
+        if !dump::is_supported(path) {
+            return Err(CliError::NotFound(format!("{} holds no log", path.display())));
+        }
         return options.dump(path);
     }
     for dir in Target::open(path, false)?.partitions {
@@ -150,6 +156,9 @@ fn verify(target: &Target) -> Result<(), CliError> {
         }
         Ok(print_inspection(dir, &target.log_dir.inspect(dir).map_err(failed)?))
     })?;
+    if target.is_log_dir && !target.partitions.iter().any(|dir| dir.ends_with(METADATA_DIR)) {
+        say!("{METADATA_DIR} is not here: the node needs it in another of its directories");
+    }
     if damaged == 0 {
         return Ok(());
     }
@@ -178,7 +187,12 @@ fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
         };
         let is_damaged = print_inspection(dir, &found);
         if let Some(originals) = originals {
-            say!("  the original segments are in {}", originals.display());
+            if !segments(&originals)?.is_empty() {
+                say!("  the original segments are in {}", originals.display());
+            }
+            if !found.lost.is_empty() {
+                say!("  {DIVERGENCE_ADVICE}");
+            }
         } else if !found.lost.is_empty() {
             say!("  {REPLICA_ADVICE}");
         }
