@@ -63,8 +63,11 @@ if [ $# -eq 0 ]; then
   downloads=$!
 fi
 if [ -z "${KELDA_BIN:-}" ]; then
-  KELDA_BIN=$(cargo build "${flags[@]}" --workspace --bin kelda \
-    --message-format=json-render-diagnostics | jq -r '.executable // empty')
+  # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
+  # every crate once for this binary and again for the tests.
+  KELDA_BIN=$(cargo build "${flags[@]}" --workspace --bin kelda --test tidy \
+    --message-format=json-render-diagnostics \
+    | jq -r 'select(.target.name == "kelda") | .executable // empty')
 fi
 KELDA_BIN=$(realpath "$KELDA_BIN")
 export KELDA_BIN
