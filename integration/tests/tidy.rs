@@ -107,7 +107,9 @@ fn no_test_is_ignored_or_sleeps() {
     let words = [format!("#[ign{}", "ore"), format!("thread::sl{}(", "eep")];
     let found: Vec<String> = tracked(&["rs"])
         .into_iter()
-        .filter(|path| path.components().any(|part| part.as_os_str() == "tests"))
+        .filter(|path| {
+            path.strip_prefix(repository()).is_ok_and(|it| it.iter().any(|part| part == "tests"))
+        })
         .filter(|path| words.iter().any(|word| read(path).contains(word.as_str())))
         .map(|path| path.display().to_string())
         .collect();
