@@ -207,7 +207,7 @@ impl Save {
             producers.sort_unstable_by_key(|producer| producer.producer_id);
             let bytes = producer_snapshot::encode(&producers);
             let path = files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
-            small_files::write_new(fs, &path, bytes)
+            small_files::put(fs, &path, bytes)
                 .map_err(|cause| failed("writing of", &path, cause))?;
         }
         let mut is_synced = false;

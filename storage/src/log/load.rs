@@ -163,6 +163,7 @@ impl Loader<'_> {
             tracing::warn!(dir = %self.dir.display(), %log_start, %end, "log start is past the log end: starting anew there");
             let bases: Vec<Offset> = segments.iter().map(|segment| segment.base).collect();
             jobs::mark_deleted(&*self.fs, &self.dir, &bases)?;
+            jobs::remove_deleted(&*self.fs, &self.dir, &bases)?;
             segments = vec![self.first_segment(log_start)?];
             self.listing.snapshots.clear();
             self.entries.clear();

@@ -175,6 +175,7 @@ impl Loader<'_> {
         let behind: Vec<Offset> = segments[at + 1..].iter().rev().map(|s| s.base).collect();
         let behind_bytes: u64 = segments[at + 1..].iter().map(|s| u64::from(s.size)).sum();
         jobs::mark_deleted(&*self.fs, &self.dir, &behind)?;
+        jobs::remove_deleted(&*self.fs, &self.dir, &behind)?;
         segments.truncate(at + 1);
         let segment = &mut segments[at];
         let path = segment.files.path(LOG_SUFFIX);
