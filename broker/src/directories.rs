@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use controller::bootstrap::NodeIdentity;
+use controller::image::topics::{DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::ids::{DirectoryId, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use storage::copy::{CopyError, LogCopy};
 use storage::dirs::{DirError, FoundPartition, LogDir};
 use storage::disk::probe::{EngineSetting, open_engine};
 use storage::disk::{Engine, FileSystem};
-use storage::format::names::PartitionDirKind;
+use storage::format::names::{PartitionDirKind, future_partition_dir};
 use storage::log::{DirectoryFailed, Log, LogConfig, LogError};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -56,6 +57,8 @@ pub struct Directory {
     partitions: AtomicUsize,
     /// Deleted partitions whose directories are not renamed yet.
     undeleted: Mutex<Vec<TopicPartition>>,
+    /// Directories that are still to be removed, such as the copies of failed moves.
+    abandoned: Mutex<Vec<PathBuf>>,
     /// Whether deleted partitions are left on the disk.
     needs_sweep: AtomicBool,
 }
@@ -171,6 +174,7 @@ impl Directories {
                 space: Arc::default(),
                 partitions: AtomicUsize::new(0),
                 undeleted: Mutex::default(),
+                abandoned: Mutex::default(),
                 needs_sweep: AtomicBool::default(),
             });
         }
@@ -378,7 +382,7 @@ impl Directories {
             }
             if let Err(error) = directory.log_dir.remove(path) {
                 tracing::warn!(%error, "failed to remove a deleted partition: retrying");
-                directory.delete_later(&[]);
+                directory.remove_later(path.clone());
             }
         }
     }
@@ -397,7 +401,11 @@ impl Directories {
     ) -> Result<LogCopy, CopyError> {
         let directory = self.get(id).filter(|directory| !directory.is_offline());
         let directory = directory.ok_or_else(|| CopyError::Source(format!("{id} is offline")))?;
-        directory.log_dir.begin_copy(partition, topic_id, config, Uuid::new_v4(), now)
+        let unique = Uuid::new_v4();
+        directory.log_dir.begin_copy(partition, topic_id, config, unique, now).inspect_err(|_| {
+            let name = future_partition_dir(&partition.topic, partition.partition, unique);
+            directory.remove_later(directory.path().join(name));
+        })
     }
 
     /// Gives a whole copy the partition's name.
@@ -414,11 +422,11 @@ impl Directories {
         directory.partitions.fetch_add(1, Ordering::Relaxed);
         // An interrupted move may have left an outdated copy under this name.
         directory.delete_later(std::slice::from_ref(partition));
-        if let Err(error) = directory.finish_deletions() {
-            directory.log_dir.drop_copy(copy);
-            return Err(error);
-        }
-        directory.log_dir.finish_copy(partition, copy)
+        let path = copy.path();
+        directory
+            .finish_deletions()
+            .and_then(|()| directory.log_dir.finish_copy(partition, copy))
+            .inspect_err(|_| directory.remove_later(path))
     }
 
     /// Notes that a partition that will be opened again was closed.
@@ -431,9 +439,9 @@ impl Directories {
 
     /// Removes a copy that did not get whole.
     pub fn drop_copy(&self, id: DirectoryId, copy: LogCopy) {
-        if let Some(directory) = self.get(id) {
-            directory.log_dir.drop_copy(copy);
-        }
+        let path = copy.path();
+        drop(copy);
+        self.remove(id, &[path], || false);
     }
 
     /// Where the last process was moving partitions to.
@@ -522,8 +530,8 @@ impl Directories {
     /// Says where partitions of this node cannot be found: `assigned` has the directory of each, as the metadata knows it.
     pub fn tell_missing(&self, assigned: impl Iterator<Item = DirectoryId>) {
         let mut missing: BTreeMap<DirectoryId, usize> = BTreeMap::new();
-        // Kafka keeps small ids for what is not known yet.
-        for id in assigned.filter(|id| id.0.as_u128() >= 100 && self.get(*id).is_none()) {
+        let assigned = assigned.filter(|id| is_directory(*id) && *id != DIRECTORY_WITHDRAWN);
+        for id in assigned.filter(|id| self.get(*id).is_none()) {
             *missing.entry(id).or_default() += 1;
         }
         for (directory, partitions) in missing {

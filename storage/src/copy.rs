@@ -55,6 +55,12 @@ impl LogCopy {
         self.log.written()
     }
 
+    /// The temporary directory of the copy.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.log.dir().to_owned()
+    }
+
     /// Its size.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {

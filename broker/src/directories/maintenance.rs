@@ -10,6 +10,7 @@ use storage::checkpointer::Pace;
 
 use super::Directory;
 use crate::core::Core;
+use crate::net::quiet::Quiet;
 
 /// How far the recorded durable offsets may lag behind the logs.
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
@@ -94,16 +95,19 @@ async fn record_durable_offsets(core: Rc<Core>) {
 }
 
 async fn retry_deletions(core: Rc<Core>) {
+    let lines = Quiet::new(1, Duration::from_secs(60));
     while !core.shared.is_stopping() {
         for (at, directory) in core.shared.directories.all().enumerate() {
             if directory.is_offline() || !directory.needs_sweep.swap(false, Ordering::Relaxed) {
                 continue;
             }
             let directories = Arc::clone(&core.shared.directories);
-            match core.shared.pool.call_long(move || directories.list[at].sweep()).await {
-                Ok(Err(error)) if error.is_shortage() => directory.delete_later(&[]),
-                Ok(Err(error)) => tracing::warn!(%error, "failed to remove a deleted partition"),
-                Ok(Ok(())) | Err(_) => {}
+            let sweep = move || directories.list[at].sweep();
+            if let Ok(Err(error)) = core.shared.pool.call_long(sweep).await {
+                directory.delete_later(&[]);
+                if lines.line(core.now()).is_some() {
+                    tracing::warn!(%error, "failed to remove a deleted partition: retrying");
+                }
             }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

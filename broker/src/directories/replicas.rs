@@ -1,6 +1,7 @@
 //! Ownership and repair of partition directories: which topic id a directory name stands for.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
@@ -25,6 +26,12 @@ impl Directory {
         self.needs_sweep.store(true, Ordering::Relaxed);
     }
 
+    /// Leaves the removal of a directory with a unique name to the next [`Self::sweep`].
+    pub(super) fn remove_later(&self, path: PathBuf) {
+        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).push(path);
+        self.delete_later(&[]);
+    }
+
     /// Renames the directories of deferred deletions, so that other partitions can take the names.
     pub(super) fn finish_deletions(&self) -> Result<(), DirectoryFailed> {
         let mut undeleted = self.undeleted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,6 +45,10 @@ impl Directory {
     /// Retries every deletion that failed.
     pub(super) fn sweep(&self) -> Result<(), DirectoryFailed> {
         self.finish_deletions()?;
+        let next = || self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        while let Some(path) = next() {
+            self.log_dir.remove(&path).inspect_err(|_| self.remove_later(path))?;
+        }
         let found = self.log_dir.partitions()?;
         let mut deleted = found.iter().filter(|it| it.kind == PartitionDirKind::Deleted);
         deleted.try_for_each(|it| self.log_dir.remove(&it.path))
