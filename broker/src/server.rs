@@ -34,7 +34,7 @@ use crate::metrics::Metrics;
 use crate::net::listener;
 use crate::partitions::{Partition, Place};
 use crate::quorum::discover;
-use crate::quorum::member::{self, Member};
+use crate::quorum::member::{self, Member, QUORUM_STOPPED};
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ pub(crate) async fn run_until(
         () = server.shared.controller.own().stopped() => {
             // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
             server.stop().await;
-            return Err(ServerError::Refused("the metadata quorum has stopped".to_owned()));
+            return Err(ServerError::Refused(QUORUM_STOPPED.to_owned()));
         }
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
@@ -243,6 +243,7 @@ impl Server {
             Self { shared, threads, pool: pool_threads, admin, member, heartbeats: None };
         let served = tokio::select! {
             served = server.serve(sockets, controller) => Some(served),
+            () = server.shared.controller.own().stopped() => Some(Err(QUORUM_STOPPED.to_owned())),
             () = &mut stop => None,
         };
         match served {

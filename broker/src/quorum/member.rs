@@ -31,6 +31,9 @@ const TOLD_AFTER: Duration = Duration::from_secs(3);
 /// How long a connection may take that is made to see who is there.
 const LOOK: Duration = Duration::from_millis(500);
 
+/// The error with which a node exits after its metadata log has failed.
+pub(crate) const QUORUM_STOPPED: &str = "the metadata quorum has stopped";
+
 /// This node's part of the quorum.
 #[derive(Debug)]
 pub struct Member {
@@ -154,7 +157,7 @@ impl Member {
 
     /// Fails if the quorum thread has ended, so that the process exits with an error.
     pub(crate) fn check_running(&self) -> Result<(), ServerError> {
-        let stopped = |_| ServerError::Refused("the metadata quorum has stopped".to_owned());
+        let stopped = |_| ServerError::Refused(QUORUM_STOPPED.to_owned());
         self.active.leadership().has_changed().map(drop).map_err(stopped)
     }
 
