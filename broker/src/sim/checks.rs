@@ -50,6 +50,9 @@ pub(super) fn log_line(process: &Process, level: Level, line: &str) {
         true
     } else if line.contains("damaged") || line.contains("corrupt") {
         was_damaged
+    } else if line.contains("is not there or offline") {
+        // An earlier process may have been unable to create the replica.
+        was_damaged || process.machine.had_disk_errors.get()
     } else if line.contains("stall") {
         exposure.stall.get()
     } else {

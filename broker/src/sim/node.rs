@@ -178,6 +178,7 @@ impl Node {
 
     /// Applies a disk fault for some time, also to processes that start meanwhile.
     pub(super) async fn suffer(&self, fault: DiskFault, duration: Duration) {
+        self.machine.had_disk_errors.set(true);
         let key = random::next();
         self.disk_faults.borrow_mut().insert(key, fault);
         self.apply_faults();

@@ -22,6 +22,21 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
+/// Disabling a safeguard also changes the schedule, so only a violation of its own class counts.
+#[cfg(debug_assertions)]
+fn is_symptom(safeguard: storage::mutation::Safeguard, violation: &str) -> bool {
+    use storage::mutation::Safeguard::*;
+    let symptoms: &[_] = match safeguard {
+        TopicIdentity => &["/churn-"],
+        CrashElection => &["no service with two nodes", "below the high watermark"],
+        EmptyVoter => &["committed metadata was overwritten"],
+        DamageDetection => &["is lost", "returned", "a transaction that was", "replicas are wrong"],
+        CheckpointOrder => &["deleted records returned", "a transaction that was"],
+        StallDetection => &["a hung disk keeps leading"],
+    };
+    symptoms.iter().any(|symptom| violation.contains(symptom))
+}
+
 /// Builds without debug assertions cannot disable safeguards.
 #[cfg(debug_assertions)]
 #[test]
@@ -32,7 +47,8 @@ fn a_disabled_safeguard_is_detected() {
     undetected.retain(|&safeguard| {
         let found = seeds(0..2000).find_map(|seed| {
             let violation = runner.run(seed, Some(safeguard)).err()?;
-            runner.run(seed, None).is_ok().then_some((seed, violation))
+            let counts = is_symptom(safeguard, &violation) && runner.run(seed, None).is_ok();
+            counts.then_some((seed, violation))
         });
         if let Some((seed, violation)) = &found {
             println!("without {safeguard:?}, seed {seed} fails {violation}");

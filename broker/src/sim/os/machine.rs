@@ -76,6 +76,8 @@ pub(in crate::sim) struct Machine {
     pub wall_clock_skew_ms: Cell<i64>,
     /// A fault has destroyed data here at some time in the run.
     pub was_damaged: Cell<bool>,
+    /// File operations have failed here at some time in the run.
+    pub had_disk_errors: Cell<bool>,
 }
 
 impl Machine {
@@ -86,6 +88,7 @@ impl Machine {
             conditions: Conditions::default(),
             wall_clock_skew_ms: Cell::new(0),
             was_damaged: Cell::new(false),
+            had_disk_errors: Cell::new(false),
         })
     }
 
