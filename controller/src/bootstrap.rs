@@ -206,6 +206,7 @@ pub fn prepare(
                 *id
             }
             meta => {
+                sync_ancestors(fs, &dir.path)?;
                 let initial = config.initial_controllers.iter().flatten();
                 let own = initial.filter(|_| is_metadata).find(|one| one.id == config.node_id);
                 let id = own.map_or_else(new_directory_id, |own| own.directory);
@@ -242,6 +243,21 @@ pub fn prepare(
     directories.sort_by_key(|(path, _)| config.log_dirs.iter().position(|it| it == path));
     let unreadable = failures.into_iter().map(|(path, error)| (path, error.to_string())).collect();
     Ok(NodeIdentity { cluster_id, directories, unreadable, metadata, formatted })
+}
+
+/// Makes the path to a log directory durable. An operator or an interrupted start may have created
+/// it without a sync.
+fn sync_ancestors(fs: &dyn FileSystem, dir: &Path) -> Result<(), ControllerError> {
+    for parent in dir.ancestors().skip(1) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        match fs.sync_dir(parent).map_err(io_error("sync", parent)) {
+            Err(error) if error.is_shortage() => return Err(error),
+            // An ancestor may be unreadable or on a read-only file system.
+            Err(error) => tracing::debug!(%error, "skipped a parent of the log directory"),
+            Ok(()) => {}
+        }
+    }
+    Ok(())
 }
 
 fn look(
