@@ -118,8 +118,9 @@ impl Disk {
             for (wait, (activity, timeouts)) in waits.iter_mut().zip(kinds) {
                 let waited = wait.sample(activity.is_pending(), activity.completed());
                 longest = longest.max(waited / timeouts);
-                completed += activity.completed();
             }
+            // Writes to the page cache complete even on a hung disk.
+            completed += disk.syncs.completed() + disk.jobs.completed();
         }
         // An idle single node has no leadership to give up, and leaves its disk alone.
         let is_needed = !shared.config.is_alone || !longest.is_zero();
