@@ -42,6 +42,8 @@ pub(super) fn inflict(node: &Node) -> io::Result<()> {
 /// Picks a kind of file first, so that rare kinds are hit too. Segments get extra weight.
 fn pick_file(disk: &SimDisk, node: &Node) -> io::Result<Option<PathBuf>> {
     let only_segments = random::one_in(3);
+    // A node that has lost both copies of its identity needs an operator.
+    let spared = if node.machine.id == 2 { "meta.properties" } else { "kelda-identity" };
     let mut kinds: BTreeMap<_, Vec<PathBuf>> = BTreeMap::new();
     let mut dirs = node.log_dirs.clone();
     while let Some(dir) = dirs.pop() {
@@ -53,7 +55,7 @@ fn pick_file(disk: &SimDisk, node: &Node) -> io::Result<Option<PathBuf>> {
             let kind = entry.name.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
             if entry.is_dir {
                 dirs.push(path);
-            } else if !only_segments || kind == ".log" {
+            } else if kind == ".log" || !only_segments && kind != spared {
                 let kind = (dir.ends_with(METADATA_DIRECTORY), kind.to_owned());
                 kinds.entry(kind).or_default().push(path);
             }
