@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 12);
+        assert_eq!(all().count(), 384 + 15);
         // 38 of Kafka and kelda.durability.
         assert_eq!(topic().len(), 39);
         assert_eq!(group().len(), 27);

@@ -464,6 +464,8 @@ mod tests {
         bed.own = 5;
         assert_eq!(bed.fetch(2, 5, 0), 5);
         bed.isr.update(assignment(&[1], 1));
+        assert_eq!(bed.propose(), None, "a removed replica must fetch again");
+        bed.fetch(2, 5, 0);
         bed.own = 9;
         assert_eq!(bed.advance(), 5, "it may be about to join");
         bed.isr.judge(|id, _| id != BrokerId(2));

@@ -34,6 +34,8 @@ fn a_lack_of_descriptors_costs_what_needs_them_and_no_more() {
     }
     let mut broker = Broker::start(&[
         ("num.partitions", "30"),
+        // Retention would roll segments, which needs descriptors.
+        ("log.retention.ms", "-1"),
         ("log.flush.offset.checkpoint.interval.ms", "1000"),
         ("replica.high.watermark.checkpoint.interval.ms", "1000"),
     ]);
@@ -63,7 +65,7 @@ fn a_lack_of_descriptors_costs_what_needs_them_and_no_more() {
     let said = wait_for(LIMIT, || {
         // Its positions are to be saved.
         assert_eq!(client.produce(&before, 0, Batch::value("x").bytes()).error_code, 0);
-        broker.has_logged("-checkpoint failed").then_some(())
+        broker.has_logged("checkpoint failed").then_some(())
     });
     assert!(said.is_some(), "{}", broker.log_tail());
     assert_eq!(client.produce(&before, 0, Batch::value("x").bytes()).error_code, 0);
