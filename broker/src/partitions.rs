@@ -629,7 +629,9 @@ fn append_now(
             let has_followers = replica.isr().is_some_and(Isr::has_followers);
             drop(replica);
             // A producer that has gone on with another leader is not out of order: what it has written there is not in this log.
-            if has_followers && core.shared.is_unheard() {
+            // A stalled broker gives up leadership before its session ends.
+            if has_followers && (core.shared.is_unheard() || core.shared.progress.stall().is_some())
+            {
                 refuse(core, &partition.topic, target, ErrorCode::NotLeaderOrFollower.into());
                 return;
             }
