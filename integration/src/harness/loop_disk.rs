@@ -145,10 +145,16 @@ impl LoopDisk {
         // A killed process's ring gives up its files a little later.
         let free = wait_for(LIMIT, || {
             let mut umount = Command::new("umount");
-            run(umount.arg(&self.mount), LIMIT).ok()
+            run(umount.arg(&self.mount), LIMIT).ok()?;
+            self.mount();
+            // While another mount namespace holds the file system, it is mounted again still shut down.
+            tempfile::tempfile_in(&self.mount)
+                .and_then(|file| file.sync_all())
+                .err()
+                .is_none_or(|error| error.raw_os_error() != Some(libc::EIO))
+                .then_some(())
         });
         assert!(free.is_some(), "{} stays busy", self.mount.display());
-        self.mount();
     }
 }
 
