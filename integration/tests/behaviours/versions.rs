@@ -10,7 +10,7 @@ use integration::wire::create_topic;
 use integration::wire::requests::{fetch_request, produce_request, topic_name};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Encodable, Request, StrBytes};
+use kafka_protocol::protocol::{Decodable, Encodable, Request, StrBytes};
 
 use super::connect;
 
@@ -98,15 +98,22 @@ fn api_versions_with_an_invalid_client_name_is_refused() {
     assert_eq!(client.call(3, &api_versions()).error_code, 0);
 }
 
+type DecodeResponse = fn(&mut Bytes, i16) -> anyhow::Result<()>;
+
+fn decode_response<R: Request>(body: &mut Bytes, version: i16) -> anyhow::Result<()> {
+    R::Response::decode(body, version).map(drop)
+}
+
 /// An empty request of this key: what it asks for is nothing, or does not exist.
-fn empty_request(key: i16, version: i16) -> Option<(i16, BytesMut)> {
+fn empty_request(key: i16, version: i16) -> Option<(i16, BytesMut, DecodeResponse)> {
     macro_rules! of {
         ($($request:ident),* $(,)?) => {
             match key {
                 $(<$request as Request>::KEY => {
                     let mut body = BytesMut::new();
                     $request::default().encode(&mut body, version).ok()?;
-                    Some((ApiKey::try_from(key).ok()?.request_header_version(version), body))
+                    let header_version = ApiKey::try_from(key).ok()?.request_header_version(version);
+                    Some((header_version, body, decode_response::<$request>))
                 })*
                 _ => None,
             }
@@ -121,7 +128,7 @@ fn empty_request(key: i16, version: i16) -> Option<(i16, BytesMut)> {
         // The default of acks is 0, which is never answered.
         let mut body = BytesMut::new();
         ProduceRequest::default().with_acks(1).encode(&mut body, version).ok()?;
-        return Some((if version >= 9 { 2 } else { 1 }, body));
+        return Some((if version >= 9 { 2 } else { 1 }, body, decode_response::<ProduceRequest>));
     }
     of!(
         FetchRequest,
@@ -178,7 +185,9 @@ fn o03_every_advertised_version_answers_an_empty_request() {
     for (key, (min, max)) in advertised() {
         for version in min..=max {
             // The protocol crate lacks what Kafka 4.0 removed: see `old_versions`.
-            let Some((header_version, body)) = empty_request(key, version) else { continue };
+            let Some((header_version, body, decode)) = empty_request(key, version) else {
+                continue;
+            };
             let api = ApiKey::try_from(key).expect("known key");
             let mut client = connect();
             let sent = client.send_body(key, version, header_version, &body);
@@ -187,7 +196,7 @@ fn o03_every_advertised_version_answers_an_empty_request() {
                 if api.response_header_version(version) > 0 {
                     anyhow::ensure!(body.get_u8() == 0, "tags in the header");
                 }
-                ResponseKind::decode(api, &mut body, version)?;
+                decode(&mut body, version)?;
                 anyhow::ensure!(body.is_empty(), "{} bytes left", body.len());
                 Ok(())
             });
