@@ -1,11 +1,7 @@
 //! Every name of the released version still exists. Additions need no change here.
 //!
 //! `KELDA_RECORD_RELEASE=1`, run in the tree of a release, writes the lists in `data/released`.
-//! The public Rust paths are checked by the compiler, in `generated/paths.rs`.
-
-#[rustfmt::skip]
-#[path = "generated/paths.rs"]
-mod paths;
+//! `broker/tests/released_api.rs` checks the public Rust items.
 
 use std::collections::BTreeSet;
 use std::fs;

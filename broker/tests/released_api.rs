@@ -1,0 +1,8 @@
+//! The public Rust items of the released version keep their paths and signatures.
+//!
+//! The compiler is the test: this file stops compiling when one of them changes.
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api.rs"]
+mod generated;
