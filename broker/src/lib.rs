@@ -1,40 +1,28 @@
 //! The broker: cores, connections, APIs, partitions, coordinators, configuration and the `kelda` commands.
 
-pub mod admin;
 pub mod api;
-pub mod append_queue;
-pub mod bench;
-pub mod cleaner;
 pub mod cli;
-pub mod config;
-pub mod coordinator;
+mod cluster;
+mod compat;
+mod coordination;
 pub mod core;
-pub mod directories;
 pub mod fetch;
-pub mod follow;
-pub mod groups;
-pub mod handover;
 mod health;
-mod host;
-pub mod in_sync;
-pub mod logging;
-pub mod metadata;
+mod kraft;
+mod log_dirs;
 pub mod metrics;
-pub mod moves;
-pub mod nearest;
 pub mod net;
-pub mod nodes;
-pub mod partitions;
-pub mod quorum;
+mod partition;
+mod produce;
 pub mod quota;
 pub mod replica;
-mod scrubber;
+mod replication;
+mod runtime;
 pub mod server;
 pub mod share;
 #[cfg(test)]
 mod sim;
-pub mod space;
 pub mod telemetry;
-pub mod timers;
-pub mod topic;
-pub mod transactions;
+
+#[doc(hidden)]
+pub use compat::*;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use broker::cli::Client;
+use kelda_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Options;

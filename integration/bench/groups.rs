@@ -52,7 +52,7 @@ impl Session<'_> {
         self.broker.kill()?;
         let start = Instant::now();
         self.broker.start()?;
-        broker::bench::wait_until_loaded(&self.broker.bootstrap(), &groups)
+        kelda_tools::bench::wait_until_loaded(&self.broker.bootstrap(), &groups)
             .map_err(|error| anyhow::anyhow!("{error}"))?;
         self.note("offsets.restart", start.elapsed().as_secs_f64());
         Ok(())

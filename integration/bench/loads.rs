@@ -656,7 +656,7 @@ impl Session<'_> {
         self.broker.kill()?;
         let start = Instant::now();
         self.broker.start()?;
-        broker::bench::wait_until_served(&self.broker.bootstrap(), "restart")
+        kelda_tools::bench::wait_until_served(&self.broker.bootstrap(), "restart")
             .map_err(|error| anyhow::anyhow!("{error}"))?;
         self.note("restart.s", start.elapsed().as_secs_f64());
         Ok(())

@@ -62,7 +62,7 @@ impl Session<'_> {
     pub(crate) fn many_partitions(&mut self, kind: Kind) -> anyhow::Result<()> {
         let bootstrap = self.broker.bootstrap();
         let served = || {
-            broker::bench::wait_until_served(&bootstrap, TOPIC)
+            kelda_tools::bench::wait_until_served(&bootstrap, TOPIC)
                 .map_err(|error| anyhow::anyhow!("{error}"))
         };
         let start = Instant::now();

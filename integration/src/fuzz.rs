@@ -5,12 +5,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use broker::config::properties;
-use broker::coordinator::group::records;
-use broker::coordinator::share::records::ShareRecord;
 use bytes::Bytes;
 use controller::records::MetadataRecord;
 use kafka_protocol::messages as m;
+use kelda_config::properties;
+use kelda_coordinator::group::records;
+use kelda_coordinator::share::records::ShareRecord;
 use protocol_compat::api_table::TABLE;
 use protocol_compat::batch::message_set::{DowngradeRules, downgrade, upgrade};
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules};

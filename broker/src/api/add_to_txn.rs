@@ -11,16 +11,16 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse, ProducerId as WireId,
 };
+use kelda_coordinator::topics::{OFFSETS_TOPIC, is_internal};
+use kelda_coordinator::txn::transaction::{Partitions, Producer, RAISES_EPOCHS};
+use kelda_coordinator::txn::{TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 
 use super::end_txn::code_for;
-use crate::coordinator::txn::transaction::{Partitions, Producer, RAISES_EPOCHS};
-use crate::coordinator::txn::{TxnRequest, TxnResponse};
+use crate::coordination::host::shard_of;
+use crate::coordination::transactions;
 use crate::core::Core;
-use crate::groups::shard_of;
-use crate::metadata::{OFFSETS_TOPIC, is_internal};
-use crate::transactions;
 
 /// The first version that brokers send for several producers.
 const MANY_SINCE: i16 = 4;
@@ -157,7 +157,7 @@ pub async fn offsets(
         topics: Vec::new(),
     };
     // The producer looks for the group's coordinator after this.
-    super::metadata::create_own(core, OFFSETS_TOPIC).await;
+    crate::kraft::auto_create::create_own(core, OFFSETS_TOPIC).await;
     let code = match shard_of(core, &request.group_id) {
         None => ErrorCode::CoordinatorNotAvailable,
         Some(index) => {

@@ -13,7 +13,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 
 use crate::core::Core;
-use crate::moves;
+use crate::partition::moves;
 
 /// Answers when the moves are noted; DescribeLogDirs shows how far they are.
 pub async fn handle(

@@ -7,13 +7,13 @@ use kafka_protocol::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use kelda_client::client::text;
+use protocol_compat::ErrorCode;
 use protocol_compat::api_table::{self, API_VERSIONS, ApiRow};
 use protocol_compat::codec::{self, CodecError, ExpectedNode};
-use protocol_compat::frame::RequestHeader;
-use protocol_compat::{ErrorCode, frame};
+use protocol_compat::frame::{self, RequestHeader};
 
 use crate::core::Core;
-use crate::metadata::text;
 use crate::net::Connection;
 
 /// GetTelemetrySubscriptions and PushTelemetry.

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use controller::Asked;
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 
-use super::controlled::applied;
 use crate::core::Core;
+use crate::kraft::active::applied;
 
 /// Answers when the quotas bind the clients of this broker.
 pub async fn alter(

@@ -10,17 +10,18 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+use kelda_client::client::text;
+use kelda_config::BrokerConfig;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::BrokerId;
 use protocol_compat::mentions::repeated;
 
-use super::controlled::applied;
-use super::{Context, changes};
-use crate::config::BrokerConfig;
-use crate::config::answer::BROKER_LOGGER;
+use super::describe_configs::BROKER_LOGGER;
 use crate::core::Core;
-use crate::logging;
-use crate::metadata::text;
+use crate::kraft::active::applied;
+use crate::kraft::changes;
+use crate::net::context::Context;
+use crate::runtime::logging;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -38,7 +39,7 @@ pub fn describe(
     version: i16,
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let mut answer = crate::config::answer::answer(request, config, image.configs(), |topic| {
+    let mut answer = super::describe_configs::answer(request, config, image.configs(), |topic| {
         image.topics().by_name(topic).is_some()
     });
     if version == 0 {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::GroupId;
+use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 use protocol_compat::mentions::distinct;
 
 use super::groups::request;
-use super::{Context, GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
-use crate::coordinator::group::{GroupRequestBody, GroupResponse};
+use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
+use crate::coordination::host::ask;
 use crate::core::Core;
-use crate::groups::ask;
+use crate::net::context::Context;
 
 /// ConsumerGroupHeartbeat v0 to v1. KIP-848, KIP-1082 (clients choose member ids).
 pub async fn heartbeat(

@@ -2,7 +2,6 @@
 //! UnregisterBroker (64), UnregisterController (94). They are answered when this broker's cores have applied what was decided.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use controller::Asked;
 use kafka_protocol::messages::{
@@ -13,15 +12,8 @@ use kafka_protocol::messages::{
 use protocol_compat::codec::{UnregisterControllerRequest, UnregisterControllerResponse};
 
 use crate::core::Core;
-
-/// How long a change that another node has decided may take to come here.
-const COMES_WITHIN: Duration = Duration::from_secs(1);
-
-/// Waits until the cores have applied all that the controller has decided.
-pub async fn applied(core: &Core) {
-    let decided = core.shared.controller.decided().await;
-    let _ = tokio::time::timeout(COMES_WITHIN, core.shared.wait_applied(decided)).await;
-}
+#[doc(hidden)]
+pub use crate::kraft::active::applied;
 
 /// DescribeQuorum v0 to v2. KIP-595, KIP-836.
 pub async fn describe_quorum(

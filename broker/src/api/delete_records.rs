@@ -10,16 +10,16 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{Offset, PartitionIndex};
 use tokio::time::sleep;
 
-use super::Context;
-use super::each_partition::on_partition;
 use crate::core::Core;
-use crate::core::reactor::monotonic;
-use crate::metadata::is_internal;
-use crate::partitions::Partition;
+use crate::net::context::Context;
+use crate::partition::Partition;
+use crate::partition::each_partition::on_partition;
+use crate::runtime::clock::monotonic;
 
 /// Between two looks at the followers.
 const PAUSE: Duration = Duration::from_millis(2);

@@ -4,12 +4,14 @@ use std::rc::Rc;
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 
 use super::metadata::controller_id;
-use super::{CLUSTER_OPERATIONS, Context, OPERATIONS_NOT_ASKED};
+use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED};
 use crate::core::Core;
-use crate::metadata::{addresses, text};
+use crate::net::addresses;
+use crate::net::context::Context;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;

@@ -7,13 +7,13 @@ use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
+use kelda_client::client::text;
 use protocol_compat::ids::DirectoryId;
 use protocol_compat::{ErrorCode, codec};
 
 use crate::core::Core;
-use crate::host::disk_space;
-use crate::metadata::text;
-use crate::space::DiskSpace;
+use crate::runtime::disks::DiskSpace;
+use crate::runtime::host::disk_space;
 
 #[derive(Debug)]
 struct Size {

@@ -10,14 +10,14 @@ use kafka_protocol::messages::describe_producers_response::{
 use kafka_protocol::messages::{
     DescribeProducersRequest, DescribeProducersResponse, ProducerId as WireId,
 };
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
 use storage::log::ProducerView;
 
-use super::each_partition::on_partition;
 use crate::core::Core;
-use crate::metadata::text;
-use crate::partitions::Partition;
+use crate::partition::Partition;
+use crate::partition::each_partition::on_partition;
 
 /// Answers a request.
 pub async fn handle(

@@ -2,20 +2,22 @@
 
 use std::rc::Rc;
 
+use controller::MetadataImage;
+use controller::image::TopicImage;
 use kafka_protocol::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
 use kafka_protocol::messages::{
     BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
 };
+use kelda_client::client::text;
+use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 
+use super::TOPIC_OPERATIONS;
 use super::metadata::{is_valid_name, leader_for, offline_replicas, wire_ids};
-use super::{Context, TOPIC_OPERATIONS};
 use crate::core::Core;
-use crate::metadata::{is_internal, text};
-use controller::MetadataImage;
-use controller::image::TopicImage;
+use crate::net::context::Context;
 
 /// Answers a request.
 pub fn handle(

@@ -9,15 +9,15 @@ use kafka_protocol::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest,
     ListTransactionsResponse, TopicName, TransactionalId,
 };
+use kelda_client::client::text;
+use kelda_coordinator::group::consumer::regex;
+use kelda_coordinator::txn::transaction::{State, Transaction};
+use kelda_coordinator::txn::{Listed, TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::Timestamp;
 
-use crate::coordinator::group::consumer::regex;
-use crate::coordinator::txn::transaction::{State, Transaction};
-use crate::coordinator::txn::{Listed, TxnRequest, TxnResponse};
+use crate::coordination::transactions;
 use crate::core::Core;
-use crate::metadata::text;
-use crate::transactions;
 
 /// Answers DescribeTransactions.
 pub async fn handle(

@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse};
+use kelda_coordinator::txn::transaction::{Producer, RAISES_EPOCHS};
+use kelda_coordinator::txn::{TxnRequest, TxnResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{ProducerEpoch, ProducerId};
 
-use crate::coordinator::txn::transaction::{Producer, RAISES_EPOCHS};
-use crate::coordinator::txn::{TxnRequest, TxnResponse};
+use crate::coordination::transactions;
 use crate::core::Core;
-use crate::transactions;
 
 /// The first version of clients that leave it to the brokers to add partitions.
 const RAISES_SINCE: i16 = 5;

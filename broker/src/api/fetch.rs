@@ -12,21 +12,21 @@ use protocol_compat::hot::fetch_request::FetchRequest;
 use protocol_compat::hot::fetch_response::{Chunk, FetchPartitionResponse, FetchResponse, encode};
 use protocol_compat::hot::{TopicRef, TopicSpan};
 
-use super::produce::without_storage_error;
-use super::{RequestHeader, route};
+use super::RequestHeader;
 use crate::core::Core;
-use crate::core::reactor::monotonic;
-use crate::fetch::assemble::trim;
+use crate::fetch::assemble::{name_fetch_leaders, trim};
 use crate::fetch::closest::send_away;
 use crate::fetch::long_poll::read_enough;
 use crate::fetch::messages::{BATCHES_SINCE, read_messages};
 use crate::fetch::read::{Read, ReadRules};
 use crate::fetch::session::{Context, Planned};
-use crate::metadata;
-use crate::metrics::Flow;
 use crate::net::connection::{CloseReason, Connection};
-use crate::partitions::Topic;
+use crate::net::context::FETCH;
+use crate::net::pending_produce::without_storage_error;
+use crate::partition::Topic;
 use crate::quota::{self, ClientLimits};
+use crate::runtime::clock::monotonic;
+use crate::runtime::stats::counters::Flow;
 
 /// The first version whose consumers know `KAFKA_STORAGE_ERROR`, and ask for metadata (KIP-112).
 const STORAGE_ERROR_SINCE: i16 = 6;
@@ -68,7 +68,7 @@ pub async fn handle(
         response.throttle_time_ms = quota::millis(wait);
         connection.mute(now, wait);
     }
-    core.counters.told(route::FETCH, core.now(), response.error_code, 1);
+    core.counters.told(FETCH, core.now(), response.error_code, 1);
     let chunks = encode(version, header.correlation_id, &response)
         .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} answer: {error}")))?;
     connection.complete(core, place, |out| {
@@ -178,12 +178,12 @@ async fn answer(
         partitions,
         node_endpoints: Vec::new(),
     };
-    metadata::name_fetch_leaders(core, &connection.peer, version, &planned_out, &mut response);
+    name_fetch_leaders(core, &connection.peer, version, &planned_out, &mut response);
     (response, reads)
 }
 
 fn count(core: &Core, planned: &[&Planned], answers: &[FetchPartitionResponse]) {
-    core.counters.told_each(route::FETCH, core.now(), answers.iter().map(|part| part.error_code));
+    core.counters.told_each(FETCH, core.now(), answers.iter().map(|part| part.error_code));
     let mut topic: Option<(&TopicRef, Rc<Topic>)> = None;
     for (planned, answer) in planned.iter().zip(answers) {
         let bytes = answer.records_size_bytes.unwrap_or(0);

@@ -5,15 +5,17 @@ use std::rc::Rc;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::share::ShareKey;
+use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::PartitionIndex;
 
-use super::Context;
-use crate::coordinator::share::ShareKey;
+use crate::cluster::suspects::replaced;
 use crate::core::Core;
-use crate::metadata::suspects::replaced;
-use crate::metadata::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, addresses, text};
+use crate::net::addresses;
+use crate::net::context::Context;
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
@@ -68,7 +70,7 @@ async fn find(core: &Rc<Core>, context: &Context, kind: i8, key: StrBytes) -> Co
             );
         }
     };
-    super::metadata::create_own(core, topic).await;
+    crate::kraft::auto_create::create_own(core, topic).await;
     replaced(core, |name| name == topic).await;
     let image = core.image();
     let unavailable =

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::GroupId;
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::group::api::{DescribedGroup, ListGroups};
+use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
 use protocol_compat::mentions::distinct;
 use protocol_compat::{ErrorCode, codec};
 
-use super::{Context, GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, share_groups};
-use crate::coordinator::group::api::{DescribedGroup, ListGroups};
-use crate::coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
+use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, share_groups};
+use crate::coordination::host::{ask, ask_shard, shards};
 use crate::core::Core;
-use crate::groups::{ask, ask_shard, shards};
-use crate::metadata::text;
+use crate::net::context::Context;
 
 pub(super) fn request(context: &Context, body: GroupRequestBody) -> GroupRequest {
     let context = RequestContext {

@@ -6,12 +6,12 @@ use controller::MetadataImage;
 use controller::image::configs::ConfigResourceKind;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 
-use super::Context;
-use crate::config::answer::BROKER_LOGGER;
+use super::describe_configs::BROKER_LOGGER;
 use crate::core::Core;
-use crate::metadata::text;
+use crate::net::context::Context;
 
 /// All types, in Kafka's order.
 const TYPES: [i8; 5] = [

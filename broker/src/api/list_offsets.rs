@@ -1,6 +1,5 @@
 //! ListOffsets (2), v0 to v11. KIP-79, KIP-734 (max timestamp), KIP-405 (tiers), KIP-320 (epochs), KIP-207 (after a crash).
 
-use std::io::ErrorKind;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -12,20 +11,18 @@ use protocol_compat::ErrorCode;
 use protocol_compat::codec::{OffsetsBefore, OffsetsBeforeResponse};
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex, Timestamp};
 use protocol_compat::mentions::repeated;
-use storage::log::{Beginning, Lookup, ReadError, TimestampOffset};
+use storage::log::Beginning;
 
-use super::Context;
-use super::each_partition::{on_partition, on_partition_in};
 use crate::core::Core;
-use crate::fetch::read::check_epoch;
-use crate::partitions::Partition;
-
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
-const EARLIEST_LOCAL: i64 = -4;
-const LATEST_TIERED: i64 = -5;
-const EARLIEST_PENDING_UPLOAD: i64 = -6;
+#[doc(hidden)]
+pub use crate::fetch::offsets::offset_at;
+use crate::fetch::offsets::{
+    Asked, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
+    find_boxed,
+};
+use crate::net::context::Context;
+use crate::partition::Partition;
+use crate::partition::each_partition::{on_partition, on_partition_in};
 
 /// Whether a version knows a special timestamp; all versions know times.
 fn is_known(timestamp: i64, version: i16) -> bool {
@@ -47,24 +44,6 @@ fn known_code(code: ErrorCode, version: i16) -> ErrorCode {
         ErrorCode::OffsetNotAvailable if version < 5 => ErrorCode::LeaderNotAvailable,
         code => code,
     }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Asked {
-    timestamp: i64,
-    epoch: Option<LeaderEpoch>,
-    read_committed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Found {
-    timestamp: i64,
-    offset: i64,
-    epoch: i32,
-}
-
-impl Found {
-    const NOTHING: Self = Self { timestamp: -1, offset: -1, epoch: -1 };
 }
 
 /// Answers a request.
@@ -192,89 +171,6 @@ fn find_before(
         offsets.dedup();
         Ok(offsets)
     })
-}
-
-/// The first offset of records from a time on; `None` where there are none. For the partition's own core.
-///
-/// # Errors
-/// As ListOffsets answers them.
-pub async fn offset_at(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    timestamp: i64,
-) -> Result<Option<i64>, ErrorCode> {
-    let asked = Asked { timestamp, epoch: None, read_committed: false };
-    let found = find(Rc::clone(core), Rc::clone(partition), asked).await?;
-    Ok((found != Found::NOTHING).then_some(found.offset))
-}
-
-fn find_boxed(
-    core: Rc<Core>,
-    partition: Rc<Partition>,
-    asked: Asked,
-) -> Pin<Box<dyn Future<Output = Result<Found, ErrorCode>>>> {
-    Box::pin(find(core, partition, asked))
-}
-
-async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<Found, ErrorCode> {
-    check_epoch(&partition, asked.epoch)?;
-    if !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
-        partition.high_watermark_known().await?;
-    }
-    let (lookup, end) = {
-        let replica = partition.replica.borrow();
-        let log = replica.log();
-        let end =
-            if asked.read_committed { log.last_stable_offset() } else { log.high_watermark() };
-        let epoch_of_end = log.latest_leader_epoch().map_or(-1, |epoch| epoch.0);
-        let lookup = match asked.timestamp {
-            LATEST => {
-                return Ok(Found { timestamp: -1, offset: end.0, epoch: epoch_of_end });
-            }
-            EARLIEST | EARLIEST_LOCAL => {
-                let start = log.log_start_offset();
-                let epoch = log.leader_epoch_at(start).map_or(-1, |epoch| epoch.0);
-                return Ok(Found { timestamp: -1, offset: start.0, epoch });
-            }
-            // There is no other tier.
-            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Found::NOTHING),
-            MAX_TIMESTAMP => Lookup::MaxTimestamp,
-            time => Lookup::AtLeast(Timestamp(time)),
-        };
-        (lookup, end)
-    };
-    let mut found = search(&core, &partition, lookup).await?;
-    if matches!(&found, Err(ReadError::Directory(failed)) if failed.cause.kind() == ErrorKind::NotFound)
-    {
-        // Retention was faster: the log has other segments now.
-        found = search(&core, &partition, lookup).await?;
-    }
-    match found {
-        Ok(Some(found)) if found.offset < end => Ok(Found {
-            timestamp: found.timestamp.0,
-            offset: found.offset.0,
-            epoch: found.leader_epoch.map_or(-1, |epoch| epoch.0),
-        }),
-        Ok(_) => Ok(Found::NOTHING),
-        Err(error) => {
-            tracing::warn!(partition = %partition.name(), %error, "a search by timestamp failed");
-            Err(crate::fetch::read::report(&core, &partition, &error))
-        }
-    }
-}
-
-async fn search(
-    core: &Core,
-    partition: &Partition,
-    lookup: Lookup,
-) -> Result<Result<Option<TimestampOffset>, ReadError>, ErrorCode> {
-    // Also readers of committed records are told of nothing where the record that is found is not yet one.
-    let job = {
-        let replica = partition.replica.borrow();
-        replica.log().lookup(lookup, replica.log().high_watermark())
-    };
-    let found = core.shared.pool.call_long(move || job.run()).await;
-    found.map_err(|_| ErrorCode::NotLeaderOrFollower)
 }
 
 #[cfg(test)]

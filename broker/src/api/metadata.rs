@@ -2,28 +2,26 @@
 
 use std::rc::Rc;
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use controller::MetadataImage;
+use controller::image::{PartitionImage, TopicImage};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use kafka_protocol::messages::{
-    BrokerId, CreateTopicsRequest, MetadataRequest, MetadataResponse, TopicName,
-};
+use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
+use kelda_client::client::text;
+use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{self, TopicId};
 use protocol_compat::mentions::distinct;
 
-use super::controlled::applied;
-use super::{CLUSTER_OPERATIONS, Context, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, changes};
+use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
+use crate::cluster::suspects::replaced;
 use crate::core::Core;
-use crate::metadata::suspects::replaced;
-use crate::metadata::{
-    OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC, addresses, is_internal, text,
-};
-use crate::share::letters::ENABLED;
-use controller::MetadataImage;
-use controller::image::{PartitionImage, TopicImage};
+#[doc(hidden)]
+pub use crate::kraft::auto_create::{create, create_dead_letter_topic, create_own};
+use crate::net::addresses;
+use crate::net::context::Context;
 
 /// Answers a request.
 pub async fn handle(
@@ -259,141 +257,6 @@ async fn create_missing(core: &Rc<Core>, context: &Context, asked: &[MetadataReq
         .filter(|name| is_valid_name(name) && image.topics().by_name(name).is_none())
         .collect();
     create(core, Some(context), missing.into_iter()).await;
-}
-
-/// Creates topics with the broker's defaults, or those that are the brokers' own with theirs; for a client, or without one.
-pub async fn create(
-    core: &Rc<Core>,
-    context: Option<&Context>,
-    names: impl Iterator<Item = &TopicName>,
-) {
-    let topics: Vec<CreatableTopic> = names
-        .map(|name| {
-            if &***name == OFFSETS_TOPIC {
-                return offsets_topic(core);
-            }
-            if &***name == SHARE_STATE_TOPIC {
-                return share_state_topic(core);
-            }
-            if &***name == TRANSACTION_TOPIC {
-                return transaction_topic(core);
-            }
-            topic_of_defaults(core, name.clone())
-        })
-        .collect();
-    create_as(core, context, topics).await;
-}
-
-fn topic_of_defaults(core: &Core, name: TopicName) -> CreatableTopic {
-    CreatableTopic::default()
-        .with_name(name)
-        .with_num_partitions(core.config().num_partitions)
-        .with_replication_factor(core.config().default_replication_factor)
-}
-
-/// Creates a topic that takes the dead letters of share groups.
-pub async fn create_dead_letter_topic(core: &Rc<Core>, name: &str) {
-    let topic = topic_of_defaults(core, TopicName(text(name))).with_configs(vec![
-        setting(ENABLED, "true"),
-        setting("message.timestamp.type", "CreateTime"),
-    ]);
-    create_as(core, None, vec![topic]).await;
-}
-
-async fn create_as(core: &Rc<Core>, context: Option<&Context>, topics: Vec<CreatableTopic>) {
-    if topics.is_empty() {
-        return;
-    }
-    let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
-    let response = core.shared.controller.ask(request).await;
-    for topic in response.topics {
-        if topic.error_code == 0 {
-            changes::created(core, context, &topic);
-        } else if topic.error_code != ErrorCode::TopicAlreadyExists as i16 {
-            tracing::warn!(
-                topic = %&**topic.name, code = topic.error_code, message = ?topic.error_message,
-                "a topic could not be created on demand"
-            );
-        }
-    }
-    applied(core).await;
-}
-
-/// Creates a topic of the brokers' own, unless it is there.
-pub async fn create_own(core: &Rc<Core>, name: &'static str) {
-    if core.image().topics().by_name(name).is_none() {
-        create(core, None, std::iter::once(&TopicName(text(name)))).await;
-    }
-}
-
-fn setting(name: &str, value: &str) -> CreatableTopicConfig {
-    CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
-}
-
-/// Replicas of a topic of the brokers' own. Kafka's default of 3 would leave a single node without groups.
-fn own_replicas(core: &Core, setting: &str) -> i16 {
-    let wanted = i16::try_from(core.config().settings.int(setting)).unwrap_or(i16::MAX);
-    if core.config().is_alone { 1 } else { wanted }
-}
-
-/// How many of them must be in sync.
-fn own_min_isr(core: &Core, setting: &str) -> String {
-    let wanted = core.config().settings.int(setting);
-    if core.config().is_alone { 1 } else { wanted }.to_string()
-}
-
-/// Not compacted: each record of it says what has changed since the one before.
-fn share_state_topic(core: &Core) -> CreatableTopic {
-    let settings = &core.config().settings;
-    let partitions = settings.int("share.coordinator.state.topic.num.partitions");
-    let segment_bytes = settings.int("share.coordinator.state.topic.segment.bytes");
-    CreatableTopic::default()
-        .with_name(TopicName(text(SHARE_STATE_TOPIC)))
-        .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(own_replicas(
-            core,
-            "share.coordinator.state.topic.replication.factor",
-        ))
-        .with_configs(vec![
-            setting(
-                "min.insync.replicas",
-                &own_min_isr(core, "share.coordinator.state.topic.min.isr"),
-            ),
-            setting("cleanup.policy", "delete"),
-            setting("retention.ms", "-1"),
-            setting("segment.bytes", &segment_bytes.to_string()),
-            setting("compression.type", "producer"),
-        ])
-}
-
-fn transaction_topic(core: &Core) -> CreatableTopic {
-    let settings = &core.config().settings;
-    let partitions = settings.int("transaction.state.log.num.partitions");
-    let segment_bytes = settings.int("transaction.state.log.segment.bytes");
-    CreatableTopic::default()
-        .with_name(TopicName(text(TRANSACTION_TOPIC)))
-        .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(own_replicas(core, "transaction.state.log.replication.factor"))
-        .with_configs(vec![
-            setting("cleanup.policy", "compact"),
-            setting("segment.bytes", &segment_bytes.to_string()),
-            setting("compression.type", "uncompressed"),
-            setting("unclean.leader.election.enable", "false"),
-            setting("min.insync.replicas", &own_min_isr(core, "transaction.state.log.min.isr")),
-        ])
-}
-
-fn offsets_topic(core: &Core) -> CreatableTopic {
-    let config = core.config();
-    CreatableTopic::default()
-        .with_name(TopicName(text(OFFSETS_TOPIC)))
-        .with_num_partitions(config.offsets_topic_num_partitions)
-        .with_replication_factor(own_replicas(core, "offsets.topic.replication.factor"))
-        .with_configs(vec![
-            setting("cleanup.policy", "compact"),
-            setting("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
-            setting("compression.type", "producer"),
-        ])
 }
 
 #[cfg(test)]

@@ -3,19 +3,18 @@
 pub mod add_to_txn;
 pub mod alter_replica_log_dirs;
 pub mod api_versions;
-pub mod changes;
 pub mod client_quotas;
-pub mod codes;
 pub mod configs;
 pub mod consumer_groups;
 pub mod controlled;
+pub(crate) mod controller;
 pub mod delete_records;
 pub mod describe_cluster;
+pub mod describe_configs;
 pub mod describe_log_dirs;
 pub mod describe_producers;
 pub mod describe_topic_partitions;
 pub mod describe_transactions;
-pub mod each_partition;
 pub mod end_txn;
 pub mod fetch;
 pub mod find_coordinator;
@@ -37,20 +36,31 @@ pub mod telemetry;
 pub mod topics;
 pub mod write_txn_markers;
 
+#[doc(hidden)]
+pub use crate::kraft::{changes, codes};
+#[doc(hidden)]
+pub use crate::partition::each_partition;
+
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kafka_protocol::protocol::StrBytes;
 use protocol_compat::api_table;
-pub use protocol_compat::frame::RequestHeader;
 
 use crate::core::Core;
-use crate::core::reactor::monotonic;
-use crate::net::connection::{CloseReason, Connection, Peer};
+use crate::net::connection::{CloseReason, Connection};
+#[doc(hidden)]
+pub use crate::net::context::is_produce;
+use crate::net::context::{FETCH, PRODUCE};
 use crate::net::link;
 use crate::quota::ClientLimits;
+use crate::runtime::clock::monotonic;
+
+#[doc(hidden)]
+pub use crate::net::context::Context;
+
+pub use protocol_compat::frame::RequestHeader;
 
 /// Operations that a client may do on the cluster, as a set of bits: without authorisation, all that exist.
 pub const CLUSTER_OPERATIONS: i32 = operations(&[5, 7, 8, 9, 10, 11, 12]);
@@ -69,23 +79,6 @@ const fn operations(list: &[u8]) -> i32 {
         at += 1;
     }
     bits
-}
-
-/// What the handlers of cold APIs know of a request besides its body.
-#[derive(Clone, Debug)]
-pub struct Context {
-    /// Version of the request.
-    pub version: i16,
-    /// Who asks, by its own account; empty for null.
-    pub client_id: StrBytes,
-    /// The connection's other side.
-    pub peer: Peer,
-}
-
-/// Whether a frame is a Produce request: its first field is the API's key.
-#[must_use]
-pub fn is_produce(frame: &[u8]) -> bool {
-    frame.starts_with(&route::PRODUCE.to_be_bytes())
 }
 
 /// Answers one frame, or sees to it that it will be answered.
@@ -108,9 +101,9 @@ pub async fn handle(
     let limits = (!is_broker).then(|| connection.limits(core, client_id)).flatten();
     match key {
         // Answered, and timed, by whoever has the last word on its partitions.
-        route::PRODUCE => produce::handle(core, connection, &header, body, limits.as_deref()),
+        PRODUCE => produce::handle(core, connection, &header, body, limits.as_deref()),
         // The futures of the rest are large: on the heap, so that those of idle connections are small.
-        route::FETCH => {
+        FETCH => {
             let limits = limits.as_deref();
             let handler = Box::pin(fetch::handle(core, connection, &header, body, limits));
             timed(core, key, version, limits, handler).await

@@ -7,15 +7,15 @@ use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
+use kelda_coordinator::group::api::OffsetDelete;
+use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::PartitionIndex;
 
-use super::Context;
 use super::groups::request;
-use crate::coordinator::group::api::OffsetDelete;
-use crate::coordinator::group::{GroupRequestBody, GroupResponse};
+use crate::coordination::host::ask;
 use crate::core::Core;
-use crate::groups::ask;
+use crate::net::context::Context;
 
 /// Answers a request. Partitions that do not exist are answered here; the shard gets the others.
 pub async fn handle(

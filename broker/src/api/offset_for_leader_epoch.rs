@@ -10,10 +10,9 @@ use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpoch
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 
-use super::each_partition::on_partition_in;
 use crate::core::Core;
-use crate::fetch::read::check_epoch;
-use crate::partitions::Partition;
+use crate::partition::Partition;
+use crate::partition::each_partition::{check_epoch, on_partition_in};
 
 #[derive(Clone, Copy, Debug)]
 struct Asked {

@@ -4,6 +4,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::group::api::{
+    CommitPartition, CommitTopic, FetchTopic, FetchedOffsets, OffsetCommit, OffsetFetch, committed,
+};
+use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
+use kelda_coordinator::marker::Transactional;
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::offsets as o;
 use protocol_compat::ids::{
@@ -11,16 +17,10 @@ use protocol_compat::ids::{
 };
 use protocol_compat::mentions::distinct;
 
-use super::Context;
 use super::groups::{expected, request};
-use crate::coordinator::group::api::{
-    CommitPartition, CommitTopic, FetchTopic, FetchedOffsets, OffsetCommit, OffsetFetch, committed,
-};
-use crate::coordinator::group::{GroupRequestBody, GroupResponse};
+use crate::coordination::host::ask;
 use crate::core::Core;
-use crate::groups::ask;
-use crate::metadata::text;
-use crate::transactions::Transactional;
+use crate::net::context::Context;
 
 /// OffsetCommit v0 to v10. KIP-848 (topics by id).
 ///

@@ -7,28 +7,26 @@ use bytes::{Bytes, BytesMut};
 use controller::decide::{quotas, reassignments};
 use kafka_protocol::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
 use kafka_protocol::protocol::{Decodable, Encodable};
-use protocol_compat::api_table::API_VERSIONS;
+use protocol_compat::api_table::{self, API_VERSIONS};
 use protocol_compat::codec::{self, CodecError};
-use protocol_compat::{ErrorCode, api_table, frame};
+use protocol_compat::{ErrorCode, frame};
 
-use super::codes::Codes;
 use super::{
-    Context, RequestHeader, add_to_txn, alter_replica_log_dirs, api_versions, client_quotas,
-    configs, consumer_groups, controlled, delete_records, describe_cluster, describe_log_dirs,
+    RequestHeader, add_to_txn, alter_replica_log_dirs, api_versions, client_quotas, configs,
+    consumer_groups, controlled, delete_records, describe_cluster, describe_log_dirs,
     describe_producers, describe_topic_partitions, describe_transactions, end_txn,
     find_coordinator, groups, init_producer_id, list_config_resources, list_offsets, metadata,
     offset_delete, offset_for_leader_epoch, offsets, share_fetch, share_groups, share_state,
     streams_groups, telemetry, topics, write_txn_markers,
 };
 use crate::core::Core;
-use crate::core::reactor::monotonic;
+use crate::kraft::codes::Codes;
 use crate::net::connection::{CloseReason, Connection};
+use crate::net::context::Context;
+#[doc(hidden)]
+pub use crate::net::context::{FETCH, PRODUCE};
 use crate::quota::{self, ClientLimits};
-
-/// Key of Produce.
-pub const PRODUCE: i16 = 0;
-/// Key of Fetch.
-pub const FETCH: i16 = 1;
+use crate::runtime::clock::monotonic;
 
 /// Reads the header of a frame and sees that its API and version are served.
 ///

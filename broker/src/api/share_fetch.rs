@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use indexmap::IndexMap;
 use kafka_protocol::messages as m;
+use kelda_client::client::text;
+use kelda_coordinator::share_partition::{AckBatch, AckError, Acknowledge, Wanted};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{self, CodecError, ShareAcknowledgeResponse, ShareModes};
 use protocol_compat::hot::TopicRef;
@@ -24,18 +26,16 @@ use tokio::time::Instant;
 
 use super::RequestHeader;
 use crate::core::Core;
-use crate::core::reactor::monotonic;
 use crate::fetch::read::{PollFor, unwatch};
 use crate::fetch::session::Planned;
-use crate::metadata::text;
-use crate::metrics::Flow;
 use crate::net::connection::{CloseReason, Connection};
 use crate::quota::{self, ClientLimits};
 use crate::replica::waiters::{Poll, PollRef};
-use crate::share::partition::{AckBatch, AckError, Acknowledge, Wanted};
+use crate::runtime::clock::monotonic;
+use crate::runtime::stats::counters::Flow;
+use crate::share::acquire::{self, Take, Taken};
 use crate::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Places, Reader};
 use crate::share::state::key;
-use crate::share::take::{self, Take, Taken};
 
 type Place = (TopicId, PartitionIndex);
 /// What is said of records, by partition, in the order of the request.
@@ -237,7 +237,7 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
         let from = Rc::clone(core);
         let done = tokio::task::spawn_local(async move {
             let owner = from.shared.placement.owner(place.0, place.1);
-            from.on_core_async(owner, move |core| take::acknowledge(core, key, member, batches))
+            from.on_core_async(owner, move |core| acquire::acknowledge(core, key, member, batches))
                 .await
         });
         waiting.push((place, done));
@@ -261,7 +261,7 @@ async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
     for place in places {
         let (key, member) = (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
         let owner = core.shared.placement.owner(place.0, place.1);
-        let _ = core.on_core(owner, move |core| take::release(core, &key, &member)).await;
+        let _ = core.on_core(owner, move |core| acquire::release(core, &key, &member)).await;
     }
 }
 
@@ -273,7 +273,7 @@ pub fn connection_ended(core: &Rc<Core>, connection: u64) {
             let (key, member) =
                 (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
             let owner = core.shared.placement.owner(place.0, place.1);
-            core.shared.mailbox(owner).answer(move |core| take::release(core, &key, &member));
+            core.shared.mailbox(owner).answer(move |core| acquire::release(core, &key, &member));
         }
     }
 }
@@ -400,7 +400,7 @@ impl Round<'_> {
                 watch: poll.map(|number| (self.core.id, number, index)),
             };
             let owner = self.core.shared.placement.owner(place.0, place.1);
-            let taken = self.core.on_core_async(owner, move |core| take::take(core, take)).await;
+            let taken = self.core.on_core_async(owner, move |core| acquire::take(core, take)).await;
             *out = taken.unwrap_or_else(|_| Taken::nothing(ErrorCode::NotLeaderOrFollower));
             let count: i64 = out.acquired.iter().map(|batch| batch.last - batch.first + 1).sum();
             let size = out.slice.as_ref().map_or(0, |slice| slice.len);

@@ -8,20 +8,23 @@ use std::sync::Arc;
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::GroupId;
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::group::records::share::KeptPartitions;
+use kelda_coordinator::group::share::{KeptChange, UnkeptTopic};
+use kelda_coordinator::group::{GroupRequestBody, GroupResponse, Refused};
+use kelda_coordinator::share::{ShareRequest, ShareState};
+use kelda_coordinator::topics::SHARE_STATE_TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::share_offsets as o;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 use protocol_compat::mentions::distinct;
 
 use super::groups::request;
-use super::{Context, GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, metadata};
-use crate::coordinator::group::records::share::KeptPartitions;
-use crate::coordinator::group::share::{KeptChange, UnkeptTopic};
-use crate::coordinator::group::{GroupRequestBody, GroupResponse, Refused};
-use crate::coordinator::share::{ShareRequest, ShareState};
+use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
+use crate::coordination::host::ask;
 use crate::core::Core;
-use crate::groups::ask;
-use crate::metadata::{SHARE_STATE_TOPIC, text};
+use crate::kraft::auto_create::create_own;
+use crate::net::context::Context;
 use crate::share::state::{self, delete, initialize, key};
 
 /// Kafka's text for a partition that there is not.
@@ -51,7 +54,7 @@ pub async fn heartbeat(
 
 /// Makes the state of partitions; gives those of which there is some now.
 async fn keep(core: &Rc<Core>, group: &Arc<str>, wanted: Vec<UnkeptTopic>) -> KeptPartitions {
-    metadata::create_own(core, SHARE_STATE_TOPIC).await;
+    create_own(core, SHARE_STATE_TOPIC).await;
     let mut making = Vec::new();
     for topic in wanted {
         for partition in topic.partitions {
@@ -240,7 +243,7 @@ pub async fn alter_offsets(
             .with_error_code(refused.code as i16)
             .with_error_message(refused.message.as_deref().map(text));
     }
-    metadata::create_own(core, SHARE_STATE_TOPIC).await;
+    create_own(core, SHARE_STATE_TOPIC).await;
     let mut responses = Vec::with_capacity(wire.topics.len());
     for topic in wire.topics {
         let there = image.topics().by_name(&topic.topic_name);

@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::share::{DeliveryState, ShareKey, ShareRequest, ShareState, StateBatch};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::share_state as s;
 use protocol_compat::ids::{TopicId, Uuid};
 
-use super::Context;
 use super::share_groups::UNKNOWN_PARTITION;
-use crate::coordinator::share::{DeliveryState, ShareKey, ShareRequest, ShareState, StateBatch};
+use crate::coordination::host::ask_share;
 use crate::core::Core;
-use crate::groups::ask_share;
-use crate::metadata::text;
+use crate::net::context::Context;
 use crate::share::state::key;
 
 /// Kafka's code and text for a partition that is refused.

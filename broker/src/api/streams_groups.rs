@@ -7,6 +7,9 @@ use std::sync::Arc;
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
+use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
+use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::streams::{
     Status, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse,
@@ -14,16 +17,14 @@ use protocol_compat::codec::streams::{
     StreamsGroupTopologyDescriptionUpdateRequest, StreamsGroupTopologyDescriptionUpdateResponse,
     Topology,
 };
-
 use protocol_compat::mentions::distinct;
 
 use super::groups::request;
 use super::metadata::is_valid_name;
-use super::{Context, GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
-use crate::coordinator::group::{GroupRequestBody, GroupResponse};
+use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
+use crate::coordination::host::ask;
 use crate::core::Core;
-use crate::groups::ask;
-use crate::metadata::{is_internal, text};
+use crate::net::context::Context;
 
 /// Status of an answer: topics of the application are not there.
 const MISSING_INTERNAL_TOPICS: i8 = 3;

@@ -10,9 +10,9 @@ use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::compression::Codec;
 
-use super::Context;
 use crate::core::Core;
 use crate::net::Connection;
+use crate::net::context::Context;
 use crate::telemetry::instances::Push;
 use crate::telemetry::series::Source;
 use crate::telemetry::subscriptions::Client;

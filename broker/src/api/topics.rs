@@ -17,15 +17,16 @@ use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse,
 };
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
-use super::controlled::applied;
-use super::{Context, changes};
 use crate::core::Core;
-use crate::core::reactor::monotonic;
-use crate::metadata::text;
+use crate::kraft::active::applied;
+use crate::kraft::changes;
+use crate::net::context::Context;
 use crate::quota::{self, ClientLimits, Limit};
+use crate::runtime::clock::monotonic;
 
 const REFUSED: i16 = ErrorCode::ThrottlingQuotaExceeded as i16;
 

@@ -3,14 +3,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kelda_coordinator::marker::Marker;
 use protocol_compat::codec::txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId};
 
+use crate::coordination::transactions::markers;
 use crate::core::Core;
-use crate::transactions::{Marker, markers};
 
 /// Answers a request.
 pub async fn handle(core: &Rc<Core>, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {

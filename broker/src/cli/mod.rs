@@ -1,36 +1,16 @@
-//! The command line of `kelda`.
-//!
-//! `serve` runs a broker, `format` prepares one; `topic`, `group`, `txn`, `produce` and `consume` talk to any cluster over the Kafka protocol; `bench` loads one. Answers go to stdout,
-//! errors to stderr with what to do next; exit codes are in [`CliError`].
+//! The command tree of `kelda`. Every command except `serve` is in `kelda_tools`.
 
-mod admin;
-pub mod client;
-mod connect;
-mod consume;
-mod format;
-mod group;
-mod health;
-mod log;
-mod new_node;
-mod produce;
-mod reader;
-mod releases;
-mod scram;
-mod sender;
 mod serve;
-mod stock;
-mod time;
-mod topic;
-mod txn;
+mod server_start;
 
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-pub use client::{Client, ClientError};
-pub(crate) use topic::{create_topic, delete_topics};
+#[doc(hidden)]
+pub use kelda_client::{CliError, Client, ClientError, client};
+use kelda_tools::{Tool, say, stock};
 
 #[derive(Debug, Parser)]
 #[command(name = "kelda", version, about = "A Kafka-compatible broker", propagate_version = true)]
@@ -43,24 +23,8 @@ struct Cli {
 enum Command {
     /// Run a broker.
     Serve(serve::Serve),
-    /// Format the log directories of a node that is to be part of a cluster.
-    Format(new_node::Format),
-    /// Create, list, describe, alter and delete topics of any Kafka cluster.
-    Topic(topic::Topic),
-    /// List, describe, reset and delete groups of any Kafka cluster; the timeline of each.
-    Group(group::Command),
-    /// List, describe and end transactions of any Kafka cluster; find those that hang.
-    Txn(txn::Txn),
-    /// Send lines or files to a topic of any Kafka cluster.
-    Produce(produce::Produce),
-    /// Print the records of a topic of any Kafka cluster.
-    Consume(consume::Consume),
-    /// Dump, verify and repair the files of a log directory.
-    Log(log::Log),
-    /// Load any Kafka broker and measure it.
-    Bench(crate::bench::Bench),
-    /// Ask a broker of this machine, by its admin port, whether it is ready.
-    Health(health::Health),
+    #[command(flatten)]
+    Tool(Tool),
     /// Print what makes a shell complete these commands: `source <(kelda completions bash)`.
     Completions {
         /// The shell.
@@ -70,92 +34,18 @@ enum Command {
     Version,
 }
 
-/// Prints a line; ends the process where nobody reads any more, such as behind `| head`, and that is no failure.
-macro_rules! say {
-    ($($words:tt)*) => {
-        $crate::cli::print_line(&format!($($words)*))
-    };
-}
-pub(crate) use say;
-
-fn print_line(line: &str) {
-    if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(0);
-    }
-}
-
-/// So many of something: `1 record`, `2 records`.
-fn counted(count: impl TryInto<u64>, what: &str) -> String {
-    let count = count.try_into().unwrap_or(u64::MAX);
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Why a command failed, with its exit code.
-#[derive(Debug, thiserror::Error)]
-pub enum CliError {
-    /// Something failed: 1.
-    #[error("{0}")]
-    Failed(String),
-    /// Something failed, and has been told already: 1.
-    #[error("")]
-    Said,
-    /// The command makes no sense: 2.
-    #[error("{0}")]
-    Usage(String),
-    /// What was named does not exist: 3.
-    #[error("{0}")]
-    NotFound(String),
-    /// The broker is not ready: 6.
-    #[error("{0}")]
-    Unhealthy(String),
-    /// The broker could not be reached or did not answer in time: 5.
-    #[error("{0}")]
-    TimedOut(String),
-}
-
-impl CliError {
-    fn code(&self) -> u8 {
-        match self {
-            Self::Failed(_) | Self::Said => 1,
-            Self::Usage(_) => 2,
-            Self::NotFound(_) => 3,
-            Self::TimedOut(_) => 5,
-            Self::Unhealthy(_) => 6,
-        }
-    }
-}
-
-impl From<ClientError> for CliError {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => {
-                Self::TimedOut(error.to_string())
-            }
-            _ => Self::Failed(error.to_string()),
-        }
-    }
-}
-
 /// Runs the command that the process was given.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     let called_as = arguments.first().map(Path::new).and_then(Path::file_name);
     let called_as = called_as.unwrap_or_default().to_string_lossy();
-    if let Some(result) = stock::run(&called_as, arguments.clone()) {
+    if let Some(result) = stock::run(&called_as, arguments.clone(), server_start::run) {
         return exit(&called_as, result);
     }
     let result = match Cli::parse_from(&arguments).command {
         Command::Serve(serve) => serve.run(),
-        Command::Format(format) => format.run(),
-        Command::Topic(topic) => topic.run(),
-        Command::Group(group) => group.run(),
-        Command::Txn(txn) => txn.run(),
-        Command::Produce(produce) => produce.run(),
-        Command::Consume(consume) => consume.run(),
-        Command::Log(log) => log.run(),
-        Command::Bench(bench) => bench.run(),
-        Command::Health(health) => health.run(),
+        Command::Tool(tool) => tool.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);

@@ -2,13 +2,14 @@
 
 use std::error::Error;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
+use kelda_client::error::CliError;
+use kelda_config::BrokerConfig;
+use kelda_tools::node_config::load;
 
-use super::CliError;
-use crate::config::{BrokerConfig, ConfigError};
-use crate::logging;
+use crate::runtime::logging;
 use crate::server::ServerError;
 
 #[derive(Debug, Args)]
@@ -33,17 +34,6 @@ impl Serve {
         }
         run_server(config)
     }
-}
-
-/// Reads the settings: file, environment, overrides.
-pub(super) fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerConfig, CliError> {
-    BrokerConfig::load(file, overrides).map_err(|error| match error {
-        ConfigError::Override(_) => CliError::Usage(error.to_string()),
-        ConfigError::Read { .. } => CliError::NotFound(error.to_string()),
-        ConfigError::Invalid(_) => {
-            CliError::Failed(format!("the configuration is wrong:\n{error}"))
-        }
-    })
 }
 
 /// Runs the broker until it is told to stop.

@@ -5,10 +5,11 @@
 //! the busier the core, the larger each turn.
 
 pub mod mailbox;
-pub mod placement;
-pub mod pool;
 pub mod reactor;
 pub mod shared;
+
+#[doc(hidden)]
+pub use crate::runtime::{placement, pool};
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -17,6 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
+use kelda_client::clock::wall_clock;
+use kelda_config::BrokerConfig;
+use kelda_coordinator::{ShareShard, TxnShard};
 use protocol_compat::compression::Unpacker;
 use protocol_compat::ids::Timestamp;
 use storage::disk::{Completion, Engine, Op, Ticket};
@@ -25,31 +29,30 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::api::api_versions;
-use crate::api::init_producer_id::ProducerIdBlock;
-use crate::api::produce::{AppendTarget, RemoteProduces};
-use crate::config::BrokerConfig;
-use crate::coordinator::{ShareShard, TxnShard};
+use crate::cluster::apply::Updates;
+use crate::cluster::departed::Departed;
+use crate::coordination::host::{Coordinators, Host};
+use crate::coordination::transactions::verification::Entrances;
 use crate::fetch::session::Sessions;
-use crate::follow::Following;
-use crate::groups::{Coordinators, Host};
-use crate::handover::Handover;
-use crate::in_sync::InSync;
-use crate::metadata::apply::Updates;
-use crate::metadata::departed::Departed;
-use crate::metrics::{Counters, Flow};
-use crate::moves::Moves;
+use crate::kraft::producer_ids::ProducerIdBlock;
 use crate::net::Connection;
+use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
-use crate::net::quiet::Quiet;
 use crate::net::software::Programs;
-use crate::nodes::Nodes;
-use crate::partitions::{Partitions, Topic};
+use crate::partition::moves::Moves;
+use crate::partition::outcome::{AppendTarget, RemoteProduces};
+use crate::partition::{Partitions, Topic};
 use crate::replica::Released;
 use crate::replica::waiters::Polls;
+use crate::replication::alter_partition::InSync;
+use crate::replication::follow::Following;
+use crate::replication::handover::Handover;
+use crate::runtime::clock::monotonic;
+use crate::runtime::log_limiter::Quiet;
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::{Counters, Flow};
 use crate::share::Shares;
-use crate::transactions::entry::Entrances;
 use mailbox::Refused;
-use placement::CoreId;
 use shared::Shared;
 
 /// Everything that one core owns.
@@ -174,8 +177,8 @@ impl Core {
             image: RefCell::default(),
             engine: RefCell::new(engine),
             connection_numbers: Cell::new(0),
-            clock: Cell::new(reactor::monotonic()),
-            wall: Cell::new(reactor::wall_clock()),
+            clock: Cell::new(monotonic()),
+            wall: Cell::new(wall_clock()),
             released: RefCell::default(),
         })
     }
@@ -224,8 +227,8 @@ impl Core {
 
     /// Reads the clocks again.
     pub fn read_clocks(&self) {
-        self.clock.set(reactor::monotonic());
-        self.wall.set(reactor::wall_clock());
+        self.clock.set(monotonic());
+        self.wall.set(wall_clock());
     }
 
     /// A number for a new connection.

@@ -6,9 +6,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use protocol_compat::ids::Timestamp;
 use storage::disk::Engine;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -17,10 +16,15 @@ use tokio::task::spawn_local;
 
 use super::Core;
 use super::mailbox::{Inbox, Message};
-use super::placement::CoreId;
 use super::shared::Shared;
-use crate::host::{EventLoop, Thread};
-use crate::net::quiet::Quiet;
+#[doc(hidden)]
+pub use crate::runtime::clock::monotonic;
+use crate::runtime::host::{EventLoop, Thread};
+use crate::runtime::log_limiter::Quiet;
+use crate::runtime::placement::CoreId;
+
+#[doc(hidden)]
+pub use kelda_client::clock::wall_clock;
 
 /// Messages taken from the mailbox before other tasks run.
 const MESSAGES_A_STEP: usize = 256;
@@ -28,20 +32,6 @@ const MESSAGES_A_STEP: usize = 256;
 const STALL: Duration = Duration::from_millis(50);
 /// A machine that is too busy stalls many turns: one line in this time says it.
 const STALLS_LOGGED_EVERY: Duration = Duration::from_secs(10);
-
-/// The monotonic clock: that of tokio, which simulations turn.
-#[must_use]
-pub fn monotonic() -> Instant {
-    tokio::time::Instant::now().into_std()
-}
-
-/// The wall clock in milliseconds.
-#[must_use]
-#[allow(clippy::disallowed_methods, reason = "the one place that reads it for cores")]
-pub fn wall_clock() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-}
 
 /// A running core thread.
 #[derive(Debug)]
@@ -103,7 +93,7 @@ async fn run(
     let readiness = engine.readiness().map(|fd| fd.try_clone_to_owned());
     let core = Core::new(id, shared, engine);
     #[cfg(test)]
-    crate::host::core_started(&core);
+    crate::runtime::host::core_started(&core);
     spawn_local(vital(take_messages(Rc::clone(&core), inbox)));
     spawn_local(vital(take_turns(Rc::clone(&core))));
     match readiness {
@@ -116,9 +106,9 @@ async fn run(
         }
         None => {}
     }
-    spawn_local(vital(crate::timers::run(Rc::clone(&core))));
-    spawn_local(vital(crate::metadata::apply::run(Rc::clone(&core))));
-    spawn_local(vital(crate::in_sync::run(Rc::clone(&core))));
+    spawn_local(vital(crate::server::timers::run(Rc::clone(&core))));
+    spawn_local(vital(crate::cluster::apply::run(Rc::clone(&core))));
+    spawn_local(vital(crate::replication::alter_partition::run(Rc::clone(&core))));
     let _ = stopped.await;
 }
 

@@ -5,28 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
+use kelda_config::BrokerConfig;
 use protocol_compat::ids::{BrokerId, DirectoryId, Uuid};
 use storage::disk::FileSystem;
 use storage::log::DirectoryFailed;
 use tokio::sync::watch;
 
 use super::mailbox::Mailbox;
-use super::placement::{CoreId, Placement};
-use super::pool::Pool;
-use super::reactor::monotonic;
-use crate::cleaner::Cleaner;
-use crate::config::BrokerConfig;
-use crate::directories::Directories;
+use crate::cluster::suspects::Suspects;
 use crate::health::replicas::Replicas;
 use crate::health::watchdog::Progress;
-use crate::metadata::assignments::Assignments;
-use crate::metadata::suspects::Suspects;
-use crate::metrics::Metrics;
+use crate::kraft::ActiveController;
+use crate::kraft::assignments::Assignments;
+use crate::log_dirs::Directories;
+use crate::log_dirs::cleaner::Cleaner;
 use crate::net::OpenSockets;
 use crate::net::limits::ConnectionLimits;
-use crate::quorum::ActiveController;
 use crate::quota::Quotas;
 use crate::quota::replication::Throttles;
+use crate::runtime::clock::monotonic;
+use crate::runtime::placement::{CoreId, Placement};
+use crate::runtime::pool::Pool;
+use crate::runtime::stats::registry::Metrics;
 use crate::telemetry::Telemetry;
 
 /// Where a broker is in its life; the numbers are those of Kafka's metric `BrokerState`.

@@ -1,6 +1,15 @@
 //! Trims what was read to what was asked for: every partition was read with its own limit, the answer has one of its own.
 
+use std::rc::Rc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::hot::fetch_response::FetchResponse;
+
 use super::read::Read;
+use super::session::Planned;
+use crate::core::Core;
+use crate::net::connection::Peer;
+use crate::net::leaders::{add_endpoint, current_leader, topic_image};
 
 /// Cuts the slices so that all of them together have at most `max_bytes`, in the order of the request. Only the first
 /// batch of the answer may be larger than its partition's limit and than `max_bytes`, so that a consumer always gets on
@@ -21,6 +30,34 @@ pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u3
         slice.len = allowed;
         first = false;
         left = left.saturating_sub(allowed);
+    }
+}
+
+/// The same for a Fetch answer.
+pub fn name_fetch_leaders(
+    core: &Rc<Core>,
+    peer: &Peer,
+    version: i16,
+    planned: &[&Planned],
+    response: &mut FetchResponse,
+) {
+    if version < 16 {
+        return;
+    }
+    for (planned, answer) in planned.iter().zip(&mut response.partitions) {
+        let moved = matches!(
+            answer.error_code,
+            ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
+        );
+        if !moved {
+            continue;
+        }
+        let Some(topic) = topic_image(core, &planned.topic) else { continue };
+        let Some(partition) = topic.partition(answer.partition) else { continue };
+        let leader = current_leader(core, partition, answer.error_code);
+        let Some(leader) = leader else { continue };
+        answer.current_leader = Some(leader);
+        add_endpoint(core, peer, leader, &mut response.node_endpoints);
     }
 }
 

@@ -11,14 +11,15 @@ use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::ids::{BrokerId, TopicId};
 
 use super::long_poll::read_enough;
-use super::read::{Read, ReadRules, check_epoch};
+use super::read::{Read, ReadRules};
 use super::session::Planned;
 use crate::core::Core;
-use crate::core::placement::CoreId;
-use crate::metadata::addresses;
-use crate::metrics::Flow;
+use crate::net::addresses;
 use crate::net::connection::Peer;
-use crate::partitions::{Partition, Place};
+use crate::partition::each_partition::check_epoch;
+use crate::partition::{Partition, Place};
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::Flow;
 
 /// Brokers in a client's rack that it can reach; none where this one is among them.
 fn near(core: &Core, peer: &Peer, rack: &str) -> Vec<BrokerId> {

@@ -4,5 +4,6 @@ pub mod assemble;
 pub mod closest;
 pub mod long_poll;
 pub mod messages;
+pub(crate) mod offsets;
 pub mod read;
 pub mod session;

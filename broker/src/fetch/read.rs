@@ -7,18 +7,20 @@ use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::hot::fetch_response::{AbortedTransaction, EpochAndOffset};
-use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset, PartitionIndex, TopicId};
 use storage::disk::File;
 use storage::log::{Cold, Log, LogSlice, ReadError};
 
 use super::session::Planned;
-use crate::api::produce::place_error;
 use crate::core::Core;
-use crate::core::placement::CoreId;
-use crate::in_sync;
-use crate::metrics::Flow;
-use crate::partitions::{self, Partition, Place};
+#[doc(hidden)]
+pub use crate::partition::each_partition::{check_epoch, refusal};
+use crate::partition::read_error::{report, report_io};
+use crate::partition::{Partition, Place};
 use crate::replica::waiters::PollRef;
+use crate::replication::alter_partition;
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::Flow;
 
 /// A slice shorter than this is sent without asking whether it is in memory: a tail consumer's always is.
 const PROBE_MIN: u32 = 32 << 10;
@@ -280,21 +282,6 @@ pub fn unwatch(core: &Rc<Core>, planned: &[Planned], poll: &PollFor) {
     core.polls.unregister(poll.number);
 }
 
-/// Checks the epoch that a client believes in (KIP-320).
-///
-/// # Errors
-/// FENCED_LEADER_EPOCH for an older one, UNKNOWN_LEADER_EPOCH for one that we have not heard of.
-pub fn check_epoch(partition: &Partition, believed: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
-    partition.replica.borrow().check_epoch(believed)
-}
-
-/// Why a partition is not served here. A follower that knows another epoch than the client says so first: the client has older
-/// metadata, or newer.
-pub fn refusal(place: &Place, believed: Option<LeaderEpoch>) -> ErrorCode {
-    let checked = place.here().map_or(Ok(()), |partition| check_epoch(partition, believed));
-    checked.err().unwrap_or_else(|| place_error(place))
-}
-
 async fn read_partition(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
@@ -315,7 +302,7 @@ async fn read_partition(
         && read.diverging_epoch.is_none()
         // A cold read takes long: another epoch may have begun.
         && let Err(code) = check_epoch(partition, asked.current_leader_epoch)
-            .and_then(|()| in_sync::fetched(core, partition, follower, asked))
+            .and_then(|()| alter_partition::fetched(core, partition, follower, asked))
     {
         read = Read::failed(code);
     }
@@ -362,68 +349,12 @@ async fn warm(core: &Rc<Core>, partition: &Rc<Partition>, cold: Cold) -> Result<
     report_io(core, partition, cause)
 }
 
-/// Reports an I/O error from a partition's segment. `Ok` means that retention or compaction removed
-/// the segment meanwhile, and the caller can repeat its read.
-pub(crate) fn report_io(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    cause: std::io::Error,
-) -> Result<(), ErrorCode> {
-    let replica = partition.replica.borrow();
-    let is_readable = !replica.is_offline() && !replica.log().is_cutting();
-    let failure = replica.log().read_failure(cause);
-    drop(replica);
-    match failure {
-        Some(failure) => Err(report(core, partition, &failure.into())),
-        None if is_readable => Ok(()),
-        None => Err(ErrorCode::NotLeaderOrFollower),
-    }
-}
-
-/// As [`report_io`], from any core.
-pub(crate) async fn report_io_to_owner(
-    core: &Rc<Core>,
-    topic: TopicId,
-    index: PartitionIndex,
-    cause: std::io::Error,
-) {
-    let report = move |core: &Rc<Core>| {
-        let place = core.partitions.topic_by_id(topic).map(|topic| topic.place(index));
-        if let Some(partition) = place.as_ref().and_then(Place::here) {
-            let _ = report_io(core, partition, cause);
-        }
-    };
-    // If the owner is overloaded, the next read of these bytes reports the error.
-    let _ = core.on_core(core.shared.placement.owner(topic, index), report).await;
-}
-
 /// The bytes of a slice; fewer if the log was truncated meanwhile. Blocks.
 pub(crate) fn bytes_of(slice: &LogSlice) -> std::io::Result<Bytes> {
     let mut bytes = vec![0; slice.len as usize];
     let count = slice.file.read_at(&mut bytes, slice.pos)?;
     bytes.truncate(count);
     Ok(bytes.into())
-}
-
-/// Fails the replica if a read found damage or a failing disk, so that another replica takes over.
-/// Returns the error code for the response.
-pub(crate) fn report(core: &Rc<Core>, partition: &Rc<Partition>, error: &ReadError) -> ErrorCode {
-    let is_offline = partition.replica.borrow().is_offline();
-    match error {
-        ReadError::Directory(failure) if failure.is_shortage() => {
-            tracing::warn!(partition = %partition.name(), %error, "a read failed: no file descriptor is available");
-        }
-        ReadError::Directory(failure) => {
-            if !is_offline && failure.cause.kind() != std::io::ErrorKind::NotFound {
-                partitions::fail(core, partition, failure);
-            }
-        }
-        ReadError::Corrupt(what) => {
-            tracing::error!(partition = %partition.name(), what, "a read found corrupt data");
-        }
-        ReadError::OutOfRange { .. } | ReadError::Cold(_) => {}
-    }
-    error.code()
 }
 
 /// Whether a follower must wait for records: it is filled no faster than it may be.

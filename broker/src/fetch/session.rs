@@ -15,7 +15,7 @@ use protocol_compat::hot::fetch_response::FetchPartitionResponse;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use protocol_compat::mentions::distinct;
 
-use crate::core::placement::CoreId;
+use crate::runtime::placement::CoreId;
 
 /// The epoch of a full request that may begin a session.
 const INITIAL_EPOCH: i32 = 0;

@@ -5,8 +5,9 @@ pub(crate) mod replicas;
 pub(crate) mod stall;
 pub(crate) mod watchdog;
 
+use kelda_exposition::text::{Kind, Labels, Text};
+
 use crate::core::shared::Shared;
-use crate::metrics::text::{Kind, Labels, Text};
 
 /// The number of partitions that a health response names for each kind of problem.
 const LISTED_MAX: usize = 20;

@@ -12,9 +12,9 @@ use storage::disk::{FileSystem, OpenMode};
 use storage::mutation::Safeguard;
 
 use super::stall::{Activity, Hold, STEP, Wait};
-use crate::core::placement::CoreId;
 use crate::core::shared::Shared;
-use crate::directories::Directories;
+use crate::log_dirs::Directories;
+use crate::runtime::placement::CoreId;
 
 /// The file that the watchdog writes to test an idle disk. Nothing reads it.
 const PROBE_FILE: &str = ".kelda_probe";

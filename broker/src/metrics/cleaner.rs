@@ -1,8 +1,9 @@
 //! Kafka's metrics of its log cleaner, by the names that jmx_exporter gives them.
 
-use super::text::{Labels, Text};
-use crate::core::reactor::monotonic;
+use kelda_exposition::text::{Labels, Text};
+
 use crate::core::shared::Shared;
+use crate::runtime::clock::monotonic;
 
 /// Writes all of them.
 pub fn write(text: &mut Text, shared: &Shared) {

@@ -5,9 +5,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::PartitionIndex;
 
-use super::text::{Kind, Labels, Text};
 use super::view::{Row, Scrape};
 use crate::core::shared::Shared;
 

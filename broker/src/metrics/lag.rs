@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::exporter::Lags;
 use crate::core::Core;
 use crate::core::shared::Shared;
-use crate::partitions::{Partition, Place};
+use crate::partition::{Partition, Place};
 
 /// Where something is: topic, partition, offset.
 type Position = (Arc<str>, PartitionIndex, Offset);

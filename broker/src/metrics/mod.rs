@@ -10,32 +10,31 @@
 //!   own.rs        kelda_*
 //! ```
 
-pub mod beans;
 pub mod cleaner;
-pub mod counters;
-pub mod dialect;
 pub mod exporter;
 pub mod jmx;
 pub mod lag;
-pub mod latency;
-pub mod meters;
 pub mod own;
-pub mod quorum;
-pub mod recent;
-pub mod text;
 pub mod view;
+
+#[doc(hidden)]
+pub use crate::runtime::stats::{counters, latency, quorum, recent};
+#[doc(hidden)]
+pub use kelda_exposition::{beans, dialect, meters, text};
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use counters::{Counters, Flow, Traffic};
-pub use own::Metrics;
+use kelda_client::clock::wall_clock;
+use kelda_exposition::meters::Meters;
+use kelda_exposition::text::Text;
 
-use crate::core::reactor::{monotonic, wall_clock};
 use crate::core::shared::Shared;
+use crate::runtime::clock::monotonic;
 use exporter::Lags;
-use meters::Meters;
-use text::Text;
+
+pub use crate::runtime::stats::counters::{Counters, Flow, Traffic};
+pub use crate::runtime::stats::registry::Metrics;
 
 /// How long a scrape looks for the ages of what groups have not read.
 const AGES_WITHIN: Duration = Duration::from_secs(2);

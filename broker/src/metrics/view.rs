@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::MetadataImage;
+use kelda_coordinator::txn::TxnView;
+use kelda_exposition::text::Labels;
 use protocol_compat::ids::{Offset, PartitionIndex};
 use tokio::sync::oneshot;
 
-use super::counters::{ApiView, Replication, TrafficView};
-use super::recent::Recent;
-use super::text::Labels;
-use crate::coordinator::group::GroupKind;
-use crate::coordinator::group::timeline::Past;
-use crate::coordinator::txn::TxnView;
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::net::software::Software;
+use crate::runtime::stats::counters::{ApiView, Replication, TrafficView};
+use crate::runtime::stats::recent::Recent;
 use crate::share::ShareView;
+#[doc(hidden)]
+pub use kelda_coordinator::view::GroupView;
 
 /// So long after the longest time-out of transactions one that is open still hangs, as Kafka has it.
 const LATE_AFTER_MS: i64 = 5 * 60_000;
@@ -71,23 +71,6 @@ pub struct PartitionView {
     pub lag: i64,
     /// `None` where another broker leads it.
     pub led: Option<LedView>,
-}
-
-/// A group that is coordinated here.
-#[derive(Clone, Debug)]
-pub struct GroupView {
-    /// Its name.
-    pub id: Arc<str>,
-    /// Its protocol.
-    pub kind: GroupKind,
-    /// Where it stands, as Kafka spells it.
-    pub state: &'static str,
-    /// How many members it has.
-    pub members: usize,
-    /// What has happened in it since this broker began to coordinate it.
-    pub past: Past,
-    /// What it has committed.
-    pub offsets: Vec<(Arc<str>, PartitionIndex, Offset)>,
 }
 
 /// The connections of one core by one listener.

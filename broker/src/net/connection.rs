@@ -16,16 +16,17 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use super::context::is_produce;
 use super::limits::Admitted;
-use super::out_queue::{OutQueue, Sent};
+use super::pending_produce::PendingProduce;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
 use crate::api;
-use crate::api::produce::PendingProduce;
 use crate::core::Core;
-use crate::core::reactor::monotonic;
-use crate::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::quota::ClientLimits;
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use crate::runtime::out_queue::{OutQueue, Sent};
 
 /// Bytes that may wait to be sent before the next request is looked at.
 const OUT_BYTES_MAX: usize = 4 << 20;
@@ -219,7 +220,7 @@ impl Connection {
                     self.wait_for_room().await;
                 }
                 // All other requests are handled one by one, whatever their disks do.
-                if core.in_flight.bytes() >= core.in_flight_max() && api::is_produce(&frame) {
+                if core.in_flight.bytes() >= core.in_flight_max() && is_produce(&frame) {
                     part.set_whole(frame.len() + input.buffer.len());
                     core.in_flight.below(core.in_flight_max()).await;
                     part.set(input.buffer.len(), core.now());

@@ -8,10 +8,9 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use kelda_config::Settings;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-
-use crate::config::Settings;
 
 const OPEN: &str = "max.connections";
 const RATE: &str = "max.connection.creation.rate";

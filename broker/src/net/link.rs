@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::host::{self, OwnedReadHalf, Spawner, TcpStream};
+use crate::runtime::host::{self, OwnedReadHalf, Spawner, TcpStream};
 
 /// Requests that wait for one node.
 const WAITING_MAX: usize = 256;

@@ -1,15 +1,21 @@
 //! Sockets: accepting, cutting frames, answering in order, sending with zero copies.
 
+pub mod addresses;
 pub mod connection;
+pub(crate) mod context;
+pub(crate) mod leaders;
 pub mod limits;
 pub mod link;
 pub mod listener;
-pub mod out_queue;
+pub mod nodes;
 pub mod partial;
-pub mod quiet;
+pub(crate) mod pending_produce;
 pub mod replies;
 mod sockets;
 pub mod software;
+
+#[doc(hidden)]
+pub use crate::runtime::{log_limiter as quiet, out_queue};
 
 pub use connection::{CloseReason, Connection};
 pub use sockets::OpenSockets;

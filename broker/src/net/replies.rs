@@ -1,10 +1,10 @@
 //! Answers of one connection, given back in the order of its requests.
 
 use std::collections::VecDeque;
-
-use super::out_queue::OutQueue;
-use crate::api::produce::PendingProduce;
 use std::rc::Rc;
+
+use super::pending_produce::PendingProduce;
+use crate::runtime::out_queue::OutQueue;
 
 /// Names the place of one answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

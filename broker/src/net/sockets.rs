@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::core::placement::CoreId;
-use crate::host::{self, OwnedWriteHalf};
+use crate::runtime::host::{self, OwnedWriteHalf};
+use crate::runtime::placement::CoreId;
 
 /// Sockets by core and connection number.
 type Sockets = BTreeMap<(u16, u64), Arc<OwnedWriteHalf>>;

@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 
 use controller::image::ClientQuotasImage;
 use controller::image::security::QuotaEntity;
+use kelda_config::Settings;
 
-use crate::config::Settings;
-use crate::metrics::recent::Recent;
+use crate::runtime::stats::recent::Recent;
 use bucket::Bucket;
 use rules::Sharers;
 use window::{Steps, Window};

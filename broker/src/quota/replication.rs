@@ -4,49 +4,14 @@
 //! While more was used than there is, a leader sends such replicas no records, and a follower asks for none. Replicas in sync are never
 //! held back, though what they get counts.
 
-use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use protocol_compat::ids::{BrokerId, PartitionIndex};
+use kelda_config::Settings;
 
 use super::bucket::Bucket;
-use crate::config::Settings;
-
-/// A replica of a topic.
-pub type Replica = (PartitionIndex, BrokerId);
-
-/// The replicas of a topic that are throttled, by those that lead or by those that follow.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Throttled {
-    /// `*`.
-    All,
-    /// `partition:broker,...`.
-    These(BTreeSet<Replica>),
-}
-
-impl Throttled {
-    /// Reads a list that the controller has checked.
-    #[must_use]
-    pub fn parse(list: &str) -> Self {
-        if list.trim() == "*" {
-            return Self::All;
-        }
-        let replica = |item: &str| {
-            let (partition, broker) = item.split_once(':')?;
-            let partition = partition.trim().parse().ok()?;
-            Some((PartitionIndex(partition), BrokerId(broker.trim().parse().ok()?)))
-        };
-        Self::These(list.split(',').filter_map(replica).collect())
-    }
-
-    fn has(&self, replica: Replica) -> bool {
-        match self {
-            Self::All => true,
-            Self::These(replicas) => replicas.contains(&replica),
-        }
-    }
-}
+#[doc(hidden)]
+pub use kelda_config::throttled::{Replica, Throttled};
 
 /// What this broker's throttled replicas may send, or get.
 #[derive(Debug)]
@@ -122,8 +87,10 @@ impl Throttles {
 
 #[cfg(test)]
 mod tests {
+    use protocol_compat::ids::{BrokerId, PartitionIndex};
+
     use super::*;
-    use crate::core::reactor::monotonic;
+    use crate::runtime::clock::monotonic;
 
     const OWN: Replica = (PartitionIndex(3), BrokerId(1));
 

@@ -334,7 +334,7 @@ impl Isr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::reactor::monotonic;
+    use crate::runtime::clock::monotonic;
 
     const LAG: Duration = Duration::from_secs(30);
 

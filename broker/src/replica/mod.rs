@@ -1,6 +1,6 @@
 //! A partition as this broker has it, leader or follower: positions, who waits for them, what the high watermark is.
 //!
-//! A machine without IO: [`Replica`] owns the [`Log`], whose work its shell ([`crate::partitions`]) carries out. What a replica has for
+//! A machine without IO: [`Replica`] owns the [`Log`], whose work its shell ([`crate::partition`]) carries out. What a replica has for
 //! sure is `flushed` under durability `fsync`, `written` under `page-cache`: so much of it counts for the high watermark, its own or,
 //! by its fetches, its leader's ([`isr`]).
 
@@ -606,7 +606,7 @@ pub enum WaitFor {
 mod tests {
     use super::testkit::{lead, open, run};
     use super::*;
-    use crate::core::reactor::monotonic;
+    use crate::runtime::clock::monotonic;
 
     use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
     use storage::disk::sim::SimDisk;

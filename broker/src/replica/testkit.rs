@@ -8,7 +8,7 @@ use storage::log::{Log, LogConfig, LogIo, OpenArgs};
 
 use super::Replica;
 use super::isr::Assignment;
-use crate::core::reactor::monotonic;
+use crate::runtime::clock::monotonic;
 
 /// The replica of a log in a folder.
 pub(crate) fn open<T>(disk: &SimDisk, folder: &str) -> Replica<T> {

@@ -8,7 +8,7 @@ use protocol_compat::ids::Offset;
 use tokio::sync::Notify;
 
 use crate::core::mailbox::Mailbox;
-use crate::core::placement::CoreId;
+use crate::runtime::placement::CoreId;
 
 /// Appends that wait until a position passes their end; positions only grow, so a queue is enough.
 #[derive(Debug)]

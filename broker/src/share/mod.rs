@@ -8,24 +8,28 @@
 //!                           └► letters.rs     letters of records that are given up, for the dead letter queue
 //! ```
 
-mod elsewhere;
-pub mod letters;
-pub mod partition;
+pub mod acquire;
+pub mod dead_letter_queue;
+pub(crate) mod remote;
 pub mod session;
 pub mod state;
-pub mod take;
+
+#[doc(hidden)]
+pub use self::{acquire as take, dead_letter_queue as letters};
+#[doc(hidden)]
+pub use kelda_coordinator::share_partition as partition;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
+use kelda_coordinator::share::ShareKey;
+use kelda_coordinator::share_partition::{AckBatch, Acknowledge};
 use protocol_compat::ErrorCode;
 
-use crate::coordinator::share::ShareKey;
 use crate::core::Core;
-use crate::partitions::{Partition, Place};
-use partition::{AckBatch, Acknowledge};
+use crate::partition::{Partition, Place};
 use session::Sessions;
 use state::Held;
 

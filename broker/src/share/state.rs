@@ -5,21 +5,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelda_coordinator::ShareShard;
+use kelda_coordinator::group::share::config::{OffsetReset, offset_reset};
+use kelda_coordinator::share::{DeliveryState, ShareKey, ShareRequest, ShareResponse, ShareState};
+use kelda_coordinator::share_partition::{ShareLimits, SharePartition};
+use kelda_coordinator::topics::SHARE_STATE_TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
-use super::elsewhere::ask_anywhere;
-use super::letters;
-use super::partition::{ShareLimits, SharePartition};
-use crate::api::list_offsets::offset_at;
-use crate::coordinator::ShareShard;
-use crate::coordinator::group::share::config::{OffsetReset, offset_reset};
-use crate::coordinator::share::{DeliveryState, ShareKey, ShareRequest, ShareResponse, ShareState};
+use super::dead_letter_queue;
+use super::remote::ask_anywhere;
+use crate::coordination::host::ask_in;
 use crate::core::Core;
-use crate::groups::ask_in;
-use crate::metadata::SHARE_STATE_TOPIC;
-use crate::partitions::{Partition, Place};
+use crate::fetch::offsets::offset_at;
+use crate::partition::{Partition, Place};
 
 /// A share partition on the core of its partition.
 #[derive(Debug)]
@@ -86,7 +86,11 @@ impl Held {
             self.stepped.notify_waiters();
             if !dead.is_empty() {
                 // Kept as on their way, so that no consumer gets them once they have letters.
-                tokio::task::spawn_local(letters::write(Rc::clone(&core), Rc::clone(&self), dead));
+                tokio::task::spawn_local(dead_letter_queue::write(
+                    Rc::clone(&core),
+                    Rc::clone(&self),
+                    dead,
+                ));
             }
         }
         self.is_writing.set(false);

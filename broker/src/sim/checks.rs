@@ -19,7 +19,7 @@ use super::model::Fetched;
 use super::node::Node;
 use super::os::process::Process;
 use super::workload::{CHURN, Workload};
-use crate::directories::Directory;
+use crate::log_dirs::Directory;
 use crate::server::ServerError;
 
 /// Longer than `replica.lag.time.max.ms` and the timeouts of requests between nodes.

@@ -10,6 +10,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FetchRequest, FindCoordinatorRequest, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Decodable, Request};
+use kelda_client::client::text;
 use protocol_compat::batch::{BatchIter, records};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use protocol_compat::{ErrorCode, codec};
@@ -20,9 +21,8 @@ use super::cluster::{BROKER_PORT, Cluster};
 use super::model::{Fetched, FetchedRecord, LogModel};
 use super::os::network::address;
 use super::random;
-use crate::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
-use crate::metadata::text;
 use crate::net::link::{frame, header_of, open_answer, read_frame};
+use crate::runtime::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
 /// The timeout that requests ask the broker for.
 pub(super) const TIMEOUT_MS: i32 = 1000;

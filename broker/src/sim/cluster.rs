@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use kelda_config::BrokerConfig;
+use kelda_config::settings::Settings;
 use protocol_compat::ids::BrokerId;
 use tokio::task::spawn_local;
 
@@ -9,8 +11,6 @@ use super::model::MetadataModel;
 use super::node::Node;
 use super::os::network::address;
 use super::random;
-use crate::config::BrokerConfig;
-use crate::config::settings::Settings;
 
 pub(super) const BROKER_PORT: u16 = 9092;
 const CONTROLLER_PORT: u16 = 9093;

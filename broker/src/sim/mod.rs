@@ -5,7 +5,7 @@
 //! scenario   rounds of faults (faults, damage), each followed by checks
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
-//! os         threads, sockets, disks, clocks and randomness behind crate::host
+//! os         threads, sockets, disks, clocks and randomness behind crate::runtime::host
 //! ```
 
 mod checks;
@@ -21,4 +21,5 @@ mod runner;
 mod scenario;
 mod tests;
 mod trace;
+pub(crate) mod transactions;
 mod workload;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use controller::MetadataImage;
 use controller::image::TopicImage;
+use kelda_client::clock::wall_clock;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::client::{Outcome, ensure};
 use super::{checks, random};
-use crate::core::reactor::wall_clock;
 
 /// The committed metadata, as published by any node.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::coordinator::group::testkit::Random;
+use kelda_coordinator::group::testkit::Random;
 
 thread_local! {
     static RANDOM: RefCell<Random> = const { RefCell::new(Random(0)) };

@@ -1,9 +1,10 @@
 //! The simulation's entry points; docs/simulation.md lists their environment variables.
 
+use kelda_coordinator::group::testkit::seeds;
+
 use super::cluster::Durability;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
-use crate::coordinator::group::testkit::seeds;
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {

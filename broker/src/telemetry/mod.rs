@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use controller::image::ConfigsImage;
+use kelda_config::Settings;
+use kelda_exposition::text::Text;
 use protocol_compat::ErrorCode;
 use protocol_compat::compression::{Codec, CompressionError, decompress};
 use protocol_compat::ids::Uuid;
 
-use crate::config::Settings;
-use crate::metrics::text::Text;
 use instances::{Accepted, Instances, Push};
 use series::{Series, Source};
 use subscriptions::{Client, Plan, Subscriptions};

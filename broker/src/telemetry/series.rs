@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
+use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::{self, Uuid};
 
 use super::otlp::{self, Malformed, Meaning, Point};
-use crate::metrics::text::{Kind, Labels, Text};
 
 /// Bytes of names and labels that one client may have.
 const CLIENT_BYTES_MAX: usize = 1 << 20;

@@ -58,7 +58,7 @@ fn begun(sessions: &mut Sessions, now: Instant) -> i32 {
 
 #[test]
 fn an_incremental_answer_has_only_what_changed() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     assert!(id > 0);
@@ -72,7 +72,7 @@ fn an_incremental_answer_has_only_what_changed() {
 
 #[test]
 fn a_partition_with_an_error_is_told_again_when_the_error_is_over() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     let mut failed = answer(0, -1, 0);
@@ -83,7 +83,7 @@ fn a_partition_with_an_error_is_told_again_when_the_error_is_over() {
 
 #[test]
 fn a_follower_that_asks_anew_is_told_the_high_watermark_again() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     let answers = [answer(0, 5, 0), answer(1, 5, 0)];
@@ -97,7 +97,7 @@ fn a_follower_that_asks_anew_is_told_the_high_watermark_again() {
 
 #[test]
 fn partitions_that_gave_records_go_to_the_end() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     sessions.open(12, &request(id, 1, &[]), now).expect("known");
@@ -109,7 +109,7 @@ fn partitions_that_gave_records_go_to_the_end() {
 
 #[test]
 fn wrong_ids_and_epochs_have_their_codes() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     let unknown = sessions.open(12, &request(id ^ 1, 1, &[]), now);
@@ -122,7 +122,7 @@ fn wrong_ids_and_epochs_have_their_codes() {
 
 #[test]
 fn a_final_epoch_ends_the_session() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     let (context, _) = sessions.open(12, &request(id, -1, &[0]), now).expect("final");
@@ -132,7 +132,7 @@ fn a_final_epoch_ends_the_session() {
 
 #[test]
 fn a_session_whose_last_partition_is_forgotten_ends() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let id = begun(&mut sessions, now);
     let mut last = request(id, 1, &[]);
@@ -146,7 +146,7 @@ fn a_session_whose_last_partition_is_forgotten_ends() {
 
 #[test]
 fn a_full_cache_gives_no_session_until_one_is_old() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 1);
     assert!(begun(&mut sessions, now) > 0);
     assert_eq!(begun(&mut sessions, now + Duration::from_secs(60)), 0);
@@ -155,7 +155,7 @@ fn a_full_cache_gives_no_session_until_one_is_old() {
 
 #[test]
 fn followers_take_the_sessions_of_consumers() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 1);
     let consumer = begun(&mut sessions, now);
     let (_, planned) = sessions.open(12, &request(0, 0, &[0]), now).expect("full");
@@ -168,7 +168,7 @@ fn followers_take_the_sessions_of_consumers() {
 
 #[test]
 fn what_was_served_goes_behind_what_was_not_and_keeps_its_order() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let (_, planned) = sessions.open(12, &request(0, 0, &[0, 1, 2, 3]), now).expect("full");
     let answers: Vec<_> = (0..4).map(|index| answer(index, 5, 0)).collect();
@@ -183,7 +183,7 @@ fn what_was_served_goes_behind_what_was_not_and_keeps_its_order() {
 
 #[test]
 fn sessions_hold_a_bounded_number_of_partitions() {
-    let now = crate::core::reactor::monotonic();
+    let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
     let many: Vec<i32> = (0..300_000).collect();
     let answers: Vec<_> = many.iter().map(|&index| answer(index, 5, 0)).collect();

@@ -1,11 +1,11 @@
 //! The controller and its quorum, of nodes of all roles.
 
 use controller::{Leadership, MetadataImage};
+use kelda_exposition::text::{Kind, Labels, Text};
 
 use super::times;
-use crate::metrics::quorum::QuorumView;
-use crate::metrics::text::{Kind, Labels, Text};
-use crate::quorum::ActiveController;
+use crate::kraft::ActiveController;
+use crate::runtime::stats::quorum::QuorumView;
 
 /// A node's part of the quorum.
 pub struct Member<'a> {

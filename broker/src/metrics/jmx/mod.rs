@@ -13,13 +13,15 @@ mod transactions;
 
 use std::collections::BTreeMap;
 
-use super::counters::{Flow, TrafficView};
-use super::latency::{LatencyView, QUANTILES};
-use super::text::{Kind, Labels, Text};
+use kelda_client::clock::wall_clock;
+use kelda_coordinator::group::classic::State;
+use kelda_exposition::text::{Kind, Labels, Text};
+
 use super::view::{Row, Scrape};
-use crate::coordinator::group::classic::State;
-use crate::core::reactor::{monotonic, wall_clock};
 use crate::core::shared::Shared;
+use crate::runtime::clock::monotonic;
+use crate::runtime::stats::counters::{Flow, TrafficView};
+use crate::runtime::stats::latency::{LatencyView, QUANTILES};
 
 /// Writes all of them.
 pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]) {

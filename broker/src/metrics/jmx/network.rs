@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kelda_exposition::text::{Kind, Labels, Text};
+
 use crate::core::shared::Shared;
-use crate::metrics::text::{Kind, Labels, Text};
 use crate::metrics::view::{ListenerView, Scrape};
 
 pub(super) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {

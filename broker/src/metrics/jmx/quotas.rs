@@ -1,9 +1,10 @@
 //! What clients with quotas use, and how long they are told to wait. Clients without quotas are not measured one by one.
 
-use crate::core::reactor::monotonic;
+use kelda_exposition::text::{Labels, Text};
+
 use crate::core::shared::Shared;
-use crate::metrics::text::{Labels, Text};
 use crate::quota::{Kind, LimitView};
+use crate::runtime::clock::monotonic;
 
 /// Kafka's type and attribute of what is used, what it is, and the factor to Kafka's unit.
 const USED: [(Kind, &str, &str, f64); 4] = [

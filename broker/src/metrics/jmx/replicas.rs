@@ -1,6 +1,7 @@
 //! Who has what of each partition: replicas here, and those that follow what is led here.
 
-use super::super::text::{Kind, Labels, Text};
+use kelda_exposition::text::{Kind, Labels, Text};
+
 use super::super::view::{LedView, Row, View};
 
 /// Writes all of them.

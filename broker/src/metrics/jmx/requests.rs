@@ -1,13 +1,13 @@
 //! Requests by their API: how many, what they were answered, how long they took.
 
+use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::api_table;
 
 use super::times;
-use crate::api::route::{FETCH, PRODUCE};
-use crate::metrics::counters::ApiView;
-use crate::metrics::latency::LatencyView;
-use crate::metrics::text::{Kind, Labels, Text};
 use crate::metrics::view::Scrape;
+use crate::net::context::{FETCH, PRODUCE};
+use crate::runtime::stats::counters::ApiView;
+use crate::runtime::stats::latency::LatencyView;
 
 /// The part of a request's time that a family shows; `None` for parts that do not exist here.
 type Phase = fn(&ApiView) -> Option<&LatencyView>;

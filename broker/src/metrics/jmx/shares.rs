@@ -1,6 +1,7 @@
 //! What share groups read here.
 
-use crate::metrics::text::{Kind, Labels, Text};
+use kelda_exposition::text::{Kind, Labels, Text};
+
 use crate::share::ShareView;
 
 pub(super) fn write(text: &mut Text, shares: &ShareView) {

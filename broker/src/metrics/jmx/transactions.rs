@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
+use kelda_coordinator::txn::transaction::State;
+use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::Timestamp;
 
-use crate::coordinator::txn::transaction::State;
-use crate::metrics::text::{Kind, Labels, Text};
 use crate::metrics::view::View;
 
 pub(super) fn write(text: &mut Text, view: &View, (clock, now): (Instant, Timestamp)) {

@@ -1,4 +1,4 @@
-//! The follower's side of a simulated broker: what [`crate::follow`]'s shell does between its machines.
+//! The follower's side of a simulated broker: what [`crate::replication::follow`]'s shell does between its machines.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,8 +8,8 @@ use protocol_compat::ids::{BrokerEpoch, BrokerId, DirectoryId, Offset, Uuid};
 
 use super::node::{Event, Node, Out, WALL, World};
 use super::{place, serve};
-use crate::follow::round::{Rounds, Taken};
-use crate::follow::session::{Plan, Session};
+use crate::replication::follow::round::{Rounds, Taken};
+use crate::replication::follow::session::{Plan, Session};
 
 /// After a connection broke.
 const RETRY_MS: u64 = 50;

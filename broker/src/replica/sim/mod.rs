@@ -34,6 +34,7 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, ElectLeadersRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use kelda_coordinator::group::testkit::Random;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::replication::Place;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
@@ -43,9 +44,8 @@ use storage::log::{Appended, Durability};
 use self::node::{Event, Left, Node, Out, Rules, Ticket, World};
 use self::producer::Producer;
 use self::truth::Truth;
-use crate::coordinator::group::testkit::Random;
-use crate::core::reactor::monotonic;
 use crate::replica::Acks;
+use crate::runtime::clock::monotonic;
 
 /// After how long a silent broker is fenced.
 const SESSION_MS: u64 = 900;

@@ -2,8 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use kelda_coordinator::group::testkit::seeds;
+
 use super::{Planted, Sim};
-use crate::coordinator::group::testkit::seeds;
 
 const STEPS: u64 = 2_000;
 

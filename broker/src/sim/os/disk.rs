@@ -11,11 +11,11 @@ use storage::disk::sim::Latency;
 use storage::disk::{Completion, Engine, EngineSetting, FileSystem, Op, Ticket};
 
 use super::process::Process;
-use crate::core::placement::CoreId;
-use crate::host::system;
-use crate::metrics::Metrics;
+use crate::runtime::disks::DiskSpace;
+use crate::runtime::host::system;
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::registry::Metrics;
 use crate::sim::random;
-use crate::space::DiskSpace;
 
 const DISK_BYTES: u64 = 1 << 40;
 

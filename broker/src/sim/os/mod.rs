@@ -1,5 +1,5 @@
-//! The test build's [`crate::host`]. Each item is simulated on the simulation's thread, and
-//! delegates to [`crate::host::system`] in all other tests.
+//! The test build's [`crate::runtime::host`]. Each item is simulated on the simulation's thread, and
+//! delegates to [`crate::runtime::host::system`] in all other tests.
 
 mod disk;
 pub(super) mod interpose;
@@ -15,7 +15,7 @@ pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
 pub(crate) use self::threads::*;
 // Simulated machines have numeric addresses, which need no resolver.
-pub(crate) use crate::host::system::lookup_host;
+pub(crate) use crate::runtime::host::system::lookup_host;
 
 #[derive(Debug)]
 enum Backend<R, S> {

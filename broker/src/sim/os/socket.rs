@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use super::Backend::{self, Real, Simulated};
 use super::interpose::is_simulated;
 use super::network::{Listener, Stream};
-use crate::host::system;
-use crate::net::listener::SocketOptions;
-use crate::net::out_queue::{OutQueue, Sent};
+use crate::runtime::bind::SocketOptions;
+use crate::runtime::host::system;
+use crate::runtime::out_queue::{OutQueue, Sent};
 
 /// A listener that no runtime watches yet.
 #[derive(Debug)]

@@ -18,8 +18,8 @@ use super::Backend::{self, Real, Simulated};
 use super::interpose::is_simulated;
 use super::process::Process;
 use crate::core::Core;
-use crate::core::pool::{Pool, PoolThreads};
-use crate::host::system;
+use crate::runtime::host::system;
+use crate::runtime::pool::{Pool, PoolThreads};
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 

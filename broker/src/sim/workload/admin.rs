@@ -12,10 +12,10 @@ use kafka_protocol::messages::delete_records_request::{
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest, DeleteRecordsRequest, TopicName,
 };
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 
 use super::{Actor, COMPACTED, PLAIN, Workload};
-use crate::metadata::text;
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
 use crate::sim::model::LogModel;
 use crate::sim::random;

@@ -11,11 +11,11 @@ use kafka_protocol::messages::{
     GroupId, JoinGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::BrokerId;
 
 use super::{Actor, PLAIN, Workload};
-use crate::metadata::text;
 use crate::sim::client::{Client, Outcome, check};
 use crate::sim::random;
 

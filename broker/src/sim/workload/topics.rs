@@ -5,12 +5,12 @@ use std::rc::Rc;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest, TopicName};
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
 use super::records::Producer;
 use super::{Actor, CHURN, COMPACTED, Workload};
-use crate::metadata::text;
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
 use crate::sim::model::LogModel;
 use crate::sim::random;

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 
 use kafka_protocol::messages::{EndTxnRequest, InitProducerIdRequest, TransactionalId};
+use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::ProducerStamp;
 use protocol_compat::ids::BrokerId;
 
 use super::records::{PRODUCE_VERSION, produce_request, stamp};
 use super::{Actor, TRANSACTIONAL, Workload};
-use crate::metadata::text;
 use crate::sim::client::{Client, Outcome, check};
 use crate::sim::model::Transaction;
 use crate::sim::random;

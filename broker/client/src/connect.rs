@@ -1,0 +1,331 @@
+//! Where a command finds its brokers, and who leads what there.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
+use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kelda_config::nearest::nearest;
+use protocol_compat::ErrorCode;
+
+use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
+use crate::error::CliError;
+
+/// Pause before something is tried again.
+pub const RETRY: Duration = Duration::from_millis(100);
+/// After this long without success the user hears why.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// The options of every command that talks to a cluster.
+#[derive(Clone, Debug, Args)]
+pub struct Connect {
+    /// Brokers to ask first, as HOST or HOST:PORT, with commas between.
+    #[arg(
+        long,
+        short = 'b',
+        visible_alias = "bootstrap",
+        env = "KAFKA_BOOTSTRAP_SERVERS",
+        default_value = "localhost:9092",
+        global = true,
+        help_heading = "Connection"
+    )]
+    pub bootstrap_server: String,
+    /// Seconds to wait for an answer.
+    #[arg(
+        long,
+        default_value_t = 30,
+        value_parser = clap::value_parser!(u64).range(1..),
+        global = true,
+        help_heading = "Connection"
+    )]
+    pub timeout: u64,
+    /// The name that the client gives itself.
+    #[arg(skip = CLIENT_ID)]
+    pub client_id: String,
+    /// How long something is tried again, where that is not the time to wait for an answer.
+    #[arg(skip)]
+    pub patience: Option<Duration>,
+}
+
+impl Connect {
+    /// The timeout of each request.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout)
+    }
+
+    /// How long something is tried again.
+    pub fn patience(&self) -> Duration {
+        self.patience.unwrap_or_else(|| self.timeout())
+    }
+
+    /// The timeout in milliseconds.
+    pub fn timeout_ms(&self) -> i32 {
+        i32::try_from(self.timeout.saturating_mul(1000)).unwrap_or(i32::MAX)
+    }
+
+    /// Connects to a bootstrap server.
+    pub fn client(&self) -> Result<Client, CliError> {
+        Ok(self.client_of(&self.bootstrap_server)?)
+    }
+
+    /// A connection to this broker, or to one of several.
+    pub fn client_of(&self, address: &str) -> Result<Client, ClientError> {
+        Ok(Client::connect(address, self.timeout())?.named(&self.client_id))
+    }
+}
+
+/// What Metadata says of each broker, and a connection to it.
+pub fn brokers(
+    mut client: Client,
+    timeout: Duration,
+) -> Result<Vec<(MetadataResponseBroker, Client)>, CliError> {
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let brokers = client.call(&request)?.brokers.into_iter();
+    let connected = brokers.map(|broker| {
+        let client = client_of(&broker, timeout)?;
+        Ok((broker, client))
+    });
+    connected.collect()
+}
+
+/// A connection to a broker that Metadata names.
+pub fn client_of(
+    broker: &MetadataResponseBroker,
+    timeout: Duration,
+) -> Result<Client, ClientError> {
+    Client::connect(&format!("{}:{}", broker.host.as_str(), broker.port), timeout)
+}
+
+/// Why an attempt failed.
+#[derive(Debug)]
+pub enum Failure {
+    /// Another one may do better.
+    Passing(String),
+    /// None will.
+    Lasting(CliError),
+}
+
+impl Failure {
+    /// A broker's refusal, with its reason.
+    pub fn refused(topic: &str, code: i16, reason: Option<&str>) -> Self {
+        let text = format!("topic {topic}: {}", refusal(code, reason));
+        let passes = ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable);
+        if passes { Self::Passing(text) } else { Self::Lasting(CliError::Failed(text)) }
+    }
+}
+
+impl From<CliError> for Failure {
+    fn from(error: CliError) -> Self {
+        Self::Lasting(error)
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        match error {
+            // The address is none.
+            ClientError::Unreachable { ref source, .. }
+                if source.kind() == ErrorKind::InvalidInput =>
+            {
+                Self::Lasting(CliError::Failed(error.to_string()))
+            }
+            ClientError::Unreachable { .. }
+            | ClientError::TimedOut { .. }
+            | ClientError::Broken { .. } => Self::Passing(error.to_string()),
+            ClientError::Unsupported { .. }
+            | ClientError::Controller(_)
+            | ClientError::Malformed { .. } => Self::Lasting(error.into()),
+        }
+    }
+}
+
+/// An answer without what was asked for.
+pub fn empty() -> CliError {
+    CliError::Failed("the broker's answer is empty".to_owned())
+}
+
+/// Runs `attempt` until it gives something, it never will, or the time is over.
+pub fn retry<T>(
+    timeout: Duration,
+    mut attempt: impl FnMut() -> Result<T, Failure>,
+) -> Result<T, CliError> {
+    let start = Instant::now();
+    let mut is_told = false;
+    loop {
+        let reason = match attempt() {
+            Ok(value) => return Ok(value),
+            Err(Failure::Lasting(error)) => return Err(error),
+            Err(Failure::Passing(reason)) => reason,
+        };
+        let waited = start.elapsed();
+        if waited >= timeout {
+            return Err(CliError::TimedOut(format!("{reason}; gave up after {timeout:?}")));
+        }
+        if waited >= SILENCE && !is_told {
+            eprintln!("kelda: {reason}; trying again");
+            is_told = true;
+        }
+        std::thread::sleep(RETRY);
+    }
+}
+
+/// A topic and connections to the brokers that lead its partitions.
+pub struct Leaders {
+    /// The name of the topic.
+    pub topic: String,
+    connect: Connect,
+    /// `HOST:PORT` of each partition's leader, by index.
+    leaders: Vec<String>,
+    connections: BTreeMap<String, Client>,
+    /// Whether the broker may make the topic, where it is configured so.
+    creates: bool,
+}
+
+impl Leaders {
+    /// Finds the leaders; `create` lets the broker make the topic where it is configured so.
+    pub fn find(connect: &Connect, topic: &str, create: bool) -> Result<Self, CliError> {
+        let mut leaders = Self {
+            topic: topic.to_owned(),
+            connect: connect.clone(),
+            leaders: Vec::new(),
+            connections: BTreeMap::new(),
+            creates: create,
+        };
+        // Where nobody is at first, the address is wrong more likely than that a broker comes back.
+        leaders.bootstrap()?;
+        leaders.look()?;
+        Ok(leaders)
+    }
+
+    /// Finds them anew, and those of partitions that were added.
+    pub fn look(&mut self) -> Result<(), CliError> {
+        self.retry(Self::refresh)
+    }
+
+    /// Asks who leads the partitions.
+    fn refresh(&mut self) -> Result<(), Failure> {
+        let topic = self.topic.clone();
+        let wanted = MetadataRequestTopic::default().with_name(Some(TopicName(text(&topic))));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![wanted]))
+            .with_allow_auto_topic_creation(self.creates);
+        let creates = self.creates;
+        let client = self.bootstrap()?;
+        let answer = client.call(&request)?;
+        let code = answer.topics.first().map_or(0, |topic| topic.error_code);
+        let address = |leader| {
+            let broker = answer.brokers.iter().find(|broker| broker.node_id == leader)?;
+            Some(format!("{}:{}", broker.host.as_str(), broker.port))
+        };
+        let mut partitions: Vec<_> =
+            answer.topics.iter().flat_map(|topic| &topic.partitions).collect();
+        partitions.sort_by_key(|partition| partition.partition_index);
+        let leaders: Option<Vec<_>> =
+            partitions.iter().map(|partition| address(partition.leader_id)).collect();
+        match (ErrorCode::from_code(code), leaders) {
+            (Some(ErrorCode::None), Some(leaders)) if !leaders.is_empty() => {
+                self.leaders = leaders;
+                Ok(())
+            }
+            (Some(ErrorCode::None), _) => {
+                Err(Failure::Passing(format!("topic {topic}: a partition has no leader")))
+            }
+            (Some(ErrorCode::UnknownTopicOrPartition), _) if !creates => {
+                Err(not_found(client, &topic).into())
+            }
+            _ => Err(Failure::refused(&topic, code, None)),
+        }
+    }
+
+    /// How many partitions the topic has.
+    pub fn partition_count(&self) -> i32 {
+        i32::try_from(self.leaders.len()).unwrap_or(i32::MAX)
+    }
+
+    /// The address of a partition's leader.
+    pub fn address(&self, partition: i32) -> Result<&str, CliError> {
+        let leader = usize::try_from(partition).ok().and_then(|at| self.leaders.get(at));
+        leader.map(String::as_str).ok_or_else(|| {
+            CliError::NotFound(format!(
+                "topic {} has no partition {partition}: it has {}",
+                self.topic,
+                self.leaders.len()
+            ))
+        })
+    }
+
+    /// A connection to one of the brokers that are asked first.
+    pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
+        let address = self.connect.bootstrap_server.clone();
+        self.connection(&address)
+    }
+
+    /// The connection to a broker.
+    pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
+        if !self.connections.contains_key(address) {
+            let client = self.connect.client_of(address)?;
+            self.connections.insert(address.to_owned(), client);
+        }
+        Ok(self.connections.get_mut(address).expect("inserted above"))
+    }
+
+    /// Runs `attempt` until it gives something, after each failure with new connections and leaders: an answer may still come on the old ones.
+    pub fn retry<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, CliError> {
+        let mut has_failed = false;
+        retry(self.connect.patience(), || {
+            let fresh = if has_failed { self.refresh() } else { Ok(()) };
+            let result = fresh.and_then(|()| attempt(self));
+            if result.is_err() {
+                self.connections.clear();
+                has_failed = true;
+            }
+            result
+        })
+    }
+}
+
+/// The topics with these names, or all of them, in order of their names, their partitions in order too.
+pub fn topics(
+    client: &mut Client,
+    names: &[String],
+) -> Result<Vec<MetadataResponseTopic>, ClientError> {
+    let wanted = names
+        .iter()
+        .map(|name| MetadataRequestTopic::default().with_name(Some(TopicName(text(name)))))
+        .collect();
+    let request = MetadataRequest::default()
+        .with_topics(if names.is_empty() { None } else { Some(wanted) })
+        .with_allow_auto_topic_creation(false);
+    let mut found = client.call(&request)?.topics;
+    found.sort_by_key(|topic| name(topic).to_owned());
+    for topic in &mut found {
+        topic.partitions.sort_by_key(|partition| partition.partition_index);
+    }
+    Ok(found)
+}
+
+/// A topic's name.
+pub fn name(topic: &MetadataResponseTopic) -> &str {
+    topic.name.as_ref().map_or("", |name| name.as_str())
+}
+
+/// Says that a topic is not there, and which name is near.
+pub fn not_found(client: &mut Client, wanted: &str) -> CliError {
+    let there = topics(client, &[]).unwrap_or_default();
+    missing("topic", wanted, there.iter().map(name))
+}
+
+/// Says that there is no `kind` of this name, and which one may be meant.
+pub fn missing<'a>(kind: &str, wanted: &str, there: impl Iterator<Item = &'a str>) -> CliError {
+    let near = nearest(wanted, there).map_or_else(
+        || format!("`kelda {kind} list` shows those that are there"),
+        |near| format!("nearest: {near}"),
+    );
+    CliError::NotFound(format!("{kind} {wanted} not found; {near}"))
+}

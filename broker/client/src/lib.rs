@@ -1,0 +1,12 @@
+//! A Kafka client: connections, a producer and a consumer.
+
+pub mod client;
+pub mod clock;
+pub mod connect;
+pub mod consumer;
+pub mod error;
+pub mod membership;
+pub mod producer;
+
+pub use client::{Client, ClientError};
+pub use error::CliError;

@@ -1,0 +1,634 @@
+//! ConsumerGroupHeartbeat: a member says what it wants and has, and hears what it is to have.
+//!
+//! What it says is checked and recorded first. What follows from it is a [`Beat`], whose stages each look at the state with
+//! the records of the one before replayed: the group's epoch, the target assignment, the member's own assignment, the answer.
+
+use std::sync::Arc;
+
+use kafka_protocol::messages as m;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{PartitionIndex, TopicId};
+
+use super::classic_member::{JoinAnswer, joined};
+use super::reconcile::reconcile;
+use super::regex::Matched;
+use super::{ConsumerGroup, LEAVE_STATIC, Member};
+use crate::group::assignor::Assignor;
+use crate::group::classic::text;
+use crate::group::kind::{Group, consumer, consumer_mut};
+use crate::group::records::consumer::{
+    ConsumerRecord, GroupEpoch, MemberAssignment, MemberMetadata, OwnedPartitions,
+};
+use crate::group::timeline::{Happening, millis};
+use crate::group::topics::Topics;
+use crate::group::{
+    Continuation, Fx, GroupRequest, GroupRequestBody, GroupResponse, GroupShard, Refused,
+    RequestContext,
+};
+use crate::shard::{Now, Token};
+
+type Request = m::ConsumerGroupHeartbeatRequest;
+
+/// From this version on members choose their ids.
+const OWN_MEMBER_ID_SINCE: i16 = 1;
+
+/// What follows from what a member has said.
+#[derive(Debug)]
+pub struct Beat {
+    pub(super) token: Token,
+    pub(super) group: Arc<str>,
+    pub(super) member: Arc<str>,
+    pub(super) stage: Stage,
+    /// What it says it owns; `None` when it does not say.
+    pub(super) owned: Option<Vec<(TopicId, PartitionIndex)>>,
+    /// It reads other topics than before.
+    pub(super) reads_others: bool,
+    /// It was not there before.
+    pub(super) is_new: bool,
+    /// The assignor that most members wanted before.
+    pub(super) assignor: Assignor,
+    /// What it had before.
+    pub(super) before: Arc<OwnedPartitions>,
+    pub(super) answer: Answer,
+}
+
+/// What is looked at next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stage {
+    Epoch,
+    Target,
+    Assignment,
+    Answer,
+}
+
+/// What a member is answered with.
+#[derive(Debug)]
+pub(crate) enum Answer {
+    /// To a heartbeat; with the assignment even where it has not changed, if the member asks for it.
+    Heartbeat { in_full: bool },
+    /// To a JoinGroup.
+    Join(Box<JoinAnswer>),
+}
+
+/// The answer to a heartbeat that failed.
+pub(crate) fn failed(refused: Refused) -> GroupResponse {
+    GroupResponse::ConsumerGroupHeartbeat(
+        m::ConsumerGroupHeartbeatResponse::default()
+            .with_error_code(refused.code as i16)
+            .with_error_message(refused.message.as_deref().map(text)),
+    )
+}
+
+fn blank(text: Option<&str>) -> bool {
+    text.is_some_and(|text| text.trim().is_empty())
+}
+
+fn invalid(message: &str) -> Refused {
+    Refused::new(ErrorCode::InvalidRequest, message)
+}
+
+impl GroupShard {
+    /// `matched` is what the regular expression of the request stands for, once that is known.
+    pub(crate) fn consumer_heartbeat(
+        &mut self,
+        now: Now,
+        token: Token,
+        context: RequestContext,
+        mut request: Request,
+        matched: Option<Matched>,
+        fx: &mut Fx,
+    ) {
+        let is_old = context.api_version < OWN_MEMBER_ID_SINCE;
+        if is_old && request.member_epoch == 0 && request.member_id.is_empty() {
+            request.member_id = text(&self.new_uuid().to_string());
+        }
+        let done = self.check_heartbeat(&request).and_then(|()| {
+            if request.member_epoch < 0 {
+                return self.consumer_leave(now, token, &request, fx);
+            }
+            self.try_heartbeat(now, token, context, request, matched, fx)
+        });
+        if let Err(refused) = done {
+            fx.records.clear();
+            fx.next.clear();
+            fx.replies.push((token, failed(refused)));
+        }
+    }
+
+    /// What no heartbeat may say, whatever the group is.
+    fn check_heartbeat(&self, request: &Request) -> Result<(), Refused> {
+        if !self.config.consumer.is_enabled {
+            return Err(ErrorCode::UnsupportedVersion.into());
+        }
+        let epoch = request.member_epoch;
+        if blank(Some(&request.member_id)) {
+            return Err(invalid("MemberId can't be empty."));
+        }
+        if blank(Some(&request.group_id)) {
+            return Err(invalid("GroupId can't be empty."));
+        }
+        if blank(request.instance_id.as_deref()) {
+            return Err(invalid("InstanceId can't be empty."));
+        }
+        if blank(request.rack_id.as_deref()) {
+            return Err(invalid("RackId can't be empty."));
+        }
+        match epoch {
+            0 => {
+                if request.rebalance_timeout_ms == -1 {
+                    return Err(invalid("RebalanceTimeoutMs must be provided in first request."));
+                }
+                if request.topic_partitions.as_ref().is_none_or(|owned| !owned.is_empty()) {
+                    return Err(invalid("TopicPartitions must be empty when (re-)joining."));
+                }
+                if request.subscribed_topic_names.is_none()
+                    && request.subscribed_topic_regex.is_none()
+                {
+                    return Err(invalid(
+                        "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.",
+                    ));
+                }
+            }
+            LEAVE_STATIC if request.instance_id.is_none() => {
+                return Err(invalid("InstanceId can't be null."));
+            }
+            ..LEAVE_STATIC => return Err(invalid("MemberEpoch is invalid.")),
+            _ => {}
+        }
+        if let Some(name) = &request.server_assignor {
+            let known = &self.config.consumer.assignors;
+            if !known.iter().any(|assignor| assignor.name() == name.as_str()) {
+                let known: Vec<_> = known.iter().map(|assignor| assignor.name()).collect();
+                return Err(Refused::new(
+                    ErrorCode::UnsupportedAssignor,
+                    format!(
+                        "ServerAssignor {name} is not supported. Supported assignors: {}.",
+                        known.join(", ")
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn try_heartbeat(
+        &mut self,
+        now: Now,
+        token: Token,
+        context: RequestContext,
+        request: Request,
+        matched: Option<Matched>,
+        fx: &mut Fx,
+    ) -> Result<(), Refused> {
+        let id: Arc<str> = request.group_id.as_str().into();
+        let joins = request.member_epoch == 0;
+        let new;
+        let group = match self.groups.get(&id) {
+            Some(Group::Consumer(group)) => group,
+            Some(Group::Classic(_)) if joins => {
+                self.upgrade(now, &id, fx)?;
+                let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
+                self.again(token, GroupRequest { context, body }, fx);
+                return Ok(());
+            }
+            Some(Group::Classic(_) | Group::Share(_) | Group::Streams(_)) => {
+                let message = format!("Group {id} is not a consumer group.");
+                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
+            }
+            None if joins => {
+                if self.groups.len() >= self.config.groups_max {
+                    return Err(ErrorCode::PolicyViolation.into());
+                }
+                new = ConsumerGroup::new(Arc::clone(&id));
+                &new
+            }
+            None => {
+                let message = format!("Consumer group {id} not found.");
+                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
+            }
+        };
+        let member_id: Arc<str> = request.member_id.as_str().into();
+        let instance = request.instance_id.as_deref();
+        let is_known = group.member(&member_id).is_some()
+            || instance.is_some_and(|instance| group.static_member(instance).is_some());
+        if !is_known {
+            self.room_for_member(group)?;
+        }
+        let member = match instance {
+            None => group.member(&member_id),
+            Some(instance) => match group.static_member(instance) {
+                Some((old, member)) if joins && !is_same(old, member, &member_id) => {
+                    if member.metadata.classic.is_none() && member.assignment.epoch != LEAVE_STATIC
+                    {
+                        return Err(unreleased(&member_id, instance, old));
+                    }
+                    let returned = returned(&member_id, instance, old, &context);
+                    group.replace(old, member, &member_id, fx);
+                    self.timelines.tell(now, &id, returned);
+                    let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
+                    self.again(token, GroupRequest { context, body }, fx);
+                    return Ok(());
+                }
+                Some((known, member)) => {
+                    if **known != *member_id {
+                        return Err(fenced_instance(&member_id, instance, known));
+                    }
+                    Some(member)
+                }
+                None if joins => group.member(&member_id),
+                None => {
+                    let message = format!("Instance id {instance} is unknown.");
+                    return Err(Refused::new(ErrorCode::UnknownMemberId, message));
+                }
+            },
+        };
+        let owned = request.topic_partitions.as_ref().map(|topics| {
+            let all = topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|p| (TopicId(topic.topic_id), PartitionIndex(*p)))
+            });
+            all.collect::<Vec<_>>()
+        });
+        match member {
+            Some(member) if !joins => {
+                check_epoch(&member.assignment, request.member_epoch, owned.as_deref())?;
+            }
+            None if !joins => return Err(group.no_member(&member_id)),
+            Some(_) | None => {}
+        }
+        let before = member.cloned().unwrap_or_default();
+        let metadata = said(&before.metadata, &context, &request);
+        let regex = &metadata.subscribed_topic_regex;
+        let regex_changed = *regex != before.metadata.subscribed_topic_regex;
+        if regex_changed && !regex.is_empty() && !group.knows_regex(regex) {
+            let Some(matched) = matched else {
+                self.match_topics_for(now, token, context, request, fx);
+                return Ok(());
+            };
+            let resolved = matched.resolved(regex)?;
+            fx.records.push(ConsumerRecord::Regex(Arc::clone(regex), Some(resolved)).write(&id));
+        }
+        let names_changed =
+            metadata.subscribed_topic_names != before.metadata.subscribed_topic_names;
+        // All that a request says in full is there: the member has lost track, or begins.
+        let in_full = joins
+            || (request.rebalance_timeout_ms != -1
+                && (request.subscribed_topic_names.is_some()
+                    || request.subscribed_topic_regex.is_some())
+                && owned.is_some());
+        let beat = Beat {
+            token,
+            group: Arc::clone(&id),
+            member: Arc::clone(&member_id),
+            stage: Stage::Epoch,
+            owned,
+            reads_others: names_changed || regex_changed,
+            is_new: member.is_none(),
+            assignor: group.assignor(&self.config.consumer.assignors),
+            before: Arc::clone(&before.assignment.assigned),
+            answer: Answer::Heartbeat { in_full },
+        };
+        if member.is_none() {
+            self.timelines.tell(now, &id, arrived(&member_id, &metadata));
+        }
+        if member.is_none() || metadata != before.metadata {
+            fx.records.push(ConsumerRecord::Member(member_id, Some(metadata)).write(&id));
+        }
+        self.beat(now, beat, fx);
+        Ok(())
+    }
+
+    /// Whether a group may have a member more.
+    pub(super) fn room_for_member(&self, group: &ConsumerGroup) -> Result<(), Refused> {
+        let max = self.config.consumer.size_max;
+        if group.member_count() >= max || self.members >= self.config.members_max {
+            let message =
+                format!("The consumer group has reached its maximum capacity of {max} members.");
+            return Err(Refused::new(ErrorCode::GroupMaxSizeReached, message));
+        }
+        Ok(())
+    }
+
+    /// Goes on until something is recorded, which has to be replayed first, or the member has its answer.
+    pub(crate) fn beat(&mut self, now: Now, mut beat: Beat, fx: &mut Fx) {
+        while fx.records.is_empty() {
+            let Some(group) = consumer_mut(&mut self.groups, &beat.group) else {
+                // Its first record could not be replayed; that was logged.
+                fx.replies.push((beat.token, beat.failed(ErrorCode::UnknownServerError.into())));
+                return;
+            };
+            beat.stage = match beat.stage {
+                Stage::Epoch => {
+                    let other = group.assignor(&self.config.consumer.assignors) != beat.assignor;
+                    let is_due = beat.reads_others || other;
+                    if group.renew_epoch(&mut self.topics, is_due, fx) {
+                        self.timelines
+                            .rebalance(now, &beat.group, group.epoch(), || beat.reason(other));
+                    }
+                    Stage::Target
+                }
+                Stage::Target => {
+                    let interval = self
+                        .config
+                        .consumer
+                        .assignment_interval_ms(self.topics.image(), &beat.group);
+                    if group.may_assign(now, interval) {
+                        group.assign(now, &self.topics, &self.config.consumer.assignors, fx);
+                    }
+                    Stage::Assignment
+                }
+                Stage::Assignment => {
+                    let next = reconcile(group, &self.topics, &beat);
+                    match next {
+                        Ok(Some(next)) => {
+                            let record =
+                                ConsumerRecord::Assignment(Arc::clone(&beat.member), Some(next));
+                            fx.records.push(record.write(&beat.group));
+                        }
+                        Ok(None) => {}
+                        Err(refused) => {
+                            fx.replies.push((beat.token, beat.failed(refused)));
+                            return;
+                        }
+                    }
+                    Stage::Answer
+                }
+                Stage::Answer => {
+                    self.end_beat(now, beat, fx);
+                    return;
+                }
+            };
+        }
+        fx.next.push(Continuation::Beat(Box::new(beat)));
+    }
+
+    fn end_beat(&mut self, now: Now, beat: Beat, fx: &mut Fx) {
+        self.refresh_regexes(now, &beat.group, fx);
+        if let Answer::Join(join) = &beat.answer
+            && let Some(group) = consumer(&self.groups, &beat.group)
+            && self.becomes_classic(group, &[])
+        {
+            // It took the place of the last member of the consumer protocol.
+            group.downgrade(now, &[], &self.topics, fx);
+            self.timelines.tell(now, &beat.group, Happening::Became { protocol: "classic" });
+            self.again(beat.token, join.request.clone(), fx);
+            return;
+        }
+        self.tell_if_stable(now, &beat);
+        let answer = self.answer_beat(now, &beat);
+        fx.replies_when_committed.push((beat.token, answer));
+    }
+
+    /// The last member that had to change has what it is to have.
+    fn tell_if_stable(&mut self, now: Now, beat: &Beat) {
+        let (id, known) = (&beat.group, &self.config.consumer.assignors);
+        let Some(group) = consumer(&self.groups, id) else { return };
+        if !self.timelines.is_rebalancing(id) || group.state() != "Stable" {
+            return;
+        }
+        let stable = Happening::Stable {
+            generation: group.epoch(),
+            members: group.member_count(),
+            assignor: group.assignor(known).name().into(),
+            took_ms: millis(self.timelines.rebalancing_for(now, id)),
+        };
+        self.timelines.tell(now, id, stable);
+    }
+
+    fn answer_beat(&mut self, now: Now, beat: &Beat) -> GroupResponse {
+        let config = &self.config.consumer;
+        let image = self.topics.image();
+        let session = config.session_timeout(image, &beat.group);
+        let interval = config.heartbeat_interval_ms(image, &beat.group);
+        let Some(group) = consumer_mut(&mut self.groups, &beat.group) else {
+            return beat.failed(ErrorCode::UnknownServerError.into());
+        };
+        let Some(member) = group.member(&beat.member).cloned() else {
+            return beat.failed(group.no_member(&beat.member));
+        };
+        let own = &member.assignment;
+        match &beat.answer {
+            Answer::Heartbeat { in_full } => {
+                group.timers.touch(&beat.member, now.clock + session);
+                let assigned = (*in_full || own.assigned != beat.before).then(|| {
+                    m::consumer_group_heartbeat_response::Assignment::default()
+                        .with_topic_partitions(on_wire(&own.assigned))
+                });
+                GroupResponse::ConsumerGroupHeartbeat(
+                    m::ConsumerGroupHeartbeatResponse::default()
+                        .with_member_id(Some(text(&beat.member)))
+                        .with_member_epoch(own.epoch)
+                        .with_heartbeat_interval_ms(interval)
+                        .with_assignment(assigned),
+                )
+            }
+            Answer::Join(join) => {
+                let timeout = member.rebalance_timeout();
+                group.timers.touch(&beat.member, now.clock + join.session_timeout);
+                group.timers.await_sync(&beat.member, now.clock + timeout);
+                joined(&beat.member, own.epoch, join)
+            }
+        }
+    }
+}
+
+impl Beat {
+    /// The group that it is about.
+    #[must_use]
+    pub fn group(&self) -> &Arc<str> {
+        &self.group
+    }
+
+    /// Why the group is assigned anew.
+    fn reason(&self, other_assignor: bool) -> Arc<str> {
+        let member = &self.member;
+        match (self.is_new, self.reads_others, other_assignor) {
+            (true, _, _) => format!("{member} joined").into(),
+            (false, true, _) => format!("{member} changed its subscription").into(),
+            (false, false, true) => "its members want another assignor".into(),
+            (false, false, false) => "the topics that it reads have changed".into(),
+        }
+    }
+
+    /// The answer when nothing came of its last step.
+    pub(crate) fn give_up(&self, code: ErrorCode) -> (Token, GroupResponse) {
+        (self.token, self.failed(code.into()))
+    }
+
+    fn failed(&self, refused: Refused) -> GroupResponse {
+        match &self.answer {
+            Answer::Heartbeat { .. } => failed(refused),
+            Answer::Join(_) => crate::group::classic::join_failed(&self.member, refused.code),
+        }
+    }
+}
+
+impl ConsumerGroup {
+    /// Takes what no member has any more, and makes the next epoch if members read other topics, or their topics have changed;
+    /// whether it did.
+    pub(super) fn renew_epoch(&mut self, topics: &mut Topics, is_due: bool, fx: &mut Fx) -> bool {
+        if !is_due && !self.is_stale {
+            return false;
+        }
+        self.is_stale = false;
+        self.tidy(fx);
+        let metadata_hash = topics.hash(self.topics().into_iter());
+        let known = self.epoch.map_or(0, |epoch| epoch.metadata_hash);
+        let renews = is_due || metadata_hash != known;
+        if renews {
+            self.put_epoch(metadata_hash, fx);
+        }
+        renews
+    }
+
+    /// The next epoch.
+    pub(super) fn put_epoch(&self, metadata_hash: i64, fx: &mut Fx) {
+        let epoch = GroupEpoch { epoch: self.epoch().saturating_add(1), metadata_hash };
+        tracing::debug!(group = %self.id, epoch = epoch.epoch, "a consumer group is to be assigned anew");
+        fx.records.push(ConsumerRecord::Epoch(Some(epoch)).write(&self.id));
+    }
+
+    /// Regular expressions that nobody reads topics by, and what Kafka wrote before 4.1.
+    pub(super) fn tidy(&self, fx: &mut Fx) {
+        for (regex, _) in self.regexes.iter().filter(|(_, regex)| regex.members == 0) {
+            fx.records.push(ConsumerRecord::Regex(Arc::clone(regex), None).write(&self.id));
+        }
+        if self.has_partition_metadata {
+            fx.records.push(ConsumerRecord::PartitionMetadata(false).write(&self.id));
+        }
+    }
+
+    /// A static member came back under another id: it takes the place of what it was.
+    pub(super) fn replace(&self, old: &Arc<str>, member: &Member, new: &Arc<str>, fx: &mut Fx) {
+        let mut put = |record: ConsumerRecord| fx.records.push(record.write(&self.id));
+        put(ConsumerRecord::Assignment(Arc::clone(old), None));
+        put(ConsumerRecord::Target(Arc::clone(old), None));
+        put(ConsumerRecord::Member(Arc::clone(old), None));
+        put(ConsumerRecord::Member(Arc::clone(new), Some(member.metadata.clone())));
+        put(ConsumerRecord::Target(Arc::clone(new), Some(self.target(old))));
+        let assignment =
+            MemberAssignment { epoch: 0, previous_epoch: 0, ..member.assignment.clone() };
+        put(ConsumerRecord::Assignment(Arc::clone(new), Some(assignment)));
+    }
+
+    /// What the group's members want, by their number; the first of `known` where none of them says.
+    pub(super) fn assignor(&self, known: &[Assignor]) -> Assignor {
+        let default = known.first().copied().unwrap_or(Assignor::Uniform);
+        let mut votes = [0_usize; Assignor::ALL.len()];
+        for (_, member) in self.members() {
+            let wanted = member.metadata.server_assignor.as_deref().and_then(Assignor::named);
+            if let Some(at) = Assignor::ALL.iter().position(|assignor| Some(*assignor) == wanted) {
+                votes[at] += 1;
+            }
+        }
+        let most = Assignor::ALL.into_iter().zip(votes).filter(|(_, votes)| *votes > 0);
+        most.max_by_key(|(_, votes)| *votes).map_or(default, |(assignor, _)| assignor)
+    }
+}
+
+/// A member is there for the first time.
+pub(super) fn arrived(member: &Arc<str>, said: &MemberMetadata) -> Happening {
+    Happening::Joined {
+        member: Arc::clone(member),
+        client: Arc::clone(&said.client_id),
+        host: Arc::clone(&said.client_host),
+        instance: said.instance_id.clone(),
+    }
+}
+
+/// A static member is back under another id.
+pub(super) fn returned(
+    member: &Arc<str>,
+    instance: &str,
+    before: &Arc<str>,
+    context: &RequestContext,
+) -> Happening {
+    Happening::Returned {
+        member: Arc::clone(member),
+        instance: instance.into(),
+        before: Arc::clone(before),
+        host: Arc::clone(&context.client_host),
+    }
+}
+
+/// Whether a static member that joins is the one that is there: its place was just given to it.
+fn is_same(known: &str, member: &Member, id: &str) -> bool {
+    known == id && member.assignment.epoch == 0
+}
+
+pub(super) fn unreleased(member: &str, instance: &str, owner: &str) -> Refused {
+    let message = format!(
+        "Static member {member} with instance id {instance} cannot join the group because the instance id is owned by {owner} member."
+    );
+    Refused::new(ErrorCode::UnreleasedInstanceId, message)
+}
+
+pub(super) fn fenced_instance(member: &str, instance: &str, by: &str) -> Refused {
+    let message =
+        format!("Static member {member} with instance id {instance} was fenced by member {by}.");
+    Refused::new(ErrorCode::FencedInstanceId, message)
+}
+
+/// Whether a member is in the epoch that it says: its own, or the one before if the answer with its own may have been lost.
+fn check_epoch(
+    own: &MemberAssignment,
+    epoch: i32,
+    owned: Option<&[(TopicId, PartitionIndex)]>,
+) -> Result<(), Refused> {
+    let has = |(topic, partition): &(TopicId, PartitionIndex)| {
+        own.assigned.get(topic).is_some_and(|partitions| partitions.contains_key(partition))
+    };
+    let lost_answer = || epoch == own.previous_epoch && owned.is_some_and(|o| o.iter().all(has));
+    if epoch == own.epoch || (epoch < own.epoch && lost_answer()) {
+        return Ok(());
+    }
+    let than = if epoch > own.epoch { "greater" } else { "smaller" };
+    let message = format!(
+        "The consumer group member has a {than} member epoch ({epoch}) than the one known by the group coordinator ({}). \
+         The member must abandon all its partitions and rejoin.",
+        own.epoch
+    );
+    Err(Refused::new(ErrorCode::FencedMemberEpoch, message))
+}
+
+/// What a member says of itself; what it leaves out is as before.
+fn said(before: &MemberMetadata, context: &RequestContext, request: &Request) -> MemberMetadata {
+    let or = |said: Option<&str>, before: &Option<Arc<str>>| match said {
+        Some(said) if before.as_deref() != Some(said) => Some(said.into()),
+        _ => before.clone(),
+    };
+    let same = |said: &[m::TopicName]| {
+        said.len() == before.subscribed_topic_names.len()
+            && said.iter().all(|name| before.subscribed_topic_names.contains(name.as_str()))
+    };
+    MemberMetadata {
+        instance_id: or(request.instance_id.as_deref(), &before.instance_id),
+        rack_id: or(request.rack_id.as_deref(), &before.rack_id),
+        client_id: Arc::clone(&context.client_id),
+        client_host: Arc::clone(&context.client_host),
+        subscribed_topic_names: match &request.subscribed_topic_names {
+            Some(names) if !same(names) => {
+                Arc::new(names.iter().map(|name| Arc::from(name.as_str())).collect())
+            }
+            _ => Arc::clone(&before.subscribed_topic_names),
+        },
+        subscribed_topic_regex: match request.subscribed_topic_regex.as_deref() {
+            Some(regex) if *regex != *before.subscribed_topic_regex => regex.into(),
+            _ => Arc::clone(&before.subscribed_topic_regex),
+        },
+        rebalance_timeout_ms: match request.rebalance_timeout_ms {
+            -1 => before.rebalance_timeout_ms,
+            timeout => timeout,
+        },
+        server_assignor: or(request.server_assignor.as_deref(), &before.server_assignor),
+        classic: None,
+    }
+}
+
+fn on_wire(owned: &OwnedPartitions) -> Vec<m::consumer_group_heartbeat_response::TopicPartitions> {
+    let topics = owned.iter().map(|(topic, partitions)| {
+        m::consumer_group_heartbeat_response::TopicPartitions::default()
+            .with_topic_id(topic.0)
+            .with_partitions(partitions.keys().map(|partition| partition.0).collect())
+    });
+    topics.collect()
+}

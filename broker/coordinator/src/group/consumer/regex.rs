@@ -1,0 +1,235 @@
+//! Topics by regular expression: all names are looked through by a job off the core, when a member brings an expression that
+//! the group does not know, when topics are created, and now and then.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use controller::MetadataImage;
+use kafka_protocol::messages as m;
+use protocol_compat::ErrorCode;
+
+use super::ConsumerGroup;
+use crate::group::kind::{consumer, consumer_mut};
+use crate::group::records::consumer::{ConsumerRecord, ResolvedRegex};
+use crate::group::{Continuation, Fx, GroupShard, Refused, RequestContext};
+use crate::shard::{Job, Now, Token};
+
+/// Between two looks at the expressions of a group, in milliseconds.
+const REFRESH_MS_MIN: i64 = 10_000;
+/// Bytes that a compiled expression may take, as in RE2.
+const PROGRAM_BYTES_MAX: usize = 8 << 20;
+
+/// Looks through all topics for those that regular expressions stand for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MatchTopics {
+    purpose: Purpose,
+    image: Arc<MetadataImage>,
+    timestamp: i64,
+    regexes: Vec<Arc<str>>,
+    found: Vec<Result<ResolvedRegex, Refused>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Purpose {
+    /// A heartbeat waits for it.
+    Heartbeat(Token),
+    /// A group's expressions are looked at anew.
+    Refresh(Arc<str>),
+}
+
+impl Job for MatchTopics {
+    fn run(&mut self) {
+        let Self { image, timestamp, .. } = self;
+        let found = self.regexes.iter().map(|regex| resolve(regex, image, *timestamp));
+        self.found = found.collect();
+    }
+}
+
+/// What regular expressions stand for.
+#[derive(Debug)]
+pub(crate) struct Matched(Vec<(Arc<str>, Result<ResolvedRegex, Refused>)>);
+
+impl Matched {
+    pub(super) fn resolved(&self, regex: &str) -> Result<ResolvedRegex, Refused> {
+        let found = self.0.iter().find(|(name, _)| **name == *regex);
+        found.map_or_else(|| Err(ErrorCode::UnknownServerError.into()), |(_, found)| found.clone())
+    }
+}
+
+fn resolve(pattern: &str, image: &MetadataImage, timestamp: i64) -> Result<ResolvedRegex, Refused> {
+    let regex = compile(pattern).map_err(|error| {
+        // The last line says what is wrong, the others where.
+        let error = error.to_string();
+        let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+        let message =
+            format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {why}.");
+        Refused::new(ErrorCode::InvalidRegularExpression, message)
+    })?;
+    let topics = image.topics().iter().map(|topic| topic.name());
+    let topics: BTreeSet<_> = topics.filter(|name| regex.is_match(name)).cloned().collect();
+    Ok(ResolvedRegex { topics: Arc::new(topics), version: image.offset().0, timestamp })
+}
+
+/// An expression that a whole name must match.
+///
+/// # Errors
+/// What is none, or would take too much memory.
+pub fn compile(pattern: &str) -> Result<regex::Regex, regex::Error> {
+    let build =
+        |pattern: &str| regex::RegexBuilder::new(pattern).size_limit(PROGRAM_BYTES_MAX).build();
+    let pattern = without_quotes(pattern);
+    // By itself first: `a)(b` is none, and would be one between parentheses.
+    build(&pattern)?;
+    build(&format!(r"\A(?:{pattern})\z"))
+}
+
+/// RE2 takes what stands between `\Q` and `\E` as it is.
+fn without_quotes(pattern: &str) -> String {
+    let mut out = String::with_capacity(pattern.len());
+    let mut rest = pattern;
+    while let Some(at) = rest.find('\\') {
+        let (before, escape) = rest.split_at(at);
+        out.push_str(before);
+        if let Some(quoted) = escape.strip_prefix(r"\Q") {
+            let (quoted, behind) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+            out.push_str(&regex::escape(quoted));
+            rest = behind;
+        } else {
+            let size = escape.chars().take(2).map(char::len_utf8).sum();
+            let (pair, behind) = escape.split_at(size);
+            out.push_str(pair);
+            rest = behind;
+        }
+    }
+    out.push_str(rest);
+    out
+}
+
+impl GroupShard {
+    /// A heartbeat brings an expression that its group does not know: it is decided when that was looked up.
+    pub(super) fn match_topics_for(
+        &mut self,
+        now: Now,
+        token: Token,
+        context: RequestContext,
+        request: m::ConsumerGroupHeartbeatRequest,
+        fx: &mut Fx,
+    ) {
+        let regex = request.subscribed_topic_regex.as_deref().unwrap_or_default().into();
+        self.parked.insert(token, (context, request));
+        fx.jobs.push(self.match_topics(now, Purpose::Heartbeat(token), vec![regex]));
+    }
+
+    fn match_topics(&self, now: Now, purpose: Purpose, regexes: Vec<Arc<str>>) -> MatchTopics {
+        let image = Arc::clone(self.topics.image());
+        MatchTopics { purpose, image, timestamp: now.wall.0, regexes, found: Vec::new() }
+    }
+
+    /// Looks at the expressions of a group anew, if there is a reason and the last time is long enough ago.
+    pub(super) fn refresh_regexes(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
+        let Some(group) = consumer(&self.groups, id) else { return };
+        if group.regexes.is_empty() || group.is_matching {
+            return;
+        }
+        let known = group.regexes.values().filter_map(|regex| regex.resolved.as_ref());
+        let oldest = known.clone().map(|resolved| resolved.timestamp).min().unwrap_or(i64::MIN);
+        if now.wall.0 <= oldest.saturating_add(REFRESH_MS_MIN) {
+            return;
+        }
+        let interval = self.config.consumer.regex_refresh_interval.as_millis();
+        let interval = i64::try_from(interval).unwrap_or(i64::MAX);
+        let is_due = known.clone().count() < group.regexes.len()
+            || known.clone().any(|resolved| resolved.version < self.topics_created)
+            || now.wall.0 > oldest.saturating_add(interval);
+        if !is_due {
+            return;
+        }
+        let regexes = group.regexes.keys().cloned().collect();
+        fx.jobs.push(self.match_topics(now, Purpose::Refresh(Arc::clone(id)), regexes));
+        if let Some(group) = consumer_mut(&mut self.groups, id) {
+            group.is_matching = true;
+        }
+    }
+
+    /// What the expressions of a group stand for is recorded.
+    pub(crate) fn renew(&mut self, id: &str, is_due: bool, fx: &mut Fx) {
+        if let Some(group) = consumer_mut(&mut self.groups, id) {
+            group.is_stale = true;
+            group.renew_epoch(&mut self.topics, is_due, fx);
+        }
+    }
+
+    /// The topics are found.
+    pub(crate) fn topics_matched(&mut self, now: Now, job: MatchTopics, fx: &mut Fx) {
+        let matched = Matched(job.regexes.into_iter().zip(job.found).collect());
+        match job.purpose {
+            Purpose::Heartbeat(token) => {
+                // Answered already, if this shard was unloaded in between.
+                if let Some((context, request)) = self.parked.remove(&token) {
+                    self.consumer_heartbeat(now, token, context, request, Some(matched), fx);
+                }
+            }
+            Purpose::Refresh(id) => {
+                let Some(group) = consumer_mut(&mut self.groups, &id) else { return };
+                group.is_matching = false;
+                let others = group.put_matched(matched, fx);
+                fx.next.push(Continuation::Renew { group: id, is_due: others });
+            }
+        }
+    }
+}
+
+impl ConsumerGroup {
+    /// Whether an expression was looked up.
+    pub(super) fn knows_regex(&self, regex: &str) -> bool {
+        self.regexes.get(regex).is_some_and(|regex| regex.resolved.is_some())
+    }
+
+    /// Records what expressions stand for now; whether that is something else for any.
+    fn put_matched(&self, matched: Matched, fx: &mut Fx) -> bool {
+        let mut others = false;
+        for (regex, found) in matched.0 {
+            let known = self.regexes.get(&regex).filter(|known| known.members > 0);
+            let (Some(known), Ok(found)) = (known, found) else { continue };
+            let before = known.resolved.as_ref().map(|resolved| &resolved.topics);
+            others |= before != Some(&found.topics);
+            fx.records.push(ConsumerRecord::Regex(regex, Some(found)).write(&self.id));
+        }
+        others
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_name_must_match() {
+        for (pattern, name, is_match) in [
+            ("a|ab", "ab", true),
+            ("foo.*", "foobar", true),
+            ("foo", "foobar", false),
+            ("oo", "foo", false),
+            (r"\Qa.b\E-\d+", "a.b-12", true),
+            (r"\Qa.b\E-\d+", "axb-12", false),
+            (r"\\Q", r"\Q", true),
+            ("", "", true),
+            ("", "a", false),
+        ] {
+            let regex = compile(pattern).expect(pattern);
+            assert_eq!(regex.is_match(name), is_match, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn what_re2_does_not_take_is_refused() {
+        for pattern in ["[", "a)(b", "(?=a)", r"(a)\1", "a{2000000}", "\\"] {
+            assert!(compile(pattern).is_err(), "{pattern}");
+        }
+        let refused = resolve("[", &MetadataImage::default(), 0).expect_err("none");
+        assert_eq!(refused.code, ErrorCode::InvalidRegularExpression);
+        let text =
+            "SubscribedTopicRegex `[` is not a valid regular expression: unclosed character class.";
+        assert_eq!(refused.message.as_deref(), Some(text));
+    }
+}

@@ -1,0 +1,89 @@
+//! Which partitions a share group has state of: what its offsets are asked and changed by.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::TopicId;
+
+use super::{ShareGroup, ShareRecord};
+use crate::group::kind::Group;
+use crate::group::records::share::KeptPartitions;
+use crate::group::{Fx, GroupShard, Refused};
+
+/// What is to become of the state that a group has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum KeptChange {
+    /// State of these partitions is made.
+    Add(KeptPartitions),
+    /// That of these topics is taken away.
+    Remove(BTreeSet<TopicId>),
+}
+
+impl KeptPartitions {
+    /// Adds others.
+    pub fn add(&mut self, more: &Self) {
+        for (id, (name, partitions)) in &more.topics {
+            let entry = self.topics.entry(*id);
+            entry.or_insert_with(|| (Arc::clone(name), BTreeSet::new())).1.extend(partitions);
+        }
+    }
+}
+
+impl GroupShard {
+    /// The partitions of a share group; none where there is no such group.
+    pub(crate) fn kept_by(&self, id: &str) -> Result<Arc<KeptPartitions>, Refused> {
+        match self.groups.get(id) {
+            Some(Group::Share(group)) => Ok(group.kept()),
+            None => Ok(Arc::default()),
+            Some(_) => {
+                let message = format!("Group {id} is not a share group.");
+                Err(Refused::new(ErrorCode::GroupIdNotFound, message))
+            }
+        }
+    }
+
+    /// Changes them while nobody reads; gives those that were there.
+    pub(crate) fn change_kept(
+        &self,
+        id: &Arc<str>,
+        change: &KeptChange,
+        fx: &mut Fx,
+    ) -> Result<Arc<KeptPartitions>, Refused> {
+        let before = self.kept_by(id)?;
+        match (self.groups.get(id), change) {
+            (Some(group), _) if !group.is_empty() => {
+                return Err(Refused::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
+            }
+            (None, KeptChange::Remove(_)) => {
+                let message = format!("Group {id} not found.");
+                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
+            }
+            (None, KeptChange::Add(_)) if self.groups.len() >= self.config.groups_max => {
+                return Err(ErrorCode::PolicyViolation.into());
+            }
+            _ => {}
+        }
+        let mut after = before.as_ref().clone();
+        match change {
+            KeptChange::Add(more) => after.add(more),
+            KeptChange::Remove(topics) => after.topics.retain(|id, _| !topics.contains(id)),
+        }
+        if after != *before {
+            fx.records.push(ShareRecord::Kept(Some(Arc::new(after))).write(id));
+        }
+        Ok(before)
+    }
+}
+
+impl ShareGroup {
+    /// Topics are gone, and with them what was kept of them.
+    pub fn topics_deleted(&self, is_gone: impl Fn(&TopicId) -> bool, fx: &mut Fx) {
+        let Some(kept) = self.kept.as_ref().filter(|kept| kept.topics.keys().any(&is_gone)) else {
+            return;
+        };
+        let mut after = kept.as_ref().clone();
+        after.topics.retain(|id, _| !is_gone(id));
+        fx.records.push(ShareRecord::Kept(Some(Arc::new(after))).write(&self.id));
+    }
+}

@@ -1,0 +1,118 @@
+use kafka_protocol::messages as m;
+use kafka_protocol::messages::{GroupId, TopicName};
+
+use super::offsets::KeptChange;
+use super::*;
+use crate::group::classic::text;
+use crate::group::testkit::Story;
+use crate::group::{GroupRequestBody, GroupResponse};
+
+fn request(member: &str, epoch: i32, topics: &[&str]) -> m::ShareGroupHeartbeatRequest {
+    let names = topics.iter().map(|topic| TopicName(text(topic))).collect();
+    m::ShareGroupHeartbeatRequest::default()
+        .with_group_id(GroupId(text("g")))
+        .with_member_id(text(member))
+        .with_member_epoch(epoch)
+        .with_subscribed_topic_names((epoch == 0).then_some(names))
+}
+
+/// A heartbeat, with the state of partitions made where that is asked for.
+fn beat(
+    story: &mut Story,
+    request: &m::ShareGroupHeartbeatRequest,
+) -> m::ShareGroupHeartbeatResponse {
+    beat_and_make(story, request).0
+}
+
+/// The same, with where the group begins to read each topic that its state was made of.
+fn beat_and_make(
+    story: &mut Story,
+    request: &m::ShareGroupHeartbeatRequest,
+) -> (m::ShareGroupHeartbeatResponse, Vec<(usize, i64)>) {
+    let (mut kept, mut begins) = (None, Vec::new());
+    loop {
+        let token = story.ask(1, GroupRequestBody::ShareGroupHeartbeat(request.clone(), kept));
+        match story.answer(token) {
+            GroupResponse::ShareGroupHeartbeat(answer) => return (answer, begins),
+            GroupResponse::ShareGroupUnkept(wanted) => {
+                begins.extend(wanted.iter().map(|t| (t.partitions.len(), t.start_offset)));
+                let topics = wanted.into_iter().map(|t| (t.id, (t.name, t.partitions)));
+                kept = Some(KeptPartitions { topics: topics.collect() });
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn count(answer: &m::ShareGroupHeartbeatResponse) -> usize {
+    let assignment = answer.assignment.as_ref().expect("an assignment");
+    assignment.topic_partitions.iter().map(|topic| topic.partitions.len()).sum()
+}
+
+#[test]
+fn members_share_what_there_is_and_others_take_over() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.topic("t", 2));
+    let a = beat(&mut story, &request("a", 0, &["t", "none"]));
+    assert_eq!((a.error_code, a.member_epoch, count(&a)), (0, 2, 2));
+    let b = beat(&mut story, &request("b", 0, &["t"]));
+    // The target is made anew only after the interval.
+    assert_eq!((b.error_code, b.member_epoch, count(&b)), (0, 2, 0));
+    story.sleep_ms(1_100);
+    let b = beat(&mut story, &request("b", 2, &[]));
+    assert_eq!((b.member_epoch, count(&b)), (3, 1));
+    let mut story = story.reload();
+    let a = beat(&mut story, &request("a", 2, &[]));
+    assert_eq!((a.member_epoch, count(&a)), (3, 1));
+    assert_eq!(beat(&mut story, &request("a", 3, &[])).assignment, None);
+    assert_eq!(beat(&mut story, &request("a", 1, &[])).error_code, 110);
+    assert_eq!(beat(&mut story, &request("a", -1, &[])).member_epoch, -1);
+    story.sleep_ms(1_100);
+    assert_eq!(count(&beat(&mut story, &request("b", 3, &[]))), 2);
+    // Silent for too long.
+    story.sleep_ms(46_000);
+    assert_eq!(beat(&mut story, &request("b", 4, &[])).error_code, 25);
+}
+
+#[test]
+fn a_topic_that_grows_or_goes_is_noticed() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.topic("t", 1));
+    story.cluster(|cluster| cluster.topic("u", 1));
+    let (answer, begins) = beat_and_make(&mut story, &request("a", 0, &["t", "u"]));
+    assert_eq!((count(&answer), begins), (2, vec![(1, -1), (1, -1)]));
+    story.cluster(|cluster| cluster.topic("t", 3));
+    story.sleep_ms(1_100);
+    // What was sent to an added partition before anybody asked is read, too, as by Apache Kafka 4.4.
+    let (answer, begins) = beat_and_make(&mut story, &request("a", 2, &[]));
+    assert_eq!((count(&answer), begins), (4, vec![(2, 0)]));
+    story.cluster(|cluster| cluster.remove("t"));
+    story.sleep_ms(1_100);
+    assert_eq!(count(&beat(&mut story, &request("a", 3, &[]))), 1);
+}
+
+#[test]
+fn offsets_change_only_while_nobody_reads() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.topic("t", 1));
+    beat(&mut story, &request("a", 0, &["t"]));
+    let change = |story: &mut Story, change| {
+        let token = story.ask(0, GroupRequestBody::ShareGroupChange("g".into(), change));
+        match story.answer(token) {
+            GroupResponse::ShareGroupPartitions(answer) => answer,
+            other => panic!("{other:?}"),
+        }
+    };
+    let topic = story.topic_id("t");
+    let remove = || KeptChange::Remove([topic].into());
+    let refused = change(&mut story, remove()).expect_err("a member is there");
+    assert_eq!(refused.code, ErrorCode::NonEmptyGroup);
+    beat(&mut story, &request("a", -1, &[]));
+    assert_eq!(change(&mut story, remove()).expect("empty").topics.len(), 1);
+    assert_eq!(change(&mut story, remove()).expect("empty").topics.len(), 0);
+    let token = story.ask(0, GroupRequestBody::DeleteGroups(vec!["g".into()]));
+    story.answer(token);
+    let gone = change(&mut story, remove()).expect_err("no group");
+    assert_eq!(gone.code, ErrorCode::GroupIdNotFound);
+    assert!(change(&mut story, KeptChange::Add(KeptPartitions::default())).is_ok());
+}

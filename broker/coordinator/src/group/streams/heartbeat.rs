@@ -1,0 +1,619 @@
+//! StreamsGroupHeartbeat: a member says what it runs and has, and hears what it is to have.
+//!
+//! What it says is checked and recorded first. What follows from it is a [`Beat`], whose stages each look at the state with
+//! the records of the one before replayed: the group's epoch, the target assignment, the member's own assignment, the answer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use protocol_compat::ErrorCode;
+use protocol_compat::codec::streams::{
+    Endpoint, EndpointToPartitions, Status, StreamsGroupHeartbeatRequest as Request,
+    StreamsGroupHeartbeatResponse, TaskIds, TopicPartition, Topology,
+};
+
+use super::config::RACK_AWARE_TAGS;
+use super::describe::ASSIGNOR;
+use super::reconcile::reconcile;
+use super::said::{
+    check_epoch, check_request, check_tasks, invalid, needs_assignment, offsets, owned_tasks, said,
+};
+use super::topology::{Plan, configure};
+use super::{LEAVE_STATIC, Member, Problem, StreamsGroup, streams_mut};
+use crate::group::classic::text;
+use crate::group::kind::Group;
+use crate::group::records::streams::{
+    GroupEpoch, MemberAssignment, StreamsRecord, Task, Tasks, by_subtopology,
+};
+use crate::group::timeline::{Happening, millis};
+use crate::group::topics::Topics;
+use crate::group::{
+    Continuation, Fx, GroupRequest, GroupRequestBody, GroupResponse, GroupShard, Refused,
+    RequestContext,
+};
+use crate::shard::{Now, Token};
+
+/// The answer, and what has to be done with it.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct StreamsAnswer {
+    /// For the member.
+    pub response: StreamsGroupHeartbeatResponse,
+    /// Topics of the application that are to be created.
+    pub missing: Vec<CreatableTopic>,
+}
+
+/// What follows from what a member has said.
+#[derive(Debug)]
+pub struct Beat {
+    token: Token,
+    group: Arc<str>,
+    member: Arc<str>,
+    stage: Stage,
+    /// What it says it has; `None` when it does not say.
+    owned: Option<Tasks>,
+    /// It is new, or another than before.
+    is_changed: bool,
+    joins: bool,
+    /// The group had no record before.
+    is_new: bool,
+    /// The group had no members before.
+    was_empty: bool,
+    /// What it was before.
+    before: Member,
+    /// What it knows of the others' endpoints.
+    endpoint_epoch: i32,
+    offsets: [Option<BTreeMap<Task, i64>>; 2],
+    shutdown: bool,
+    api_version: i16,
+    status: Vec<Status>,
+}
+
+/// What is looked at next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Epoch,
+    Target,
+    Assignment,
+    Answer,
+}
+
+pub(super) fn answered(response: StreamsGroupHeartbeatResponse) -> GroupResponse {
+    let answer = StreamsAnswer { response, missing: Vec::new() };
+    GroupResponse::StreamsGroupHeartbeat(Box::new(answer))
+}
+
+/// The answer to a heartbeat that failed.
+pub(crate) fn failed(refused: Refused) -> GroupResponse {
+    answered(StreamsGroupHeartbeatResponse {
+        error_code: refused.code as i16,
+        error_message: refused.message.as_deref().map(text),
+        status: Some(Vec::new()),
+        ..StreamsGroupHeartbeatResponse::default()
+    })
+}
+
+pub(super) fn unknown_instance(instance: &str) -> Refused {
+    Refused::new(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."))
+}
+
+pub(super) fn fenced_instance(member: &str, instance: &str, by: &str) -> Refused {
+    let message =
+        format!("Static member {member} with instance id {instance} was fenced by member {by}.");
+    Refused::new(ErrorCode::FencedInstanceId, message)
+}
+
+impl GroupShard {
+    pub(crate) fn streams_heartbeat(
+        &mut self,
+        now: Now,
+        token: Token,
+        context: RequestContext,
+        request: Request,
+        fx: &mut Fx,
+    ) {
+        let served = self.config.streams.is_served(self.topics.image());
+        let served = served.then_some(()).ok_or_else(|| ErrorCode::UnsupportedVersion.into());
+        let done = served.and_then(|()| check_request(&request)).and_then(|()| {
+            if request.member_epoch < 0 {
+                return self.streams_leave(now, token, &request, fx);
+            }
+            self.try_streams_heartbeat(now, token, context, request, fx)
+        });
+        if let Err(refused) = done {
+            fx.records.clear();
+            fx.next.clear();
+            fx.replies.push((token, failed(refused)));
+        }
+    }
+
+    fn try_streams_heartbeat(
+        &mut self,
+        now: Now,
+        token: Token,
+        context: RequestContext,
+        request: Request,
+        fx: &mut Fx,
+    ) -> Result<(), Refused> {
+        let id: Arc<str> = request.group_id.as_str().into();
+        let joins = request.member_epoch == 0;
+        let new;
+        let group = match self.groups.get(&id) {
+            Some(Group::Streams(group)) => group,
+            Some(Group::Classic(group)) if joins && group.is_empty() => {
+                group.put_tombstones(fx);
+                let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
+                self.again(token, GroupRequest { context, body }, fx);
+                return Ok(());
+            }
+            Some(Group::Classic(_) | Group::Consumer(_) | Group::Share(_)) => {
+                let message = format!("Group {id} is not a streams group.");
+                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
+            }
+            None if joins => {
+                if self.groups.len() >= self.config.groups_max {
+                    return Err(ErrorCode::PolicyViolation.into());
+                }
+                new = StreamsGroup::new(Arc::clone(&id));
+                &new
+            }
+            None => {
+                let message = format!("Streams group {id} not found.");
+                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
+            }
+        };
+        let member_id: Arc<str> = request.member_id.as_str().into();
+        let instance = request.instance_id.as_deref();
+        let is_known = group.member(&member_id).is_some()
+            || instance.is_some_and(|instance| group.static_member(instance).is_some());
+        let max = self.config.streams.size_max;
+        if joins
+            && !is_known
+            && (group.member_count() >= max || self.members >= self.config.members_max)
+        {
+            let message =
+                format!("The streams group has reached its maximum capacity of {max} members.");
+            return Err(Refused::new(ErrorCode::GroupMaxSizeReached, message));
+        }
+        let member = match instance.map(|instance| (instance, group.static_member(instance))) {
+            None => group.member(&member_id),
+            Some((instance, Some((old, member)))) if joins => {
+                // Its place was just given to it.
+                if **old != *member_id || member.assignment.epoch != 0 {
+                    if member.assignment.epoch != LEAVE_STATIC {
+                        return Err(unreleased(&member_id, instance, old));
+                    }
+                    let returned = Happening::Returned {
+                        member: Arc::clone(&member_id),
+                        instance: instance.into(),
+                        before: Arc::clone(old),
+                        host: Arc::clone(&context.client_host),
+                    };
+                    group.replace(old, member, &member_id, fx);
+                    self.timelines.tell(now, &id, returned);
+                    let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
+                    self.again(token, GroupRequest { context, body }, fx);
+                    return Ok(());
+                }
+                Some(member)
+            }
+            Some((instance, Some((known, member)))) => {
+                if **known != *member_id {
+                    return Err(fenced_instance(&member_id, instance, known));
+                }
+                Some(member)
+            }
+            Some((_, None)) if joins => group.member(&member_id),
+            Some((instance, None)) => return Err(unknown_instance(instance)),
+        };
+        let owned = owned_tasks(&request);
+        match member {
+            Some(member) if !joins => {
+                check_epoch(&member.assignment, request.member_epoch, owned.as_ref())?;
+            }
+            None if !joins => return Err(group.no_member(&member_id)),
+            Some(_) | None => {}
+        }
+        if let Some(topology) = &request.topology {
+            group.check_topology(topology, &self.topics, fx)?;
+        }
+        if let (Some(configured), Some(owned)) = (&group.configured, &owned) {
+            check_tasks(configured, owned)?;
+        }
+        let before = member.cloned().unwrap_or_default();
+        let metadata = said(&before.metadata, member.is_none(), &context, &request);
+        let mut status = Vec::new();
+        if let Some(plan) = &group.plan
+            && metadata.topology_epoch < plan.topology.epoch
+        {
+            let detail = format!(
+                "The member's topology epoch {} is behind the group's topology epoch {}.",
+                metadata.topology_epoch, plan.topology.epoch
+            );
+            status.push(Status { status_code: STALE_TOPOLOGY, status_detail: text(&detail) });
+        }
+        let beat = Beat {
+            token,
+            group: Arc::clone(&id),
+            member: Arc::clone(&member_id),
+            stage: Stage::Epoch,
+            owned,
+            is_changed: member.is_none() || needs_assignment(&before.metadata, &metadata),
+            joins,
+            is_new: group.epoch.is_none(),
+            was_empty: group.member_count() == 0,
+            endpoint_epoch: request.endpoint_information_epoch,
+            offsets: [
+                offsets(request.task_offsets.as_deref())?,
+                offsets(request.task_end_offsets.as_deref())?,
+            ],
+            shutdown: request.shutdown_application,
+            api_version: context.api_version,
+            status,
+            before,
+        };
+        if member.is_none() {
+            let joined = Happening::Joined {
+                member: Arc::clone(&member_id),
+                client: Arc::clone(&metadata.client_id),
+                host: Arc::clone(&metadata.client_host),
+                instance: metadata.instance_id.clone(),
+            };
+            self.timelines.tell(now, &id, joined);
+        }
+        if member.is_none() || metadata != beat.before.metadata {
+            fx.records.push(StreamsRecord::Member(member_id, Some(metadata)).write(&id));
+        }
+        self.streams_beat(now, beat, fx);
+        Ok(())
+    }
+
+    /// Goes on until something is recorded, which has to be replayed first, or the member has its answer.
+    pub(crate) fn streams_beat(&mut self, now: Now, mut beat: Beat, fx: &mut Fx) {
+        while fx.records.is_empty() {
+            let config = &self.config.streams;
+            let image = Arc::clone(self.topics.image());
+            let Some(group) = streams_mut(&mut self.groups, &beat.group) else {
+                // Its first record could not be replayed; that was logged.
+                fx.replies.push((beat.token, failed(ErrorCode::UnknownServerError.into())));
+                return;
+            };
+            let done = match beat.stage {
+                Stage::Epoch => {
+                    group.heard(&mut beat);
+                    let delay = config.initial_rebalance_delay(&image, &beat.group);
+                    if beat.was_empty && !delay.is_zero() && group.delay.is_none() {
+                        group.delay = Some(now.clock + delay);
+                    }
+                    let configs = config.assignment_configs(&image, &beat.group);
+                    let renewed = group.renew_epoch(&mut self.topics, configs, beat.is_changed, fx);
+                    if !fx.records.is_empty() {
+                        let why = || {
+                            if beat.is_changed {
+                                format!("{} is new or has changed", beat.member).into()
+                            } else {
+                                "topics or settings have changed".into()
+                            }
+                        };
+                        self.timelines.rebalance(now, &beat.group, group.epoch(), why);
+                    }
+                    renewed.map(|()| Stage::Target)
+                }
+                Stage::Target => {
+                    let interval = config.assignment_interval_ms(&image, &beat.group);
+                    if let Some(why) = group.assign_if_due(now, interval, fx) {
+                        let status_detail = text(why);
+                        beat.status.push(Status { status_code: ASSIGNMENT_DELAYED, status_detail });
+                    }
+                    Ok(Stage::Assignment)
+                }
+                Stage::Assignment => {
+                    reconcile(group, &beat.member, beat.owned.as_ref()).map(|next| {
+                        if let Some(next) = next {
+                            let member = Arc::clone(&beat.member);
+                            let record = StreamsRecord::Assignment(member, Some(next));
+                            fx.records.push(record.write(&beat.group));
+                        }
+                        Stage::Answer
+                    })
+                }
+                Stage::Answer => {
+                    // The last member that had to change may have what it is to have.
+                    if self.timelines.is_rebalancing(&beat.group) && group.state() == "Stable" {
+                        let stable = Happening::Stable {
+                            generation: group.epoch(),
+                            members: group.member_count(),
+                            assignor: ASSIGNOR.into(),
+                            took_ms: millis(self.timelines.rebalancing_for(now, &beat.group)),
+                        };
+                        self.timelines.tell(now, &beat.group, stable);
+                    }
+                    let token = beat.token;
+                    let answer = self.answer_streams_beat(now, beat);
+                    fx.replies_when_committed.push((token, answer));
+                    return;
+                }
+            };
+            beat.stage = match done {
+                Ok(next) => next,
+                Err(refused) => {
+                    fx.replies.push((beat.token, failed(refused)));
+                    return;
+                }
+            };
+        }
+        fx.next.push(Continuation::StreamsBeat(Box::new(beat)));
+    }
+
+    fn answer_streams_beat(&mut self, now: Now, beat: Beat) -> GroupResponse {
+        let config = &self.config.streams;
+        let image = self.topics.image();
+        let session = config.session_timeout(image, &beat.group);
+        let interval = config.heartbeat_interval_ms(image, &beat.group);
+        let Some(group) = streams_mut(&mut self.groups, &beat.group) else {
+            return failed(ErrorCode::UnknownServerError.into());
+        };
+        let Some(member) = group.member(&beat.member).cloned() else {
+            return failed(group.no_member(&beat.member));
+        };
+        group.timers.touch(&beat.member, now.clock + session);
+        let Member { metadata, assignment } = &member;
+        let assigned = &assignment.assigned;
+        let has_moved = *assigned != beat.before.assignment.assigned;
+        if metadata.user_endpoint != beat.before.metadata.user_endpoint
+            || (has_moved && metadata.user_endpoint.is_some())
+        {
+            group.endpoint_epoch = group.endpoint_epoch.saturating_add(1);
+        }
+        let endpoints = (group.endpoint_epoch != beat.endpoint_epoch)
+            .then(|| group.endpoints(&beat.member, &self.topics));
+        let mut response = StreamsGroupHeartbeatResponse {
+            member_id: text(&beat.member),
+            member_epoch: assignment.epoch,
+            heartbeat_interval_ms: interval,
+            acceptable_recovery_lag: config.acceptable_recovery_lag(image, &beat.group),
+            task_offset_interval_ms: config.task_offset_interval_ms(image, &beat.group),
+            // Kafka keeps no count before a group has its first record.
+            endpoint_information_epoch: if beat.is_new { 0 } else { group.endpoint_epoch },
+            partitions_by_user_endpoint: endpoints,
+            ..StreamsGroupHeartbeatResponse::default()
+        };
+        // Who says something else may have lost an answer. Kafka 4.4 leaves it without its tasks then.
+        let lacks = |owned: &Tasks| {
+            !owned.active.iter().eq(assigned.active.keys())
+                || owned.standby != assigned.standby
+                || owned.warmup != assigned.warmup
+        };
+        if beat.joins || has_moved || beat.owned.as_ref().is_some_and(lacks) {
+            response.active_tasks = Some(task_ids(assigned.active.keys()));
+            response.standby_tasks = Some(task_ids(&assigned.standby));
+            response.warmup_tasks = Some(task_ids(&assigned.warmup));
+        }
+        let mut status = beat.status;
+        let mut tell = |status_code, detail: &str| {
+            status.push(Status { status_code, status_detail: text(detail) });
+        };
+        let mut missing = Vec::new();
+        if let Some(configured) = &group.configured {
+            missing.extend(configured.missing.values().cloned());
+            if let Some(problem) = &configured.problem {
+                tell(problem.status(), &problem.detail());
+            }
+        }
+        if let Some(by) = &group.shutdown_by {
+            tell(
+                SHUTDOWN_APPLICATION,
+                &format!(
+                    "Streams group member {by} encountered a fatal error and requested a shutdown for the entire application."
+                ),
+            );
+        }
+        let configs = group.epoch.as_ref().map(|epoch| &epoch.assignment_configs);
+        let tags = configs.and_then(|configs| configs.get(RACK_AWARE_TAGS));
+        let tags = tags.into_iter().flat_map(|tags| tags.split(','));
+        let lacks: Vec<_> = tags.filter(|tag| !metadata.client_tags.contains_key(*tag)).collect();
+        if beat.api_version >= 1 && !lacks.is_empty() {
+            tell(
+                MISSING_CLIENT_TAGS,
+                &format!(
+                    "Missing required client tags for rack-aware standby assignment: [{}]. Configure them via 'client.tag.<tagKey>' in your Streams config.",
+                    lacks.join(", ")
+                ),
+            );
+        }
+        response.status = Some(status);
+        GroupResponse::StreamsGroupHeartbeat(Box::new(StreamsAnswer { response, missing }))
+    }
+}
+
+const STALE_TOPOLOGY: i8 = 0;
+const SHUTDOWN_APPLICATION: i8 = 4;
+const ASSIGNMENT_DELAYED: i8 = 5;
+const MISSING_CLIENT_TAGS: i8 = 6;
+
+impl Problem {
+    fn status(&self) -> i8 {
+        match self {
+            Self::MissingSourceTopics(_) => 1,
+            Self::IncorrectlyPartitioned(_) => 2,
+            Self::MissingInternalTopics(_) => 3,
+        }
+    }
+
+    fn detail(&self) -> String {
+        match self {
+            Self::MissingSourceTopics(names) => format!("Source topics {names} are missing."),
+            Self::IncorrectlyPartitioned(why) => why.clone(),
+            Self::MissingInternalTopics(names) => format!("Internal topics are missing: {names}"),
+        }
+    }
+}
+
+impl Beat {
+    /// The group that it is about.
+    #[must_use]
+    pub fn group(&self) -> &Arc<str> {
+        &self.group
+    }
+
+    /// The answer when nothing came of its last step.
+    pub(crate) fn give_up(&self, code: ErrorCode) -> (Token, GroupResponse) {
+        (self.token, failed(code.into()))
+    }
+}
+
+impl GroupEpoch {
+    /// Of a group without an earlier one.
+    pub(super) fn first(epoch: i32) -> Self {
+        Self {
+            epoch,
+            metadata_hash: 0,
+            validated_topology_epoch: -1,
+            assignment_configs: BTreeMap::new(),
+            description_epochs: [-1; 2],
+        }
+    }
+}
+
+impl StreamsGroup {
+    /// The first member brings the topology, the others must have the same, or an older one.
+    fn check_topology(
+        &self,
+        topology: &Topology,
+        topics: &Topics,
+        fx: &mut Fx,
+    ) -> Result<(), Refused> {
+        let Some(plan) = &self.plan else {
+            let topology = Arc::new(topology.clone());
+            configure(&Plan::new(Arc::clone(&topology)), 0, topics)?;
+            fx.records.push(StreamsRecord::Topology(Some(topology)).write(&self.id));
+            return Ok(());
+        };
+        let known = &plan.topology;
+        let is_same = || {
+            let mut parts = [&known.subtopologies, &topology.subtopologies]
+                .map(|parts| parts.iter().collect::<Vec<_>>());
+            for parts in &mut parts {
+                parts.sort_by(|a, b| a.subtopology_id.as_str().cmp(b.subtopology_id.as_str()));
+            }
+            known.epoch == topology.epoch && parts[0] == parts[1]
+        };
+        if known.epoch > topology.epoch || is_same() {
+            return Ok(());
+        }
+        Err(invalid("Topology updates are not supported yet."))
+    }
+
+    /// Soft state of what a member has said.
+    fn heard(&mut self, beat: &mut Beat) {
+        if beat.shutdown {
+            self.ask_for_shutdown(&beat.member);
+        }
+        let [offsets, ends] = std::mem::take(&mut beat.offsets);
+        if offsets.is_none() && ends.is_none() {
+            return;
+        }
+        let known = self.offsets.entry(Arc::clone(&beat.member)).or_default();
+        if let Some(offsets) = offsets {
+            known.offsets = offsets;
+        }
+        if let Some(ends) = ends {
+            known.ends = ends;
+        }
+    }
+
+    /// Makes the next epoch if members, topics or settings have changed.
+    fn renew_epoch(
+        &mut self,
+        topics: &mut Topics,
+        configs: BTreeMap<Arc<str>, Arc<str>>,
+        is_due: bool,
+        fx: &mut Fx,
+    ) -> Result<(), Refused> {
+        let Some(plan) = &self.plan else { return Ok(()) };
+        let metadata_hash = topics.hash(plan.required.iter());
+        let known = self.configured.as_ref().filter(|known| known.metadata_hash == metadata_hash);
+        let configured = match known {
+            Some(known) => Arc::clone(known),
+            None => Arc::new(configure(plan, metadata_hash, topics)?),
+        };
+        let is_ready = configured.problem.is_none();
+        let next = GroupEpoch {
+            epoch: self.epoch(),
+            metadata_hash,
+            validated_topology_epoch: if is_ready { plan.topology.epoch } else { -1 },
+            assignment_configs: configs,
+            description_epochs: self.epoch.as_ref().map_or([-1; 2], |e| e.description_epochs),
+        };
+        self.configured = Some(configured);
+        if is_due || self.epoch.as_ref() != Some(&next) {
+            let next = GroupEpoch { epoch: next.epoch.saturating_add(1), ..next };
+            tracing::debug!(group = %self.id, epoch = next.epoch, "a streams group is to be assigned anew");
+            fx.records.push(StreamsRecord::Epoch(Some(next)).write(&self.id));
+        }
+        Ok(())
+    }
+
+    /// A static member came back under another id: it takes the place of what it was.
+    fn replace(&self, old: &Arc<str>, member: &Member, new: &Arc<str>, fx: &mut Fx) {
+        let mut put = |record: StreamsRecord| fx.records.push(record.write(&self.id));
+        put(StreamsRecord::Assignment(Arc::clone(old), None));
+        put(StreamsRecord::Target(Arc::clone(old), None));
+        put(StreamsRecord::Member(Arc::clone(old), None));
+        put(StreamsRecord::Member(Arc::clone(new), Some(member.metadata.clone())));
+        put(StreamsRecord::Target(Arc::clone(new), Some(self.target(old))));
+        let assignment =
+            MemberAssignment { epoch: 0, previous_epoch: 0, ..member.assignment.clone() };
+        put(StreamsRecord::Assignment(Arc::clone(new), Some(assignment)));
+    }
+
+    /// Whose state can be asked for where; the member's own comes last.
+    fn endpoints(&self, member: &str, topics: &Topics) -> Vec<EndpointToPartitions> {
+        let others = self.members().filter(|(id, _)| ***id != *member);
+        let own = self.member(member);
+        let all = others.map(|(_, member)| member).chain(own);
+        all.filter_map(|member| {
+            let (host, port) = member.metadata.user_endpoint.as_ref()?;
+            let owned = &member.assignment.assigned;
+            Some(EndpointToPartitions {
+                user_endpoint: Endpoint { host: text(host), port: *port },
+                active_partitions: self.partitions_of(owned.active.keys(), topics),
+                standby_partitions: self.partitions_of(owned.standby.union(&owned.warmup), topics),
+            })
+        })
+        .collect()
+    }
+
+    /// The partitions of the sources that tasks read.
+    fn partitions_of<'a>(
+        &self,
+        tasks: impl IntoIterator<Item = &'a Task>,
+        topics: &Topics,
+    ) -> Vec<TopicPartition> {
+        let Some(configured) = &self.configured else { return Vec::new() };
+        let mut found = Vec::new();
+        for (part, partitions) in by_subtopology(tasks) {
+            let sources = configured.parts.get(part).into_iter().flat_map(|part| &part.sources);
+            for topic in sources {
+                let count = topics.id(topic).map_or(0, |id| topics.partition_count(id));
+                let there = partitions.iter().copied().filter(|p| *p < count).collect::<Vec<_>>();
+                if !there.is_empty() {
+                    found.push(TopicPartition { topic: text(topic), partitions: there });
+                }
+            }
+        }
+        found
+    }
+}
+
+pub(super) fn task_ids<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<TaskIds> {
+    let parts = by_subtopology(tasks).into_iter();
+    parts.map(|(part, partitions)| TaskIds { subtopology_id: text(part), partitions }).collect()
+}
+
+fn unreleased(member: &str, instance: &str, owner: &str) -> Refused {
+    let message = format!(
+        "Static member {member} with instance id {instance} cannot join the group because the instance id is owned by {owner} member."
+    );
+    Refused::new(ErrorCode::UnreleasedInstanceId, message)
+}

@@ -1,0 +1,707 @@
+//! The transaction coordinator: the transactional ids of one partition of `__transaction_state`.
+//!
+//! What is known of an id is one record ([`records`]), and its changes are in [`transaction`]. The end of a transaction is
+//! decided by a record; its markers are written once that is committed, again and again until every partition has one, also
+//! after a restart. A request that comes while they are written waits here, where Apache Kafka has the client ask again.
+
+mod records;
+pub mod transaction;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use controller::{MetadataDelta, MetadataImage};
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId, Timestamp};
+
+use super::shard::{CoordinatorRecord, Effects, Now, ReplayContext, ReplayError, Shard, Token};
+use transaction::{Beginner, End, Partitions, Producer, State, Transaction};
+
+/// How long a request waits for the end of the transaction before, until the client is told to ask again.
+///
+/// Apache Kafka tells it so at once, and it comes back after 20 to 100 ms; markers are written within a few. To wait here is safe for
+/// stock clients: none has a time-out of requests below 10 s by default, and a request that is sent again after one finds the state
+/// that it would have found. What else a client sends on the connection waits behind it, or is answered behind it, for this long at
+/// most, also where a partition that is offline gets no marker. A heartbeat that is late by so much keeps its member: the shortest
+/// session is 6 s.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How many requests may wait for one transactional id. A client has one under way.
+const WAITING_MAX: usize = 16;
+/// Ids that are looked at in one step when some may have expired, and those of them that are taken away.
+const STEP_IDS_MAX: usize = 8_192;
+const STEP_EXPIRED_MAX: usize = 256;
+/// What one transaction may weigh: less than a megabyte.
+const WEIGHT_MAX: usize = 976;
+/// After how long markers that could not be written are tried again.
+const MARKERS_AGAIN: Duration = Duration::from_millis(100);
+
+/// What the coordinator is told by the broker's settings.
+#[derive(Clone, Copy, Debug)]
+pub struct TxnConfig {
+    /// `transaction.max.timeout.ms`.
+    pub timeout_max_ms: i32,
+    /// `transaction.partition.verification.enable`: whether coordinators are asked about what clients say they have added.
+    pub is_verified: bool,
+    /// Transactional ids that one shard holds at most (Kelda's own bound), long ones and transactions of many partitions counted
+    /// as several ([`Transaction::weight`]). What would make more is refused with `POLICY_VIOLATION`; the others go on.
+    pub ids_max: usize,
+    /// `transactional.id.expiration.ms`.
+    pub id_expiration: Duration,
+    /// `transaction.remove.expired.transaction.cleanup.interval.ms`.
+    pub expiry_check_interval: Duration,
+}
+
+/// A request about one transactional id, or all of a shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TxnRequest {
+    /// A producer begins under an id.
+    Begin {
+        /// The transactional id.
+        id: Arc<str>,
+        /// Who.
+        by: Beginner,
+    },
+    /// Partitions are written to in a producer's transaction, which begins with the first.
+    Add {
+        /// The transactional id.
+        id: Arc<str>,
+        /// Who writes.
+        producer: Producer,
+        /// Where.
+        partitions: Partitions,
+        /// `transaction.version` that the client speaks.
+        client_version: i16,
+    },
+    /// Which of the partitions are not in the producer's open transaction?
+    Verify {
+        /// The transactional id.
+        id: Arc<str>,
+        /// Who writes.
+        producer: Producer,
+        /// Where.
+        partitions: Partitions,
+    },
+    /// A producer ends its transaction.
+    End {
+        /// The transactional id.
+        id: Arc<str>,
+        /// Who.
+        producer: Producer,
+        /// Whether what it wrote counts.
+        commit: bool,
+        /// `transaction.version` that the client speaks.
+        client_version: i16,
+        /// An id that nobody has, if one was needed.
+        fresh_id: Option<ProducerId>,
+    },
+    /// What is known of an id?
+    Describe(Arc<str>),
+    /// All of the shard.
+    List,
+}
+
+/// The answer to a [`TxnRequest`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TxnResponse {
+    /// It was not done.
+    Failed(ErrorCode),
+    /// To [`TxnRequest::Begin`] and [`TxnRequest::End`]: whom the producer is now.
+    Producer(Producer),
+    /// To [`TxnRequest::Add`]: all are in.
+    Added,
+    /// To [`TxnRequest::Verify`]: these are not.
+    Missing(Partitions),
+    /// To be asked again with an id that nobody has.
+    NeedsId,
+    /// To [`TxnRequest::Describe`].
+    Described(Box<Transaction>),
+    /// To [`TxnRequest::List`].
+    Listed(Vec<Listed>),
+}
+
+/// A transactional id in a list.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Listed {
+    /// The transactional id.
+    pub id: Arc<str>,
+    /// Its producer.
+    pub producer_id: ProducerId,
+    /// Where its transaction stands.
+    pub state: State,
+    /// When that was begun.
+    pub started: Option<Timestamp>,
+}
+
+/// What metrics tell of transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TxnView {
+    /// How many ids there are in each state.
+    pub states: [usize; 6],
+    /// When the oldest one was begun that has not ended.
+    pub oldest: Option<Timestamp>,
+    /// Transactions whose markers are tried again.
+    pub markers_again: usize,
+}
+
+impl TxnView {
+    /// Adds those of another shard or core.
+    pub fn add(&mut self, other: &Self) {
+        self.states.iter_mut().zip(other.states).for_each(|(ours, theirs)| *ours += theirs);
+        self.oldest = self.oldest.into_iter().chain(other.oldest).min();
+        self.markers_again += other.markers_again;
+    }
+}
+
+/// Markers to be written: how a producer's transaction ended, told to each partition in it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Markers {
+    /// The transactional id.
+    pub id: Arc<str>,
+    /// Whom they name.
+    pub producer: Producer,
+    /// Whether what it wrote counts.
+    pub commit: bool,
+    /// `transaction.version` that the client speaks.
+    pub client_version: i16,
+    /// Where to; those that have one are taken out.
+    pub partitions: Partitions,
+}
+
+impl Markers {
+    /// Those of a transaction that is decided.
+    fn of(id: &Arc<str>, transaction: &Transaction) -> Self {
+        Self {
+            id: Arc::clone(id),
+            producer: transaction.producer,
+            commit: transaction.state == State::PrepareCommit,
+            client_version: transaction.client_version,
+            partitions: transaction.partitions.clone(),
+        }
+    }
+
+    /// What became of the marker for one partition.
+    pub fn told(&mut self, topic: &Arc<str>, partition: PartitionIndex, code: ErrorCode) {
+        let is_done = match code {
+            // The partition is gone, or has heard of a later epoch of the producer: it needs none.
+            ErrorCode::None
+            | ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::InvalidProducerEpoch => true,
+            _ => false,
+        };
+        if let Some(partitions) = self.partitions.get_mut(topic).filter(|_| is_done) {
+            partitions.remove(&partition);
+            if partitions.is_empty() {
+                self.partitions.remove(topic);
+            }
+        }
+    }
+}
+
+/// A transactional id, with what dies with the shard.
+#[derive(Debug)]
+struct Known {
+    transaction: Transaction,
+    /// The epoch before it was raised for a producer that goes on: by it a retry is known.
+    last_epoch: Option<ProducerEpoch>,
+    /// Markers that could not be written, and when they are tried again.
+    again: Option<(Instant, Markers)>,
+    /// Requests that wait for the end of the transaction, and until when.
+    waiting: Vec<(Instant, Token, TxnRequest)>,
+    /// When something is due.
+    alarm: Option<Instant>,
+}
+
+/// The transactional ids of one partition of `__transaction_state`.
+#[derive(Debug)]
+pub struct TxnShard {
+    config: TxnConfig,
+    known: BTreeMap<Arc<str>, Known>,
+    /// Of all of them.
+    weight: usize,
+    alarms: BTreeSet<(Instant, Arc<str>)>,
+    expiry_check: Option<Instant>,
+}
+
+/// Puts back what was known of an id.
+#[derive(Debug)]
+pub struct Undo(Option<(Arc<str>, Option<Transaction>)>);
+
+/// What waits for records.
+#[derive(Debug)]
+pub enum Continuation {
+    /// An id has changed: there may be something to do for it.
+    Changed(Arc<str>),
+    /// The end of a transaction is committed: its markers can be written.
+    Decided(Arc<str>),
+    /// Ids expire, from this one on.
+    Expire(Option<Arc<str>>),
+}
+
+type Fx = Effects<TxnResponse, Continuation, Markers>;
+
+impl TxnShard {
+    /// The empty state of a partition.
+    #[must_use]
+    pub fn new(config: TxnConfig) -> Self {
+        Self {
+            config,
+            known: BTreeMap::new(),
+            weight: 0,
+            alarms: BTreeSet::new(),
+            expiry_check: None,
+        }
+    }
+
+    fn write(id: &Arc<str>, transaction: Option<&Transaction>, fx: &mut Fx) {
+        fx.records.push(records::write(id, transaction));
+        fx.next.push(Continuation::Changed(Arc::clone(id)));
+    }
+
+    /// Writes the decision; markers follow once it is committed.
+    fn decide_end(&mut self, id: &Arc<str>, decided: &Transaction, fx: &mut Fx) {
+        if let Some(known) = self.known.get_mut(id) {
+            let epoch = known.transaction.producer.epoch;
+            if epoch != decided.producer.epoch {
+                known.last_epoch = Some(epoch);
+            }
+        }
+        Self::write(id, Some(decided), fx);
+        fx.continuations.push(Continuation::Decided(Arc::clone(id)));
+    }
+
+    /// `None` where the request must wait for the end of the transaction.
+    fn begin(
+        &mut self,
+        now: Now,
+        id: &Arc<str>,
+        by: &Beginner,
+        fx: &mut Fx,
+    ) -> Option<TxnResponse> {
+        let begun = match self.known.get_mut(id) {
+            None => by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall)),
+            Some(Known { transaction, .. }) if transaction.state.is_ending() => return None,
+            Some(Known { transaction, .. }) if transaction.state == State::Ongoing => {
+                tracing::info!(transactional_id = %id, "a producer begins: the transaction that its predecessor left open is aborted");
+                let fenced = transaction.fenced(now.wall);
+                self.decide_end(id, &fenced, fx);
+                return None;
+            }
+            Some(known) => match known.transaction.begun(by, known.last_epoch, now.wall) {
+                Err(code) => return Some(TxnResponse::Failed(code)),
+                Ok(begun) => {
+                    if begun.as_ref().is_some_and(|b| b.producer != known.transaction.producer) {
+                        known.last_epoch = by.expected.map(|expected| expected.epoch);
+                    }
+                    begun
+                }
+            },
+        };
+        let Some(begun) = begun else { return Some(TxnResponse::NeedsId) };
+        if let Err(code) = self.check_room(id, &begun) {
+            return Some(TxnResponse::Failed(code));
+        }
+        Self::write(id, Some(&begun), fx);
+        Some(TxnResponse::Producer(begun.producer))
+    }
+
+    /// As [`Self::begin`].
+    fn add(
+        &self,
+        now: Now,
+        id: &Arc<str>,
+        producer: Producer,
+        (partitions, client_version): (&Partitions, i16),
+        fx: &mut Fx,
+    ) -> Result<Option<TxnResponse>, ErrorCode> {
+        let transaction = self.transaction(id)?;
+        transaction.check(producer)?;
+        if transaction.state.is_ending() {
+            return Ok(None);
+        }
+        if !transaction.missing(partitions).is_empty() {
+            let with = transaction.with(partitions, client_version, now.wall);
+            self.check_room(id, &with)?;
+            Self::write(id, Some(&with), fx);
+        }
+        Ok(Some(TxnResponse::Added))
+    }
+
+    /// Whether there is room for what is to be known of an id. Who needs no more than before always has it.
+    fn check_room(&self, id: &str, next: &Transaction) -> Result<(), ErrorCode> {
+        let before = self.known.get(id).map_or(0, |known| known.transaction.weight(id));
+        let after = next.weight(id);
+        if after > WEIGHT_MAX {
+            // Its record does not fit into a batch. As Apache Kafka says it.
+            return Err(ErrorCode::UnknownServerError);
+        }
+        if after > before && self.weight - before + after > self.config.ids_max {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        Ok(())
+    }
+
+    fn verify(
+        &self,
+        id: &str,
+        producer: Producer,
+        partitions: &Partitions,
+    ) -> Result<TxnResponse, ErrorCode> {
+        let transaction = self.transaction(id)?;
+        transaction.check(producer)?;
+        if transaction.state.is_ending() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        Ok(TxnResponse::Missing(transaction.missing(partitions)))
+    }
+
+    /// The transaction of a producer that has begun.
+    fn transaction(&self, id: &str) -> Result<&Transaction, ErrorCode> {
+        let known = self.known.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        Ok(&known.transaction)
+    }
+
+    /// The answer to a request; `None` where it must wait for the end of the transaction.
+    fn answer(&mut self, now: Now, request: &TxnRequest, fx: &mut Fx) -> Option<TxnResponse> {
+        let answer = match request {
+            TxnRequest::Begin { id, by } => return self.begin(now, id, by, fx),
+            TxnRequest::Add { id, producer, partitions, client_version } => {
+                match self.add(now, id, *producer, (partitions, *client_version), fx) {
+                    Ok(answer) => return answer,
+                    Err(code) => Err(code),
+                }
+            }
+            TxnRequest::Verify { id, producer, partitions } => {
+                self.verify(id, *producer, partitions)
+            }
+            TxnRequest::End { id, producer, commit, client_version, fresh_id } => {
+                let end = self.transaction(id).and_then(|transaction| {
+                    transaction.end(*producer, *commit, *client_version, *fresh_id, now.wall)
+                });
+                match end {
+                    Ok(End::Later) => return None,
+                    Ok(End::NeedsId) => Ok(TxnResponse::NeedsId),
+                    Ok(End::Done(producer)) => Ok(TxnResponse::Producer(producer)),
+                    Ok(End::Decided(decided)) => {
+                        self.decide_end(id, &decided, fx);
+                        Ok(TxnResponse::Producer(decided.client()))
+                    }
+                    Err(code) => Err(code),
+                }
+            }
+            TxnRequest::Describe(id) => match self.known.get(id) {
+                Some(known) => Ok(TxnResponse::Described(Box::new(known.transaction.clone()))),
+                None => Err(ErrorCode::TransactionalIdNotFound),
+            },
+            TxnRequest::List => Ok(TxnResponse::Listed(self.list())),
+        };
+        Some(answer.unwrap_or_else(TxnResponse::Failed))
+    }
+
+    /// What metrics tell of it.
+    #[must_use]
+    pub fn view(&self) -> TxnView {
+        let mut view = TxnView::default();
+        for known in self.known.values() {
+            let state = known.transaction.state;
+            view.states[usize::from(state.id().unsigned_abs())] += 1;
+            if state == State::Ongoing || state.is_ending() {
+                view.oldest = view.oldest.into_iter().chain(known.transaction.started).min();
+            }
+            view.markers_again += usize::from(known.again.is_some());
+        }
+        view
+    }
+
+    fn list(&self) -> Vec<Listed> {
+        let list = self.known.iter().map(|(id, known)| Listed {
+            id: Arc::clone(id),
+            producer_id: known.transaction.producer.id,
+            state: known.transaction.state,
+            started: known.transaction.started,
+        });
+        list.collect()
+    }
+
+    /// Looks at what waited for an id, one after another: each sees what the one before it has changed.
+    fn wake(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
+        while fx.records.is_empty()
+            && let Some(known) = self.known.get_mut(id)
+            && !known.transaction.state.is_ending()
+            && !known.waiting.is_empty()
+        {
+            let (_, token, request) = known.waiting.remove(0);
+            self.decide(now, token, request, fx);
+        }
+    }
+
+    /// When something is due for an id next.
+    fn settle(&mut self, now: Now, id: &Arc<str>) {
+        let Some(known) = self.known.get_mut(id) else { return };
+        let times_out = known.transaction.times_out().map(|at| {
+            let left = u64::try_from(at.0.saturating_sub(now.wall.0)).unwrap_or(0);
+            now.clock + Duration::from_millis(left)
+        });
+        let again = known.again.as_ref().map(|(at, _)| *at);
+        let waiting = known.waiting.first().map(|(until, _, _)| *until);
+        let alarm = [times_out, again, waiting].into_iter().flatten().min();
+        if let Some(before) = std::mem::replace(&mut known.alarm, alarm) {
+            self.alarms.remove(&(before, Arc::clone(id)));
+        }
+        if let Some(alarm) = alarm {
+            self.alarms.insert((alarm, Arc::clone(id)));
+        }
+    }
+
+    /// Has the markers of a decided transaction written, and ends it where every partition has its own.
+    fn write_markers(&self, now: Now, markers: Markers, fx: &mut Fx) {
+        let Some(known) = self.known.get(&markers.id) else { return };
+        let transaction = &known.transaction;
+        if !transaction.state.is_ending() || transaction.producer != markers.producer {
+            return;
+        }
+        if markers.partitions.is_empty() {
+            Self::write(&markers.id, Some(&transaction.completed(now.wall)), fx);
+        } else {
+            fx.jobs.push(markers);
+        }
+    }
+
+    /// Does what is due for an id.
+    fn expire(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
+        let Some(known) = self.known.get_mut(id) else { return };
+        let late = known.waiting.iter().take_while(|(until, _, _)| *until <= now.clock).count();
+        for (_, token, request) in known.waiting.drain(..late) {
+            fx.replies.push((token, Self::refuse(request, ErrorCode::ConcurrentTransactions)));
+        }
+        let again = known.again.take_if(|(at, _)| *at <= now.clock);
+        if known.transaction.times_out().is_some_and(|at| at <= now.wall) {
+            let timeout_ms = known.transaction.timeout_ms;
+            tracing::info!(transactional_id = %id, timeout_ms, "a transaction was open for too long: it is aborted");
+            let fenced = known.transaction.fenced(now.wall);
+            self.decide_end(id, &fenced, fx);
+        }
+        if let Some((_, markers)) = again {
+            self.write_markers(now, markers, fx);
+        }
+    }
+
+    /// Takes away ids that nobody has used for `transactional.id.expiration.ms`, a step at a time.
+    fn expire_ids(&mut self, now: Now, from: Option<&str>, fx: &mut Fx) {
+        fx.is_divisible = true;
+        let expiration = i64::try_from(self.config.id_expiration.as_millis()).unwrap_or(i64::MAX);
+        let oldest = Timestamp(now.wall.0.saturating_sub(expiration));
+        let first = from.map_or(Bound::Unbounded, Bound::Included);
+        let ids = self.known.range::<str, _>((first, Bound::Unbounded));
+        for (at, (id, known)) in ids.enumerate() {
+            if at == STEP_IDS_MAX || fx.records.len() == STEP_EXPIRED_MAX {
+                fx.later.push(Continuation::Expire(Some(Arc::clone(id))));
+                return;
+            }
+            let state = known.transaction.state;
+            if state != State::Ongoing && !state.is_ending() && known.transaction.updated <= oldest
+            {
+                fx.records.push(records::write(id, None));
+            }
+        }
+        self.expiry_check = Some(now.clock + self.config.expiry_check_interval);
+    }
+
+    fn put(&mut self, id: &Arc<str>, transaction: Option<Transaction>) -> Option<Transaction> {
+        let weight = |transaction: &Transaction| transaction.weight(id);
+        self.weight += transaction.as_ref().map_or(0, weight);
+        let before = self.replace(id, transaction);
+        self.weight -= before.as_ref().map_or(0, weight);
+        before
+    }
+
+    fn replace(&mut self, id: &Arc<str>, transaction: Option<Transaction>) -> Option<Transaction> {
+        let Some(transaction) = transaction else {
+            let known = self.known.remove(id)?;
+            if let Some(alarm) = known.alarm {
+                self.alarms.remove(&(alarm, Arc::clone(id)));
+            }
+            return Some(known.transaction);
+        };
+        if let Some(known) = self.known.get_mut(id) {
+            return Some(std::mem::replace(&mut known.transaction, transaction));
+        }
+        let known =
+            Known { transaction, last_epoch: None, again: None, waiting: Vec::new(), alarm: None };
+        self.known.insert(Arc::clone(id), known);
+        None
+    }
+}
+
+impl TxnRequest {
+    /// The request with the id that it needs.
+    #[must_use]
+    pub fn with_id(mut self, fresh: ProducerId) -> Self {
+        match &mut self {
+            Self::Begin { by, .. } => by.fresh_id = Some(fresh),
+            Self::End { fresh_id, .. } => *fresh_id = Some(fresh),
+            Self::Add { .. } | Self::Verify { .. } | Self::Describe(_) | Self::List => {}
+        }
+        self
+    }
+
+    /// The id whose transaction the request may have to wait for.
+    fn id(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::Begin { id, .. }
+            | Self::Add { id, .. }
+            | Self::Verify { id, .. }
+            | Self::End { id, .. }
+            | Self::Describe(id) => Some(id),
+            Self::List => None,
+        }
+    }
+}
+
+impl Shard for TxnShard {
+    type Request = TxnRequest;
+    type Response = TxnResponse;
+    type Undo = Undo;
+    type Continuation = Continuation;
+    type Job = Markers;
+
+    fn decide(&mut self, now: Now, token: Token, request: TxnRequest, fx: &mut Fx) {
+        if let Some(answer) = self.answer(now, &request, fx) {
+            // Also what was only looked up must not be told before it is committed.
+            fx.replies_when_committed.push((token, answer));
+            return;
+        }
+        let Some(id) = request.id().map(Arc::clone) else { return };
+        let Some(known) = self.known.get_mut(&id) else { return };
+        if known.waiting.len() >= WAITING_MAX {
+            fx.replies.push((token, Self::refuse(request, ErrorCode::ConcurrentTransactions)));
+            return;
+        }
+        known.waiting.push((now.clock + WAIT_MAX, token, request));
+        self.settle(now, &id);
+    }
+
+    fn replay(
+        &mut self,
+        _context: ReplayContext,
+        record: &CoordinatorRecord,
+    ) -> Result<Undo, ReplayError> {
+        let read = records::read(&record.key, record.value.as_deref())?;
+        Ok(Undo(read.map(|(id, transaction)| {
+            let before = self.put(&id, transaction);
+            (id, before)
+        })))
+    }
+
+    fn revert(&mut self, undo: Undo) {
+        if let Some((id, before)) = undo.0 {
+            self.put(&id, before);
+        }
+    }
+
+    fn loaded(&mut self, now: Now, _image: &Arc<MetadataImage>, fx: &mut Fx) {
+        let ids: Vec<_> = self.known.keys().map(Arc::clone).collect();
+        for id in ids {
+            self.settle(now, &id);
+            let transaction = &self.known[&id].transaction;
+            if transaction.state.is_ending() {
+                self.write_markers(now, Markers::of(&id, transaction), fx);
+            }
+        }
+        self.expiry_check = Some(now.clock + self.config.expiry_check_interval);
+    }
+
+    fn metadata_changed(
+        &mut self,
+        _now: Now,
+        _image: &Arc<MetadataImage>,
+        _delta: &MetadataDelta,
+        _fx: &mut Fx,
+    ) {
+    }
+
+    fn unloaded(&mut self, code: ErrorCode) -> Vec<(Token, TxnResponse)> {
+        let known = self.known.values_mut().flat_map(|known| known.waiting.drain(..));
+        known.map(|(_, token, request)| (token, Self::refuse(request, code))).collect()
+    }
+
+    fn worked(&mut self, now: Now, markers: Markers, fx: &mut Fx) {
+        if markers.partitions.is_empty() {
+            self.write_markers(now, markers, fx);
+            return;
+        }
+        let id = Arc::clone(&markers.id);
+        if let Some(known) = self.known.get_mut(&id) {
+            known.again = Some((now.clock + MARKERS_AGAIN, markers));
+            self.settle(now, &id);
+        }
+    }
+
+    fn resume(
+        &mut self,
+        now: Now,
+        continuation: Continuation,
+        result: Result<(), ErrorCode>,
+        fx: &mut Fx,
+    ) {
+        match continuation {
+            Continuation::Changed(id) => {
+                self.wake(now, &id, fx);
+                self.settle(now, &id);
+            }
+            Continuation::Decided(id) => match (result, self.known.get(&id)) {
+                (Ok(()), Some(known)) => {
+                    self.write_markers(now, Markers::of(&id, &known.transaction), fx);
+                }
+                // It was taken back: the transaction may be late again.
+                (Err(_), _) => self.settle(now, &id),
+                (Ok(()), None) => {}
+            },
+            Continuation::Expire(from) if result.is_ok() => {
+                self.expire_ids(now, from.as_deref(), fx);
+            }
+            Continuation::Expire(_) => {
+                self.expiry_check = Some(now.clock + self.config.expiry_check_interval);
+            }
+        }
+    }
+
+    fn tick(&mut self, now: Now, fx: &mut Fx) {
+        while let Some((at, id)) = self.alarms.first().cloned()
+            && at <= now.clock
+        {
+            self.alarms.remove(&(at, Arc::clone(&id)));
+            if let Some(known) = self.known.get_mut(&id) {
+                known.alarm = None;
+            }
+            self.expire(now, &id, fx);
+            // What was written for it settles the rest.
+            fx.next.push(Continuation::Changed(id));
+        }
+        if self.expiry_check.is_some_and(|at| at <= now.clock) {
+            // Until all are looked at.
+            self.expiry_check = None;
+            fx.later.push(Continuation::Expire(None));
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let alarm = self.alarms.first().map(|(at, _)| *at);
+        alarm.into_iter().chain(self.expiry_check).min()
+    }
+
+    fn refuse(_request: TxnRequest, code: ErrorCode) -> TxnResponse {
+        TxnResponse::Failed(code)
+    }
+
+    fn fail(_response: TxnResponse, code: ErrorCode) -> TxnResponse {
+        TxnResponse::Failed(code)
+    }
+}
+
+#[cfg(any(test, feature = "testkit"))]
+#[doc(hidden)]
+pub mod testkit;
+#[cfg(test)]
+mod tests;

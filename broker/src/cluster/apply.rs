@@ -1,0 +1,258 @@
+//! Brings a core to the newest metadata: opens, closes and configures the partitions that it owns.
+//!
+//! Every core gets every change, in order, and applies it by itself. What it has applied, logs opened, it tells in
+//! [`Shared::applied`](crate::core::shared::Shared): requests that change topics wait for it.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use controller::image::TopicImage;
+use controller::image::configs::{ConfigResource, ConfigResourceKind};
+use controller::{MetadataDelta, MetadataImage};
+use kelda_config::dynamic;
+use kelda_config::topic::TopicConfig;
+use protocol_compat::ids::{DirectoryId, TopicId, TopicPartition};
+use storage::log::Log;
+use storage::mutation::Safeguard;
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::task::JoinSet;
+
+use crate::coordination::host;
+use crate::core::Core;
+use crate::core::mailbox::Mailbox;
+use crate::log_dirs;
+#[doc(hidden)]
+pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
+use crate::net::limits::LimitConfig;
+use crate::partition::place::{place, release};
+use crate::partition::{Place, Topic};
+use crate::replication::alter_partition;
+use crate::runtime::clock::monotonic;
+use crate::runtime::placement::CoreId;
+
+/// Changes that a core has not applied yet.
+#[derive(Debug, Default)]
+pub struct Updates {
+    queue: RefCell<VecDeque<(Arc<MetadataImage>, Arc<MetadataDelta>)>>,
+    notify: Notify,
+    /// Held while a change is applied, and while a partition changes its place.
+    busy: Mutex<()>,
+}
+
+impl Updates {
+    /// No change is applied until the guard goes.
+    pub async fn hold(&self) -> MutexGuard<'_, ()> {
+        self.busy.lock().await
+    }
+}
+
+/// What the controller calls with each change: hands it to all cores.
+pub fn publisher(
+    mailboxes: Vec<Mailbox>,
+) -> impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static {
+    move |image, delta| {
+        for mailbox in &mailboxes {
+            let (image, delta) = (Arc::clone(&image), Arc::clone(&delta));
+            mailbox.answer(move |core| {
+                core.updates.queue.borrow_mut().push_back((image, delta));
+                core.updates.notify.notify_one();
+            });
+        }
+    }
+}
+
+/// Applies changes until the core ends.
+pub async fn run(core: Rc<Core>) {
+    let mut has_skipped = false;
+    loop {
+        let next = core.updates.queue.borrow_mut().pop_front();
+        match next {
+            // A starting node replays history, in which a directory name may mean another topic.
+            Some((image, _))
+                if image.offset().0 < core.shared.directories.reconciled_offset()
+                    && !Safeguard::TopicIdentity.is_disabled() =>
+            {
+                has_skipped = true;
+            }
+            Some((image, mut delta)) => {
+                if std::mem::take(&mut has_skipped) {
+                    let all = MetadataDelta::between(&MetadataImage::default(), &image);
+                    delta = Arc::new(MetadataDelta { from_start: true, ..all });
+                }
+                let offset = image.offset().0;
+                let busy = core.updates.hold().await;
+                apply(&core, image, &delta).await;
+                drop(busy);
+                core.shared.applied[core.id.index()].send_replace(offset);
+            }
+            None => core.updates.notify.notified().await,
+        }
+    }
+}
+
+async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta) {
+    if !delta.changed_brokers.is_empty() {
+        core.departed.note(&core.image(), &image, core.now());
+    }
+    core.set_image(Arc::clone(&image));
+    core.each_coordinator(|coordinators| coordinators.metadata_changed(core, &image, delta));
+    if !delta.deleted_topics.is_empty() {
+        delete_topics(core, &delta.deleted_topics).await;
+        core.shared.deleted[core.id.index()].send_replace(image.offset().0);
+    }
+    if !delta.created_topics.is_empty() && !Safeguard::TopicIdentity.is_disabled() {
+        wait_for_deletions(core).await;
+    }
+    for resource in &delta.changed_configs {
+        match resource.kind {
+            ConfigResourceKind::Topic => {
+                if let Some(topic) = core.partitions.topic_by_name(&resource.name) {
+                    configure(core, &image, &topic);
+                }
+            }
+            // Defaults of topics may have changed.
+            ConfigResourceKind::Broker => {
+                for topic in image.topics().iter() {
+                    if let Some(topic) = core.partitions.topic_by_id(topic.id()) {
+                        configure(core, &image, &topic);
+                    }
+                }
+            }
+            ConfigResourceKind::ClientMetrics | ConfigResourceKind::Group => {}
+        }
+    }
+    let of_broker = |resource: &ConfigResource| resource.kind == ConfigResourceKind::Broker;
+    if core.id == CoreId(0) && (delta.from_start || delta.changed_configs.iter().any(of_broker)) {
+        configure_broker(core, &image).await;
+    }
+    if core.id == CoreId(0) && (delta.from_start || delta.client_quotas_changed) {
+        let (shared, image) = (Arc::clone(&core.shared), Arc::clone(&image));
+        // Host names are resolved.
+        let read = move || shared.quotas.configure(image.client_quotas());
+        if let Err(error) = core.shared.pool.call(read).await {
+            tracing::debug!(%error, "quotas stay as they are");
+        }
+    }
+    let of_clients = |it: &ConfigResource| it.kind == ConfigResourceKind::ClientMetrics;
+    if core.id == CoreId(0) && (delta.from_start || delta.changed_configs.iter().any(of_clients)) {
+        let (shared, image) = (Arc::clone(&core.shared), Arc::clone(&image));
+        let read = move || shared.telemetry.configure(image.configs());
+        if let Err(error) = core.shared.pool.call(read).await {
+            tracing::debug!(%error, "subscriptions of metrics stay as they are");
+        }
+    }
+    let changed: BTreeSet<TopicId> = if delta.from_start {
+        image.topics().iter().map(|topic| topic.id()).collect()
+    } else {
+        let changed = delta.created_topics.iter().chain(delta.changed_partitions.keys());
+        changed.copied().collect()
+    };
+    if !delta.changed_brokers.is_empty() {
+        alter_partition::brokers_changed(core, &image);
+    }
+    let mut opening = JoinSet::new();
+    for id in changed {
+        let Some(topic_image) = image.topics().by_id(id) else { continue };
+        let topic = match core.partitions.topic_by_id(id) {
+            Some(topic) => topic,
+            None => {
+                let config = effective(core, &image, topic_image.name());
+                let topic = Rc::new(Topic::new(Arc::clone(topic_image.name()), id, config));
+                core.partitions.add_topic(Rc::clone(&topic));
+                topic
+            }
+        };
+        for (index, partition) in topic_image.partitions() {
+            place(core, &topic, index, partition, &mut opening);
+        }
+    }
+    while let Some(ended) = opening.join_next().await {
+        if let Err(error) = ended {
+            tracing::error!(%error, "opening a partition failed");
+        }
+    }
+}
+
+/// Waits until every core has renamed the directories of the topics deleted so far. A new topic
+/// with the same name has another id, so other cores may own its partitions.
+async fn wait_for_deletions(core: &Core) {
+    let own = *core.shared.deleted[core.id.index()].borrow();
+    for other in &core.shared.deleted {
+        let _ = other.subscribe().wait_for(|offset| *offset >= own).await;
+    }
+}
+
+fn effective(core: &Core, image: &MetadataImage, topic: &str) -> Rc<TopicConfig> {
+    Rc::new(TopicConfig::effective(core.config(), image.configs(), topic))
+}
+
+/// Takes the broker's own dynamic configs.
+async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
+    let (shared, image) = (Arc::clone(&core.shared), Arc::clone(image));
+    // Host names are resolved.
+    let read = move || {
+        let node = shared.node_id();
+        let settings = dynamic::effective(&shared.config.settings, image.configs(), node);
+        shared.cleaner.configure(&settings);
+        shared.throttles.configure(&settings, monotonic());
+        shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));
+    };
+    if let Err(error) = core.shared.pool.call(read).await {
+        tracing::debug!(%error, "limits of connections stay as they are");
+    }
+}
+
+/// Three quarters of the open files: logs need some, too.
+fn room_for_connections() -> usize {
+    use rustix::process::{Resource, getrlimit};
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files / 4 * 3).unwrap_or(usize::MAX)
+}
+
+fn configure(core: &Rc<Core>, image: &MetadataImage, topic: &Rc<Topic>) {
+    let config = effective(core, image, &topic.name);
+    topic.set_config(Rc::clone(&config));
+    for partition in topic.here() {
+        let mut released = Vec::new();
+        {
+            let mut replica = partition.replica.borrow_mut();
+            replica.set_min_isr(partition.min_isr());
+            replica.set_config(config.log.clone(), &mut released);
+        }
+        crate::partition::deliver(core, released);
+        core.partitions.mark_dirty(core, &partition);
+    }
+}
+
+/// Closes and marks the partitions of deleted topics, so that others may have their names. Their files go later.
+async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicImage>>) {
+    let mut closing = JoinSet::new();
+    let mut removed = Vec::new();
+
+    for (id, image) in deleted {
+        let Some(topic) = core.partitions.remove_topic(*id) else { continue };
+        for partition in topic.here() {
+            if partition.replica.borrow().leads() {
+                removed.push(partition.all_removed());
+            }
+        }
+        for (index, _) in image.partitions() {
+            if core.shared.placement.owner(*id, index) != core.id {
+                topic.set_place(index, Place::Absent);
+                continue;
+            }
+            let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
+            closing.spawn_local(async move { release(&core, &topic, index, Place::Absent).await });
+        }
+    }
+    host::tell_removed(core, removed);
+    let mut closed: BTreeMap<DirectoryId, Vec<(TopicPartition, Option<Log>)>> = BTreeMap::new();
+    for (directory, partition) in closing.join_all().await.into_iter().flatten() {
+        closed.entry(directory).or_default().push(partition);
+    }
+    for (directory, partitions) in closed {
+        log_dirs::discard(core, directory, partitions).await;
+    }
+}

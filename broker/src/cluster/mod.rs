@@ -1,0 +1,6 @@
+//! This broker's membership in the cluster: registration, heartbeats and applying metadata.
+
+pub mod apply;
+pub mod departed;
+pub mod register;
+pub mod suspects;

@@ -1,0 +1,269 @@
+//! Registers this broker with the controller, keeps it alive by heartbeats, and leads its controlled shutdown.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::{Asked, log_report};
+use kafka_protocol::messages::broker_registration_request::{Feature, Listener};
+use kafka_protocol::messages::{
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerId, BrokerRegistrationRequest,
+};
+use kelda_client::client::text;
+use kelda_config::topic::TopicConfig;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{TopicId, Uuid};
+use storage::log::Durability;
+use storage::mutation::Safeguard;
+
+use crate::core::shared::Shared;
+use crate::health::watchdog;
+use crate::kraft::assignments;
+#[doc(hidden)]
+pub use crate::kraft::assignments::assign;
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{EventLoop, Thread};
+
+/// Between two tries of something that the controller refused.
+const RETRY: Duration = Duration::from_millis(20);
+/// Between two tries to register.
+const REGISTRATION_RETRY: Duration = Duration::from_millis(100);
+/// How long the controller may take to let the broker go.
+const SHUTDOWN_TRIES: u32 = 250;
+
+/// Registers, and waits until the broker is unfenced: clients may then be let in.
+///
+/// # Errors
+/// The controller refuses this broker.
+pub async fn register(shared: &Shared) -> Result<(), String> {
+    while !enter(shared).await? {}
+    Ok(())
+}
+
+/// Registers once; false where the controller knows the broker no longer before it is in service.
+async fn enter(shared: &Shared) -> Result<bool, String> {
+    let patience = shared.config.initial_broker_registration_timeout;
+    let deadline = tokio::time::Instant::now() + patience;
+    let mut is_told = false;
+    let response = loop {
+        let response = shared.controller.ask(registration(shared)).await;
+        let code = ErrorCode::from_code(response.error_code);
+        // The controller is still fencing the brokers that crashed together, or has no quorum.
+        let is_retriable =
+            matches!(code, Some(ErrorCode::BrokerNotAvailable | ErrorCode::NotController));
+        if is_retriable && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(REGISTRATION_RETRY).await;
+            continue;
+        }
+        // The process before may count as alive for as long as a session lasts.
+        let is_too_early = code == Some(ErrorCode::DuplicateBrokerRegistration);
+        if is_too_early && tokio::time::Instant::now() < deadline {
+            if !std::mem::replace(&mut is_told, true) {
+                tracing::warn!(
+                    ?patience,
+                    "another broker has node.id {}{}: waiting, should it be one that has just ended",
+                    shared.node_id(),
+                    namesake(shared)
+                );
+            }
+            tokio::time::sleep(REGISTRATION_RETRY).await;
+            continue;
+        }
+        if response.error_code == 0 {
+            break response;
+        }
+        if is_too_early {
+            return Err(format!(
+                "another broker has node.id {}{}: each needs one of its own",
+                shared.node_id(),
+                namesake(shared)
+            ));
+        }
+        return Err(format!(
+            "the controller refuses the registration of this broker: {}",
+            code.map_or("unknown error", ErrorCode::name)
+        ));
+    };
+    shared.set_broker_epoch(response.broker_epoch);
+    shared.wait_applied(response.broker_epoch).await;
+    // One that stops meanwhile has been let go, and is not to lead again.
+    while !shared.is_stopping() {
+        // The controller must know the damaged replicas before it can elect this broker.
+        if !assignments::flush(shared).await {
+            tokio::time::sleep(REGISTRATION_RETRY).await;
+            return Ok(false);
+        }
+        let answer = heartbeat(shared, shared.applied_everywhere(), false).await;
+        if answer.error_code == 0 && !answer.is_fenced {
+            let offset = shared.controller.image().offset().0;
+            shared.wait_applied(offset).await;
+            return Ok(true);
+        }
+        if answer.error_code == ErrorCode::StaleBrokerEpoch.code() {
+            return Ok(false);
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    Ok(true)
+}
+
+/// Where the broker is that has this one's id.
+fn namesake(shared: &Shared) -> String {
+    let image = shared.controller.image();
+    let other = image.broker(shared.node_id()).and_then(|other| other.endpoints.first());
+    other.map(|at| format!(", at {}:{}", at.host, at.port)).unwrap_or_default()
+}
+
+fn registration(shared: &Shared) -> BrokerRegistrationRequest {
+    let config = &shared.config;
+    let listeners = config.advertised_listeners.iter().map(|listener| {
+        // Port 0 stands for the port that the system gave.
+        let got = shared.listening.iter().find(|(name, _)| **name == *listener.name);
+        let port = match (listener.port, got) {
+            (0, Some((_, address))) => address.port(),
+            (port, _) => port,
+        };
+        Listener::default()
+            .with_name(text(&listener.name))
+            .with_host(text(&listener.host))
+            .with_port(port)
+            .with_security_protocol(listener.security_protocol.id())
+    });
+    let features = controller::broker_features().map(|(name, min, max)| {
+        Feature::default()
+            .with_name(text(name))
+            .with_min_supported_version(min)
+            .with_max_supported_version(max)
+    });
+    let online = shared.directories.all().filter(|directory| !directory.is_offline());
+    let mut log_dirs: Vec<Uuid> = online.map(|directory| directory.id().0).collect();
+    log_dirs.sort_unstable();
+    let mut request = BrokerRegistrationRequest::default()
+        .with_broker_id(BrokerId(shared.node_id().0))
+        .with_cluster_id(text(&shared.cluster_id))
+        .with_incarnation_id(shared.incarnation)
+        .with_listeners(listeners.collect())
+        .with_features(features.collect())
+        .with_rack(config.rack.as_deref().map(text))
+        .with_log_dirs(log_dirs)
+        .with_previous_broker_epoch(shared.directories.previous_broker_epoch().unwrap_or(-1));
+    if !Safeguard::CrashElection.is_disabled() {
+        log_report::announce(&mut request, &unflushed_topics(shared));
+    }
+    request
+}
+
+/// The topics in which this broker may have lost acknowledged records with the page cache.
+fn unflushed_topics(shared: &Shared) -> Vec<TopicId> {
+    if shared.directories.kept_unflushed_writes() {
+        return Vec::new();
+    }
+    let image = shared.controller.image();
+    let unflushed = image.topics().iter().filter(|topic| {
+        let config = TopicConfig::effective(&shared.config, image.configs(), topic.name());
+        config.log.durability != Durability::Fsync
+    });
+    unflushed.map(|topic| topic.id()).collect()
+}
+
+/// A stop does not wait for a quorum that may have stopped before.
+const LAST_PATIENCE: Duration = Duration::from_secs(1);
+/// Any other heartbeat does.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> BrokerHeartbeatResponse {
+    let patience = if want_shut_down { LAST_PATIENCE } else { PATIENCE };
+    let offline = shared.directories.all().filter(|directory| directory.is_offline());
+    let mut request = BrokerHeartbeatRequest::default()
+        .with_broker_id(BrokerId(shared.node_id().0))
+        .with_broker_epoch(shared.broker_epoch())
+        .with_current_metadata_offset(offset)
+        .with_want_fence(watchdog::wants_fence(shared))
+        .with_want_shut_down(want_shut_down)
+        .with_offline_log_dirs(offline.map(|directory| directory.id().0).collect());
+    if !Safeguard::CrashElection.is_disabled() {
+        log_report::attach(&mut request, &shared.replicas.reports());
+    }
+    // The session that it renews begins with its arrival there, which is later.
+    let sent = monotonic();
+    let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
+    if answer.error_code == 0 && !answer.is_fenced {
+        shared.contact.in_service(sent);
+    }
+    answer
+}
+
+/// Sends heartbeats, on a thread of its own: the watchdog, not the session, decides whether a
+/// busy core is stalled.
+#[derive(Debug)]
+pub struct Heartbeats {
+    thread: Thread,
+}
+
+impl Heartbeats {
+    /// For a broker that is registered.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
+        let run = move || async move { keep_alive(&shared).await };
+        Ok(Self { thread: EventLoop::new()?.start("heartbeats", run)? })
+    }
+
+    /// Sends no more.
+    pub fn end(self) {
+        self.thread.stop();
+    }
+}
+
+/// Keeps the controller informed about this broker, until the controller stops.
+pub(crate) async fn keep_alive(shared: &Shared) {
+    tokio::select! {
+        () = send_heartbeats(shared) => {}
+        () = assignments::run(shared) => {}
+        () = watchdog::run(shared) => {}
+    }
+}
+
+/// Registers anew when the controller knows the broker no longer (UnregisterBroker), and when the cluster's `metadata.version`
+/// changes, as a registration holds what the version allows.
+async fn send_heartbeats(shared: &Shared) {
+    let metadata_version = || shared.controller.image().features().metadata_version();
+    let mut level = metadata_version();
+    let mut leadership = shared.controller.leadership();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(shared.config.broker_heartbeat_interval) => {}
+            () = shared.replicas.reported.notified() => {}
+            // A controller that has just begun to lead must hear who lives.
+            changed = leadership.changed() => if changed.is_err() { return },
+        }
+        let answer = heartbeat(shared, shared.applied_everywhere(), false).await;
+        let is_unknown = answer.error_code == ErrorCode::StaleBrokerEpoch.code();
+        let level_now = metadata_version();
+        if is_unknown {
+            tracing::warn!("the controller does not know this broker any more: it registers anew");
+        }
+        if is_unknown || level_now != level {
+            match register(shared).await {
+                Ok(()) => level = level_now,
+                Err(error) => tracing::error!("{error}"),
+            }
+        } else if answer.error_code != 0 {
+            tracing::warn!(code = answer.error_code, "the controller refused a heartbeat");
+        }
+    }
+}
+
+/// Asks the controller to move leadership away and waits until it agrees.
+pub async fn shut_down(shared: &Shared) {
+    for _ in 0..SHUTDOWN_TRIES {
+        let offset = shared.applied_everywhere();
+        let answer = heartbeat(shared, offset, true).await;
+        if answer.should_shut_down || answer.error_code != 0 {
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    tracing::warn!("the controller did not finish the controlled shutdown in time");
+}

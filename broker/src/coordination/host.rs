@@ -1,0 +1,670 @@
+//! The shell of the coordinators of one core, of groups, share partitions and transactions: feeds the runtime, appends its
+//! records to the local log, and gives answers back. The rules are in [`kelda_coordinator`].
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use controller::{MetadataDelta, MetadataImage};
+use kelda_config::BrokerConfig;
+use kelda_coordinator::group::consumer::MatchTopics;
+use kelda_coordinator::group::lost::Removed;
+use kelda_coordinator::group::timeline::{Told, millis};
+use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
+use kelda_coordinator::marker::{Marker, Transactional};
+use kelda_coordinator::shard::{Job, Shard};
+use kelda_coordinator::share::{ShareKey, ShareRequest, ShareResponse};
+use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
+use kelda_coordinator::txn::{Markers, TxnView};
+use kelda_coordinator::view::GroupView;
+use kelda_coordinator::{
+    Action, Event, GroupShard, Loading, Now, Runtime, RuntimeConfig, ShareShard, Token, TxnShard,
+};
+use protocol_compat::ErrorCode;
+use protocol_compat::hashing::coordinator_partition;
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
+use storage::log::{Cold, Log, LogSlice, ReadError};
+use tokio::sync::oneshot;
+
+use super::transactions::{Entry, admit, markers};
+use crate::core::Core;
+use crate::partition::read_error::{report, report_io};
+use crate::partition::{Partition, Place, trusted_batch};
+use crate::runtime::stats::counters::Flow;
+use crate::runtime::stats::recent::Recent;
+
+/// Of a log that is loaded: about a millisecond's work, so that others that need the pool do not wait long.
+const LOAD_STEP_BYTES: u32 = 128 << 10;
+
+/// A kind of coordinator.
+pub trait Kind:
+    Shard<Request: Clone + Send + 'static, Response: Send + 'static, Job: 'static>
+    + Send
+    + Sized
+    + 'static
+{
+    /// The topic that has its records.
+    const TOPIC: &'static str;
+
+    /// Those of a core.
+    fn of(core: &Core) -> &Coordinators<Self>;
+
+    /// Whose transaction the records of a request belong to, and how the partition gets into it.
+    fn transaction(_request: &Self::Request) -> Option<(Transactional, Entry)> {
+        None
+    }
+
+    /// Does a job of the shard of `partition`; `None` where it was not done because the core stops.
+    fn work(
+        core: &Rc<Core>,
+        partition: PartitionIndex,
+        job: Self::Job,
+    ) -> impl Future<Output = Option<Self::Job>>;
+}
+
+/// The coordinators of one kind, as what happens on their core reaches them.
+pub trait Host {
+    /// Appends what this turn's requests have decided; false when there was nothing to do.
+    fn end_turn(&self, core: &Rc<Core>) -> bool;
+
+    /// Runs what is due.
+    fn tick(&self, core: &Rc<Core>);
+
+    /// The high watermark of a partition moved.
+    fn high_watermark_moved(&self, core: &Rc<Core>, partition: &Partition);
+
+    /// A partition is led here now: loads what it keeps.
+    fn partition_online(&self, core: &Rc<Core>, partition: &Rc<Partition>);
+
+    /// A partition is led here no longer.
+    fn partition_lost(&self, core: &Rc<Core>, partition: &Partition);
+
+    /// The cluster has changed.
+    fn metadata_changed(&self, core: &Rc<Core>, image: &Arc<MetadataImage>, delta: &MetadataDelta);
+}
+
+impl Kind for GroupShard {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+
+    fn of(core: &Core) -> &Coordinators<Self> {
+        &core.coordinators
+    }
+
+    async fn work(core: &Rc<Core>, _: PartitionIndex, mut job: MatchTopics) -> Option<MatchTopics> {
+        let done = core.shared.pool.call(move || {
+            job.run();
+            job
+        });
+        done.await.ok()
+    }
+
+    fn transaction(request: &GroupRequest) -> Option<(Transactional, Entry)> {
+        let GroupRequestBody::OffsetCommit(commit) = &request.body else { return None };
+        // From this version of TxnOffsetCommit on clients leave it to the broker to add the partition (KIP-890).
+        let adds = request.context.api_version >= 5;
+        Some((commit.transaction.clone()?, if adds { Entry::Add } else { Entry::Verify }))
+    }
+}
+
+impl Kind for ShareShard {
+    const TOPIC: &'static str = SHARE_STATE_TOPIC;
+
+    fn of(core: &Core) -> &Coordinators<Self> {
+        &core.share_coordinators
+    }
+
+    async fn work(_: &Rc<Core>, _: PartitionIndex, (): ()) -> Option<()> {
+        Some(())
+    }
+}
+
+impl Kind for TxnShard {
+    const TOPIC: &'static str = TRANSACTION_TOPIC;
+
+    fn of(core: &Core) -> &Coordinators<Self> {
+        &core.txn_coordinators
+    }
+
+    async fn work(core: &Rc<Core>, shard: PartitionIndex, job: Markers) -> Option<Markers> {
+        Some(markers::write_all(core, shard, job).await)
+    }
+}
+
+/// The coordinators of one kind of one core.
+#[derive(Debug)]
+pub struct Coordinators<S: Kind = GroupShard> {
+    runtime: RefCell<Runtime<S>>,
+    tokens: Cell<u64>,
+    waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>>>,
+    /// The runtime has heard something since the last end of a turn.
+    touched: Cell<bool>,
+    /// How many milliseconds they took.
+    loads_ms: RefCell<Recent>,
+}
+
+type Actions<S> = Vec<Action<<S as Shard>::Response, <S as Shard>::Job>>;
+
+fn now(core: &Core) -> Now {
+    Now { clock: core.now(), wall: core.wall_clock() }
+}
+
+impl Coordinators {
+    /// Group coordinators without shards.
+    #[must_use]
+    pub fn new(config: &BrokerConfig) -> Self {
+        let group = config.group.clone();
+        let limits = RuntimeConfig {
+            batch_bytes_max: config.message_max_bytes,
+            commit_timeout: config.offsets_commit_timeout,
+            compression: config.offsets_topic_compression,
+            ..RuntimeConfig::default()
+        };
+        Self::over(Runtime::new(limits, move |partition, entropy| {
+            GroupShard::new(group.clone(), partition, entropy)
+        }))
+    }
+
+    /// The groups of this core, for its metrics.
+    #[must_use]
+    pub fn groups(&self) -> Vec<GroupView> {
+        self.runtime.borrow().shards().flat_map(GroupShard::views).collect()
+    }
+
+    /// What happened in a group; `None` if nothing is known of it on this core.
+    #[must_use]
+    pub fn timeline(&self, group: &str) -> Option<Told> {
+        self.runtime.borrow().shards().find_map(|shard| shard.timeline(group))
+    }
+
+    /// Records were removed from partitions of this broker.
+    fn records_removed(&self, core: &Core, removed: &[Removed]) {
+        let now = now(core);
+        let mut runtime = self.runtime.borrow_mut();
+        runtime.shards_mut().for_each(|shard| shard.records_removed(now, removed));
+    }
+}
+
+impl Coordinators<ShareShard> {
+    /// Share coordinators without shards.
+    #[must_use]
+    pub fn of_shares(config: &BrokerConfig) -> Self {
+        let share = &config.group.share;
+        let limits = RuntimeConfig {
+            batch_bytes_max: config.message_max_bytes,
+            commit_timeout: share.write_timeout,
+            ..RuntimeConfig::default()
+        };
+        let updates_max = share.updates_per_snapshot;
+        Self::over(Runtime::new(limits, move |_, _| ShareShard::new(updates_max)))
+    }
+}
+
+impl Coordinators<TxnShard> {
+    /// Transaction coordinators without shards.
+    #[must_use]
+    pub fn of_transactions(config: &BrokerConfig) -> Self {
+        let limits =
+            RuntimeConfig { batch_bytes_max: config.message_max_bytes, ..RuntimeConfig::default() };
+        let txn = config.transactions;
+        Self::over(Runtime::new(limits, move |_, _| TxnShard::new(txn)))
+    }
+
+    /// The transactions of this core, for its metrics.
+    #[must_use]
+    pub fn view(&self) -> TxnView {
+        let mut view = TxnView::default();
+        self.runtime.borrow().shards().for_each(|shard| view.add(&shard.view()));
+        view
+    }
+}
+
+impl<S: Kind> Coordinators<S> {
+    fn over(runtime: Runtime<S>) -> Self {
+        Self {
+            runtime: RefCell::new(runtime),
+            tokens: Cell::new(0),
+            waiting: RefCell::default(),
+            touched: Cell::new(false),
+            loads_ms: RefCell::default(),
+        }
+    }
+
+    /// How many milliseconds it took to load each partition of late, for metrics.
+    #[must_use]
+    pub fn loads(&self) -> Recent {
+        *self.loads_ms.borrow()
+    }
+
+    fn feed(&self, core: &Rc<Core>, partition: PartitionIndex, event: Event<S::Request, S::Job>) {
+        self.with_runtime(core, |runtime, out| runtime.handle(now(core), partition, event, out));
+    }
+
+    fn carry_out(&self, core: &Rc<Core>, mut actions: Actions<S>) {
+        while !actions.is_empty() {
+            let mut more = Vec::new();
+            for action in actions {
+                match action {
+                    Action::Reply { token, response } => {
+                        if let Some(waiting) = self.waiting.borrow_mut().remove(&token) {
+                            let _ = waiting.send(response);
+                        }
+                    }
+                    Action::Work { partition, job } => {
+                        let core = Rc::clone(core);
+                        tokio::task::spawn_local(async move {
+                            if let Some(job) = S::work(&core, partition, job).await {
+                                S::of(&core).feed(&core, partition, Event::Worked(job));
+                            }
+                        });
+                    }
+                    Action::Yield { partition } => {
+                        let core = Rc::clone(core);
+                        tokio::task::spawn_local(async move {
+                            tokio::task::yield_now().await;
+                            S::of(&core).feed(&core, partition, Event::GoOn);
+                        });
+                    }
+                    Action::Append { partition, append, leader_epoch, batch } => {
+                        if !self.runtime.borrow().awaits(partition, append) {
+                            continue;
+                        }
+                        let event =
+                            match append_records(core, S::TOPIC, partition, leader_epoch, batch) {
+                                Ok(last_offset) => Event::Appended { append, last_offset },
+                                Err(code) => Event::AppendFailed { append, code },
+                            };
+                        self.runtime.borrow_mut().handle(now(core), partition, event, &mut more);
+                    }
+                }
+            }
+            actions = more;
+        }
+    }
+
+    /// Has the runtime do something that is no event.
+    fn with_runtime<R>(
+        &self,
+        core: &Rc<Core>,
+        act: impl FnOnce(&mut Runtime<S>, &mut Actions<S>) -> R,
+    ) -> R {
+        let mut actions = Vec::new();
+        let done = act(&mut self.runtime.borrow_mut(), &mut actions);
+        self.carry_out(core, actions);
+        self.touched.set(true);
+        core.turn.wake();
+        done
+    }
+
+    async fn request(
+        core: Rc<Core>,
+        partition: PartitionIndex,
+        request: S::Request,
+    ) -> S::Response {
+        let this = S::of(&core);
+        if let Some((who, entry)) = S::transaction(&request)
+            && let Err(code) = admitted::<S>(&core, partition, &who, entry).await
+        {
+            return S::refuse(request, code);
+        }
+        // Nothing else runs between the leave to write and this.
+        let token = Token(this.tokens.get());
+        this.tokens.set(token.0 + 1);
+        let (sender, receiver) = oneshot::channel();
+        this.waiting.borrow_mut().insert(token, sender);
+        this.feed(&core, partition, Event::Request { token, request });
+        match receiver.await {
+            Ok(response) => response,
+            // The coordinators are gone, and with them the core that runs this.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+impl<S: Kind> Host for Coordinators<S> {
+    fn end_turn(&self, core: &Rc<Core>) -> bool {
+        if !self.touched.replace(false) {
+            return false;
+        }
+        let mut actions = Vec::new();
+        if let Some(topic) = core.partitions.topic_by_name(S::TOPIC) {
+            self.runtime.borrow_mut().set_batch_bytes_max(topic.config().max_message_bytes);
+        }
+        self.runtime.borrow_mut().end_turn(now(core), &mut actions);
+        let any = !actions.is_empty();
+        self.carry_out(core, actions);
+        any
+    }
+
+    fn tick(&self, core: &Rc<Core>) {
+        let due = self.runtime.borrow().next_deadline().is_some_and(|at| at <= core.now());
+        if due {
+            self.with_runtime(core, |runtime, out| runtime.tick(now(core), out));
+        }
+    }
+
+    fn high_watermark_moved(&self, core: &Rc<Core>, partition: &Partition) {
+        if *partition.topic.name == *S::TOPIC {
+            let offset = partition.replica.borrow().log().high_watermark();
+            self.feed(core, partition.index, Event::HighWatermark(offset));
+        }
+    }
+
+    fn partition_lost(&self, core: &Rc<Core>, partition: &Partition) {
+        if *partition.topic.name == *S::TOPIC {
+            self.feed(core, partition.index, Event::Unload);
+        }
+    }
+
+    fn metadata_changed(&self, core: &Rc<Core>, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        self.with_runtime(core, |runtime, out| {
+            runtime.metadata_changed(now(core), image, delta, out);
+        });
+    }
+
+    fn partition_online(&self, core: &Rc<Core>, partition: &Rc<Partition>) {
+        if *partition.topic.name != *S::TOPIC {
+            return;
+        }
+        let leader_epoch = partition.replica.borrow().leader_epoch();
+        if self.runtime.borrow_mut().goes_on(partition.index, leader_epoch) {
+            return;
+        }
+        let entropy = uuid::Uuid::new_v4().as_u128();
+        let loading = self.with_runtime(core, |runtime, out| {
+            runtime.begin_load(now(core), partition.index, leader_epoch, entropy, out)
+        });
+        let (core, partition) = (Rc::clone(core), Rc::clone(partition));
+        tokio::task::spawn_local(async move {
+            let coordinators = S::of(&core);
+            let (begin, id) = (core.now(), loading.id());
+            match load::<S>(&core, &partition, loading).await {
+                Ok(Some((loading, high_watermark))) => {
+                    let took = core.now().saturating_duration_since(begin);
+                    let took_ms = millis(took);
+                    coordinators.loads_ms.borrow_mut().record(core.now(), took.as_secs_f64() * 1e3);
+                    tracing::debug!(partition = %partition.name(), took_ms, "the groups of a partition are loaded");
+                    coordinators.with_runtime(&core, |runtime, out| {
+                        runtime.end_load(now(&core), loading, high_watermark, out);
+                    });
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::error!(partition = %partition.name(), %error, "what a coordinator keeps in a partition cannot be loaded");
+                    coordinators.runtime.borrow_mut().fail_load(id);
+                }
+            }
+        });
+    }
+}
+
+/// Whether a producer may write in its transaction now.
+async fn admitted<S: Kind>(
+    core: &Rc<Core>,
+    partition: PartitionIndex,
+    who: &Transactional,
+    entry: Entry,
+) -> Result<(), ErrorCode> {
+    let place = core.partitions.topic_by_name(S::TOPIC).map(|topic| topic.place(partition));
+    let Some(Place::Online(partition)) = place else { return Err(ErrorCode::NotCoordinator) };
+    let admission = admit(core, &partition, who, entry).await?;
+    if admission.holds() { Ok(()) } else { Err(ErrorCode::InvalidTxnState) }
+}
+
+/// Ends a producer's transaction in a partition of committed offsets: Ok once the marker is committed.
+///
+/// # Errors
+/// The answer of WriteTxnMarkers: the coordinator of the transaction tries again where it can help.
+pub async fn end_transaction(
+    core: &Rc<Core>,
+    partition: PartitionIndex,
+    marker: Marker,
+) -> Result<(), ErrorCode> {
+    let body = GroupRequestBody::EndTransaction(marker);
+    let request = GroupRequest { context: RequestContext::default(), body };
+    match ask_shard(core, partition, request).await {
+        GroupResponse::EndTransaction(result) => result.map_err(|code| match code {
+            ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::CoordinatorLoadInProgress
+            | ErrorCode::NotCoordinator => ErrorCode::NotLeaderOrFollower,
+            code => code,
+        }),
+        _ => Err(ErrorCode::UnknownServerError),
+    }
+}
+
+/// Tells the groups of all cores that records were removed from partitions of this one.
+pub fn tell_removed(core: &Core, removed: Vec<Removed>) {
+    if removed.is_empty() {
+        return;
+    }
+    let removed: Arc<[Removed]> = removed.into();
+    for other in core.shared.placement.cores() {
+        let removed = Arc::clone(&removed);
+        let tell = move |core: &Rc<Core>| core.coordinators.records_removed(core, &removed);
+        core.shared.mailbox(other).answer(tell);
+    }
+}
+
+/// Asks the shard of `__consumer_offsets` that a group belongs to.
+pub async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
+    match shard_of(core, group) {
+        Some(partition) => ask_shard(core, partition, request).await,
+        None => GroupShard::refuse(request, ErrorCode::CoordinatorNotAvailable),
+    }
+}
+
+/// The broker that coordinates a group; `None` while there is none.
+#[must_use]
+pub fn coordinator(image: &MetadataImage, group: &str) -> Option<BrokerId> {
+    let topic = image.topics().by_name(OFFSETS_TOPIC)?;
+    let count = i32::try_from(topic.partition_count()).ok()?;
+    let partition = coordinator_partition(group, count).map(PartitionIndex)?;
+    topic.partition(partition)?.leader
+}
+
+/// The partition of `__consumer_offsets` that a group belongs to; `None` while there is no such topic.
+#[must_use]
+pub fn shard_of(core: &Core, group: &str) -> Option<PartitionIndex> {
+    let image = core.image();
+    let topic = image.topics().by_name(OFFSETS_TOPIC)?;
+    let count = i32::try_from(topic.partition_count()).ok()?;
+    coordinator_partition(group, count).map(PartitionIndex)
+}
+
+/// The shards that this broker leads: where ListGroups must be asked.
+#[must_use]
+pub fn shards(core: &Core) -> Vec<PartitionIndex> {
+    shards_of(core, OFFSETS_TOPIC)
+}
+
+/// The partitions of a coordinators' topic that this broker leads.
+#[must_use]
+pub fn shards_of(core: &Core, topic: &str) -> Vec<PartitionIndex> {
+    let image = core.image();
+    let Some(topic) = image.topics().by_name(topic) else { return Vec::new() };
+    topic
+        .partitions()
+        .filter(|(_, partition)| partition.leader == Some(core.shared.node_id()))
+        .map(|(index, _)| index)
+        .collect()
+}
+
+/// Asks one shard.
+pub async fn ask_shard(
+    core: &Rc<Core>,
+    partition: PartitionIndex,
+    request: GroupRequest,
+) -> GroupResponse {
+    ask_in::<GroupShard>(core, partition, request).await
+}
+
+/// Asks the coordinator of a share partition.
+pub async fn ask_share(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> ShareResponse {
+    let count =
+        core.image().topics().by_name(SHARE_STATE_TOPIC).map(|topic| topic.partition_count());
+    let partition = key.shard(count.and_then(|count| i32::try_from(count).ok()).unwrap_or(0));
+    let partition = partition.ok_or(ErrorCode::NotCoordinator)?;
+    ask_in::<ShareShard>(core, partition, request).await
+}
+
+/// Asks one shard of any kind.
+pub async fn ask_in<S: Kind>(
+    core: &Rc<Core>,
+    partition: PartitionIndex,
+    request: S::Request,
+) -> S::Response {
+    let Some(topic) = core.partitions.topic_by_name(S::TOPIC) else {
+        return S::refuse(request, ErrorCode::CoordinatorNotAvailable);
+    };
+    let owner = match topic.place(partition) {
+        Place::Remote(owner) => owner,
+        Place::Online(_) => {
+            return Coordinators::<S>::request(Rc::clone(core), partition, request).await;
+        }
+        Place::Opening => {
+            return S::refuse(request, ErrorCode::CoordinatorLoadInProgress);
+        }
+        Place::Absent | Place::NotLeader | Place::Following(_) | Place::Offline => {
+            return S::refuse(request, ErrorCode::NotCoordinator);
+        }
+    };
+    let refused = request.clone();
+    core.on_core_async(owner, move |core| Coordinators::<S>::request(core, partition, request))
+        .await
+        .unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
+}
+
+fn append_records(
+    core: &Rc<Core>,
+    topic: &str,
+    index: PartitionIndex,
+    leader_epoch: protocol_compat::ids::LeaderEpoch,
+    batch: Bytes,
+) -> Result<Offset, ErrorCode> {
+    let topic = core.partitions.topic_by_name(topic).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let Place::Online(partition) = topic.place(index) else {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    };
+    let mut replica = partition.replica.borrow_mut();
+    if replica.leader_epoch() != leader_epoch {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
+    let batch = trusted_batch(batch).map_err(|error| error.code())?;
+    let (size, count) = (batch.bytes.len() as u64, batch.header.records_count);
+    let appended = replica.append_own(batch, core.wall_clock()).map_err(|error| error.code())?;
+    drop(replica);
+    // As Kafka counts what its coordinators write.
+    core.count(&topic, Flow::ProduceRequests, 1);
+    core.count(&topic, Flow::MessagesIn, u64::try_from(count).unwrap_or(0));
+    core.count(&topic, Flow::BytesIn, size);
+    core.partitions.mark_dirty(core, &partition);
+    Ok(appended.last_offset)
+}
+
+/// The pause before a load retries a read that found no free file descriptor.
+const LOAD_RETRY: Duration = Duration::from_millis(100);
+
+/// Replays the log of a partition on the pool, and gives the high watermark at its end; `None` once another load has begun.
+async fn load<S: Kind>(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    mut loading: Loading<S>,
+) -> Result<Option<(Loading<S>, Offset)>, String> {
+    let mut next = partition.replica.borrow().log().log_start_offset();
+    while S::of(core).runtime.borrow().awaits_load(loading.id()) {
+        let read = {
+            let mut replica = partition.replica.borrow_mut();
+            match read_for_load(replica.log_mut(), next).transpose() {
+                None => return Ok(Some((loading, replica.log().high_watermark()))),
+                Some(read) => read,
+            }
+        };
+        match read {
+            // Records that this replica fetched as a follower are still staged. They will be
+            // committed, so the shard needs them.
+            Ok(slice) if slice.len == 0 => {
+                core.partitions.mark_dirty(core, partition);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            Ok(slice) => {
+                let is_evicted = !slice.file.is_cached(slice.pos, slice.len);
+                let cold = is_evicted.then(|| partition.replica.borrow().log().cold_slice(&slice));
+                let replay = move || {
+                    let mut bytes = vec![0; slice.len as usize];
+                    let size = cold
+                        .map_or(Ok(()), Cold::warm)
+                        .and_then(|()| slice.file.read_at(&mut bytes, slice.pos));
+                    let next = size.map(|size| loading.replay(&Bytes::from(bytes).slice(..size)));
+                    (loading, next)
+                };
+                let Ok(replayed) = core.shared.pool.call(replay).await else {
+                    // Nobody else knows what is in it.
+                    assert!(core.shared.is_stopping(), "{} cannot be replayed", partition.name());
+                    return Ok(None);
+                };
+                loading = replayed.0;
+                match replayed.1 {
+                    Ok(replayed) => next = replayed.map_err(|error| error.to_string())?,
+                    Err(cause) => read_failed(core, partition, cause).await,
+                }
+            }
+            Err(ReadError::Cold(cold)) => {
+                let warmed = core.shared.pool.call(move || cold.warm()).await;
+                if let Err(cause) = warmed.map_err(|error| error.to_string())? {
+                    read_failed(core, partition, cause).await;
+                }
+            }
+            Err(error) => {
+                report(core, partition, &error);
+                return Err(error.to_string());
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The next records of a load: an empty slice while they are still staged, and `None` at the end.
+fn read_for_load(log: &mut Log, next: Offset) -> Result<Option<LogSlice>, ReadError> {
+    let slice = log.read(next, LOAD_STEP_BYTES, log.written(), true)?;
+    Ok((slice.len > 0 || log.written() < log.staged()).then_some(slice))
+}
+
+/// Damage or a failing disk takes the replica offline, which ends the load. Otherwise it retries.
+async fn read_failed(core: &Rc<Core>, partition: &Rc<Partition>, cause: std::io::Error) {
+    if report_io(core, partition, cause).is_err() && !partition.replica.borrow().is_offline() {
+        tokio::time::sleep(LOAD_RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::ids::Timestamp;
+    use storage::disk::sim::SimDisk;
+
+    use super::*;
+    use crate::replica::testkit;
+
+    #[test]
+    fn a_load_waits_for_replicated_records_that_are_still_staged() {
+        let mut replica = testkit::open::<()>(&SimDisk::new(1), "/offsets-0");
+        let step = |log: &mut Log, next| {
+            read_for_load(log, Offset(next)).expect("readable").map(|slice| slice.len as usize)
+        };
+        assert_eq!(step(replica.log_mut(), 0), None);
+
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(NewRecord::default()).expect("added");
+        let bytes = builder.build().expect("built");
+        let batch = trusted_batch(bytes.clone()).expect("valid");
+        replica.log_mut().stage_replicated(batch, Timestamp(1)).expect("staged");
+        assert_eq!(step(replica.log_mut(), 0), Some(0));
+
+        testkit::run(&mut replica);
+        assert_eq!(step(replica.log_mut(), 0), Some(bytes.len()));
+        assert_eq!(step(replica.log_mut(), 1), None);
+    }
+}

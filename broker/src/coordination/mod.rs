@@ -1,0 +1,4 @@
+//! Runs the state machines of `kelda_coordinator` on the partitions of a core.
+
+pub mod host;
+pub(crate) mod transactions;

@@ -1,0 +1,139 @@
+//! The markers that end a producer's transaction in each partition that it wrote to.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kelda_coordinator::topics::{OFFSETS_TOPIC, TRANSACTION_TOPIC};
+use kelda_coordinator::txn::Markers;
+use kelda_coordinator::txn::transaction::RAISES_EPOCHS;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::PartitionIndex;
+use storage::log::Log;
+use tokio::task::{JoinHandle, JoinSet};
+
+use super::remote::{by_leader, write_markers};
+use crate::coordination::host;
+use crate::core::Core;
+use crate::partition::each_partition::on_partition;
+use crate::partition::outcome::AppendTarget;
+use crate::partition::{self, Incoming, Partition, Place, trusted_batch};
+use crate::replica::Acks;
+#[doc(hidden)]
+pub use kelda_coordinator::marker::Marker;
+
+/// Most markers of one transaction or request that are under way.
+const AT_ONCE: usize = 256;
+
+/// Writes the markers of a transaction whose coordinator is on this core, and gives back those that must be tried again.
+pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Markers) -> Markers {
+    let topic = core.partitions.topic_by_name(TRANSACTION_TOPIC);
+    let Some(Place::Online(coordinator)) = topic.map(|topic| topic.place(shard)) else {
+        return markers;
+    };
+    let marker = Marker {
+        producer_id: markers.producer.id,
+        producer_epoch: markers.producer.epoch,
+        coordinator_epoch: coordinator.replica.borrow().leader_epoch().0,
+        commit: markers.commit,
+        transaction_version: markers.client_version,
+    };
+    drop(coordinator);
+    let places: Vec<_> = markers
+        .partitions
+        .iter()
+        .flat_map(|(topic, indexes)| indexes.iter().map(|index| (Arc::clone(topic), *index)))
+        .collect();
+    let (own, others) = by_leader(core, &places);
+    let mut elsewhere = JoinSet::new();
+    for (leader, places) in others {
+        elsewhere.spawn_local(write_markers(Rc::clone(core), leader, marker, places));
+    }
+    let asked = own.iter().map(|(topic, index)| (Arc::clone(topic), *index, marker));
+    let codes = write_each(core, asked).await;
+    let elsewhere = elsewhere.join_all().await.into_iter().flatten();
+    for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
+        if code != ErrorCode::None {
+            tracing::debug!(transactional_id = %markers.id, %topic, %index, code = code.name(), "a marker was not written");
+        }
+        markers.told(&topic, index, code);
+    }
+    markers
+}
+
+/// Writes markers, many at once; what became of each, in their order.
+pub async fn write_each(
+    core: &Rc<Core>,
+    markers: impl Iterator<Item = (Arc<str>, PartitionIndex, Marker)>,
+) -> Vec<ErrorCode> {
+    async fn outcome(task: JoinHandle<Result<(), ErrorCode>>) -> ErrorCode {
+        match task.await {
+            Ok(written) => written.err().unwrap_or(ErrorCode::None),
+            Err(_) => ErrorCode::UnknownServerError,
+        }
+    }
+    let mut codes = Vec::new();
+    let mut under_way = VecDeque::new();
+    for (topic, index, marker) in markers {
+        if under_way.len() == AT_ONCE
+            && let Some(first) = under_way.pop_front()
+        {
+            codes.push(outcome(first).await);
+        }
+        let core = Rc::clone(core);
+        let write = async move { write(&core, &topic, index, marker).await };
+        under_way.push_back(tokio::task::spawn_local(write));
+    }
+    for task in under_way {
+        codes.push(outcome(task).await);
+    }
+    codes
+}
+
+/// Writes a marker to a partition, wherever it lives; returns once it is committed.
+///
+/// # Errors
+/// The partition is not led here, or knows of a later producer or coordinator.
+async fn write(
+    core: &Rc<Core>,
+    topic: &str,
+    index: PartitionIndex,
+    marker: Marker,
+) -> Result<(), ErrorCode> {
+    on_partition(core, topic, index, marker, write_here).await
+}
+
+/// Why a marker is not for what its producer has open in a log. It has a later epoch than its transaction has: with the same it came
+/// before that one, and is late.
+#[must_use]
+pub fn refusal(log: &Log, marker: &Marker) -> Option<ErrorCode> {
+    let is_late = marker.transaction_version >= RAISES_EPOCHS
+        && log.is_in_transaction(marker.producer_id, marker.producer_epoch);
+    is_late.then_some(ErrorCode::InvalidProducerEpoch)
+}
+
+fn write_here(
+    core: Rc<Core>,
+    partition: Rc<Partition>,
+    marker: Marker,
+) -> Pin<Box<dyn Future<Output = Result<(), ErrorCode>>>> {
+    Box::pin(async move {
+        core.entrances.ended(marker.producer_id);
+        if let Some(code) = refusal(partition.replica.borrow().log(), &marker) {
+            return Err(code);
+        }
+        if &*partition.topic.name == OFFSETS_TOPIC {
+            return host::end_transaction(&core, partition.index, marker).await;
+        }
+        if partition.isr_count.get() < partition.min_isr() {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        let batch = marker.batch(core.wall_clock());
+        let batch = trusted_batch(batch).map_err(|error| error.code)?;
+        let (target, outcome) = AppendTarget::own();
+        partition::append(&core, &partition, Incoming::Batch(batch), Acks::All, target);
+        drop(partition);
+        outcome.await.map(|_| ())
+    })
+}

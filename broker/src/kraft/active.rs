@@ -1,0 +1,167 @@
+//! The active controller, wherever it is: this node's own, or another's over the network.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::{Asked, ControllerHandle, ControllerRequest, Leadership, MetadataImage};
+use kafka_protocol::protocol::{Decodable, Encodable};
+use kelda_client::membership::describe;
+use protocol_compat::ids::BrokerId;
+use protocol_compat::{ErrorCode, api_table};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::codes::Codes;
+use super::{Links, Said};
+use crate::core::Core;
+
+/// Between two tries to find it.
+const RETRY: Duration = Duration::from_millis(20);
+/// How long a request waits for a quorum to have a leader.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A request that may go over the network.
+pub trait Forwarded:
+    ControllerRequest<Response: Decodable + Encodable + Codes> + Decodable + Encodable
+{
+}
+
+impl<Q> Forwarded for Q where
+    Q: ControllerRequest<Response: Decodable + Encodable + Codes> + Decodable + Encodable
+{
+}
+
+/// Whether an answer says that another controller leads.
+pub(crate) fn is_refused(answer: &impl Codes) -> bool {
+    let mut is_refused = false;
+    answer.codes(&mut |code| is_refused |= code == ErrorCode::NotController as i16);
+    is_refused
+}
+
+/// Finds and asks the active controller.
+#[derive(Clone, Debug)]
+pub struct ActiveController {
+    node: BrokerId,
+    own: ControllerHandle,
+    /// Without them there is no other.
+    links: Option<Links>,
+}
+
+impl ActiveController {
+    /// Asks by this node's own part of the quorum, or over the network.
+    #[must_use]
+    pub fn new(node: BrokerId, own: ControllerHandle, links: Option<Links>) -> Self {
+        Self { node, own, links }
+    }
+
+    /// This node's part of the quorum.
+    #[must_use]
+    pub fn own(&self) -> &ControllerHandle {
+        &self.own
+    }
+
+    /// The newest metadata that this node knows.
+    #[must_use]
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.own.image()
+    }
+
+    /// What this node has said to others of the quorum.
+    #[must_use]
+    pub fn said(&self) -> Said {
+        self.links.as_ref().map(Links::said).unwrap_or_default()
+    }
+
+    /// Whether this node's controller is the active one.
+    #[must_use]
+    pub fn is_here(&self) -> bool {
+        self.leadership().borrow().leader == Some(self.node)
+    }
+
+    /// Who leads the quorum.
+    #[must_use]
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.own.leadership()
+    }
+
+    /// Asks, and where there is no leader waits for one.
+    pub async fn ask<Q: Forwarded>(&self, request: Q) -> Q::Response {
+        self.ask_as(request, Asked::default()).await
+    }
+
+    /// As [`Self::ask`], for a client.
+    pub async fn ask_as<Q: Forwarded>(&self, request: Q, asked: Asked) -> Q::Response {
+        self.ask_within(request, asked, PATIENCE).await
+    }
+
+    /// As [`Self::ask_as`], but answers NOT_CONTROLLER where there is no leader for so long.
+    pub async fn ask_within<Q: Forwarded>(
+        &self,
+        request: Q,
+        asked: Asked,
+        patience: Duration,
+    ) -> Q::Response {
+        let deadline = Instant::now() + patience;
+        let mut leadership = self.leadership();
+        loop {
+            let leader = leadership.borrow_and_update().leader;
+            let answer = match leader {
+                Some(id) if id == self.node => {
+                    self.own.decide(request.clone(), asked.clone()).await
+                }
+                Some(id) => tokio::select! {
+                    answer = self.send(id, &request, &asked) => answer,
+                    () = replaced(&mut leadership, id) => None,
+                },
+                None => None,
+            };
+            if let Some(answer) = answer.filter(|answer| !is_refused(answer)) {
+                return answer;
+            }
+            let has_stopped = leadership.has_changed().is_err();
+            if has_stopped || self.links.is_none() || Instant::now() >= deadline {
+                return request.not_controller();
+            }
+            tokio::select! {
+                _ = leadership.changed() => {}
+                () = sleep(RETRY) => {}
+            }
+        }
+    }
+
+    async fn send<Q: Forwarded>(
+        &self,
+        to: BrokerId,
+        request: &Q,
+        asked: &Asked,
+    ) -> Option<Q::Response> {
+        let row = api_table::find(Q::KEY)?;
+        let newest = row.request_max.min(row.response_max);
+        let version = asked.version.unwrap_or(newest).clamp(row.crate_min, newest);
+        self.links.as_ref()?.way(Q::KEY, to)?.ask((Q::KEY, version), request).await
+    }
+
+    /// The offset of metadata that has all that was decided until now.
+    pub async fn decided(&self) -> i64 {
+        if self.links.is_none() || self.is_here() {
+            return self.image().offset().0;
+        }
+        let answer = self.ask_within(describe(), Asked::default(), Duration::ZERO).await;
+        let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.next().map_or(-1, |partition| partition.high_watermark - 1)
+    }
+}
+
+/// Returns when another leads.
+async fn replaced(leadership: &mut watch::Receiver<Leadership>, leader: BrokerId) {
+    let _ = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader)).await;
+}
+
+/// How long a change that another node has decided may take to come here.
+const COMES_WITHIN: Duration = Duration::from_secs(1);
+
+/// Waits until the cores have applied all that the controller has decided.
+pub async fn applied(core: &Core) {
+    let decided = core.shared.controller.decided().await;
+    let _ = tokio::time::timeout(COMES_WITHIN, core.shared.wait_applied(decided)).await;
+}

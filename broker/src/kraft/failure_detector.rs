@@ -1,0 +1,128 @@
+//! Finds out early that a broker is gone: long before its session ends, and without taking one for gone that lives.
+//!
+//! A process that ends breaks its connections, and the system that it ran on refuses new ones. Only where the controller could connect
+//! before does that say anything: the addresses of brokers are for their clients, and may mean something else here. A controller that has
+//! just begun to lead does not know; but all who live send heartbeats then at once.
+
+use std::time::Duration;
+
+use controller::ControllerHandle;
+use controller::image::BrokerRegistration;
+use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use tokio::time::{sleep, timeout};
+
+use super::{Links, lock};
+use crate::runtime::host::{self, TcpStream, lookup_host};
+
+/// How long brokers may take to be heard of by a controller that has just begun to lead.
+const GRACE: Duration = Duration::from_millis(50);
+/// How long one without a name may take, which is two heartbeats.
+const NAMELESS_GRACE: Duration = Duration::from_millis(500);
+/// The longest wait between two looks at a port.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How long a connection may take: on a network where it takes longer sessions tell who is gone.
+const CONNECT: Duration = Duration::from_millis(500);
+/// How often a controller looks whether there are brokers that it has not tried to reach.
+const ROUND: Duration = Duration::from_millis(500);
+
+/// What came of a connection to a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Port {
+    Open,
+    /// Nobody listens.
+    Closed,
+    /// Its name is unknown: a container that is gone takes it along. Or names cannot be asked for.
+    Nameless,
+    /// The network tells nothing.
+    Unclear,
+}
+
+/// The connection by which a broker has sent its heartbeats has ended.
+pub(super) async fn cut(links: Links, id: BrokerId, epoch: BrokerEpoch) {
+    let Some(controller) = links.controller().cloned() else { return };
+    controller.broker_cut(id).await;
+    look(links, id, epoch, Duration::ZERO).await;
+}
+
+/// Looks at all brokers whenever this node begins to lead: the one that has led may have been a broker, too.
+pub(super) async fn watch(links: Links) {
+    let controller = loop {
+        // It is attached a moment after the thread has begun.
+        match links.controller() {
+            Some(controller) => break controller.clone(),
+            None => sleep(Duration::from_millis(1)).await,
+        }
+    };
+    host::spawn(reach(links.clone(), controller.clone()));
+    let own = links.shared.speaker.id;
+    let mut leadership = controller.leadership();
+    let mut led = None;
+    loop {
+        let now = *leadership.borrow_and_update();
+        if now.leader == Some(own) && now.is_current && led != Some(now.epoch) {
+            led = Some(now.epoch);
+            for broker in controller.image().brokers().filter(|broker| broker.id != own) {
+                host::spawn(look(links.clone(), broker.id, broker.epoch, GRACE));
+            }
+        }
+        if leadership.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Notes the brokers that can be connected to, for as long as the thread of the connections lives.
+async fn reach(links: Links, controller: ControllerHandle) {
+    loop {
+        let image = controller.image();
+        for broker in image.brokers().filter(|broker| !broker.fenced) {
+            let is_known = lock(&links.shared.reached).get(&broker.id) == Some(&broker.epoch);
+            if !is_known && port(broker).await == Port::Open {
+                lock(&links.shared.reached).insert(broker.id, broker.epoch);
+            }
+        }
+        sleep(ROUND).await;
+    }
+}
+
+/// Looks whether a broker is gone that could be reached before.
+async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
+    let Some(controller) = links.controller() else { return };
+    let image = controller.image();
+    let broker = image.broker(id).filter(|broker| !broker.fenced && broker.epoch == epoch);
+    let was_reached = lock(&links.shared.reached).get(&id) == Some(&epoch);
+    let Some(broker) = broker.filter(|_| was_reached) else { return };
+    // A process that is killed gives up its sockets one after the other.
+    let mut pause = Duration::from_millis(5);
+    let grace = loop {
+        match port(broker).await {
+            Port::Closed => break grace,
+            Port::Nameless => break grace.max(NAMELESS_GRACE),
+            Port::Open | Port::Unclear if pause > PAUSE_MAX => return,
+            Port::Open | Port::Unclear => sleep(pause).await,
+        }
+        pause *= 2;
+    };
+    sleep(grace).await;
+    if controller.broker_gone(id, epoch.0).await {
+        tracing::warn!(broker = %id, "a broker is gone: it is silent, and its port is closed; others lead its partitions");
+    }
+}
+
+async fn port(broker: &BrokerRegistration) -> Port {
+    let mut port = if broker.endpoints.is_empty() { Port::Unclear } else { Port::Closed };
+    for endpoint in &broker.endpoints {
+        let Ok(addresses) = lookup_host((&*endpoint.host, endpoint.port)).await else {
+            port = Port::Nameless;
+            continue;
+        };
+        let addresses: Vec<_> = addresses.collect();
+        let connected = timeout(CONNECT, TcpStream::connect(&*addresses));
+        match connected.await {
+            Ok(Ok(_)) => return Port::Open,
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {}
+            _ => port = Port::Unclear,
+        }
+    }
+    port
+}

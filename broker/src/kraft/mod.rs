@@ -1,0 +1,367 @@
+//! This node among the others: what the nodes of the metadata quorum say to each other, and requests to the active controller.
+//!
+//! ```text
+//!   quorum thread ──send──► Links ──► net::link     a connection to each of the others ─────────────────────┐
+//!        ▲         answer────┘                                                                              │ hear
+//!        ├──────────────────────── listener.rs      the CONTROLLER listener: reads requests, sends answers ◄┘
+//!        └─── decide ───────────── serve.rs         what brokers and administrators ask of controllers
+//!
+//!   a broker ──ask──► active.rs ──► this node's controller, or the one that leads, by a link
+//!   member.rs   a node's place in the quorum: discover.rs finds it, membership.rs keeps it      page.rs   what a controller tells over HTTP
+//! ```
+//!
+//! What cannot be sent at once is lost, as in a network: the nodes of a quorum live with that.
+
+pub mod active;
+pub(crate) mod assignments;
+pub(crate) mod auto_create;
+pub mod changes;
+pub mod codes;
+pub(crate) mod failure_detector;
+mod listener;
+pub(crate) mod membership;
+pub(crate) mod producer_ids;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use controller::ControllerHandle;
+use controller::peers::wire::{self, Address, Speaker};
+use controller::peers::{Answer, Heard, Peers, Request, RequestId, Standing, Token};
+use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use kelda_client::client::text;
+use kelda_config::BrokerConfig;
+use protocol_compat::ErrorCode;
+use protocol_compat::api_table::API_VERSIONS;
+use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use crate::net::link::{Call, Link, frame};
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
+use crate::runtime::log_limiter::Quiet;
+
+pub use active::ActiveController;
+
+/// How long a node of the quorum may be silent: `controller.quorum.request.timeout.ms`.
+const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
+/// How long the active controller may take for a request.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
+
+/// The version of ApiVersions in which others are asked: every release 4 has it.
+const API_VERSIONS_VERSION: i16 = 3;
+const FETCH: i16 = 1;
+const HEARTBEAT: i16 = 63;
+/// After an answer that did not come.
+const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(2);
+const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(10);
+
+/// Whoever waits for an answer.
+#[derive(Debug)]
+struct Asker {
+    api_key: i16,
+    correlation_id: i32,
+    frames: mpsc::Sender<Bytes>,
+}
+
+/// Where the controllers are reached: as is set, and as the quorum says.
+type Book = Arc<Mutex<BTreeMap<BrokerId, Address>>>;
+
+/// The connections of this node to the others.
+#[derive(Clone, Debug)]
+pub struct Links {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    speaker: Speaker,
+    book: Book,
+    /// `controller.quorum.voters` says where the others are, whatever they say of themselves.
+    is_fixed: bool,
+    /// Brokers that this controller could connect to, with the runs that they were.
+    reached: Mutex<BTreeMap<BrokerId, BrokerEpoch>>,
+    /// For what the nodes of the quorum say to each other: an election waits for nothing else.
+    quorum: Roads,
+    /// For requests to the active controller.
+    requests: Roads,
+    /// For heartbeats of this broker: behind requests that wait for a disk they would come too late.
+    heartbeats: Roads,
+    /// Held for moments: by the quorum thread, which answers, and by the thread of the connections.
+    askers: Mutex<BTreeMap<Token, Asker>>,
+    /// The newest Fetch that each of the others takes, once it has said that.
+    newest_fetch: Mutex<BTreeMap<BrokerId, Option<i16>>>,
+    said: Mutex<Said>,
+    /// Lines of the log about controllers of other clusters.
+    strangers: Mutex<Quiet>,
+    config: Arc<BrokerConfig>,
+    controller: OnceLock<ControllerHandle>,
+}
+
+/// What this node has said to others of the quorum, and they have answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Said {
+    /// Requests of this node.
+    pub requests: u64,
+    /// Their bytes.
+    pub outgoing_bytes: u64,
+    /// Answers to them.
+    pub answers: u64,
+    /// Theirs.
+    pub incoming_bytes: u64,
+}
+
+/// A link to each node that something is sent to.
+#[derive(Debug)]
+struct Roads {
+    book: Book,
+    runtime: Spawner,
+    patience: Duration,
+    links: Mutex<BTreeMap<BrokerId, Link>>,
+}
+
+impl Roads {
+    /// The way to a node, if it is known where it is.
+    fn to(&self, id: BrokerId) -> Option<Link> {
+        let mut links = lock(&self.links);
+        if let Some(link) = links.get(&id) {
+            return Some(link.clone());
+        }
+        lock(&self.book).get(&id)?;
+        let book = Arc::clone(&self.book);
+        let address = move || {
+            let (host, port) = lock(&book).get(&id)?.clone();
+            Some(if host.contains(':') {
+                format!("[{host}]:{port}")
+            } else {
+                format!("{host}:{port}")
+            })
+        };
+        let link = Link::start_on(&self.runtime, Box::new(address), self.patience);
+        links.insert(id, link.clone());
+        Some(link)
+    }
+}
+
+/// Held for moments.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The thread of the connections; they end with it.
+#[derive(Debug)]
+pub struct LinksThread {
+    thread: Thread,
+}
+
+impl Links {
+    /// Begins to carry messages between this node and the controllers that it knows. `listener` takes
+    /// theirs, and those of brokers and administrators, where this node is one. Nothing is heard before [`Links::attach`].
+    ///
+    /// # Errors
+    /// The system gives no thread, or no readiness for the socket.
+    pub fn start(
+        speaker: Speaker,
+        others: BTreeMap<BrokerId, Address>,
+        is_fixed: bool,
+        listener: Option<BoundListener>,
+        config: Arc<BrokerConfig>,
+    ) -> io::Result<(Self, LinksThread)> {
+        let runtime = EventLoop::new()?;
+        let book: Book = Arc::new(Mutex::new(others));
+        let roads = |patience| Roads {
+            book: Arc::clone(&book),
+            runtime: runtime.spawner(),
+            patience,
+            links: Mutex::default(),
+        };
+        let shared = Shared {
+            speaker,
+            quorum: roads(QUORUM_PATIENCE),
+            requests: roads(REQUEST_PATIENCE),
+            heartbeats: roads(QUORUM_PATIENCE),
+            book,
+            is_fixed,
+            reached: Mutex::default(),
+            askers: Mutex::default(),
+            newest_fetch: Mutex::default(),
+            said: Mutex::default(),
+            strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
+            config,
+            controller: OnceLock::new(),
+        };
+        let links = Self { shared: Arc::new(shared) };
+        if let Some(listener) = &listener {
+            listener.set_nonblocking(true)?;
+        }
+        let carried = links.clone();
+        let thread = runtime.start("quorum-net", move || async move {
+            if let Some(listener) = listener {
+                host::spawn(failure_detector::watch(carried.clone()));
+                host::spawn(async move {
+                    if let Err(error) = listener::run(carried, listener).await {
+                        tracing::error!(%error, "others cannot reach this controller");
+                    }
+                });
+            }
+            std::future::pending().await
+        })?;
+        Ok((links, LinksThread { thread }))
+    }
+
+    /// Says who is to hear what comes.
+    pub fn attach(&self, controller: ControllerHandle) {
+        // The first one stays.
+        let _ = self.shared.controller.set(controller);
+    }
+
+    fn controller(&self) -> Option<&ControllerHandle> {
+        self.shared.controller.get()
+    }
+
+    fn hear(&self, heard: Heard) {
+        if let Some(controller) = self.controller() {
+            controller.hear(heard);
+        }
+    }
+
+    fn askers(&self) -> MutexGuard<'_, BTreeMap<Token, Asker>> {
+        lock(&self.shared.askers)
+    }
+
+    /// What was said until now.
+    fn said(&self) -> Said {
+        *lock(&self.shared.said)
+    }
+
+    /// The newest Fetch that another controller takes, as far as that is known. It is asked once, and again a while later where it does not say.
+    fn newest_fetch(&self, of: BrokerId) -> Option<i16> {
+        let mut all = lock(&self.shared.newest_fetch);
+        if let Some(known) = all.get(&of) {
+            return *known;
+        }
+        let link = self.shared.quorum.to(of)?;
+        all.insert(of, None);
+        let links = self.clone();
+        self.shared.quorum.runtime.spawn(async move {
+            let request = ApiVersionsRequest::default()
+                .with_client_software_name(text("kelda"))
+                .with_client_software_version(text(env!("CARGO_PKG_VERSION")));
+            let answer: Option<ApiVersionsResponse> =
+                link.ask((API_VERSIONS, API_VERSIONS_VERSION), &request).await;
+            let mut keys = answer.iter().flat_map(|answer| &answer.api_keys);
+            if let Some(row) = keys.find(|row| row.api_key == FETCH) {
+                lock(&links.shared.newest_fetch).insert(of, Some(row.max_version));
+                return;
+            }
+            sleep(ASKED_AGAIN_AFTER).await;
+            lock(&links.shared.newest_fetch).remove(&of);
+        });
+        None
+    }
+
+    /// The way of a request to another controller, beside what the quorum itself says.
+    fn way(&self, key: i16, to: BrokerId) -> Option<Link> {
+        let is_heartbeat = key == HEARTBEAT;
+        let roads = if is_heartbeat { &self.shared.heartbeats } else { &self.shared.requests };
+        roads.to(to)
+    }
+
+    /// The body of an answer, with the leader's address.
+    fn write_answer(&self, api_key: i16, standing: Standing, answer: &Answer) -> Bytes {
+        let own = &self.shared.speaker;
+        let leader_at = standing.leader.and_then(|leader| {
+            if leader == own.id {
+                return own.endpoints.first().map(|own| (own.host.clone(), own.port));
+            }
+            lock(&self.shared.book).get(&leader).cloned()
+        });
+        wire::answer(api_key, standing, answer, leader_at.as_ref())
+    }
+
+    /// What another node of the quorum has answered, or that it has not.
+    fn take(&self, id: RequestId, from: BrokerId, key: i16, answer: Option<Bytes>) {
+        let Some(answer) = answer else {
+            // It may come back as another release.
+            lock(&self.shared.newest_fetch).retain(|id, known| *id != from || known.is_none());
+            return self.hear(Heard::Unreachable { id, to: from });
+        };
+        {
+            let mut said = lock(&self.shared.said);
+            said.answers += 1;
+            said.incoming_bytes += answer.len() as u64;
+        }
+        match wire::read_answer(key, &answer) {
+            Ok((standing, answer, leader_at)) => {
+                if let Some((leader, address)) = standing.leader.zip(leader_at) {
+                    let mut book = lock(&self.shared.book);
+                    if !(self.shared.is_fixed && book.contains_key(&leader)) {
+                        book.insert(leader, address);
+                    }
+                }
+                if answer == Answer::Refused(ErrorCode::InconsistentClusterId)
+                    && let Some(held_back) = lock(&self.shared.strangers).line(monotonic())
+                {
+                    let own = &self.shared.speaker.cluster_id;
+                    tracing::error!(controller = %from, %own, held_back, "another controller is not of this node's own cluster: kelda.cluster.id or controller.quorum.voters differs between the two, or one has a log directory that belongs elsewhere; one that was made with wrong settings must be emptied");
+                }
+                self.hear(Heard::Answered { id, from, standing, answer });
+            }
+            Err(error) => {
+                tracing::debug!(%from, %error, "an answer of another controller cannot be read");
+                self.hear(Heard::Unreachable { id, to: from });
+            }
+        }
+    }
+}
+
+impl Peers for Links {
+    fn send(&self, id: RequestId, to: BrokerId, request: Request) {
+        let Some(link) = self.shared.quorum.to(to) else {
+            return self.hear(Heard::Unreachable { id, to });
+        };
+        let is_fetch = matches!(request, Request::Fetch(_));
+        let newest = is_fetch.then(|| self.newest_fetch(to)).flatten();
+        let (key, version, body) = self.shared.speaker.request(to, &request, newest);
+        {
+            let mut said = lock(&self.shared.said);
+            said.requests += 1;
+            said.outgoing_bytes += body.len() as u64;
+        }
+        let links = self.clone();
+        let then = Box::new(move |answer| links.take(id, to, key, answer));
+        link.send(Call { key, version, body, then });
+    }
+
+    fn answer(&self, token: Token, standing: Standing, answer: Answer) {
+        let Some(asker) = self.askers().remove(&token) else { return };
+        let body = self.write_answer(asker.api_key, standing, &answer);
+        // Whoever does not read asks again.
+        let _ = asker.frames.try_send(frame(&answer_header(asker.correlation_id), &body));
+    }
+
+    fn meet(&self, id: BrokerId, host: &str, port: u16) {
+        lock(&self.shared.book).insert(id, (host.to_owned(), port));
+    }
+}
+
+impl LinksThread {
+    /// Ends all connections.
+    pub fn stop(self) {
+        self.thread.stop();
+    }
+}
+
+/// Version 1: no tagged fields.
+fn answer_header(correlation_id: i32) -> [u8; 5] {
+    let mut header = [0; 5];
+    header[..4].copy_from_slice(&correlation_id.to_be_bytes());
+    header
+}
+
+#[cfg(test)]
+mod tests;

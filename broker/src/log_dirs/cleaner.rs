@@ -1,0 +1,377 @@
+//! The log cleaner: has the dirtiest compacted log of this broker cleaned, `log.cleaner.threads` of them at a time.
+//!
+//! Which log is dirty, what of it can be cleaned and how is the business of [`Log`](storage::log::Log). This is the one who
+//! asks all of them, on the first core, and lends them memory, threads of low priority and a pace.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kelda_config::Settings;
+use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId};
+use storage::log::{CleaningOrder, CleaningOutcome, CleaningReport, Pace};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::core::Core;
+use crate::runtime::clock::monotonic;
+use crate::runtime::placement::CoreId;
+
+/// Longest wait for the pace at a time: a stop or another rate is noticed then.
+const PACE_STEP: Duration = Duration::from_millis(100);
+/// A cleaning that took longer, or freed more, is told in the log.
+const TOLD_SINCE: Duration = Duration::from_secs(1);
+const TOLD_FROM_BYTES: u64 = 16 << 20;
+/// The least that is read at a time.
+const BUFFER_BYTES_MIN: usize = 64 << 10;
+
+/// `log.cleaner.*`; all but the first may change while the broker runs.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CleanerConfig {
+    /// `log.cleaner.enable`.
+    pub enable: bool,
+    /// `log.cleaner.threads`: logs that are cleaned at a time.
+    pub threads: usize,
+    /// `log.cleaner.dedupe.buffer.size`: memory for keys, of all threads. Bytes.
+    pub dedupe_buffer_bytes: usize,
+    /// `log.cleaner.io.buffer.load.factor`: the part of it that may be used.
+    pub load_factor: f64,
+    /// `log.cleaner.io.buffer.size`: memory for records, of all threads. Bytes.
+    pub io_buffer_bytes: usize,
+    /// `log.cleaner.io.max.bytes.per.second`: read and written, by all threads.
+    pub max_bytes_per_second: f64,
+    /// `log.cleaner.backoff.ms`: how long to wait when there is nothing to clean.
+    pub backoff: Duration,
+}
+
+impl CleanerConfig {
+    /// What the settings say.
+    #[must_use]
+    pub fn of(settings: &Settings) -> Self {
+        let size = |name| usize::try_from(settings.int(name)).unwrap_or(0);
+        let number = |name| settings.text(name).trim().parse::<f64>().unwrap_or(f64::MAX);
+        Self {
+            enable: settings.flag("log.cleaner.enable"),
+            threads: size("log.cleaner.threads").max(1),
+            dedupe_buffer_bytes: size("log.cleaner.dedupe.buffer.size"),
+            load_factor: number("log.cleaner.io.buffer.load.factor"),
+            io_buffer_bytes: size("log.cleaner.io.buffer.size"),
+            max_bytes_per_second: number("log.cleaner.io.max.bytes.per.second"),
+            backoff: Duration::from_millis(size("log.cleaner.backoff.ms") as u64),
+        }
+    }
+
+    fn order(&self, core: &Core) -> CleaningOrder {
+        CleaningOrder {
+            now: core.wall_clock(),
+            map_bytes: self.dedupe_buffer_bytes / self.threads,
+            map_load: self.load_factor,
+            // One half for what is read, one for what is written.
+            buffer_bytes: (self.io_buffer_bytes / self.threads / 2).max(BUFFER_BYTES_MIN),
+            secret: uuid::Uuid::new_v4().as_u128(),
+            pace: Arc::clone(&core.shared.cleaner) as Arc<dyn Pace>,
+        }
+    }
+}
+
+/// What the cleaner tells of itself, as Kafka's metrics have it.
+#[derive(Clone, Debug, Default)]
+pub struct CleanerView {
+    /// Part of the map's memory that the last cleaning used.
+    pub buffer_utilization: f64,
+    /// Bytes that it wrote for each that it read.
+    pub recopied: f64,
+    /// How long it took.
+    pub took: Duration,
+    /// For how long records had waited beyond `max.compaction.lag.ms`, at most, when logs were last looked at. Milliseconds.
+    pub delay_ms: i64,
+    /// Share of the dirtiest log that was never cleaned.
+    pub dirty_ratio: f64,
+    /// When logs were last looked at.
+    pub looked: Option<Instant>,
+    /// For each log directory, partitions that cannot be cleaned and their bytes that wait for it.
+    pub uncleanable: BTreeMap<DirectoryId, (usize, u64)>,
+}
+
+/// What all threads of the cleaner share.
+#[derive(Debug)]
+pub struct Cleaner {
+    config: watch::Sender<Arc<CleanerConfig>>,
+    /// A lock for numbers that change every few seconds.
+    view: Mutex<CleanerView>,
+    debt: Mutex<Debt>,
+}
+
+/// Bytes that were taken before their time, under `log.cleaner.io.max.bytes.per.second`.
+#[derive(Debug)]
+struct Debt {
+    bytes: f64,
+    since: Instant,
+}
+
+impl Debt {
+    /// How long the rate takes for what is owed now.
+    fn pay(&mut self, now: Instant, rate: f64) -> Duration {
+        let paid = rate * now.saturating_duration_since(self.since).as_secs_f64();
+        (self.bytes, self.since) = ((self.bytes - paid).max(0.0), now);
+        Duration::try_from_secs_f64(self.bytes / rate).unwrap_or(Duration::MAX)
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Pace for Cleaner {
+    fn took(&self, bytes: u64, stop: &AtomicBool) {
+        locked(&self.debt).bytes += bytes as f64;
+        while !stop.load(Ordering::Relaxed) {
+            let rate = self.config.borrow().max_bytes_per_second.max(1.0);
+            let wait = locked(&self.debt).pay(monotonic(), rate);
+            if wait.is_zero() {
+                break;
+            }
+            std::thread::sleep(wait.min(PACE_STEP));
+        }
+    }
+}
+
+impl Cleaner {
+    /// A cleaner that has done nothing yet.
+    #[must_use]
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            config: watch::Sender::new(Arc::new(CleanerConfig::of(settings))),
+            view: Mutex::default(),
+            debt: Mutex::new(Debt { bytes: 0.0, since: monotonic() }),
+        }
+    }
+
+    /// Takes new settings.
+    pub fn configure(&self, settings: &Settings) {
+        let new = Arc::new(CleanerConfig::of(settings));
+        self.config.send_if_modified(|config| {
+            let is_new = *config != new;
+            *config = Arc::clone(&new);
+            is_new
+        });
+    }
+
+    /// What it tells of itself.
+    #[must_use]
+    pub fn view(&self) -> CleanerView {
+        locked(&self.view).clone()
+    }
+
+    fn note(&self, report: &CleaningReport, took: Duration) {
+        let mut view = locked(&self.view);
+        view.buffer_utilization = report.map_utilization;
+        view.recopied = report.written_bytes as f64 / report.read_bytes.max(1) as f64;
+        view.took = took;
+    }
+}
+
+/// The dirtiest log of a core, or of all.
+#[derive(Clone, Copy, Debug)]
+struct Dirtiest {
+    ratio: f64,
+    owner: CoreId,
+    topic: TopicId,
+    index: PartitionIndex,
+}
+
+/// What a look at the logs gave.
+#[derive(Clone, Debug, Default)]
+struct Survey {
+    dirtiest: Option<Dirtiest>,
+    /// Of all logs, also those that are not due.
+    dirty_ratio: f64,
+    delay_ms: i64,
+    uncleanable: BTreeMap<DirectoryId, (usize, u64)>,
+}
+
+impl Survey {
+    fn of(core: &Rc<Core>) -> Self {
+        let mut survey = Self::default();
+        let now = core.wall_clock();
+        for partition in core.partitions.all() {
+            // One that is being closed has left its place.
+            if partition.topic.place(partition.index).here().is_none() {
+                continue;
+            }
+            let replica = partition.replica.borrow();
+            if let Some(bytes) = replica.log().uncleanable_bytes(now) {
+                let of_directory = survey.uncleanable.entry(partition.directory).or_default();
+                *of_directory = (of_directory.0 + 1, of_directory.1 + bytes);
+            }
+            let Some(cleanable) = replica.log().cleanable(now) else { continue };
+            survey.dirty_ratio = survey.dirty_ratio.max(cleanable.dirty_ratio);
+            survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
+            let ratio = cleanable.dirty_ratio;
+            if cleanable.is_due && survey.dirtiest.is_none_or(|dirtiest| ratio > dirtiest.ratio) {
+                let (topic, index) = (partition.topic.id, partition.index);
+                survey.dirtiest = Some(Dirtiest { ratio, owner: core.id, topic, index });
+            }
+        }
+        survey
+    }
+
+    fn add(&mut self, other: Self) {
+        let ratio = |survey: &Self| survey.dirtiest.map_or(-1.0, |dirtiest| dirtiest.ratio);
+        if ratio(&other) > ratio(self) {
+            self.dirtiest = other.dirtiest;
+        }
+        self.dirty_ratio = self.dirty_ratio.max(other.dirty_ratio);
+        self.delay_ms = self.delay_ms.max(other.delay_ms);
+        for (directory, (count, bytes)) in other.uncleanable {
+            let of_directory = self.uncleanable.entry(directory).or_default();
+            *of_directory = (of_directory.0 + count, of_directory.1 + bytes);
+        }
+    }
+}
+
+/// Cleans what is dirty until the broker stops. Runs on the first core.
+pub async fn run(core: Rc<Core>) {
+    let mut changes = core.shared.cleaner.config.subscribe();
+    let mut running = JoinSet::new();
+    while !core.shared.is_stopping() {
+        let config = Arc::clone(&changes.borrow_and_update());
+        let survey = look(&core).await;
+        let has_place = config.enable && running.len() < config.threads;
+        if let Some(dirtiest) = survey.dirtiest.filter(|_| has_place) {
+            running.spawn_local(clean(Rc::clone(&core), dirtiest, config));
+            // The next look no longer finds it.
+            tokio::task::yield_now().await;
+            continue;
+        }
+        tokio::select! {
+            Some(_) = running.join_next() => {}
+            _ = changes.changed() => {}
+            () = tokio::time::sleep(config.backoff.max(PACE_STEP)) => {}
+        }
+    }
+}
+
+/// Asks all cores for their dirtiest logs.
+async fn look(core: &Rc<Core>) -> Survey {
+    let mut survey = Survey::default();
+    for owner in core.shared.placement.cores() {
+        if let Ok(part) = core.on_core(owner, Survey::of).await {
+            survey.add(part);
+        }
+    }
+    let mut view = locked(&core.shared.cleaner.view);
+    (view.delay_ms, view.dirty_ratio) = (survey.delay_ms, survey.dirty_ratio);
+    view.uncleanable.clone_from(&survey.uncleanable);
+    view.looked = Some(core.now());
+    survey
+}
+
+/// Has one log cleaned.
+async fn clean(core: Rc<Core>, dirtiest: Dirtiest, config: Arc<CleanerConfig>) {
+    let Dirtiest { owner, topic, index, .. } = dirtiest;
+    let backoff = config.backoff.max(PACE_STEP);
+    let outcome =
+        core.on_core_async(owner, move |core| async move {
+            clean_here(&core, topic, index, &config).await
+        })
+        .await;
+    if !matches!(outcome, Ok(Some(CleaningOutcome::Done(_)))) {
+        // It may be the dirtiest still: its place is not given to it again at once.
+        tokio::time::sleep(backoff).await;
+    }
+}
+
+async fn clean_here(
+    core: &Rc<Core>,
+    topic: TopicId,
+    index: PartitionIndex,
+    config: &CleanerConfig,
+) -> Option<CleaningOutcome> {
+    let topic = core.partitions.topic_by_id(topic)?;
+    let partition = topic.place(index).here().map(Rc::clone)?;
+    let begin = monotonic();
+    let order = config.order(core);
+    if !partition.replica.borrow_mut().log_mut().start_cleaning(order) {
+        return None;
+    }
+    core.partitions.mark_dirty(core, &partition);
+    let outcome = partition.cleaned().await?;
+    let took = monotonic() - begin;
+    let name = partition.name();
+    match &outcome {
+        CleaningOutcome::Done(report) => {
+            core.shared.cleaner.note(report, took);
+            let CleaningReport { from, upto, read_bytes, freed_bytes, keys, keyless, .. } =
+                **report;
+            if took >= TOLD_SINCE || freed_bytes >= TOLD_FROM_BYTES {
+                tracing::info!(partition = %name, %from, %upto, read_bytes, freed_bytes, keys, ?took, "log cleaned");
+            } else {
+                tracing::debug!(partition = %name, %from, %upto, read_bytes, freed_bytes, keys, ?took, "log cleaned");
+            }
+            if keyless > 0 {
+                tracing::warn!(partition = %name, keyless, "records without a key were dropped by compaction");
+            }
+        }
+        CleaningOutcome::Stopped => tracing::debug!(partition = %name, "cleaning stopped"),
+        CleaningOutcome::NoRoom(what) => {
+            tracing::warn!(partition = %name, what, "compaction has no room and is tried again");
+        }
+        CleaningOutcome::Uncleanable(what) => {
+            tracing::error!(partition = %name, what, "a partition cannot be compacted, and is not tried again before the next start");
+        }
+    }
+    Some(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cleaner(values: &[&str]) -> Cleaner {
+        let values: Vec<_> = values.iter().map(|text| (*text).to_owned()).collect();
+        Cleaner::new(&Settings::load(None, [], &values).expect("valid"))
+    }
+
+    #[test]
+    fn nothing_set_is_kafkas_default_and_threads_share_the_memory() {
+        let config = CleanerConfig::of(&Settings::default());
+        assert_eq!(
+            config,
+            CleanerConfig {
+                enable: true,
+                threads: 1,
+                dedupe_buffer_bytes: 128 << 20,
+                load_factor: 0.9,
+                io_buffer_bytes: 512 << 10,
+                max_bytes_per_second: f64::MAX,
+                backoff: Duration::from_secs(15),
+            }
+        );
+    }
+
+    #[test]
+    fn what_was_taken_is_paid_off_at_the_rate() {
+        let start = monotonic();
+        let mut debt = Debt { bytes: 500.0, since: start };
+        assert_eq!(debt.pay(start, 1000.0), Duration::from_millis(500));
+        assert_eq!(debt.pay(start + Duration::from_millis(200), 1000.0).as_millis(), 300);
+        assert_eq!(debt.pay(start + Duration::from_secs(9), 1000.0), Duration::ZERO);
+        debt.bytes += 10.0;
+        // What was not used is not saved up.
+        assert_eq!(debt.pay(start + Duration::from_secs(9), 1000.0).as_millis(), 10);
+        assert_eq!(debt.pay(start + Duration::from_secs(9), f64::MAX), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_stop_ends_the_wait_for_the_pace() {
+        let cleaner = cleaner(&["log.cleaner.io.max.bytes.per.second=1"]);
+        cleaner.took(1 << 40, &AtomicBool::new(true));
+        cleaner.configure(&Settings::default());
+        let begin = monotonic();
+        cleaner.took(1 << 40, &AtomicBool::new(false));
+        assert!(monotonic() - begin < Duration::from_secs(5), "without a rate there is none");
+    }
+}

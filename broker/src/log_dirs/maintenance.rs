@@ -1,0 +1,115 @@
+//! Periodic work on the log directories: checkpoints, free space, and retries of deletions.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use protocol_compat::ids::TopicPartition;
+use storage::checkpointer::Pace;
+
+use super::Directory;
+use crate::core::Core;
+use crate::runtime::log_limiter::Quiet;
+
+/// How far the recorded durable offsets may lag behind the logs.
+const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
+pub async fn checkpoint_regularly(core: Rc<Core>) {
+    tokio::task::spawn_local(record_durable_offsets(Rc::clone(&core)));
+    tokio::task::spawn_local(retry_deletions(Rc::clone(&core)));
+    let config = core.config();
+    let every = config
+        .replica_high_watermark_checkpoint_interval_ms
+        .min(config.log_flush_offset_checkpoint_interval_ms)
+        .min(config.log_flush_start_offset_checkpoint_interval_ms)
+        .max(1000);
+    let mut since_write = 0;
+    for call in 1_u32.. {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if core.shared.is_stopping() {
+            return;
+        }
+        let (directories, mark) = (Arc::clone(&core.shared.directories), config.low_space_bytes);
+        let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
+        for owner in core.shared.placement.cores() {
+            let _ = core.on_core(owner, move |core| note_positions(core, call)).await;
+        }
+        since_write += 1000;
+        if since_write >= every {
+            since_write = 0;
+            let directories = Arc::clone(&core.shared.directories);
+            let written = core.shared.pool.call(move || directories.write_checkpoints()).await;
+            for (directory, error) in written.unwrap_or_default() {
+                core.shared.directory_failed(directory, &error);
+            }
+        }
+    }
+}
+
+fn note_positions(core: &Rc<Core>, call: u32) {
+    let partitions = core.partitions.all();
+    let mut replicas: Vec<_> =
+        partitions.iter().map(|partition| partition.replica.borrow_mut()).collect();
+    Pace::default().request(call, replicas.iter_mut().map(|replica| replica.log_mut()));
+    for (partition, replica) in partitions.iter().zip(&replicas) {
+        let log = replica.log();
+        if log.unscanned_bytes() > 0 {
+            core.partitions.mark_dirty(core, partition);
+        }
+        let positions = log.positions();
+        // Most of thousands of partitions are idle.
+        if partition.noted.replace(Some(positions)) == Some(positions) {
+            continue;
+        }
+        if let Some(directory) = core.shared.directories.get(partition.directory) {
+            let name = TopicPartition {
+                topic: Arc::clone(&partition.topic.name),
+                partition: partition.index,
+            };
+            directory.log_dir.checkpoints().note(name, positions);
+        }
+    }
+}
+
+/// Lets recovery recognise the loss of records that are newer than the checkpoints.
+async fn record_durable_offsets(core: Rc<Core>) {
+    let is_due = |it: &&Directory| !it.is_offline() && it.log_dir.has_new_durable_offsets();
+    while !core.shared.is_stopping() {
+        if core.shared.directories.all().any(|it| is_due(&it)) {
+            let shared = Arc::clone(&core.shared);
+            let write = move || {
+                for directory in shared.directories.all().filter(is_due) {
+                    if let Err(error) = directory.log_dir.write_durable_offsets()
+                        && !error.is_shortage()
+                    {
+                        shared.directory_failed(directory.id(), &error);
+                    }
+                }
+            };
+            let _ = core.shared.pool.call(write).await;
+        }
+        tokio::time::sleep(DURABLE_OFFSETS_INTERVAL).await;
+    }
+}
+
+async fn retry_deletions(core: Rc<Core>) {
+    let lines = Quiet::new(1, Duration::from_secs(60));
+    while !core.shared.is_stopping() {
+        for (at, directory) in core.shared.directories.all().enumerate() {
+            if directory.is_offline() || !directory.needs_sweep.swap(false, Ordering::Relaxed) {
+                continue;
+            }
+            let directories = Arc::clone(&core.shared.directories);
+            let sweep = move || directories.list[at].sweep();
+            if let Ok(Err(error)) = core.shared.pool.call_long(sweep).await {
+                directory.delete_later(&[]);
+                if lines.line(core.now()).is_some() {
+                    tracing::warn!(%error, "failed to remove a deleted partition: retrying");
+                }
+            }
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,649 @@
+//! The log directories of this broker: which partition is in which, what failed, what a restart needs to know.
+//!
+//! Everything here that touches files blocks and is for the pool; the rules of one directory are in [`storage::dirs`].
+
+pub mod cleaner;
+mod maintenance;
+pub(crate) mod replicas;
+pub mod space;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use controller::bootstrap::NodeIdentity;
+use controller::image::topics::{DIRECTORY_WITHDRAWN, is_directory};
+use protocol_compat::ids::{DirectoryId, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use storage::copy::{CopyError, LogCopy};
+use storage::dirs::{DirError, FoundPartition, LogDir};
+use storage::disk::FileSystem;
+use storage::format::names::{PartitionDirKind, future_partition_dir};
+use storage::log::{DirectoryFailed, Log, LogConfig, LogError};
+use tokio::sync::Notify;
+use uuid::Uuid;
+
+use self::space::Space;
+use crate::core::Core;
+use crate::runtime::host::disk_space;
+
+#[doc(hidden)]
+pub use crate::runtime::disks::engine;
+
+pub use maintenance::checkpoint_regularly;
+
+/// The topic of the metadata log.
+const METADATA_TOPIC: &str = "__cluster_metadata";
+
+/// The log directories, in the order of `log.dirs`.
+#[derive(Debug)]
+pub struct Directories {
+    list: Vec<Directory>,
+    /// Those that could not be read when the broker started: offline until it is restarted.
+    unreadable: Vec<PathBuf>,
+    /// Partitions that were there at the start, once [`Directories::set_strays_aside`] has been asked those that the metadata knows.
+    found: Vec<(DirectoryId, FoundPartition)>,
+    /// Told when one fails.
+    failed: Notify,
+    reconciled_offset: i64,
+    holders: BTreeMap<(TopicId, PartitionIndex), DirectoryId>,
+}
+
+/// A log directory.
+#[derive(Debug)]
+pub struct Directory {
+    log_dir: LogDir,
+    space: Arc<Space>,
+    /// Partitions opened here, for placing new ones.
+    partitions: AtomicUsize,
+    /// Deleted partitions whose directories are not renamed yet.
+    undeleted: Mutex<Vec<TopicPartition>>,
+    /// Directories that are still to be removed, such as the copies of failed moves.
+    abandoned: Mutex<Vec<PathBuf>>,
+    /// Whether deleted partitions are left on the disk.
+    needs_sweep: AtomicBool,
+}
+
+/// What is known of a partition that is to be opened.
+#[derive(Clone, Debug)]
+pub struct OpenLog {
+    /// Name of its topic.
+    pub topic: Arc<str>,
+    /// Id of its topic.
+    pub topic_id: TopicId,
+    /// Its index.
+    pub index: PartitionIndex,
+    /// Where the metadata says that it is.
+    pub assigned: Option<DirectoryId>,
+    /// Its settings.
+    pub config: LogConfig,
+    /// The wall clock.
+    pub now: Timestamp,
+}
+
+/// A log could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The directory that the metadata names is not one of ours, or is offline.
+    #[error("log directory {0} is not there or offline")]
+    NoDirectory(DirectoryId),
+    /// Every directory is offline.
+    #[error("no log directory is online")]
+    AllOffline,
+    /// The log cannot be read.
+    #[error("{error}")]
+    Log {
+        /// Where it is.
+        directory: DirectoryId,
+        /// What is wrong.
+        error: LogError,
+    },
+}
+
+impl OpenError {
+    /// The directory that failed, where one did.
+    #[must_use]
+    pub fn failed_directory(&self) -> Option<(DirectoryId, &DirectoryFailed)> {
+        match self {
+            Self::Log { directory, error: LogError::Directory(failure) } => {
+                Some((*directory, failure))
+            }
+            Self::Log { .. } | Self::NoDirectory(_) | Self::AllOffline => None,
+        }
+    }
+}
+
+impl Directory {
+    /// Its id.
+    #[must_use]
+    pub fn id(&self) -> DirectoryId {
+        self.log_dir.id()
+    }
+
+    /// Where it is.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.log_dir.path()
+    }
+
+    /// What is left in it.
+    #[must_use]
+    pub fn space(&self) -> &Arc<Space> {
+        &self.space
+    }
+
+    /// Whether its disk failed.
+    #[must_use]
+    pub fn is_offline(&self) -> bool {
+        self.log_dir.failure().is_some()
+    }
+}
+
+impl Directories {
+    /// Takes the directories of this node into use, as far as they can be read.
+    ///
+    /// # Errors
+    /// One is in use by another process, or none can be read.
+    pub fn open(fs: &Arc<dyn FileSystem>, identity: &NodeIdentity) -> Result<Self, DirError> {
+        let mut list = Vec::with_capacity(identity.directories.len());
+        let mut found = Vec::new();
+        let mut unreadable = identity.unreadable.clone();
+        for (path, id) in &identity.directories {
+            let opened = LogDir::open(Arc::clone(fs), path.clone(), *id)
+                .and_then(|log_dir| Ok((log_dir.partitions()?, log_dir)));
+            let (partitions, log_dir) = match opened {
+                Ok(opened) => opened,
+                // Without the cluster's metadata there is nothing to serve.
+                Err(DirError::Disk(failure))
+                    if *path != identity.metadata.0 && !failure.is_shortage() =>
+                {
+                    unreadable.push((path.clone(), failure.to_string()));
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            // The metadata log is the controller's.
+            let partitions =
+                partitions.into_iter().filter(|found| *found.partition.topic != *METADATA_TOPIC);
+            let before = found.len();
+            found.extend(partitions.map(|partition| (log_dir.id(), partition)));
+            if !log_dir.was_clean() && found.len() > before {
+                tracing::info!(path = %path.display(), "the last stop was not clean: logs are recovered");
+            }
+            list.push(Directory {
+                log_dir,
+                space: Arc::default(),
+                partitions: AtomicUsize::new(0),
+                undeleted: Mutex::default(),
+                abandoned: Mutex::default(),
+                needs_sweep: AtomicBool::default(),
+            });
+        }
+        if let (true, Some((path, error))) = (list.is_empty(), unreadable.first()) {
+            let cause = Arc::new(io::Error::other(error.clone()));
+            let attempt = format!("opening of every log directory, {} first,", path.display());
+            return Err(DirectoryFailed { attempt, cause }.into());
+        }
+        for (path, error) in &unreadable {
+            tracing::error!(path = %path.display(), %error, "a log directory cannot be read and is offline until the broker is restarted");
+        }
+        let unreadable = unreadable.into_iter().map(|(path, _)| path).collect();
+        Ok(Self {
+            list,
+            unreadable,
+            found,
+            failed: Notify::new(),
+            reconciled_offset: -1,
+            holders: BTreeMap::new(),
+        })
+    }
+
+    /// All directories.
+    pub fn all(&self) -> impl Iterator<Item = &Directory> {
+        self.list.iter()
+    }
+
+    /// Log directories that could not be read when the broker started.
+    #[must_use]
+    pub fn unreadable(&self) -> &[PathBuf] {
+        &self.unreadable
+    }
+
+    /// Looks how much space there is. Blocks for a moment.
+    pub fn refresh_space(&self, mark: Option<u64>) {
+        for directory in self.list.iter().filter(|directory| !directory.is_offline()) {
+            let Some(space) = disk_space(directory.path()) else { continue };
+            let path = directory.path().display();
+            match directory.space.refresh(space, mark) {
+                Some(true) => tracing::error!(
+                    %path, usable_bytes = space.usable,
+                    "little space is left (kelda.low.space.bytes): producers are refused until there is more, and followers stop replicating"
+                ),
+                Some(false) => tracing::info!(
+                    %path, usable_bytes = space.usable, "there is space again: producers are served"
+                ),
+                None => {}
+            }
+        }
+    }
+
+    /// What is left in a directory.
+    #[must_use]
+    pub fn space(&self, id: DirectoryId) -> Arc<Space> {
+        self.get(id).map(|directory| Arc::clone(&directory.space)).unwrap_or_default()
+    }
+
+    fn get(&self, id: DirectoryId) -> Option<&Directory> {
+        self.list.iter().find(|directory| directory.id() == id)
+    }
+
+    /// The broker epoch of the last clean stop, if all directories agree on one.
+    #[must_use]
+    pub fn previous_broker_epoch(&self) -> Option<i64> {
+        let mut epochs =
+            self.list.iter().map(|directory| directory.log_dir.previous_broker_epoch());
+        let first = epochs.next().flatten()?;
+        epochs.all(|epoch| epoch == Some(first)).then_some(first)
+    }
+
+    /// Why a directory is offline.
+    pub(crate) fn failure(&self, id: DirectoryId) -> Option<&DirectoryFailed> {
+        self.get(id)?.log_dir.failure()
+    }
+
+    /// Notes that a disk failed; whether this was news.
+    pub fn fail(&self, id: DirectoryId, failure: &DirectoryFailed) -> bool {
+        let is_news = self.get(id).is_some_and(|directory| directory.log_dir.fail(failure));
+        self.failed.notify_one();
+        is_news
+    }
+
+    /// Waits until every directory has failed. For one caller.
+    pub async fn all_failed(&self) {
+        while self.list.iter().any(|directory| !directory.is_offline()) {
+            self.failed.notified().await;
+        }
+    }
+
+    /// Lets the next start verify all of a directory whose disk failed.
+    pub fn distrust(&self, id: DirectoryId) {
+        if let Some(Err(error)) = self.get(id).map(|directory| directory.log_dir.distrust()) {
+            tracing::debug!(directory = %id, %error, "a failed directory is as it was");
+        }
+    }
+
+    /// Opens the log of a partition, making it where there is none, and recovers it after an unclean stop.
+    ///
+    /// # Errors
+    /// Its directory is offline or not ours, or the log cannot be read.
+    pub fn open_partition(&self, request: &OpenLog) -> Result<(DirectoryId, Log), OpenError> {
+        let directory = self.choose(request)?;
+        let partition =
+            TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
+        let id = directory.id();
+        directory
+            .finish_deletions()
+            .map_err(|error| OpenError::Log { directory: id, error: error.into() })?;
+        let (log, report) = directory
+            .log_dir
+            .open_log(
+                &partition,
+                request.topic_id,
+                request.config.clone(),
+                Uuid::new_v4(),
+                request.now,
+            )
+            .map_err(|error| OpenError::Log { directory: id, error })?;
+        directory.partitions.fetch_add(1, Ordering::Relaxed);
+        if report.scanned && (report.cut_bytes > 0 || report.scanned_bytes > 0) {
+            tracing::info!(
+                %partition, scanned_bytes = report.scanned_bytes, cut_bytes = report.cut_bytes,
+                rebuilt_indexes = report.rebuilt_indexes, "recovered a log"
+            );
+        }
+        Ok((id, log))
+    }
+
+    fn choose(&self, request: &OpenLog) -> Result<&Directory, OpenError> {
+        let online = |directory: &&Directory| !directory.is_offline();
+        if let Some(id) = request.assigned {
+            let assigned = self.get(id).filter(online).ok_or(OpenError::NoDirectory(id))?;
+            if self.list.len() == 1 {
+                return Ok(assigned);
+            }
+            let partition =
+                TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
+            if assigned.log_dir.holds(&partition, request.topic_id) {
+                return Ok(assigned);
+            }
+            // Somebody has moved it by hand, or the controller's word on a move did not come.
+            return Ok(self.holder(&partition, request.topic_id).unwrap_or(assigned));
+        }
+        let found = self.found.iter().find(|(_, found)| {
+            found.kind == PartitionDirKind::Current
+                && *found.partition.topic == *request.topic
+                && found.partition.partition == request.index
+                // Another topic had the name before.
+                && found.topic_id.is_none_or(|id| id == request.topic_id)
+        });
+        if let Some((id, _)) = found {
+            return self.get(*id).filter(online).ok_or(OpenError::NoDirectory(*id));
+        }
+        self.list
+            .iter()
+            .filter(online)
+            .min_by_key(|directory| directory.partitions.load(Ordering::Relaxed))
+            .ok_or(OpenError::AllOffline)
+    }
+
+    /// Marks partitions of deleted topics, whose logs were dropped, so that [`Directories::remove`] or the next start removes
+    /// them. Gives where they are now.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn mark_deleted(
+        &self,
+        id: DirectoryId,
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
+        let Some(directory) = self.get(id) else { return Ok(Vec::new()) };
+        // Some of them may never have been opened.
+        let less = |count: usize| Some(count.saturating_sub(partitions.len()));
+        let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        directory
+            .log_dir
+            .mark_deleted(partitions, Uuid::new_v4)
+            .inspect_err(|_| directory.delete_later(partitions))
+    }
+
+    /// The directory that has a partition of this topic.
+    fn holder(&self, partition: &TopicPartition, topic_id: TopicId) -> Option<&Directory> {
+        let mut online = self.list.iter().filter(|directory| !directory.is_offline());
+        online.find(|directory| directory.log_dir.holds(partition, topic_id))
+    }
+
+    /// Where partitions of a topic are that are not open.
+    #[must_use]
+    pub fn find(
+        &self,
+        topic_id: TopicId,
+        partitions: Vec<TopicPartition>,
+    ) -> Vec<(DirectoryId, TopicPartition)> {
+        let find =
+            |partition: TopicPartition| Some((self.holder(&partition, topic_id)?.id(), partition));
+        partitions.into_iter().filter_map(find).collect()
+    }
+
+    /// Removes what was marked deleted in a directory; what resists, and what is left when the broker stops, is for the next start.
+    pub fn remove(&self, id: DirectoryId, marked: &[PathBuf], is_stopping: impl Fn() -> bool) {
+        let Some(directory) = self.get(id) else { return };
+        for path in marked {
+            if is_stopping() {
+                return;
+            }
+            if let Err(error) = directory.log_dir.remove(path) {
+                tracing::warn!(%error, "failed to remove a deleted partition: retrying");
+                directory.remove_later(path.clone());
+            }
+        }
+    }
+
+    /// Begins a copy of a partition that moves into a directory.
+    ///
+    /// # Errors
+    /// The directory is offline, or fails.
+    pub fn begin_copy(
+        &self,
+        id: DirectoryId,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+        now: Timestamp,
+    ) -> Result<LogCopy, CopyError> {
+        let directory = self.get(id).filter(|directory| !directory.is_offline());
+        let directory = directory.ok_or_else(|| CopyError::Source(format!("{id} is offline")))?;
+        let unique = Uuid::new_v4();
+        directory.log_dir.begin_copy(partition, topic_id, config, unique, now).inspect_err(|_| {
+            let name = future_partition_dir(&partition.topic, partition.partition, unique);
+            directory.remove_later(directory.path().join(name));
+        })
+    }
+
+    /// Gives a whole copy the partition's name.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn finish_copy(
+        &self,
+        id: DirectoryId,
+        partition: &TopicPartition,
+        copy: LogCopy,
+    ) -> Result<(), DirectoryFailed> {
+        let Some(directory) = self.get(id) else { return Ok(()) };
+        directory.partitions.fetch_add(1, Ordering::Relaxed);
+        // An interrupted move may have left an outdated copy under this name.
+        directory.delete_later(std::slice::from_ref(partition));
+        let path = copy.path();
+        directory
+            .finish_deletions()
+            .and_then(|()| directory.log_dir.finish_copy(partition, copy))
+            .inspect_err(|_| directory.remove_later(path))
+    }
+
+    /// Notes that a partition that will be opened again was closed.
+    pub fn closed(&self, id: DirectoryId) {
+        if let Some(directory) = self.get(id) {
+            let less = |count: usize| count.checked_sub(1);
+            let _ = directory.partitions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        }
+    }
+
+    /// Removes a copy that did not get whole.
+    pub fn drop_copy(&self, id: DirectoryId, copy: LogCopy) {
+        let path = copy.path();
+        drop(copy);
+        self.remove(id, &[path], || false);
+    }
+
+    /// Where the last process was moving partitions to.
+    #[must_use]
+    pub fn unfinished_moves(&self) -> Vec<(DirectoryId, TopicId, PartitionIndex)> {
+        let copies = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Future);
+        copies.filter_map(|(id, it)| Some((*id, it.topic_id?, it.partition.partition))).collect()
+    }
+
+    /// Marks copies deleted that a crash left behind when a partition had just moved, or was about to: the metadata names the
+    /// other directory, and the partition is there. Before any log is opened.
+    pub fn set_copies_aside(&mut self, assigned: impl Fn(&FoundPartition) -> Option<DirectoryId>) {
+        let is_current = |found: &FoundPartition| found.kind == PartitionDirKind::Current;
+        let is_at = |id: DirectoryId, partition: &TopicPartition| {
+            let mut all = self.found.iter();
+            all.any(|(at, it)| *at == id && is_current(it) && it.partition == *partition)
+        };
+        let needless = |(id, found): &&(DirectoryId, FoundPartition)| {
+            let right = assigned(found).filter(|right| right != id && is_current(found));
+            right.is_some_and(|right| is_at(right, &found.partition))
+        };
+        let needless: Vec<_> = self.found.iter().filter(needless).cloned().collect();
+        for (id, mut found) in needless {
+            self.found.retain(|(at, it)| *at != id || it.path != found.path);
+            let Some(directory) = self.get(id) else { continue };
+            match directory
+                .log_dir
+                .mark_deleted(std::slice::from_ref(&found.partition), Uuid::new_v4)
+            {
+                Ok(marked) => {
+                    tracing::info!(partition = %found.partition, directory = %id, "a copy is removed: the partition is in another log directory");
+                    found.kind = PartitionDirKind::Deleted;
+                    found.path = marked.into_iter().next().unwrap_or(found.path);
+                    self.found.push((id, found));
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
+                    directory.log_dir.fail(&error);
+                }
+            }
+        }
+    }
+
+    /// Removes what deletions and moves of the last process left.
+    pub fn remove_leftovers(&self, is_stopping: impl Fn() -> bool) {
+        let is_deleted = |found: &&(_, FoundPartition)| {
+            matches!(found.1.kind, PartitionDirKind::Deleted | PartitionDirKind::Future)
+        };
+        for (id, found) in self.found.iter().filter(is_deleted) {
+            self.remove(*id, std::slice::from_ref(&found.path), &is_stopping);
+        }
+    }
+
+    /// Renames partitions that the metadata does not know. Before any log is opened: a new topic may have the name of one that
+    /// was deleted when the last process ended, and must neither get its records nor lose its own place.
+    pub fn set_strays_aside(&mut self, is_known: impl Fn(&FoundPartition) -> bool) {
+        let is_stray =
+            |found: &FoundPartition| found.kind == PartitionDirKind::Current && !is_known(found);
+        for directory in &self.list {
+            let here = self.found.iter().filter(|(id, _)| *id == directory.id());
+            let strays: Vec<_> = here
+                .filter(|(_, found)| is_stray(found))
+                .map(|(_, found)| found.partition.clone())
+                .collect();
+            if strays.is_empty() {
+                continue;
+            }
+            if let Err(error) = directory.log_dir.mark_stray(&strays, Uuid::new_v4) {
+                tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
+                directory.log_dir.fail(&error);
+                continue;
+            }
+            tracing::warn!(
+                path = %directory.path().display(), count = strays.len(), first = %strays[0],
+                "partitions that the metadata does not know are set aside: their directories end in -stray now; remove them only if their topics were deleted"
+            );
+        }
+        self.found.retain(|(_, found)| !is_stray(found));
+    }
+
+    /// Whether a directory is none of this node's any more: all that it is to have can be read, and this one is not among them.
+    pub fn is_gone(&self, id: DirectoryId) -> bool {
+        self.unreadable.is_empty() && self.get(id).is_none()
+    }
+
+    /// Says where partitions of this node cannot be found: `assigned` has the directory of each, as the metadata knows it.
+    pub fn tell_missing(&self, assigned: impl Iterator<Item = DirectoryId>) {
+        let mut missing: BTreeMap<DirectoryId, usize> = BTreeMap::new();
+        let assigned = assigned.filter(|id| is_directory(*id) && *id != DIRECTORY_WITHDRAWN);
+        for id in assigned.filter(|id| self.get(*id).is_none()) {
+            *missing.entry(id).or_default() += 1;
+        }
+        for (directory, partitions) in missing {
+            tracing::error!(
+                %directory, partitions,
+                "partitions are in a log directory that is not there: is a disk not mounted, or a directory missing from log.dirs?"
+            );
+        }
+    }
+
+    /// Closes an idle log cleanly.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn close_log(
+        &self,
+        id: DirectoryId,
+        topic: &Arc<str>,
+        index: PartitionIndex,
+        log: Log,
+    ) -> Result<(), DirectoryFailed> {
+        let Some(directory) = self.get(id) else { return Ok(()) };
+        let partition = TopicPartition { topic: Arc::clone(topic), partition: index };
+        directory.log_dir.close_log(&partition, log)
+    }
+
+    /// The clean stop, once all logs are closed.
+    pub fn close(&self, broker_epoch: i64) {
+        for directory in &self.list {
+            if let Err(error) = directory.log_dir.close(broker_epoch) {
+                tracing::warn!(path = %directory.path().display(), %error, "a log directory could not be closed cleanly");
+            }
+        }
+    }
+
+    /// Notes that all partitions are open.
+    pub fn recovered(&self) {
+        for directory in self.list.iter().filter(|directory| !directory.is_offline()) {
+            directory.log_dir.recovered();
+        }
+    }
+
+    /// Writes the checkpoint files; the directories where that failed.
+    fn write_checkpoints(&self) -> Vec<(DirectoryId, DirectoryFailed)> {
+        let online = self.list.iter().filter(|directory| !directory.is_offline());
+        let write = |directory: &Directory| {
+            directory.log_dir.checkpoints().write().err().map(|error| (directory.id(), error))
+        };
+        online.filter_map(write).collect()
+    }
+}
+
+/// Removes files of partitions that count no more, of which some logs are still to be dropped.
+pub async fn discard(
+    core: &Core,
+    directory: DirectoryId,
+    partitions: Vec<(TopicPartition, Option<Log>)>,
+) {
+    let shared = Arc::clone(&core.shared);
+    let mark = move || {
+        // Their files are closed here, not on the core.
+        let names: Vec<_> = partitions.into_iter().map(|(name, _)| name).collect();
+        shared.directories.mark_deleted(directory, &names)
+    };
+    match core.shared.pool.call(mark).await {
+        Ok(Ok(marked)) => {
+            let shared = Arc::clone(&core.shared);
+            core.shared.pool.spawn_long(move || {
+                shared.directories.remove(directory, &marked, || shared.is_stopping());
+            });
+        }
+        // Where they still stand under their names, no new topic may open them.
+        Ok(Err(failure)) => core.shared.directory_failed(directory, &failure),
+        Err(stopped) => {
+            tracing::debug!(%directory, %stopped, "the next start removes what is left");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use controller::bootstrap::{BootstrapConfig, prepare};
+    use storage::disk::sim::SimDisk;
+
+    use super::*;
+    use kelda_config::BrokerConfig;
+    use kelda_config::bootstrap::bootstrap_config;
+
+    #[test]
+    fn a_partition_that_was_moved_by_hand_is_opened_where_it_is() {
+        let disk = SimDisk::new(1);
+        let config = BootstrapConfig {
+            log_dirs: ["/d1", "/d2"].map(PathBuf::from).to_vec(),
+            ..bootstrap_config(&BrokerConfig::default())
+        };
+        let identity = prepare(&config, &disk).expect("formatted");
+        let [first, second] = [0, 1].map(|at| identity.directories[at].1);
+        let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+        let directories = Directories::open(&fs, &identity).expect("opened");
+        let request = OpenLog {
+            topic: "t".into(),
+            topic_id: TopicId(Uuid::from_u128(7)),
+            index: PartitionIndex(0),
+            assigned: Some(first),
+            config: LogConfig::default(),
+            now: Timestamp(0),
+        };
+        let open = || directories.open_partition(&request).expect("a log").0;
+        assert_eq!(open(), first);
+        disk.rename(Path::new("/d1/t-0"), Path::new("/d2/t-0")).expect("moved");
+        assert_eq!(open(), second);
+    }
+}

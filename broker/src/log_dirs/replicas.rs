@@ -1,0 +1,284 @@
+//! Ownership and repair of partition directories: which topic id a directory name stands for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
+use controller::MetadataImage;
+use controller::image::PartitionImage;
+use controller::image::topics::is_directory;
+use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
+use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId, TopicPartition};
+use storage::dirs::FoundPartition;
+use storage::disk::FileSystem;
+use storage::format::names::{LOG_SUFFIX, PartitionDirKind};
+use storage::log::{Damage, DirectoryFailed};
+use uuid::Uuid;
+
+use super::{Directories, Directory};
+
+impl Directory {
+    /// Leaves these partitions, and any that are marked deleted, to the next [`Self::sweep`].
+    pub(super) fn delete_later(&self, names: &[TopicPartition]) {
+        if !names.is_empty() {
+            self.undeleted.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(names);
+        }
+        self.needs_sweep.store(true, Ordering::Relaxed);
+    }
+
+    /// Leaves the removal of a directory with a unique name to the next [`Self::sweep`].
+    pub(super) fn remove_later(&self, path: PathBuf) {
+        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).push(path);
+        self.delete_later(&[]);
+    }
+
+    /// Renames the directories of deferred deletions, so that other partitions can take the names.
+    pub(super) fn finish_deletions(&self) -> Result<(), DirectoryFailed> {
+        let mut undeleted = self.undeleted.lock().unwrap_or_else(PoisonError::into_inner);
+        if !undeleted.is_empty() {
+            self.log_dir.mark_deleted(&undeleted, Uuid::new_v4)?;
+            undeleted.clear();
+        }
+        Ok(())
+    }
+
+    /// Retries every deletion that failed.
+    pub(super) fn sweep(&self) -> Result<(), DirectoryFailed> {
+        self.finish_deletions()?;
+        let next = || self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        while let Some(path) = next() {
+            self.log_dir.remove(&path).inspect_err(|_| self.remove_later(path))?;
+        }
+        let found = self.log_dir.partitions()?;
+        let mut deleted = found.iter().filter(|it| it.kind == PartitionDirKind::Deleted);
+        deleted.try_for_each(|it| self.log_dir.remove(&it.path))
+    }
+}
+
+fn has_no_records(fs: &dyn FileSystem, found: &FoundPartition) -> bool {
+    let Ok(entries) = fs.list(&found.path) else { return false };
+    let segments: Vec<_> = entries.iter().filter(|entry| entry.name.contains(LOG_SUFFIX)).collect();
+    segments.is_empty() || matches!(segments[..], [only] if only.size == 0)
+}
+
+impl Directories {
+    /// Matches the partitions on disk with current metadata, before any log is opened.
+    pub(crate) fn reconcile(&mut self, fs: &dyn FileSystem, image: &MetadataImage, node: BrokerId) {
+        self.reconciled_offset = image.offset().0;
+        // An unknown topic id alone is no proof of deletion: the metadata may be incomplete.
+        let deleted: BTreeSet<TopicId> = image.topics().deleted().collect();
+        self.delete_found(|found| match found.topic_id {
+            Some(id) => {
+                let partition = image.topics().partition(id, found.partition.partition);
+                deleted.contains(&id) || partition.is_some_and(|it| !it.replicas.contains(&node))
+            }
+            // A partition gets its topic id with its first record.
+            None => !is_known(image, node, found) && has_no_records(fs, found),
+        });
+        self.set_strays_aside(|found| is_known(image, node, found));
+        self.keep_only_copies_with_records(fs);
+        self.set_copies_aside(|found| directory_of(image, node, found));
+        self.tell_missing(assigned(image, node));
+        let current = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current);
+        self.holders = current
+            .filter_map(|(id, it)| {
+                let topic = image.topics().by_name(&it.partition.topic)?.id();
+                Some(((topic, it.partition.partition), *id))
+            })
+            .collect();
+        self.prune_checkpoints(|name| {
+            let topic = image.topics().by_name(&name.topic);
+            let partition = topic.and_then(|topic| topic.partition(name.partition));
+            partition.is_some_and(|it| it.replicas.contains(&node))
+        });
+    }
+
+    /// Forgets partitions that an operator, Kafka or an earlier release moved or deleted. Their
+    /// entries would make the next replica of the same name look damaged.
+    fn prune_checkpoints(&self, is_replica: impl Fn(&TopicPartition) -> bool) {
+        let mut holders: BTreeMap<&TopicPartition, Vec<DirectoryId>> = BTreeMap::new();
+        for (id, found) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current)
+        {
+            holders.entry(&found.partition).or_default().push(*id);
+        }
+        for directory in self.all().filter(|directory| !directory.is_offline()) {
+            let pruned = directory.log_dir.checkpoints().prune(|name| match holders.get(name) {
+                Some(holders) => !holders.contains(&directory.id()),
+                // The entry of a replica that is in no directory is the evidence of its loss.
+                None => !is_replica(name),
+            });
+            if let Err(error) = pruned {
+                tracing::warn!(%error, "stale checkpoint entries stay until the next checkpoint");
+            }
+        }
+    }
+
+    /// Of two copies of a partition, the metadata names the one to keep. An empty copy, such as a
+    /// repair leaves at the old place of a moved partition, must not displace one with records.
+    fn keep_only_copies_with_records(&mut self, fs: &dyn FileSystem) {
+        let mut copies: BTreeMap<&TopicPartition, Vec<&FoundPartition>> = BTreeMap::new();
+        for (_, found) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current) {
+            copies.entry(&found.partition).or_default().push(found);
+        }
+        // A repair covers lost offsets with one batch that has only a header.
+        let is_placeholder = |found: &FoundPartition| {
+            fs.list(&found.path).is_ok_and(|entries| {
+                let segments = entries.iter().filter(|entry| entry.name.ends_with(LOG_SUFFIX));
+                segments.map(|entry| entry.size).sum::<u64>() == BATCH_OVERHEAD_BYTES as u64
+            })
+        };
+        let contested = copies.into_values().filter(|all| {
+            all.len() > 1 && all.iter().any(|it| !is_placeholder(it) && !has_no_records(fs, it))
+        });
+        let empty: BTreeSet<_> =
+            contested.flatten().filter(|it| is_placeholder(it)).map(|it| it.path.clone()).collect();
+        self.delete_found(|found| empty.contains(&found.path));
+        for directory in self.all().filter(|_| !empty.is_empty()) {
+            if let Err(error) = directory.finish_deletions() {
+                directory.log_dir.fail(&error);
+            }
+        }
+    }
+
+    /// The directory in which the broker found a partition when it started.
+    pub(crate) fn found_in(&self, topic: TopicId, index: PartitionIndex) -> Option<DirectoryId> {
+        self.holders.get(&(topic, index)).copied()
+    }
+
+    /// The metadata offset of [`Self::reconcile`]. Older metadata must not touch any directory.
+    pub(crate) fn reconciled_offset(&self) -> i64 {
+        self.reconciled_offset
+    }
+
+    fn delete_found(&mut self, is_obsolete: impl Fn(&FoundPartition) -> bool) {
+        let obsolete = self.found.extract_if(.., |(_, found)| {
+            found.kind == PartitionDirKind::Current && is_obsolete(found)
+        });
+        let mut names: BTreeMap<DirectoryId, Vec<TopicPartition>> = BTreeMap::new();
+        obsolete.for_each(|(id, found)| names.entry(id).or_default().push(found.partition));
+        for directory in &self.list {
+            let Some(names) = names.remove(&directory.id()) else { continue };
+            tracing::info!(
+                path = %directory.path().display(), count = names.len(), first = %names[0],
+                "deleting replicas that were removed while the broker was down"
+            );
+            directory.delete_later(&names);
+        }
+    }
+
+    /// The directory that held a partition when the broker started, even if its files were gone.
+    pub(crate) fn known_holder(
+        &self,
+        name: &TopicPartition,
+        topic: TopicId,
+    ) -> Option<DirectoryId> {
+        let checkpointed = self.all().find(|it| it.log_dir.checkpoints().get(name).is_some());
+        checkpointed.map(Directory::id).or_else(|| self.found_in(topic, name.partition))
+    }
+
+    /// Whether writes that the previous process did not flush are still readable.
+    pub(crate) fn kept_unflushed_writes(&self) -> bool {
+        let mut all = self.all().map(|directory| &directory.log_dir);
+        all.all(|it| it.previous_broker_epoch().is_some() || it.kept_page_cache())
+    }
+
+    pub(crate) fn mark_damaged(
+        &self,
+        id: DirectoryId,
+        name: &TopicPartition,
+        damage: &Damage,
+    ) -> Result<(), DirectoryFailed> {
+        self.get(id).map_or(Ok(()), |directory| directory.log_dir.mark_damaged(name, damage))
+    }
+
+    /// Sets the damaged part of a log aside, so that the leader can replace it.
+    pub(crate) fn repair(
+        &self,
+        id: DirectoryId,
+        name: &TopicPartition,
+        topic: TopicId,
+    ) -> Result<(), DirectoryFailed> {
+        let Some(Directory { log_dir, .. }) = self.get(id) else { return Ok(()) };
+        if let Some(failure) = log_dir.failure() {
+            return Err(failure.clone());
+        }
+        let set_aside = log_dir.repair_for_replication(name, topic, Uuid::new_v4())?;
+        let set_aside = set_aside.as_ref().map(|path| tracing::field::display(path.display()));
+        tracing::warn!(partition = %name, set_aside, "truncated a damaged log: replicating from the leader");
+        Ok(())
+    }
+
+    pub(crate) fn set_aside_count(&self) -> u64 {
+        self.all().map(|directory| directory.log_dir.set_aside_count()).sum()
+    }
+}
+
+/// Whether a partition that was found in a log directory belongs there.
+#[must_use]
+pub fn is_known(image: &MetadataImage, node: BrokerId, found: &FoundPartition) -> bool {
+    let topic = image.topics().by_name(&found.partition.topic);
+    topic.filter(|topic| found.topic_id.is_none_or(|id| id == topic.id())).is_some_and(|topic| {
+        let partition = topic.partition(found.partition.partition);
+        partition.is_some_and(|partition| partition.replicas.contains(&node))
+    })
+}
+
+/// The directory of a partition that was found, as the metadata knows it.
+#[must_use]
+pub fn directory_of(
+    image: &MetadataImage,
+    node: BrokerId,
+    found: &FoundPartition,
+) -> Option<DirectoryId> {
+    let topic = image.topics().by_name(&found.partition.topic)?;
+    let directory = topic.partition(found.partition.partition)?.directory(node);
+    directory.filter(|id| is_directory(*id))
+}
+
+/// The directory of each partition that only this node has whole.
+pub fn assigned(image: &MetadataImage, node: BrokerId) -> impl Iterator<Item = DirectoryId> {
+    let partitions = image.topics().iter().flat_map(|topic| topic.partitions());
+    let is_only_here = move |partition: &PartitionImage| partition.isr.iter().all(|id| *id == node);
+    let partitions = partitions.filter(move |(_, partition)| is_only_here(partition));
+    partitions.filter_map(move |(_, partition)| partition.directory(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use controller::bootstrap::{BootstrapConfig, prepare};
+    use protocol_compat::ids::{PartitionIndex, Timestamp};
+    use storage::disk::OpenMode;
+    use storage::disk::sim::SimDisk;
+    use storage::log::LogConfig;
+
+    use super::*;
+    use kelda_config::BrokerConfig;
+    use kelda_config::bootstrap::bootstrap_config;
+
+    #[test]
+    fn checkpoints_forget_moved_and_deleted_partitions_but_not_lost_ones() {
+        let disk = SimDisk::new(1);
+        let log_dirs = vec!["/d1".into(), "/d2".into()];
+        let config = BootstrapConfig { log_dirs, ..bootstrap_config(&BrokerConfig::default()) };
+        let identity = prepare(&config, &disk).expect("formatted");
+        let entries = "0\n4\ndeleted 0 9\nemptied 0 9\nlost 0 9\nmoved 0 9\n";
+        let file = disk.open("/d1/recovery-point-offset-checkpoint".as_ref(), OpenMode::Create);
+        file.and_then(|file| file.write_all_at(&[entries.into()], 0)).expect("written");
+        for dir in ["/d1/emptied-0", "/d2/moved-0"] {
+            disk.create_dir_all(dir.as_ref()).expect("created");
+        }
+        let open = |fs: Arc<dyn FileSystem>| Directories::open(&fs, &identity).expect("opened");
+        open(Arc::new(disk.clone())).prune_checkpoints(|name| &*name.topic != "deleted");
+
+        let directories = open(Arc::new(disk.kill()));
+        let opens = ["deleted", "moved", "emptied", "lost"].map(|topic| {
+            let name = TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
+            let (dir, id) = (&directories.list[0].log_dir, Uuid::from_u128(7));
+            dir.open_log(&name, TopicId(id), LogConfig::default(), id, Timestamp(0)).is_ok()
+        });
+        assert_eq!(opens, [true, true, false, false]);
+    }
+}

@@ -1,0 +1,113 @@
+//! The space that is left in a log directory. Below a mark (`kelda.low.space.bytes`) producers are refused with an error after
+//! which they try again, while everything else goes on: a disk that is really full would take its directory offline.
+
+#[doc(hidden)]
+pub use crate::runtime::disks::{DiskSpace, disk_space};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+/// The mark where none is set: this, or a twentieth of a small disk.
+const MARK_MAX: u64 = 1 << 30;
+
+/// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
+#[derive(Debug)]
+pub struct Space {
+    /// Bytes that may be appended before the mark is reached, by the last look at the disk and what was taken since.
+    left: AtomicI64,
+    usable: AtomicU64,
+    /// The largest append that was refused since the last look; smaller ones may still fit.
+    refused: AtomicI64,
+    is_low: AtomicBool,
+}
+
+impl Default for Space {
+    /// As much as one likes, until the first look.
+    fn default() -> Self {
+        Self {
+            left: AtomicI64::new(i64::MAX),
+            usable: AtomicU64::new(u64::MAX),
+            refused: AtomicI64::new(0),
+            is_low: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Space {
+    /// Takes room for an append; false when the mark would be passed.
+    #[must_use]
+    pub fn take(&self, bytes: usize) -> bool {
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        if self.left.load(Ordering::Relaxed) < bytes {
+            self.refused.fetch_max(bytes, Ordering::Relaxed);
+            return false;
+        }
+        self.left.fetch_sub(bytes, Ordering::Relaxed);
+        true
+    }
+
+    /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
+    pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
+        let mark = mark.unwrap_or_else(|| MARK_MAX.min(space.total / 20));
+        let left = i128::from(space.usable) - i128::from(mark);
+        let left = i64::try_from(left).unwrap_or(i64::MAX);
+        // Without a mark, the disk itself decides.
+        self.left.store(if mark == 0 { i64::MAX } else { left }, Ordering::Relaxed);
+        self.usable.store(space.usable, Ordering::Relaxed);
+        let refused = self.refused.swap(0, Ordering::Relaxed);
+        let is_low = mark > 0 && left < refused.max(1);
+        (self.is_low.swap(is_low, Ordering::Relaxed) != is_low).then_some(is_low)
+    }
+
+    /// Bytes that the file system had free at the last look.
+    #[must_use]
+    pub fn usable_bytes(&self) -> u64 {
+        self.usable.load(Ordering::Relaxed)
+    }
+
+    /// Whether producers are refused.
+    #[must_use]
+    pub fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn disk(total: u64, usable: u64) -> DiskSpace {
+        DiskSpace { total, usable }
+    }
+
+    #[test]
+    fn appends_stop_at_the_mark_and_go_on_when_there_is_room() {
+        let space = Space::default();
+        assert!(space.take(1 << 40), "nobody has looked yet");
+        assert_eq!(space.refresh(disk(100 * GIB, 10_100), Some(10_000)), None);
+        assert!(space.take(60));
+        assert!(!space.take(60), "40 are left");
+        assert!(space.take(40));
+        assert!(!space.take(1));
+        assert_eq!(space.refresh(disk(100 * GIB, 10_050), Some(10_000)), Some(true), "refused");
+        assert!(space.take(50), "a small one fits");
+        assert_eq!(space.refresh(disk(100 * GIB, 20_000), Some(10_000)), Some(false));
+        assert_eq!(space.refresh(disk(100 * GIB, 9_999), Some(10_000)), Some(true));
+        assert_eq!(space.refresh(disk(100 * GIB, 9_000), Some(10_000)), None);
+        assert!(space.is_low() && !space.take(1));
+        assert_eq!(space.refresh(disk(100 * GIB, 20_000), Some(10_000)), Some(false));
+        assert!(!space.is_low() && space.take(10_000));
+    }
+
+    #[test]
+    fn the_mark_follows_the_disk_where_none_is_set() {
+        let space = Space::default();
+        assert_eq!(space.refresh(disk(100 * GIB, GIB), None), Some(true));
+        assert_eq!(space.refresh(disk(100 * GIB, GIB + 1), None), Some(false));
+        // A twentieth of a gibibyte is 51 MiB.
+        assert_eq!(space.refresh(disk(GIB, GIB / 20), None), Some(true));
+        assert_eq!(space.refresh(disk(GIB, GIB / 10), None), Some(false));
+        assert_eq!(space.refresh(disk(GIB, 0), Some(0)), None, "0 is no mark");
+        assert!(space.take(1));
+    }
+}

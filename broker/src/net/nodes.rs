@@ -1,0 +1,47 @@
+//! What brokers ask of each other beside records: a link of each core to each of the others for each kind of question, made when it is first
+//! wanted. One that takes long, as a marker that waits for followers, holds up no other kind.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::protocol::{Decodable, Encodable};
+use protocol_compat::ids::BrokerId;
+
+use super::addresses;
+use crate::core::Core;
+use crate::net::link::Link;
+
+/// How long a broker may be silent while it is asked something.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The links of a core.
+#[derive(Debug, Default)]
+pub struct Nodes(RefCell<HashMap<(BrokerId, i16), Link>>);
+
+fn link(core: &Core, to: BrokerId, key: i16) -> Link {
+    let new = || {
+        // The cores end before what they share.
+        let shared = Arc::downgrade(&core.shared);
+        let address = move || {
+            let shared = shared.upgrade()?;
+            let image = shared.controller.image();
+            let address = addresses::between_brokers(&shared.config, image.broker(to)?)?;
+            Some(format!("{}:{}", address.host, address.port))
+        };
+        Link::start(Box::new(address), PATIENCE)
+    };
+    core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
+}
+
+/// Asks another broker; `api` is key and version. `None` where no answer comes.
+pub async fn ask<Q: Encodable, R: Decodable>(
+    core: &Rc<Core>,
+    to: BrokerId,
+    api: (i16, i16),
+    request: &Q,
+) -> Option<R> {
+    link(core, to, api.0).ask(api, request).await
+}

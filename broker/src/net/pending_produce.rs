@@ -1,0 +1,205 @@
+//! The deferred response to a Produce request.
+
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::{BatchError, RecordError};
+use protocol_compat::hot::produce::{ProducePartitionResponse, ProduceResponse, encode_response};
+use storage::log::{AppendError, Appended};
+
+use super::connection::Connection;
+use super::context::PRODUCE;
+use super::leaders::name_leaders;
+use super::replies::PlaceId;
+use crate::core::Core;
+use crate::quota::{self, ClientLimits};
+use crate::replica::Acks;
+use crate::runtime::clock::monotonic;
+
+/// What a client needs to take an answer in.
+const SENT_WITHIN: Duration = Duration::from_millis(2);
+
+/// The last version whose producers do not know `KAFKA_STORAGE_ERROR`, and would give up (KIP-112).
+const NO_STORAGE_ERROR: i16 = 3;
+
+/// Why a partition's records were not taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProduceError {
+    /// The code of the partition.
+    pub code: ErrorCode,
+    /// What is wrong, in words.
+    pub message: Option<Cow<'static, str>>,
+    /// The records that are to blame.
+    pub record_errors: Vec<RecordError>,
+}
+
+impl From<ErrorCode> for ProduceError {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None, record_errors: Vec::new() }
+    }
+}
+
+impl From<BatchError> for ProduceError {
+    fn from(error: BatchError) -> Self {
+        Self {
+            code: error.code,
+            message: Some(Cow::Owned(error.message)),
+            record_errors: error.record_errors,
+        }
+    }
+}
+
+impl ProduceError {
+    /// The answer to a refused append.
+    #[must_use]
+    pub fn from_append(error: &AppendError) -> Self {
+        Self {
+            code: error.code(),
+            message: Some(Cow::Owned(error.to_string())),
+            record_errors: Vec::new(),
+        }
+    }
+
+    pub(crate) fn text(code: ErrorCode, message: &'static str) -> Self {
+        Self { code, message: Some(Cow::Borrowed(message)), record_errors: Vec::new() }
+    }
+}
+
+/// A Produce request whose partitions have not all told their outcome.
+#[derive(Debug)]
+pub struct PendingProduce {
+    pub(crate) connection: Rc<Connection>,
+    pub(crate) place: PlaceId,
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
+    pub(crate) acks: Acks,
+    pub(crate) began: Instant,
+    /// How long after the request before it this one came, while this broker hands over.
+    pub(crate) pace: Duration,
+    /// When the rest is answered with REQUEST_TIMED_OUT.
+    pub deadline: Instant,
+    /// Parts that have not told their outcome: they hold the records, also of a request that was answered.
+    pub(crate) remaining: Cell<u32>,
+    pub(crate) is_answered: Cell<bool>,
+    pub(crate) size_bytes: usize,
+    pub(crate) held_bytes: usize,
+    pub(crate) response: RefCell<ProduceResponse>,
+}
+
+impl PendingProduce {
+    pub(crate) fn set(
+        self: &Rc<Self>,
+        core: &Rc<Core>,
+        at: u32,
+        result: Result<Appended, ProduceError>,
+    ) {
+        if !self.is_answered.get()
+            && let Some(partition) = self.response.borrow_mut().partitions.get_mut(at as usize)
+        {
+            fill(partition, result);
+        }
+        self.part_ended(core);
+    }
+
+    pub(crate) fn part_ended(self: &Rc<Self>, core: &Rc<Core>) {
+        let remaining = self.remaining.get() - 1;
+        self.remaining.set(remaining);
+        if remaining == 0 {
+            core.in_flight.remove(self.held_bytes);
+            self.answer(core);
+        }
+    }
+
+    /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
+    pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
+        self.answer(core);
+    }
+
+    fn count(&self, core: &Core, response: &ProduceResponse) {
+        let (counters, now) = (&core.counters, core.now());
+        let total = now.saturating_duration_since(self.began);
+        // Appending takes no time that the core's clock could tell: all of it is waiting.
+        counters.answered(PRODUCE, self.version, now, Duration::ZERO, total);
+        let codes = response.partitions.iter().map(|part| part.error_code);
+        counters.told_each(PRODUCE, now, codes);
+    }
+
+    fn answer(self: &Rc<Self>, core: &Rc<Core>) {
+        if self.is_answered.replace(true) {
+            return;
+        }
+        let mut response = self.response.borrow_mut();
+        self.count(core, &response);
+        if self.acks == Acks::None {
+            let failed = response.partitions.iter().find(|p| p.error_code != ErrorCode::None);
+            if let Some(partition) = failed {
+                // There is no answer that could tell: the producer sees the connection end and asks for metadata.
+                tracing::info!(
+                    peer = %self.connection.peer.address, code = partition.error_code.name(),
+                    "a request with acks=0 failed: closing the connection"
+                );
+                self.connection.close();
+            }
+            return;
+        }
+        if self.version <= NO_STORAGE_ERROR {
+            for partition in &mut response.partitions {
+                partition.error_code = without_storage_error(partition.error_code);
+            }
+        }
+        // One that has more to send by now would send it here, and go on with the new leader a second later.
+        let is_told = core.handover.is_on()
+            && self.connection.waits_for_one()
+            && self.began.elapsed() + SENT_WITHIN < self.pace;
+        if core.handover.is_on() {
+            self.connection.answered();
+        }
+        name_leaders(core, &self.connection.peer, self.version, is_told, &mut response);
+        self.connection.complete(core, self.place, |out| {
+            let result =
+                encode_response(self.version, self.correlation_id, &response, out.buffer());
+            if let Err(error) = result {
+                tracing::error!(%error, "a Produce answer cannot be encoded");
+                self.connection.close();
+            }
+        });
+    }
+}
+
+impl PendingProduce {
+    /// Tells the client to wait where it went over a limit, and sees to it that it does.
+    pub(crate) fn throttle(&self, limits: &ClientLimits) {
+        let now = monotonic();
+        let mut wait = limits.produced(now, self.size_bytes);
+        if self.acks != Acks::None {
+            wait = wait.max(limits.worked(now));
+        }
+        self.response.borrow_mut().throttle_time_ms = quota::millis(wait);
+        self.connection.mute(now, wait);
+    }
+}
+
+/// What makes a client from before KIP-112 ask for metadata and try again.
+#[must_use]
+pub fn without_storage_error(code: ErrorCode) -> ErrorCode {
+    if code == ErrorCode::KafkaStorageError { ErrorCode::NotLeaderOrFollower } else { code }
+}
+
+fn fill(partition: &mut ProducePartitionResponse, result: Result<Appended, ProduceError>) {
+    match result {
+        Ok(appended) => {
+            partition.error_code = ErrorCode::None;
+            partition.base_offset = appended.base_offset.0;
+            partition.log_append_time_ms = appended.log_append_time.map_or(-1, |time| time.0);
+            partition.log_start_offset = appended.log_start_offset.0;
+        }
+        Err(error) => {
+            partition.error_code = error.code;
+            partition.error_message = error.message;
+            partition.record_errors = error.record_errors;
+        }
+    }
+}

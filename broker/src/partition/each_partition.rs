@@ -1,0 +1,78 @@
+//! Runs something on each of a request's partitions, on the core that owns it.
+
+use std::pin::Pin;
+use std::rc::Rc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
+
+use super::outcome::place_error;
+use super::{Partition, Place};
+use crate::core::Core;
+
+/// What runs on the owner.
+pub type OnPartition<A, R> =
+    fn(Rc<Core>, Rc<Partition>, A) -> Pin<Box<dyn Future<Output = Result<R, ErrorCode>>>>;
+
+/// Runs `run` on one partition, wherever it lives.
+///
+/// # Errors
+/// What `run` gives, or why the partition is not led here.
+pub async fn on_partition<A: Send + 'static, R: Send + 'static>(
+    core: &Rc<Core>,
+    topic: &str,
+    index: PartitionIndex,
+    argument: A,
+    run: OnPartition<A, R>,
+) -> Result<R, ErrorCode> {
+    on_partition_in(core, topic, (index, None), argument, run).await
+}
+
+/// As [`on_partition`], for a client that believes in a leader epoch. `run` checks it where the partition is led.
+///
+/// # Errors
+/// As [`on_partition`].
+pub async fn on_partition_in<A: Send + 'static, R: Send + 'static>(
+    core: &Rc<Core>,
+    topic: &str,
+    (index, believed): (PartitionIndex, Option<LeaderEpoch>),
+    argument: A,
+    run: OnPartition<A, R>,
+) -> Result<R, ErrorCode> {
+    let topic = core.partitions.topic_by_name(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    match topic.place(index) {
+        Place::Online(partition) => run(Rc::clone(core), partition, argument).await,
+        Place::Remote(owner) => {
+            let id = topic.id;
+            let result = core
+                .on_core_async(owner, move |core| async move {
+                    let topic = core
+                        .partitions
+                        .topic_by_id(id)
+                        .ok_or(ErrorCode::UnknownTopicOrPartition)?;
+                    match topic.place(index) {
+                        Place::Online(partition) => run(core, partition, argument).await,
+                        place => Err(refusal(&place, believed)),
+                    }
+                })
+                .await;
+            result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
+        }
+        place => Err(refusal(&place, believed)),
+    }
+}
+
+/// Checks the epoch that a client believes in (KIP-320).
+///
+/// # Errors
+/// FENCED_LEADER_EPOCH for an older one, UNKNOWN_LEADER_EPOCH for one that we have not heard of.
+pub fn check_epoch(partition: &Partition, believed: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
+    partition.replica.borrow().check_epoch(believed)
+}
+
+/// Why a partition is not served here. A follower that knows another epoch than the client says so first: the client has older
+/// metadata, or newer.
+pub fn refusal(place: &Place, believed: Option<LeaderEpoch>) -> ErrorCode {
+    let checked = place.here().map_or(Ok(()), |partition| check_epoch(partition, believed));
+    checked.err().unwrap_or_else(|| place_error(place))
+}

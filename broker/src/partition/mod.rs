@@ -1,0 +1,743 @@
+//! The partitions of one core: where each topic's partitions are, and the shell around the logs that live here.
+//!
+//! The shell carries out what a [`Log`](storage::log::Log) asks for: writes and syncs through the core's disk engine, jobs on
+//! the pool. Rules are in [`crate::replica`].
+
+pub mod append_queue;
+pub mod each_partition;
+pub mod moves;
+pub(crate) mod offline;
+pub(crate) mod outcome;
+pub mod place;
+pub(crate) mod read_error;
+pub(crate) mod scrubber;
+pub mod topic;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, HashMap};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kelda_coordinator::group::lost::Removed;
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::message_set::upgrade;
+use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, finish};
+use protocol_compat::batch::{BatchError, BatchHeader};
+use protocol_compat::hot::TopicRef;
+use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
+use storage::checkpointer::LogPositions;
+use storage::disk::{Completion, Done, Op, Ticket};
+use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Durability, LogIo, LogJobDone};
+
+use self::append_queue::{AppendQueue, Turn};
+use self::moves::Move;
+use self::outcome::{AppendTarget, refuse, refuse_records};
+use crate::core::Core;
+use crate::health::stall::Activity;
+use crate::health::watchdog::DiskActivity;
+use crate::log_dirs::space::Space;
+use crate::net::pending_produce::ProduceError;
+use crate::replica::isr::Isr;
+use crate::replica::{Acks, Released, Replica};
+use crate::runtime::clock::monotonic;
+use crate::runtime::stats::counters::{Flow, TrafficView};
+
+pub use self::topic::{Place, Topic};
+
+/// Records on their way into a log.
+#[derive(Clone, Debug)]
+pub enum Incoming {
+    /// A batch, perhaps unfinished.
+    Batch(CheckedBatch),
+    /// Messages of the formats before batches, to be made one.
+    Messages {
+        /// As they were sent.
+        records: Bytes,
+        /// What is asked of them.
+        rules: ProduceRules,
+    },
+}
+
+impl Incoming {
+    /// Bytes as they were sent.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Batch(batch) => batch.bytes.len(),
+            Self::Messages { records, .. } => records.len(),
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        matches!(self, Self::Batch(batch) if batch.unfinished.is_none())
+    }
+
+    /// The batch to append, if there is anything. Costs CPU: for the pool.
+    fn finish(self) -> Result<Option<CheckedBatch>, BatchError> {
+        match self {
+            Self::Batch(batch) => finish(batch).map(Some),
+            Self::Messages { records, rules } => upgrade(&records, &rules),
+        }
+    }
+}
+
+/// The answer to messages of which none was whole: no error, as in Kafka.
+const NOTHING_APPENDED: Appended = Appended {
+    base_offset: Offset(-1),
+    last_offset: Offset(-1),
+    log_append_time: None,
+    log_start_offset: Offset(-1),
+};
+
+/// An append that waits for its batch to be finished, or for those before it.
+#[derive(Debug)]
+struct QueuedAppend {
+    incoming: Incoming,
+    acks: Acks,
+    target: AppendTarget,
+}
+
+/// A partition whose log is open on this core.
+#[derive(Debug)]
+pub struct Partition {
+    /// Its topic.
+    pub topic: Rc<Topic>,
+    /// Its index.
+    pub index: PartitionIndex,
+    /// The log directory that it is in.
+    pub directory: DirectoryId,
+    /// What is left in it.
+    pub space: Arc<Space>,
+    /// In-sync replicas, as the metadata image has them.
+    pub isr_count: Cell<usize>,
+    /// All its replicas, as the metadata image has them.
+    pub replica_count: Cell<usize>,
+    /// The machine.
+    pub replica: RefCell<Replica<(AppendTarget, Appended)>>,
+    slot: u32,
+    queue: RefCell<AppendQueue<QueuedAppend>>,
+    /// Where it is moving to.
+    pub moving: RefCell<Option<Rc<Move>>>,
+    dirty: Cell<bool>,
+    /// Since when it leads; before that, since when its log is open.
+    pub leads_since: Cell<Instant>,
+    /// What was before this offset is removed, and groups have heard of it.
+    told_start: Cell<Offset>,
+    /// The positions that the next checkpoint files will have.
+    pub noted: Cell<Option<LogPositions>>,
+    /// Operations and jobs of its log that have not ended.
+    in_flight: Cell<usize>,
+    /// Told whenever the log has moved a step, or its directory failed.
+    stepped: tokio::sync::Notify,
+    activity: OnceCell<Arc<DiskActivity>>,
+    /// Whether the high watermark waits for the sync in flight.
+    is_sync_awaited: Cell<bool>,
+    /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
+    pub(crate) is_confirmed: Cell<bool>,
+    /// The follower stays out of the ISR until it has accepted another Fetch response.
+    pub(crate) is_withdrawn: Cell<bool>,
+}
+
+/// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+
+impl Partition {
+    /// `min.insync.replicas`, but no more than there are replicas.
+    #[must_use]
+    pub fn min_isr(&self) -> usize {
+        self.topic.config().min_insync_replicas.min(self.replica_count.get())
+    }
+
+    /// Whether producers wait for records that they have sent it.
+    pub fn is_waited_for(&self) -> bool {
+        !self.queue.borrow().is_empty() || self.replica.borrow().is_waited_for()
+    }
+
+    /// Records that were removed since the last call.
+    pub fn removed(&self) -> Option<Removed> {
+        let start = self.replica.borrow().log().log_start_offset();
+        let from = self.told_start.replace(start);
+        (from < start).then(|| self.removal(from, start, false))
+    }
+
+    /// All records that are left: they go with their topic.
+    pub fn all_removed(&self) -> Removed {
+        let replica = self.replica.borrow();
+        self.removal(self.told_start.get(), replica.log().high_watermark(), true)
+    }
+
+    fn removal(&self, from: Offset, end: Offset, topic_deleted: bool) -> Removed {
+        Removed {
+            topic: Arc::clone(&self.topic.name),
+            topic_id: self.topic.id,
+            partition: self.index,
+            from,
+            end,
+            topic_deleted,
+        }
+    }
+
+    /// Waits until all that it has counts, and gives whether it may be asked for more: it may be closed, or its directory fail.
+    pub async fn settled(&self) -> bool {
+        loop {
+            let stepped = self.stepped.notified();
+            {
+                let replica = self.replica.borrow();
+                if replica.is_offline() || replica.is_settled() {
+                    return !replica.is_offline();
+                }
+            }
+            stepped.await;
+        }
+    }
+
+    fn knows_high_watermark(&self) -> Option<Result<(), ErrorCode>> {
+        let replica = self.replica.borrow();
+        if replica.is_offline() {
+            return Some(Err(ErrorCode::KafkaStorageError));
+        }
+        replica.knows_high_watermark().then_some(Ok(()))
+    }
+
+    /// Waits, but not long, until the leader knows its high watermark.
+    ///
+    /// # Errors
+    /// `OFFSET_NOT_AVAILABLE` where it still does not, or the directory failed.
+    pub async fn high_watermark_known(&self) -> Result<(), ErrorCode> {
+        if let Some(result) = self.knows_high_watermark() {
+            return result;
+        }
+        let known = async {
+            loop {
+                let stepped = self.stepped.notified();
+                if let Some(result) = self.knows_high_watermark() {
+                    return result;
+                }
+                stepped.await;
+            }
+        };
+        let deadline = self.leads_since.get() + KNOWN_WITHIN;
+        let result = tokio::time::timeout_at(deadline.into(), known).await;
+        result.unwrap_or(Err(ErrorCode::OffsetNotAvailable))
+    }
+
+    /// Waits for the end of the cleaning that goes on; how it ended, unless the partition went offline first.
+    pub async fn cleaned(&self) -> Option<CleaningOutcome> {
+        loop {
+            let stepped = self.stepped.notified();
+            {
+                let mut replica = self.replica.borrow_mut();
+                if replica.is_offline() {
+                    return None;
+                }
+                if !replica.log().is_cleaning() {
+                    return replica.log_mut().take_cleaning();
+                }
+            }
+            stepped.await;
+        }
+    }
+
+    fn activity(&self, core: &Core) -> &Arc<DiskActivity> {
+        self.activity.get_or_init(|| core.shared.progress.disk(core.id, self.directory))
+    }
+
+    fn sync_activity(&self, core: &Core) -> &Activity {
+        let disk = self.activity(core);
+        if self.is_sync_awaited.get() { &disk.syncs } else { &disk.jobs }
+    }
+
+    /// As Kafka prints it.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.topic.name, self.index)
+    }
+}
+
+/// All topics, and the partitions that live here.
+#[derive(Debug, Default)]
+pub struct Partitions {
+    by_name: RefCell<HashMap<Arc<str>, Rc<Topic>>>,
+    by_id: RefCell<HashMap<TopicId, Rc<Topic>>>,
+    /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
+    slots: RefCell<Vec<Option<Rc<Partition>>>>,
+    dirty: RefCell<Vec<Rc<Partition>>>,
+    /// Offline partitions that still have a slot.
+    failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
+}
+
+impl Partitions {
+    /// The topic of this name.
+    #[must_use]
+    pub fn topic_by_name(&self, name: &str) -> Option<Rc<Topic>> {
+        self.by_name.borrow().get(name).map(Rc::clone)
+    }
+
+    /// The topic with this id.
+    #[must_use]
+    pub fn topic_by_id(&self, id: TopicId) -> Option<Rc<Topic>> {
+        self.by_id.borrow().get(&id).map(Rc::clone)
+    }
+
+    /// The topic that a request means.
+    #[must_use]
+    pub fn topic(&self, meant: &TopicRef) -> Option<Rc<Topic>> {
+        match meant {
+            TopicRef::Name(name) => self.topic_by_name(name),
+            TopicRef::Id(id) => self.topic_by_id(*id),
+        }
+    }
+
+    /// Adds a topic.
+    pub fn add_topic(&self, topic: Rc<Topic>) {
+        self.by_name.borrow_mut().insert(Arc::clone(&topic.name), Rc::clone(&topic));
+        self.by_id.borrow_mut().insert(topic.id, topic);
+    }
+
+    /// Takes a topic away; its partitions are still to be closed.
+    pub fn remove_topic(&self, id: TopicId) -> Option<Rc<Topic>> {
+        let topic = self.by_id.borrow_mut().remove(&id)?;
+        let mut by_name = self.by_name.borrow_mut();
+        if by_name.get(&topic.name).is_some_and(|named| named.id == id) {
+            by_name.remove(&topic.name);
+        }
+        drop(by_name);
+        Some(topic)
+    }
+
+    /// What passed through each topic on this core, of those that anything did.
+    #[must_use]
+    pub fn traffic(&self) -> BTreeMap<Arc<str>, TrafficView> {
+        let topics = self.by_name.borrow();
+        let views = topics.values().map(|topic| (Arc::clone(&topic.name), topic.traffic.view()));
+        views.filter(|(_, view)| view.iter().any(|count| *count > 0)).collect()
+    }
+
+    /// Partitions of this core whose log directory failed, or could not be opened.
+    #[must_use]
+    pub fn offline_count(&self) -> usize {
+        let topics = self.by_name.borrow();
+        topics.values().map(|topic| topic.offline_count()).sum()
+    }
+
+    /// All partitions that live here.
+    #[must_use]
+    pub fn all(&self) -> Vec<Rc<Partition>> {
+        self.slots.borrow().iter().flatten().map(Rc::clone).collect()
+    }
+
+    /// Puts an open log in its place, as that of a follower.
+    pub fn put(
+        &self,
+        topic: &Rc<Topic>,
+        index: PartitionIndex,
+        (directory, space): (DirectoryId, Arc<Space>),
+        replica: Replica<(AppendTarget, Appended)>,
+    ) -> Rc<Partition> {
+        let mut slots = self.slots.borrow_mut();
+        let at = slots.iter().position(Option::is_none).unwrap_or(slots.len());
+        let log_start = replica.log().log_start_offset();
+        let partition = Rc::new(Partition {
+            topic: Rc::clone(topic),
+            index,
+            directory,
+            space,
+            isr_count: Cell::new(0),
+            replica_count: Cell::new(0),
+            replica: RefCell::new(replica),
+            slot: u32::try_from(at).expect("fewer partitions than u32 counts"),
+            queue: RefCell::default(),
+            moving: RefCell::default(),
+            dirty: Cell::new(false),
+            leads_since: Cell::new(monotonic()),
+            told_start: Cell::new(log_start),
+            noted: Cell::default(),
+            in_flight: Cell::new(0),
+            stepped: tokio::sync::Notify::new(),
+            activity: OnceCell::new(),
+            is_sync_awaited: Cell::new(false),
+            is_confirmed: Cell::new(false),
+            is_withdrawn: Cell::new(false),
+        });
+        if at == slots.len() {
+            slots.push(None);
+        }
+        slots[at] = Some(Rc::clone(&partition));
+        drop(slots);
+        topic.set_place(index, Place::Following(Rc::clone(&partition)));
+        partition
+    }
+
+    /// Notes that a partition's log may have work for the shell.
+    pub fn mark_dirty(&self, core: &Core, partition: &Rc<Partition>) {
+        if !partition.dirty.replace(true) {
+            self.dirty.borrow_mut().push(Rc::clone(partition));
+            core.turn.wake();
+        }
+    }
+
+    /// Starts the work of all dirty partitions; false when there was none.
+    pub fn start_all(&self, core: &Rc<Core>) -> bool {
+        let dirty = std::mem::take(&mut *self.dirty.borrow_mut());
+        let any = !dirty.is_empty();
+        for partition in dirty {
+            partition.dirty.set(false);
+            start_io(core, &partition);
+        }
+        any
+    }
+
+    /// Takes the end of a disk operation.
+    pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
+        let slot = usize::try_from(completion.ticket.0 >> 1).unwrap_or(usize::MAX);
+        let Some(partition) = self.slots.borrow().get(slot).cloned().flatten() else {
+            tracing::error!(ticket = completion.ticket.0, "a disk operation of no partition ended");
+            return;
+        };
+        partition.in_flight.update(|count| count - 1);
+        let is_sync = completion.ticket.0 & 1 == 1;
+        let result = completion.result.map(|done| {
+            debug_assert_eq!(matches!(done, Done::Synced), is_sync, "completions match tickets");
+        });
+        let outcome = {
+            let mut replica = partition.replica.borrow_mut();
+            if is_sync {
+                partition.sync_activity(core).complete();
+                replica.log_mut().sync_done(result)
+            } else {
+                partition.activity(core).writes.complete();
+                replica.log_mut().write_done(result)
+            }
+        };
+        self.after(core, &partition, outcome);
+    }
+
+    fn job_done(&self, core: &Rc<Core>, slot: u32, done: LogJobDone) {
+        let Some(partition) = self.slots.borrow().get(slot as usize).cloned().flatten() else {
+            return;
+        };
+        partition.in_flight.update(|count| count - 1);
+        let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
+        self.after(core, &partition, outcome);
+    }
+
+    fn after(
+        &self,
+        core: &Rc<Core>,
+        partition: &Rc<Partition>,
+        outcome: Result<(), DirectoryFailed>,
+    ) {
+        match outcome {
+            Ok(()) => {
+                progress(core, partition);
+                self.mark_dirty(core, partition);
+            }
+            Err(error) if partition.replica.borrow().is_offline() => {
+                core.shared.directory_failed(partition.directory, &error)
+            }
+            Err(error) => fail(core, partition, &error),
+        }
+        partition.stepped.notify_waiters();
+    }
+
+    /// Drops the log of an offline partition. Returns false while operations on it are in flight.
+    pub(crate) fn release_failed(&self, key: (TopicId, PartitionIndex)) -> bool {
+        let mut failed = self.failed.borrow_mut();
+        if failed.get(&key).is_some_and(|partition| partition.in_flight.get() > 0) {
+            return false;
+        }
+        if let Some(partition) = failed.remove(&key) {
+            self.slots.borrow_mut()[partition.slot as usize] = None;
+        }
+        true
+    }
+
+    /// Waits until [`Self::release_failed`] succeeds.
+    pub(crate) async fn drain_failed(&self, key: (TopicId, PartitionIndex)) {
+        while !self.release_failed(key) {
+            let partition = Rc::clone(&self.failed.borrow()[&key]);
+            partition.stepped.notified().await;
+        }
+    }
+
+    /// Takes every partition in a failed directory offline.
+    pub fn directory_failed(&self, core: &Rc<Core>, directory: DirectoryId) {
+        let Some(error) = core.shared.directories.failure(directory) else { return };
+        for partition in self.all() {
+            if partition.directory == directory {
+                fail(core, &partition, error);
+            }
+        }
+    }
+
+    /// Stops serving a partition, lets its log finish its work, and gives the log.
+    /// `None` when its directory failed: there is nothing to finish.
+    pub async fn close(
+        &self,
+        core: &Rc<Core>,
+        partition: Rc<Partition>,
+        place_after: Place,
+    ) -> Option<storage::log::Log> {
+        partition.topic.set_place(partition.index, place_after);
+        core.following.leave((partition.topic.id, partition.index));
+        core.each_coordinator(|coordinators| coordinators.partition_lost(core, &partition));
+        core.shares.partition_lost(&partition);
+        core.entrances.refuse(core, &partition);
+        // Nobody waits for what is unfinished: producers send it again.
+        refuse_queue(core, &partition, ErrorCode::NotLeaderOrFollower);
+        partition.replica.borrow_mut().log_mut().stop_cleaning();
+        loop {
+            let notified = partition.stepped.notified();
+            {
+                let replica = partition.replica.borrow();
+                if replica.is_offline() {
+                    return None;
+                }
+                if replica.log().is_idle() {
+                    break;
+                }
+            }
+            self.mark_dirty(core, &partition);
+            notified.await;
+        }
+        self.slots.borrow_mut()[partition.slot as usize] = None;
+        let mut released = Vec::new();
+        partition.replica.borrow_mut().fail(ErrorCode::NotLeaderOrFollower, &mut released);
+        partition.stepped.notify_waiters();
+        deliver(core, released);
+        // Polls and slices may hold the partition a little longer; it is offline to them.
+        while Rc::strong_count(&partition) > 1 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Rc::into_inner(partition).map(|partition| partition.replica.into_inner().into_log())
+    }
+}
+
+/// Takes a replica offline after a storage error: requests get KAFKA_STORAGE_ERROR. An error on
+/// a replica that is closed already is ignored, because its files may have been deleted.
+pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &DirectoryFailed) {
+    if partition.replica.borrow().is_offline() {
+        return;
+    }
+    let mut released = Vec::new();
+    partition.replica.borrow_mut().fail(ErrorCode::KafkaStorageError, &mut released);
+    partition.replica.borrow_mut().log_mut().stop_cleaning();
+    let key = (partition.topic.id, partition.index);
+    core.partitions.failed.borrow_mut().insert(key, Rc::clone(partition));
+    offline::failed(core, partition, error);
+    if core.shared.directories.failure(partition.directory).is_none() {
+        // The log's descriptors may be what the process lacks.
+        let core = Rc::clone(core);
+        tokio::task::spawn_local(async move { core.partitions.drain_failed(key).await });
+    }
+    core.following.leave(key);
+    deliver(core, released);
+    refuse_queue(core, partition, ErrorCode::KafkaStorageError);
+    core.each_coordinator(|coordinators| coordinators.partition_lost(core, partition));
+    core.shares.partition_lost(partition);
+    partition.stepped.notify_waiters();
+}
+
+/// Whoever waits for records before theirs is told to ask elsewhere.
+pub fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
+    let waiting = partition.queue.borrow_mut().refuse();
+    for append in waiting {
+        append.target.finish(core, Err(code.into()));
+    }
+}
+
+/// Carries out what the log asks for.
+fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
+    let mut replica = partition.replica.borrow_mut();
+    if replica.is_offline() {
+        return;
+    }
+    let ticket = u64::from(partition.slot) << 1;
+    while let Some(io) = replica.log_mut().next_io() {
+        partition.in_flight.update(|count| count + 1);
+        match io {
+            LogIo::Write { file, pos, chunks } => {
+                partition.activity(core).writes.start();
+                core.submit(Ticket(ticket), Op::Write { file, pos, chunks });
+            }
+            LogIo::Sync { file } => {
+                partition
+                    .is_sync_awaited
+                    .set(replica.log().config().durability == Durability::Fsync);
+                partition.sync_activity(core).start();
+                core.submit(Ticket(ticket | 1), Op::SyncData { file });
+            }
+            LogIo::Job(job) => {
+                let mailbox = core.shared.mailbox(core.id).clone();
+                let slot = partition.slot;
+                let is_slow = job.is_slow();
+                let watched = (!is_slow).then(|| Arc::clone(partition.activity(core)));
+                let run = move || {
+                    watched.iter().for_each(|disk| disk.jobs.start());
+                    let done = job.run();
+                    watched.iter().for_each(|disk| disk.jobs.complete());
+                    mailbox.answer(move |core| core.partitions.job_done(core, slot, done));
+                };
+                if is_slow {
+                    core.shared.pool.spawn_slow(run);
+                } else {
+                    core.shared.pool.spawn(run);
+                }
+            }
+        }
+    }
+}
+
+/// Appends records and sees to it that `target` hears of the outcome once `acks` allows.
+///
+/// Appends of one partition stay in order also where one must be looked into or recompressed first.
+pub fn append(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    incoming: Incoming,
+    acks: Acks,
+    target: AppendTarget,
+) {
+    match incoming {
+        Incoming::Batch(batch)
+            if batch.unfinished.is_none() && partition.queue.borrow().is_empty() =>
+        {
+            append_now(core, partition, batch, acks, target);
+        }
+        incoming => {
+            partition.queue.borrow_mut().push(QueuedAppend { incoming, acks, target });
+            run_queue(core, partition);
+        }
+    }
+}
+
+fn append_now(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    batch: CheckedBatch,
+    acks: Acks,
+    target: AppendTarget,
+) {
+    let size = batch.bytes.len() as u64;
+    let count = u64::try_from(batch.header.records_count).unwrap_or(0);
+    let mut replica = partition.replica.borrow_mut();
+    match replica.append(batch, acks, core.wall_clock()) {
+        Ok((appended, wait)) => {
+            core.count(&partition.topic, Flow::MessagesIn, count);
+            core.count(&partition.topic, Flow::BytesIn, size);
+            match wait {
+                None => {
+                    drop(replica);
+                    target.finish(core, Ok(appended));
+                }
+                Some(wait) => replica.wait(wait, (target, appended)),
+            }
+        }
+        Err(error) => {
+            let has_followers = replica.isr().is_some_and(Isr::has_followers);
+            drop(replica);
+            // A producer that has gone on with another leader is not out of order: what it has written there is not in this log.
+            // A stalled broker gives up leadership before its session ends.
+            if has_followers && (core.shared.is_unheard() || core.shared.progress.stall().is_some())
+            {
+                refuse(core, &partition.topic, target, ErrorCode::NotLeaderOrFollower.into());
+                return;
+            }
+            if matches!(error, storage::log::AppendError::Directory(_)) {
+                tracing::debug!(partition = %partition.name(), %error, "append refused");
+            }
+            refuse(core, &partition.topic, target, ProduceError::from_append(&error));
+            return;
+        }
+    }
+    core.partitions.mark_dirty(core, partition);
+}
+
+/// A batch that this broker has made itself.
+///
+/// # Errors
+/// The bytes do not begin with the header of a batch: a defect of ours.
+pub fn trusted_batch(bytes: Bytes) -> Result<CheckedBatch, BatchError> {
+    let header = BatchHeader::parse(&bytes)?;
+    Ok(CheckedBatch { bytes, header, unfinished: None })
+}
+
+/// Appends from the front of the queue; what is unfinished goes to the pool first.
+fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
+    loop {
+        let mut queue = partition.queue.borrow_mut();
+        let Some(first) = queue.first() else { break };
+        if !first.incoming.is_ready() {
+            let (incoming, turn) = (first.incoming.clone(), queue.begin());
+            drop(queue);
+            let (core, partition) = (Rc::clone(core), Rc::downgrade(partition));
+            tokio::task::spawn_local(async move {
+                finish_first(&core, partition, incoming, turn).await
+            });
+            return;
+        }
+        let Some(QueuedAppend { incoming, acks, target }) = queue.take_first() else { break };
+        drop(queue);
+        if let Incoming::Batch(batch) = incoming {
+            append_now(core, partition, batch, acks, target);
+        }
+    }
+    partition.stepped.notify_waiters();
+}
+
+/// Makes a batch of what is the first in the queue, appends it, and goes on.
+async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Incoming, turn: Turn) {
+    let size = incoming.size_bytes();
+    let codec = match &incoming {
+        Incoming::Batch(batch) => batch.header.attributes.codec(),
+        Incoming::Messages { .. } => None,
+    };
+    let done = core.shared.pool.call_heavy(move || incoming.finish()).await;
+    // Gone, if it was closed meanwhile: its queue has been answered.
+    let Some(partition) = partition.upgrade() else { return };
+    // Another leader was there meanwhile, and its producer has heard of it.
+    let first = partition.queue.borrow_mut().finished(turn);
+    let Some(QueuedAppend { acks, target, .. }) = first else { return };
+    match done {
+        Ok(Ok(Some(batch))) => {
+            if batch.header.attributes.codec() != codec {
+                let count = u64::try_from(batch.header.records_count).unwrap_or(0);
+                core.count(&partition.topic, Flow::ProduceConversions, count);
+            }
+            append_now(core, &partition, batch, acks, target);
+        }
+        Ok(Ok(None)) => target.finish(core, Ok(NOTHING_APPENDED)),
+        Ok(Err(error)) => refuse_records(core, &partition.topic, target, size, error),
+        Err(_) => target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into())),
+    }
+    run_queue(core, &partition);
+}
+
+/// Moves positions on and tells everyone who waited for them.
+pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
+    let mut released = core.take_released();
+    let mut replica = partition.replica.borrow_mut();
+    let moved = replica.progress(&mut released);
+    if replica.log().durable_log_start() < replica.log().log_start_offset() {
+        core.partitions.mark_dirty(core, partition);
+    }
+    drop(replica);
+    deliver_from(core, &mut released);
+    core.give_released(released);
+    if moved {
+        core.each_coordinator(|coordinators| coordinators.high_watermark_moved(core, partition));
+    }
+}
+
+/// Tells the outcomes.
+pub fn deliver(core: &Rc<Core>, mut released: Vec<Released<(AppendTarget, Appended)>>) {
+    deliver_from(core, &mut released);
+}
+
+fn deliver_from(core: &Rc<Core>, released: &mut Vec<Released<(AppendTarget, Appended)>>) {
+    for Released { waiter: (target, appended), result } in released.drain(..) {
+        target.finish(core, result.map(|()| appended).map_err(ProduceError::from));
+    }
+}

@@ -1,0 +1,332 @@
+//! Partitions that move between the log directories of this broker (KIP-113): a copy is made while the partition serves; then it
+//! is closed for a moment, gets the rest, and is opened in its new place.
+//!
+//! ```text
+//!   copy beside the log ─▶ close ─▶ the rest ─▶ the copy gets the name ─▶ the metadata says where ─▶ the old one goes ─▶ open
+//! ```
+//!
+//! Whenever it ends early, the metadata names the directory that is whole; the next start removes the other, and begins the move
+//! again if it had not got so far.
+
+use std::cell::Cell;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelda_config::dynamic;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
+use storage::copy::{CopyError, LogCopy, STEP_BYTES};
+use storage::log::{LogSlice, ReadError};
+use tokio::sync::Semaphore;
+
+use super::read_error::report_io;
+use super::{Partition, Place, place};
+use crate::core::Core;
+use crate::kraft::assignments::assign;
+use crate::log_dirs;
+use crate::quota::bucket::Bucket;
+use crate::runtime::clock::monotonic;
+
+/// Unused rate that a copy may catch up with.
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// A move that is wanted or under way.
+#[derive(Debug)]
+pub struct Move {
+    /// Where to.
+    pub to: DirectoryId,
+    /// The first offset that the copy does not have.
+    pub end: Cell<Offset>,
+    /// The copy's size.
+    pub size_bytes: Cell<u64>,
+    is_cancelled: Cell<bool>,
+}
+
+/// The moves of a core wait for each other.
+#[derive(Debug)]
+pub struct Moves(Semaphore);
+
+impl Default for Moves {
+    fn default() -> Self {
+        Self(Semaphore::new(1))
+    }
+}
+
+/// Why a move ended early.
+#[derive(Debug, thiserror::Error)]
+enum Ended {
+    #[error("it is not wanted any more")]
+    Cancelled,
+    #[error("the partition is not here any more")]
+    Gone,
+    /// It follows another leader, who lacks some of what was copied.
+    #[error("the log was cut meanwhile")]
+    Cut,
+    #[error("the broker is stopping")]
+    Stopping,
+    #[error("the controller refuses the new place")]
+    Refused,
+    #[error("{0}")]
+    Copy(#[from] CopyError),
+}
+
+/// Sees to it that a partition of this core gets into a directory. The answer says that it was heard, not that it is done.
+pub fn start(
+    core: &Rc<Core>,
+    topic: &str,
+    index: PartitionIndex,
+    to: DirectoryId,
+) -> Result<(), ErrorCode> {
+    let place = core.partitions.topic_by_name(topic).map(|topic| topic.place(index));
+    let partition = match place {
+        Some(Place::Online(partition) | Place::Following(partition)) => partition,
+        None | Some(Place::Absent) => return Err(ErrorCode::UnknownTopicOrPartition),
+        Some(Place::Offline) => return Err(ErrorCode::KafkaStorageError),
+        Some(Place::NotLeader | Place::Opening | Place::Remote(_)) => {
+            return Err(ErrorCode::ReplicaNotAvailable);
+        }
+    };
+    let mut moving = partition.moving.borrow_mut();
+    if moving.as_ref().is_some_and(|moving| moving.to == to) {
+        return Ok(());
+    }
+    if let Some(other) = moving.take() {
+        other.is_cancelled.set(true);
+    }
+    if partition.directory != to {
+        let wanted = Rc::new(Move {
+            to,
+            end: Cell::new(Offset(0)),
+            size_bytes: Cell::new(0),
+            is_cancelled: Cell::new(false),
+        });
+        *moving = Some(Rc::clone(&wanted));
+        let (core, partition) = (Rc::clone(core), Rc::downgrade(&partition));
+        tokio::task::spawn_local(async move { run(&core, &partition, &wanted).await });
+    }
+    Ok(())
+}
+
+async fn run(core: &Rc<Core>, partition: &Weak<Partition>, moving: &Rc<Move>) {
+    let Ok(_turn) = core.moves.0.acquire().await else { return };
+    let Some(name) = partition.upgrade().map(|partition| partition.name()) else { return };
+    let began = monotonic();
+    let ended = loop {
+        let ended = match copy(core, partition, moving).await {
+            Ok(copied) => switch(core, partition, moving, copied).await,
+            Err(ended) => Err(ended),
+        };
+        if !matches!(ended, Err(Ended::Cut)) {
+            break ended;
+        }
+    };
+    if let Some(partition) = partition.upgrade() {
+        let mut current = partition.moving.borrow_mut();
+        if current.as_ref().is_some_and(|current| Rc::ptr_eq(current, moving)) {
+            *current = None;
+        }
+    }
+    match ended {
+        Ok(()) => {
+            let seconds = (monotonic() - began).as_secs_f64();
+            tracing::info!(partition = %name, directory = %moving.to, bytes = moving.size_bytes.get(), seconds, "a partition has moved to another log directory");
+        }
+        Err(error) => {
+            tracing::warn!(partition = %name, directory = %moving.to, %error, "a partition does not move to another log directory");
+            if let Ended::Copy(CopyError::Target(failure)) = &error {
+                core.shared.directory_failed(moving.to, failure);
+            }
+        }
+    }
+}
+
+/// Most of a partition.
+struct Copied {
+    log: LogCopy,
+    /// How often it had been cut when the copy began.
+    cuts: u64,
+}
+
+/// Copies until little is left.
+async fn copy(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    moving: &Move,
+) -> Result<Copied, Ended> {
+    let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
+    let (directories, now, to) =
+        (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
+    let (cuts, begin) = {
+        let partition = partition.upgrade().ok_or(Ended::Gone)?;
+        let cuts = partition.replica.borrow().cuts();
+        let (id, config) = (partition.topic.id, partition.topic.config().log.clone());
+        let partition = partition.topic.partition_name(partition.index);
+        (cuts, move || directories.begin_copy(to, &partition, id, config, now))
+    };
+    let mut copy = core.shared.pool.call(begin).await.map_err(|_| Ended::Stopping)??;
+    loop {
+        let read = match partition.upgrade() {
+            _ if moving.is_cancelled.get() => Err(Ended::Cancelled),
+            Some(partition) if partition.replica.borrow().cuts() != cuts => Err(Ended::Cut),
+            // No longer than this: a partition that is closed waits for all who hold it.
+            Some(partition) => {
+                copy.set_source_start(partition.replica.borrow().log().log_start_offset());
+                Ok(next_slice(&partition, copy.end()))
+            }
+            None => Err(Ended::Gone),
+        };
+        let step = match read {
+            Ok(Ok(None)) => return Ok(Copied { log: copy, cuts }),
+            Ok(Ok(Some(slice))) => {
+                let now = core.wall_clock();
+                rate.charge(monotonic(), slice.len.into());
+                let take = move || {
+                    let taken = copy.take(&slice, now);
+                    (copy, taken)
+                };
+                let (back, taken) =
+                    core.shared.pool.call_long(take).await.map_err(|_| Ended::Stopping)?;
+                copy = back;
+                moving.end.set(copy.end());
+                moving.size_bytes.set(copy.size_bytes());
+                wait(core, moving, &mut rate).await;
+                taken.map_err(Ended::from)
+            }
+            Ok(Err(ReadError::Cold(cold))) => {
+                let warmed = core.shared.pool.call_long(move || cold.warm()).await;
+                let warmed = warmed.map_err(|_| Ended::Stopping)?;
+                warmed.or_else(|cause| {
+                    let (partition, text) =
+                        (partition.upgrade().ok_or(Ended::Gone)?, cause.to_string());
+                    report_io(core, &partition, cause).map_err(|_| CopyError::Source(text).into())
+                })
+            }
+            Ok(Err(error)) => Err(CopyError::Source(error.to_string()).into()),
+            Err(ended) => Err(ended),
+        };
+        if let Err(ended) = step {
+            discard(core, moving.to, copy).await;
+            return Err(ended);
+        }
+    }
+}
+
+/// None when so little is left that the partition may be closed for it.
+fn next_slice(partition: &Partition, from: Offset) -> Result<Option<LogSlice>, ReadError> {
+    let mut replica = partition.replica.borrow_mut();
+    let log = replica.log_mut();
+    // Retention may have been faster than the copy.
+    let (from, end) = (from.max(log.log_start_offset()), log.written());
+    let slice = log.read(from, STEP_BYTES, end, true)?;
+    // A slice ends with its segment: a short one says little unless it is of the last.
+    let is_last = from >= log.active_segment_offset();
+    let is_little = slice.len == 0 || is_last && slice.len < STEP_BYTES / 4;
+    Ok((!is_little).then_some(slice))
+}
+
+/// Waits until the rate allows more, which may change meanwhile.
+async fn wait(core: &Core, moving: &Move, rate: &mut Bucket) {
+    loop {
+        let wait = rate.wait(monotonic());
+        if wait.is_zero() || moving.is_cancelled.get() {
+            return;
+        }
+        tokio::time::sleep(wait.min(WINDOW)).await;
+        rate.set_rate(bytes_a_second(core), monotonic());
+    }
+}
+
+/// `replica.alter.log.dirs.io.max.bytes.per.second`, of which each core has its part.
+fn bytes_a_second(core: &Core) -> f64 {
+    let image = core.image();
+    let settings =
+        dynamic::effective(&core.config().settings, image.configs(), core.shared.node_id());
+    let rate = settings.int("replica.alter.log.dirs.io.max.bytes.per.second").max(1);
+    rate as f64 / core.shared.placement.count() as f64
+}
+
+async fn discard(core: &Core, directory: DirectoryId, copy: LogCopy) {
+    let directories = Arc::clone(&core.shared.directories);
+    let _ = core.shared.pool.call_long(move || directories.drop_copy(directory, copy)).await;
+}
+
+/// Closes the partition, and opens it in the new place.
+async fn switch(
+    core: &Rc<Core>,
+    partition: &Weak<Partition>,
+    moving: &Move,
+    copied: Copied,
+) -> Result<(), Ended> {
+    // Its topic is not deleted, and no other gets its name, in the middle of it.
+    let _still = core.updates.hold().await;
+    let here = partition.upgrade().filter(|partition| {
+        let place = partition.topic.place(partition.index);
+        place.here().is_some_and(|here| Rc::ptr_eq(here, partition))
+    });
+    let is_whole = |here: &Rc<Partition>| here.replica.borrow().cuts() == copied.cuts;
+    if here.as_ref().is_some_and(|here| !is_whole(here)) {
+        discard(core, moving.to, copied.log).await;
+        return Err(Ended::Cut);
+    }
+    let copy = copied.log;
+    let Some(here) = here.filter(|_| !moving.is_cancelled.get()) else {
+        discard(core, moving.to, copy).await;
+        return Err(Ended::Gone);
+    };
+    let (topic, index, old) = (Rc::clone(&here.topic), here.index, here.directory);
+    let Some(mut log) = core.partitions.close(core, here, Place::Opening).await else {
+        topic.set_place(index, Place::Offline);
+        discard(core, moving.to, copy).await;
+        return Err(Ended::Gone);
+    };
+    let (name, directories, now) =
+        (topic.partition_name(index), Arc::clone(&core.shared.directories), core.wall_clock());
+    let to = moving.to;
+    let finish = move || {
+        let mut copy = copy;
+        let whole = copy.take_rest(&mut log, now);
+        let size = copy.size_bytes();
+        // Closed in any case: it is opened again, here or there.
+        let closed = directories.close_log(old, &name.topic, name.partition, log);
+        let finished = match whole {
+            Ok(()) => directories.finish_copy(to, &name, copy).map_err(CopyError::from),
+            Err(error) => {
+                directories.drop_copy(to, copy);
+                Err(error)
+            }
+        };
+        (closed, finished.map(|()| size))
+    };
+    let (closed, finished) = core.shared.pool.call(finish).await.map_err(|_| Ended::Stopping)?;
+    let outcome = match finished {
+        Ok(size) => {
+            moving.size_bytes.set(size);
+            let is_taken = assign(core, topic.id, index, to).await;
+            is_taken.then_some(()).ok_or(Ended::Refused)
+        }
+        Err(error) => Err(error.into()),
+    };
+    let (new, needless) = if outcome.is_ok() { (to, old) } else { (old, to) };
+    log_dirs::discard(core, needless, vec![(topic.partition_name(index), None)]).await;
+    if let Err(failure) = closed {
+        core.shared.directory_failed(old, &failure);
+    }
+    core.shared.directories.closed(new);
+    place::open_in(core, &topic, index, new).await;
+    outcome
+}
+
+/// Begins again what the last process did not finish. Once all partitions are open.
+pub async fn resume(core: &Rc<Core>) {
+    for (to, topic_id, index) in core.shared.directories.unfinished_moves() {
+        let owner = core.shared.placement.owner(topic_id, index);
+        let resumed = core.on_core(owner, move |core| {
+            let topic = core.partitions.topic_by_id(topic_id);
+            topic.map(|topic| start(core, &topic.name, index, to))
+        });
+        if let Ok(Some(Err(code))) = resumed.await {
+            tracing::warn!(?code, directory = %to, partition = %index, "a partition does not go on moving");
+        }
+    }
+}

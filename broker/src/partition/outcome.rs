@@ -1,0 +1,171 @@
+//! Delivers the outcome of an append to the request that waits for it, on any core.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::BatchError;
+use storage::log::Appended;
+use tokio::sync::oneshot;
+
+use super::{Place, Topic};
+use crate::core::Core;
+use crate::net::pending_produce::{PendingProduce, ProduceError};
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::Flow;
+
+/// Whom the outcome of an append is told.
+#[derive(Debug)]
+pub enum AppendTarget {
+    /// A request on this core.
+    Local {
+        /// The request.
+        pending: Rc<PendingProduce>,
+        /// Which of its partitions.
+        at: u32,
+    },
+    /// A request on another core.
+    Remote {
+        /// That core.
+        core: CoreId,
+        /// Its number for the request.
+        request: u64,
+        /// Which of its partitions.
+        at: u32,
+    },
+    /// This broker itself.
+    Own(oneshot::Sender<Result<Appended, ErrorCode>>),
+}
+
+impl AppendTarget {
+    /// This broker itself, and the outcome that it waits for.
+    pub fn own() -> (Self, impl Future<Output = Result<Appended, ErrorCode>>) {
+        let (sender, outcome) = oneshot::channel();
+        let outcome = async { outcome.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) };
+        (Self::Own(sender), outcome)
+    }
+
+    /// Tells the outcome.
+    pub fn finish(self, core: &Rc<Core>, result: Result<Appended, ProduceError>) {
+        match self {
+            Self::Local { pending, at } => pending.set(core, at, result),
+            Self::Remote { core: to, request, at } => {
+                core.remote.push_outcome(to, Outcome { request, at, result });
+                core.turn.wake();
+            }
+            Self::Own(waiting) => {
+                let _ = waiting.send(result.map_err(|error| error.code));
+            }
+        }
+    }
+}
+
+/// What an owner tells about a part of another core's request.
+#[derive(Debug)]
+pub struct Outcome {
+    request: u64,
+    at: u32,
+    result: Result<Appended, ProduceError>,
+}
+
+/// Requests of this core that wait for other cores, and what this core has to tell others.
+#[derive(Debug, Default)]
+pub struct RemoteProduces {
+    next: Cell<u64>,
+    waiting: RefCell<HashMap<u64, (Rc<PendingProduce>, u32)>>,
+    outcomes: RefCell<Vec<(CoreId, Vec<Outcome>)>>,
+}
+
+impl RemoteProduces {
+    pub(crate) fn register(&self, pending: Rc<PendingProduce>, parts: u32) -> u64 {
+        let number = self.next.get();
+        self.next.set(number + 1);
+        self.waiting.borrow_mut().insert(number, (pending, parts));
+        number
+    }
+
+    pub(crate) fn cancel(&self, request: u64) {
+        self.waiting.borrow_mut().remove(&request);
+    }
+
+    fn push_outcome(&self, to: CoreId, outcome: Outcome) {
+        let mut outcomes = self.outcomes.borrow_mut();
+        match outcomes.iter_mut().find(|(core, _)| *core == to) {
+            Some((_, list)) => list.push(outcome),
+            None => outcomes.push((to, vec![outcome])),
+        }
+    }
+
+    /// Sends what this turn has to tell, one message for each core.
+    pub fn flush(&self, core: &Rc<Core>) {
+        let mut outcomes = self.outcomes.borrow_mut();
+        for (to, list) in outcomes.iter_mut() {
+            if !list.is_empty() {
+                let list = std::mem::take(list);
+                core.shared.mailbox(*to).answer(move |core| receive_outcomes(core, list));
+            }
+        }
+    }
+}
+
+fn receive_outcomes(core: &Rc<Core>, outcomes: Vec<Outcome>) {
+    for Outcome { request, at, result } in outcomes {
+        let pending = {
+            let mut waiting = core.remote.waiting.borrow_mut();
+            let Some((pending, parts)) = waiting.get_mut(&request) else { continue };
+            let pending = Rc::clone(pending);
+            *parts -= 1;
+            if *parts == 0 {
+                waiting.remove(&request);
+            }
+            pending
+        };
+        pending.set(core, at, result);
+    }
+}
+
+/// Tells that so many bytes were not taken for what is in them.
+pub fn refuse_records(
+    core: &Rc<Core>,
+    topic: &Topic,
+    target: AppendTarget,
+    size_bytes: usize,
+    error: BatchError,
+) {
+    if error.code == ErrorCode::MessageTooLarge {
+        core.count(topic, Flow::BytesRejected, size_bytes as u64);
+    }
+    refuse(core, topic, target, error.into());
+}
+
+/// Tells that records were not taken, and counts it as Kafka does: what a client could not know before is no failure of its
+/// request.
+pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: ProduceError) {
+    match error.code {
+        ErrorCode::UnknownTopicOrPartition
+        | ErrorCode::NotLeaderOrFollower
+        | ErrorCode::MessageTooLarge
+        | ErrorCode::RecordListTooLarge
+        | ErrorCode::KafkaStorageError => {}
+        ErrorCode::CorruptMessage => {
+            core.counters.invalid_crc.set(core.counters.invalid_crc.get() + 1);
+        }
+        _ => core.count(topic, Flow::FailedProduceRequests, 1),
+    }
+    target.finish(core, Err(error));
+}
+
+/// The code for a partition that is not led on this core.
+#[must_use]
+pub fn place_error(place: &Place) -> ErrorCode {
+    match place {
+        Place::Absent => ErrorCode::UnknownTopicOrPartition,
+        Place::Offline => ErrorCode::KafkaStorageError,
+        Place::NotLeader
+        | Place::Opening
+        | Place::Remote(_)
+        | Place::Online(_)
+        | Place::Following(_) => ErrorCode::NotLeaderOrFollower,
+    }
+}

@@ -1,0 +1,330 @@
+//! What this broker is to each partition, as the metadata says: it opens logs, leads or follows, and gives up what is others'.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::image::PartitionImage;
+use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicPartition};
+use storage::log::Log;
+use tokio::task::JoinSet;
+
+use super::{Partition, Place, Topic, offline};
+use crate::core::Core;
+use crate::core::shared::BrokerState;
+use crate::health::replicas::Cause;
+use crate::log_dirs::{OpenError, OpenLog};
+use crate::partition;
+use crate::replica::controlled::leads;
+use crate::replica::isr::Assignment;
+use crate::replica::{Replica, eligibility};
+
+/// The time between two attempts to open an offline replica.
+const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Sees to it that a partition is here what the metadata says.
+pub fn place(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    image: &Arc<PartitionImage>,
+    opening: &mut JoinSet<()>,
+) {
+    let place = topic.place(index);
+    if !image.replicas.contains(&core.shared.node_id()) {
+        if place.here().is_some() || matches!(place, Place::Offline) {
+            let (core, topic) = (Rc::clone(core), Rc::clone(topic));
+            opening.spawn_local(async move { give_up(&core, &topic, index).await });
+        } else {
+            topic.set_place(index, Place::NotLeader);
+        }
+        return;
+    }
+    let owner = core.shared.placement.owner(topic.id, index);
+    if owner != core.id {
+        topic.set_place(index, Place::Remote(owner));
+        return;
+    }
+    match place {
+        Place::Online(partition) | Place::Following(partition) => assume(core, &partition, image),
+        Place::Opening => {}
+        Place::Offline if !begins_anew(core, topic, index, image) => {
+            offline::report(core, (topic.id, index), image)
+        }
+        // What was closed stays closed.
+        _ if core.shared.is_stopping() => {}
+        Place::Absent | Place::NotLeader | Place::Remote(_) | Place::Offline => {
+            topic.set_place(index, Place::Opening);
+            let (core, topic, image) = (Rc::clone(core), Rc::clone(topic), Arc::clone(image));
+            opening.spawn_local(async move { open(&core, &topic, index, &image).await });
+        }
+    }
+}
+
+/// The log directory that should hold a replica's files.
+fn home(
+    core: &Core,
+    topic: &Topic,
+    index: PartitionIndex,
+    image: &PartitionImage,
+) -> Option<DirectoryId> {
+    match image.directory(core.shared.node_id())? {
+        DIRECTORY_LOST | DIRECTORY_WITHDRAWN => {
+            let offline = core.shared.replicas.offline((topic.id, index));
+            let found =
+                || core.shared.directories.known_holder(&topic.partition_name(index), topic.id);
+            Some(offline.and_then(|it| it.directory).or_else(found).unwrap_or(DIRECTORY_LOST))
+        }
+        id if !is_directory(id) => None,
+        // An operator may have restored the partition to the disk that replaced its own.
+        id if core.shared.directories.is_gone(id) => {
+            core.shared.directories.found_in(topic.id, index).or(Some(id))
+        }
+        id => Some(id),
+    }
+}
+
+/// Whether a replica's directory was replaced, and others have all that it had.
+fn begins_anew(core: &Core, topic: &Topic, index: PartitionIndex, image: &PartitionImage) -> bool {
+    let offline = core.shared.replicas.offline((topic.id, index));
+    offline.is_none_or(|it| it.directory.is_none())
+        && eligibility::may_replicate_again(core.shared.node_id(), image)
+        && home(core, topic, index, image).is_some_and(|id| core.shared.directories.is_gone(id))
+}
+
+async fn open(core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, image: &PartitionImage) {
+    let begins_anew = begins_anew(core, topic, index, image);
+    if begins_anew {
+        tracing::warn!(topic = %topic.name, partition = %index, "the log directory of a replica is gone: it gets all from its leader again");
+    }
+    let assigned = home(core, topic, index, image).filter(|_| !begins_anew);
+    open_at(core, topic, index, image, assigned).await;
+}
+
+/// Keeps a follower out of the ISR, or lets it join again.
+pub(crate) fn set_withdrawn(core: &Core, partition: &Partition, is_withdrawn: bool) {
+    if partition.is_withdrawn.get() == is_withdrawn {
+        return;
+    }
+    let metadata = core.image();
+    let Some(image) = metadata.topics().partition(partition.topic.id, partition.index) else {
+        return;
+    };
+    if !is_withdrawn
+        || eligibility::is_dispensable(core.shared.node_id(), image, partition.min_isr())
+    {
+        partition.is_withdrawn.set(is_withdrawn);
+        tell_directory(core, partition, image);
+    }
+}
+
+/// Corrects the directory that the metadata has for an open replica.
+fn tell_directory(core: &Core, partition: &Partition, image: &PartitionImage) {
+    let me = core.shared.node_id();
+    let offline = eligibility::offline_directory(me, image, partition.is_withdrawn.get());
+    let directory = offline.unwrap_or(partition.directory);
+    if image.directory(me) != Some(directory) {
+        core.shared.assignments.queue(
+            &core.image(),
+            (partition.topic.id, partition.index),
+            directory,
+        );
+    }
+}
+
+/// Has a partition lead or follow.
+fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
+    let (me, topic, index) = (core.shared.node_id(), &partition.topic, partition.index);
+    partition.isr_count.set(image.isr.len());
+    partition.replica_count.set(image.replicas.len());
+    let mut replica = partition.replica.borrow_mut();
+    replica.set_min_isr(partition.min_isr());
+    let has_led = replica.leads();
+    let registered = core.image().broker(me).map(|broker| broker.incarnation_id);
+    let is_registered = registered == Some(core.shared.incarnation);
+    let leads = leads(me, is_registered, has_led, image);
+    if is_registered && image.leader.is_some() && image.isr.contains(&me) {
+        partition.is_confirmed.set(true);
+    }
+    if leads {
+        partition.is_withdrawn.set(false);
+    }
+    tell_directory(core, partition, image);
+    let needs_report = eligibility::needs_report(image);
+    let report = (needs_report && replica.may_lead())
+        .then(|| eligibility::report(image, replica.log(), partition.is_confirmed.get()));
+    core.shared.replicas.report((topic.id, index), report);
+    if (leads || needs_report) && !replica.may_lead() {
+        tokio::task::spawn_local(lead_later(Rc::clone(core), Rc::clone(partition)));
+    } else if leads {
+        let assignment = Assignment {
+            replicas: image.replicas.clone(),
+            isr: image.isr.clone(),
+            partition_epoch: image.partition_epoch,
+        };
+        let is_news = replica.lead(image.leader_epoch, me, assignment, core.now());
+        drop(replica);
+        topic.set_place(index, Place::Online(Rc::clone(partition)));
+        if is_news {
+            partition.leads_since.set(core.now());
+            core.following.leave((topic.id, index));
+            core.partitions.mark_dirty(core, partition);
+            core.each_coordinator(|coordinators| coordinators.partition_online(core, partition));
+        }
+        partition::progress(core, partition);
+        return;
+    }
+    let mut released = Vec::new();
+    replica.follow(image.leader_epoch, &mut released);
+    drop(replica);
+    topic.set_place(index, Place::Following(Rc::clone(partition)));
+    if has_led {
+        partition::deliver(core, released);
+        partition::refuse_queue(core, partition, ErrorCode::NotLeaderOrFollower);
+        core.each_coordinator(|coordinators| coordinators.partition_lost(core, partition));
+        core.shares.partition_lost(partition);
+    }
+    core.following.follow(core, (topic.id, index), image.leader.filter(|leader| *leader != me));
+}
+
+/// Waits until a log is whole, and looks again who leads.
+async fn lead_later(core: Rc<Core>, partition: Rc<Partition>) {
+    if !partition.settled().await {
+        return;
+    }
+    let (image, topic) = (core.image(), &partition.topic);
+    let image = image.topics().by_id(topic.id).and_then(|topic| topic.partition(partition.index));
+    let place = topic.place(partition.index);
+    if let (Some(image), Some(here)) = (image, place.here())
+        && Rc::ptr_eq(here, &partition)
+    {
+        assume(&core, &partition, image);
+    }
+}
+
+/// Removes a replica that is not one any more.
+async fn give_up(core: &Rc<Core>, topic: &Topic, index: PartitionIndex) {
+    tracing::info!(partition = %topic.partition_name(index), "this broker is no replica any more: its files go");
+    if let Some((directory, files)) = release(core, topic, index, Place::NotLeader).await {
+        crate::log_dirs::discard(core, directory, vec![files]).await;
+    }
+}
+
+/// Stops all work on a replica, online or offline. Returns the files to discard, if it has any.
+pub(crate) async fn release(
+    core: &Rc<Core>,
+    topic: &Topic,
+    index: PartitionIndex,
+    after: Place,
+) -> Option<(DirectoryId, (TopicPartition, Option<Log>))> {
+    let (mut directory, mut log) = (None, None);
+    let open = topic.place(index).here().map(Rc::clone);
+    if let Some(partition) = open {
+        directory = Some(partition.directory);
+        log = core.partitions.close(core, partition, after.clone()).await;
+    }
+    topic.set_place(index, after);
+    core.partitions.drain_failed((topic.id, index)).await;
+    let offline = core.shared.replicas.forget((topic.id, index));
+    let directory = directory.or_else(|| offline?.directory)?;
+    Some((directory, (topic.partition_name(index), log)))
+}
+
+/// Opens a partition that was closed to change its directory.
+pub async fn open_in(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    directory: DirectoryId,
+) {
+    let image = core.image();
+    match image.topics().by_id(topic.id).and_then(|topic| topic.partition(index)) {
+        Some(partition) => open_at(core, topic, index, partition, Some(directory)).await,
+        None => topic.set_place(index, Place::Absent),
+    }
+}
+
+async fn open_at(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    image: &PartitionImage,
+    assigned: Option<DirectoryId>,
+) {
+    let request = OpenLog {
+        topic: Arc::clone(&topic.name),
+        topic_id: topic.id,
+        index,
+        assigned,
+        config: topic.config().log.clone(),
+        now: core.wall_clock(),
+    };
+    let directories = Arc::clone(&core.shared.directories);
+    let opened = core.shared.pool.call(move || directories.open_partition(&request)).await;
+    match opened {
+        Ok(Ok((directory, log))) => {
+            let place = (directory, core.shared.directories.space(directory));
+            let partition = core.partitions.put(topic, index, place, Replica::new(log));
+            core.partitions.mark_dirty(core, &partition);
+            core.shared.replicas.forget((topic.id, index));
+            let is_starting = core.shared.state.get() == BrokerState::Recovery;
+            let was_clean = core.shared.directories.previous_broker_epoch().is_some();
+            let is_in_place = image.directory(core.shared.node_id()) == Some(directory);
+            partition.is_confirmed.set(is_starting && was_clean && is_in_place);
+            // The leader may remember a fetch offset from before the log was repaired.
+            let me = core.shared.node_id();
+            partition
+                .is_withdrawn
+                .set(eligibility::is_lost(me, image) || eligibility::is_withdrawn(me, image));
+            assume(core, &partition, image);
+            // The directory may have failed while the log was being opened.
+            if let Some(error) = core.shared.directories.failure(directory) {
+                partition::fail(core, &partition, error);
+            }
+        }
+        Ok(Err(error)) => {
+            if let Some(failure) = error.failed_directory() {
+                return offline::open_failed(core, topic, index, failure);
+            }
+            let directory = match error {
+                OpenError::Log { directory, .. } => Some(directory),
+                OpenError::NoDirectory(id) => core.shared.directories.failure(id).map(|_| id),
+                OpenError::AllOffline => None,
+            };
+            offline::set(core, topic, index, (directory, Cause::Unavailable), error.to_string());
+        }
+        Err(stopped) => {
+            topic.set_place(index, Place::NotLeader);
+            tracing::debug!(topic = %topic.name, partition = %index, %stopped, "not opened");
+        }
+    }
+}
+
+/// Opens an offline replica again after a backoff, once it is repaired if it was damaged.
+pub fn open_later(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    directory: Option<DirectoryId>,
+) {
+    let (core, topic) = (Rc::clone(core), Rc::clone(topic));
+    tokio::task::spawn_local(async move {
+        let key = (topic.id, index);
+        loop {
+            tokio::time::sleep(REOPEN_BACKOFF).await;
+            let _still = core.updates.hold().await;
+            if core.shared.is_stopping() || !matches!(topic.place(index), Place::Offline) {
+                return;
+            }
+            let metadata = core.image();
+            let Some(image) = metadata.topics().partition(topic.id, index) else { return };
+            if offline::prepare(&core, key, image).await {
+                let directory =
+                    core.shared.replicas.offline(key).and_then(|it| it.directory).or(directory);
+                return open_at(&core, &topic, index, image, directory).await;
+            }
+        }
+    });
+}

@@ -1,0 +1,136 @@
+//! A topic, seen from one core: its settings, and where each partition is.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kelda_config::topic::TopicConfig;
+use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+
+use super::Partition;
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::Traffic;
+
+/// Where a partition is, seen from one core.
+#[derive(Clone, Debug)]
+pub enum Place {
+    /// There is no such partition.
+    Absent,
+    /// No replica of it is here, or its log is closed.
+    NotLeader,
+    /// Another core of this broker owns it.
+    Remote(CoreId),
+    /// Its log is being opened.
+    Opening,
+    /// It is led here.
+    Online(Rc<Partition>),
+    /// Another broker leads it, and a replica is here.
+    Following(Rc<Partition>),
+    /// Its log directory failed.
+    Offline,
+}
+
+impl Place {
+    /// The partition, where its log is open on this core.
+    #[must_use]
+    pub fn here(&self) -> Option<&Rc<Partition>> {
+        match self {
+            Self::Online(partition) | Self::Following(partition) => Some(partition),
+            Self::Absent | Self::NotLeader | Self::Remote(_) | Self::Opening | Self::Offline => {
+                None
+            }
+        }
+    }
+}
+
+/// A topic, seen from one core.
+#[derive(Debug)]
+pub struct Topic {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its id.
+    pub id: TopicId,
+    /// What passed through it on this core.
+    pub traffic: Traffic,
+    config: RefCell<Rc<TopicConfig>>,
+    places: RefCell<Vec<Place>>,
+}
+
+impl Topic {
+    /// A topic whose partitions are not placed yet.
+    #[must_use]
+    pub fn new(name: Arc<str>, id: TopicId, config: Rc<TopicConfig>) -> Self {
+        Self {
+            name,
+            id,
+            traffic: Traffic::default(),
+            config: RefCell::new(config),
+            places: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn partition_name(&self, index: PartitionIndex) -> TopicPartition {
+        TopicPartition { topic: Arc::clone(&self.name), partition: index }
+    }
+
+    /// Its settings now.
+    #[must_use]
+    pub fn config(&self) -> Rc<TopicConfig> {
+        Rc::clone(&self.config.borrow())
+    }
+
+    /// Takes new settings.
+    pub fn set_config(&self, config: Rc<TopicConfig>) {
+        *self.config.borrow_mut() = config;
+    }
+
+    /// Where a partition is.
+    #[must_use]
+    pub fn place(&self, index: PartitionIndex) -> Place {
+        usize::try_from(index.0)
+            .ok()
+            .and_then(|at| self.places.borrow().get(at).cloned())
+            .unwrap_or(Place::Absent)
+    }
+
+    /// Places a partition. Indexes come from the metadata image, where they are dense.
+    pub fn set_place(&self, index: PartitionIndex, place: Place) {
+        let Ok(at) = usize::try_from(index.0) else { return };
+        let mut places = self.places.borrow_mut();
+        if places.len() <= at {
+            places.resize(at + 1, Place::Absent);
+        }
+        places[at] = place;
+    }
+
+    /// Partitions led on this core.
+    #[must_use]
+    pub fn online(&self) -> Vec<Rc<Partition>> {
+        let places = self.places.borrow();
+        places
+            .iter()
+            .filter_map(|place| match place {
+                Place::Online(partition) => Some(Rc::clone(partition)),
+                Place::Absent
+                | Place::NotLeader
+                | Place::Remote(_)
+                | Place::Opening
+                | Place::Following(_)
+                | Place::Offline => None,
+            })
+            .collect()
+    }
+
+    /// Partitions here whose log directory failed, or could not be opened.
+    #[must_use]
+    pub fn offline_count(&self) -> usize {
+        let places = self.places.borrow();
+        places.iter().filter(|place| matches!(place, Place::Offline)).count()
+    }
+
+    /// Partitions whose logs are open on this core, led or not.
+    #[must_use]
+    pub fn here(&self) -> Vec<Rc<Partition>> {
+        self.places.borrow().iter().filter_map(|place| place.here().map(Rc::clone)).collect()
+    }
+}

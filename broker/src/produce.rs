@@ -1,0 +1,189 @@
+//! Validates produced records and appends them to a partition of this core.
+
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kelda_coordinator::marker::Transactional;
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::message_set::is_message_set;
+use protocol_compat::batch::produce::{ProduceRules, check};
+use protocol_compat::ids::PartitionIndex;
+use storage::log::Appended;
+
+use crate::coordination::transactions::{Entry, verification};
+use crate::core::Core;
+use crate::net::pending_produce::ProduceError;
+use crate::partition::outcome::{AppendTarget, place_error, refuse, refuse_records};
+use crate::partition::{self, Incoming, Partition, Place, Topic};
+use crate::replica::Acks;
+use crate::replication::alter_partition;
+use crate::replication::handover::Kept;
+use crate::runtime::stats::counters::Flow;
+
+/// What this broker writes itself is of this version.
+const NEWEST: i16 = 13;
+
+/// The first version whose producers leave it to the broker to add partitions to their transactions (KIP-890).
+const ADDS_PARTITIONS_SINCE: i16 = 12;
+
+/// The first version whose producers know `TRANSACTION_ABORTABLE`.
+const ABORTABLE_SINCE: i16 = 11;
+
+/// Appends records that this broker has made to a topic of clients, as of a producer with acks=all.
+pub fn append_own(
+    core: Rc<Core>,
+    partition: Rc<Partition>,
+    records: Bytes,
+) -> Pin<Box<dyn Future<Output = Result<Appended, ErrorCode>>>> {
+    let (target, outcome) = AppendTarget::own();
+    let rules = rules(&core, &partition.topic, NEWEST);
+    let sent = Sent { records, transactional_id: None, is_brought: false, acks: Acks::All };
+    append_part(&core, &partition, sent, &rules, target);
+    drop(partition);
+    Box::pin(outcome)
+}
+
+pub(crate) fn rules(core: &Core, topic: &Topic, version: i16) -> ProduceRules {
+    let config = topic.config();
+    ProduceRules {
+        api_version: version,
+        max_message_bytes: config.max_message_bytes,
+        timestamp_type: config.log.timestamp_type,
+        timestamp_before_max_ms: config.timestamp_before_max_ms,
+        timestamp_after_max_ms: config.timestamp_after_max_ms,
+        compacted: config.log.cleanup_policy.compact,
+        target_compression: config.compression,
+        max_decompressed_bytes: core.config().socket_request_max_bytes,
+        now: core.wall_clock(),
+    }
+}
+
+/// Records for a partition of this core, and what their request says of them.
+pub(crate) struct Sent<'a> {
+    pub(crate) records: Bytes,
+    pub(crate) transactional_id: Option<&'a Arc<str>>,
+    /// By a broker that stops.
+    pub(crate) is_brought: bool,
+    pub(crate) acks: Acks,
+}
+
+pub(crate) fn append_at(
+    core: &Rc<Core>,
+    (topic, index, place): (&Rc<Topic>, PartitionIndex, Place),
+    sent: Sent<'_>,
+    rules: &ProduceRules,
+    target: AppendTarget,
+) {
+    let Sent { transactional_id, is_brought, .. } = sent;
+    if transactional_id.is_none() && core.handover.takes(topic.id, index, rules.api_version) {
+        if is_brought {
+            // This one stops, too: they would be brought back.
+            target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into()));
+            return;
+        }
+        let Sent { records, acks, .. } = sent;
+        let kept = Kept { records, acks, version: rules.api_version, target };
+        core.handover.keep(core, topic, index, kept);
+    } else if let Place::Online(partition) = &place {
+        append_part(core, partition, sent, rules, target);
+    } else {
+        target.finish(core, Err(place_error(&place).into()));
+    }
+}
+
+fn append_part(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    Sent { records, transactional_id, acks, .. }: Sent<'_>,
+    rules: &ProduceRules,
+    target: AppendTarget,
+) {
+    let topic = &partition.topic;
+    core.count(topic, Flow::ProduceRequests, 1);
+    if acks == Acks::All && partition.isr_count.get() < partition.min_isr() {
+        refuse(core, topic, target, ErrorCode::NotEnoughReplicas.into());
+        return;
+    }
+    if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
+        // It could not be committed now, and would be here a second time once the producer has tried again.
+        refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());
+        return;
+    }
+    let size = records.len();
+    let incoming = if is_message_set(&records, rules.api_version) {
+        Incoming::Messages { records, rules: *rules }
+    } else {
+        match check(records, rules, &mut core.unpacker.borrow_mut()) {
+            Ok(batch) => Incoming::Batch(batch),
+            Err(error) => return refuse_records(core, topic, target, size, error),
+        }
+    };
+    let header = match &incoming {
+        Incoming::Batch(batch) if batch.header.attributes.is_transactional() => batch.header,
+        Incoming::Batch(_) | Incoming::Messages { .. } => {
+            return take(core, partition, incoming, acks, target);
+        }
+    };
+    let Some(id) = transactional_id else {
+        refuse(core, topic, target, ErrorCode::TransactionalIdAuthorizationFailed.into());
+        return;
+    };
+    let who = Transactional {
+        id: Arc::clone(id),
+        producer_id: header.producer_id,
+        epoch: header.producer_epoch,
+    };
+    let version = rules.api_version;
+    let entry = if version >= ADDS_PARTITIONS_SINCE { Entry::Add } else { Entry::Verify };
+    let entered = Rc::clone(partition);
+    verification::enter(core, partition, &who, entry, move |core, admitted| match admitted {
+        Ok(_) => take(core, &entered, incoming, acks, target),
+        Err(code) => refuse(core, &entered.topic, target, not_admitted(version, code)),
+    });
+}
+
+/// What a producer is told whose records are in no transaction.
+fn not_admitted(version: i16, code: ErrorCode) -> ProduceError {
+    match code {
+        ErrorCode::ConcurrentTransactions if version >= ADDS_PARTITIONS_SINCE => code.into(),
+        // Older producers do not know that they may try again after these, but do after that.
+        ErrorCode::ConcurrentTransactions
+        | ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator => ProduceError {
+            code: ErrorCode::NotEnoughReplicas,
+            message: Some(Cow::Owned(format!(
+                "Unable to verify the partition has been added to the transaction. Underlying error: {}",
+                code.name()
+            ))),
+            record_errors: Vec::new(),
+        },
+        ErrorCode::TransactionAbortable if version < ABORTABLE_SINCE => ProduceError::text(
+            ErrorCode::InvalidTxnState,
+            "Partition was not added to the transaction",
+        ),
+        code => code.into(),
+    }
+}
+
+fn take(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    incoming: Incoming,
+    acks: Acks,
+    target: AppendTarget,
+) {
+    if partition.space.take(incoming.size_bytes()) {
+        partition::append(core, partition, incoming, acks, target);
+        return;
+    }
+    core.shared.metrics.low_space_refusals.inc();
+    let refused = ProduceError::text(
+        ErrorCode::KafkaStorageError,
+        "less space than kelda.low.space.bytes is left in the log directory",
+    );
+    refuse(core, &partition.topic, target, refused);
+}

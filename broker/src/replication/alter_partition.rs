@@ -1,0 +1,199 @@
+//! The shell of [`crate::replica::isr`]: tells the controller which replicas are in sync, many partitions at once.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use controller::MetadataImage;
+use kafka_protocol::messages::alter_partition_request::TopicData;
+use kafka_protocol::messages::alter_partition_response::PartitionData as Answer;
+use kafka_protocol::messages::{AlterPartitionRequest, BrokerId as WireId};
+use protocol_compat::ErrorCode;
+use protocol_compat::hot::fetch_request::FetchPartition;
+use protocol_compat::hot::replication::Place as Key;
+use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
+use tokio::sync::Notify;
+
+use crate::core::Core;
+use crate::partition::{self, Partition, Place};
+use crate::replica::controlled::{is_active, outcome, proposal};
+use crate::replica::isr::{Assignment, Outcome};
+
+/// Partitions of a core that the controller is to hear of.
+#[derive(Debug, Default)]
+pub struct InSync {
+    changed: RefCell<BTreeSet<Key>>,
+    news: Notify,
+}
+
+/// A follower asks a leader of this core for what comes after its log.
+///
+/// # Errors
+/// It is no replica, or of a run that is gone.
+pub fn fetched(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    (id, epoch): (BrokerId, Option<BrokerEpoch>),
+    asked: &FetchPartition,
+) -> Result<(), ErrorCode> {
+    {
+        let mut replica = partition.replica.borrow_mut();
+        if !replica.fetched(id, epoch, asked.fetch_offset, core.now()) {
+            let is_replica = replica.isr().is_some_and(|isr| isr.has_follower(id));
+            return Err(match asked.current_leader_epoch {
+                // It may have heard earlier than this leader that it is to be one, and asks again.
+                Some(_) if !is_replica => ErrorCode::UnknownLeaderEpoch,
+                _ => ErrorCode::NotLeaderOrFollower,
+            });
+        }
+        core.shared.contact.replicated(core.now());
+        replica.follower_begins(id, Offset(asked.log_start_offset));
+        let image = core.image();
+        replica.judge_followers(|id, epoch| is_active(&image, id, epoch));
+    }
+    partition::progress(core, partition);
+    look(core, partition);
+    Ok(())
+}
+
+/// Brokers came or went.
+pub fn brokers_changed(core: &Rc<Core>, image: &MetadataImage) {
+    for partition in core.partitions.all() {
+        let is_active = |id, epoch| is_active(image, id, epoch);
+        if partition.replica.borrow_mut().judge_followers(is_active) {
+            partition::progress(core, &partition);
+            look(core, &partition);
+        }
+    }
+}
+
+/// Notes a partition whose replicas in sync may be others now.
+fn look(core: &Rc<Core>, partition: &Rc<Partition>) {
+    let lag_max = core.config().replica_lag_time_max;
+    if partition.replica.borrow_mut().wants_isr_change(lag_max) {
+        core.in_sync.changed.borrow_mut().insert((partition.topic.id, partition.index));
+        core.in_sync.news.notify_one();
+    }
+}
+
+/// Whether others may lead a partition by now: the controller is silent, and not all who are in sync follow this broker. Where they do,
+/// nobody else leads, and the partition needs no controller.
+#[must_use]
+pub fn is_doubtful(core: &Core, partition: &Partition) -> bool {
+    let session = Duration::from_millis(core.config().broker_session_timeout_ms);
+    let since = core.now().checked_sub(session);
+    core.shared.is_unheard()
+        && since.is_some_and(|since| !partition.replica.borrow().is_followed_since(since))
+}
+
+/// Producers had better ask others about partitions that are doubtful.
+pub fn give_up(core: &Rc<Core>) {
+    for partition in core.partitions.all() {
+        if is_doubtful(core, &partition) {
+            let mut released = Vec::new();
+            partition.replica.borrow_mut().give_up_commits(&mut released);
+            partition::deliver(core, released);
+        }
+    }
+}
+
+/// Looks for followers that have fallen behind. Once a second.
+pub fn tick(core: &Rc<Core>) {
+    for partition in core.partitions.all() {
+        if partition.replica.borrow_mut().tick_isr(core.now()) {
+            // A replica that was about to join is waited for no longer.
+            partition::progress(core, &partition);
+            look(core, &partition);
+        }
+    }
+}
+
+/// Tells the controller until the core ends. One request at a time: what changes meanwhile goes with the next.
+pub async fn run(core: Rc<Core>) {
+    loop {
+        let changed = std::mem::take(&mut *core.in_sync.changed.borrow_mut());
+        if changed.is_empty() {
+            core.in_sync.news.notified().await;
+            continue;
+        }
+        propose(&core, changed).await;
+    }
+}
+
+fn led(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
+    match core.partitions.topic_by_id(topic)?.place(index) {
+        Place::Online(partition) => Some(partition),
+        _ => None,
+    }
+}
+
+async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
+    let lag_max = core.config().replica_lag_time_max;
+    let mut topics: Vec<TopicData> = Vec::new();
+    let mut asked = Vec::new();
+    for key in changed {
+        let Some(partition) = led(core, key) else { continue };
+        let mut replica = partition.replica.borrow_mut();
+        let Some(new) = replica.propose_isr(lag_max) else { continue };
+        let own = (core.shared.node_id(), BrokerEpoch(core.shared.broker_epoch()));
+        let data = proposal(own, key.1, replica.leader_epoch(), &new);
+        let before = replica.isr().map_or(0, |isr| isr.members().len());
+        asked.push((key, new.members.len() > before));
+        match topics.last_mut().filter(|topic| topic.topic_id == key.0.0) {
+            Some(topic) => topic.partitions.push(data),
+            None => {
+                topics.push(TopicData::default().with_topic_id(key.0.0).with_partitions(vec![data]))
+            }
+        }
+    }
+    if asked.is_empty() {
+        return;
+    }
+    let request = AlterPartitionRequest::default()
+        .with_broker_id(WireId(core.shared.node_id().0))
+        .with_broker_epoch(core.shared.broker_epoch())
+        .with_topics(topics);
+    let response = core.shared.controller.ask(request).await;
+    if response.error_code != 0 {
+        tracing::warn!(code = response.error_code, "the controller does not hear who is in sync");
+    }
+    let mut taken = 0;
+    for (key, is_more) in asked {
+        let topic = response.topics.iter().find(|topic| topic.topic_id == key.0.0);
+        let mut answers = topic.into_iter().flat_map(|topic| &topic.partitions);
+        let answer = answers.find(|answer| answer.partition_index == key.1.0);
+        let counts = &core.counters.replication;
+        let count = match answer.map(|answer| answer.error_code) {
+            Some(0) if is_more => &counts.isr_expands,
+            Some(0) => &counts.isr_shrinks,
+            _ => &counts.isr_failures,
+        };
+        count.update(|count| count + 1);
+        taken += usize::from(answer.is_some_and(|answer| answer.error_code == 0));
+        settle(core, key, answer);
+    }
+    if taken > 0 {
+        tracing::info!(partitions = taken, "other replicas are in sync now");
+    }
+}
+
+fn settle(core: &Rc<Core>, key: Key, answer: Option<&Answer>) {
+    let Some(partition) = led(core, key) else { return };
+    let image = core.image();
+    let known = image.topics().partition(key.0, key.1);
+    let outcome = outcome(answer, known.map(|known| known.replicas.as_slice()).unwrap_or_default());
+    match &outcome {
+        Outcome::Taken(Assignment { isr, .. }) => {
+            tracing::debug!(partition = %partition.name(), ?isr, "other replicas are in sync now");
+            partition.isr_count.set(isr.len());
+        }
+        Outcome::Refused => {}
+        Outcome::Unclear => {
+            let code = answer.map(|answer| answer.error_code);
+            tracing::debug!(partition = %partition.name(), ?code, "who is in sync is left to the metadata");
+        }
+    }
+    partition.replica.borrow_mut().settle_isr(outcome, core.now());
+    partition::progress(core, &partition);
+}

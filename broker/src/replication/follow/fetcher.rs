@@ -1,0 +1,459 @@
+//! Fetches from one leader, for as long as the core lives.
+
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{
+    BrokerId as WireId, ListOffsetsRequest, ListOffsetsResponse, TopicName,
+};
+use kelda_client::client::text;
+use kelda_coordinator::topics::is_internal;
+use protocol_compat::hot::replication::{
+    Fetched, FollowerAnswer, FollowerFetch, Place as Key, VERSION,
+};
+use protocol_compat::ids::{BrokerEpoch, Offset};
+use protocol_compat::{ErrorCode, codec};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::Feed;
+use super::round::{Rounds, Taken, are_markers};
+use crate::core::Core;
+use crate::net::addresses;
+use crate::net::link::{frame, open_answer, request_header};
+use crate::partition::place::set_withdrawn;
+use crate::partition::{self, Partition, Place};
+use crate::runtime::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
+
+const FETCH: i16 = 1;
+const LIST_OFFSETS: (i16, i16) = (2, 9);
+const EARLIEST: i64 = -2;
+/// How long a connection may take.
+const CONNECT: Duration = Duration::from_secs(2);
+/// How long a leader may be silent before its connection is given up.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// An answer that comes so much later than it should is a sign that the leader is gone.
+const LATE: Duration = Duration::from_millis(250);
+/// After a connection broke. A leader that is gone is replaced in the metadata.
+const RETRY: Duration = Duration::from_millis(50);
+/// After a partition could not be fetched: its leader, or this broker, has not heard yet who leads.
+const PARTITION_RETRY: Duration = Duration::from_millis(20);
+/// After records that cannot be taken: they are the same when they come again, unless somebody does something.
+const TROUBLE_RETRY: Duration = Duration::from_secs(1);
+/// How often a partition that waits for its rate looks whether that is another.
+const RATE_LOOK: Duration = Duration::from_secs(1);
+/// What an answer may have beside its records.
+const ANSWER_EXTRA_BYTES: usize = 64 << 20;
+
+/// A request that has left.
+struct Asked {
+    correlation_id: i32,
+    what: What,
+}
+
+enum What {
+    Records,
+    /// Where the leader's log of a partition begins.
+    Start(Key),
+}
+
+/// Follows a leader.
+pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
+    loop {
+        if feed.session.borrow().is_empty() {
+            feed.news.notified().await;
+            continue;
+        }
+        let ended = match connect(&core, &feed).await {
+            Ok(stream) => {
+                core.shared.suspects.remove(feed.leader);
+                Fetcher::new(&core, &feed, stream).run().await
+            }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = ended {
+            core.shared.suspects.add(&core.image(), feed.leader);
+            tracing::debug!(leader = %feed.leader, %error, "fetching from a leader ended");
+        }
+        feed.session.borrow_mut().reset();
+        sleep(RETRY).await;
+    }
+}
+
+async fn connect(core: &Core, feed: &Feed) -> io::Result<TcpStream> {
+    let image = core.image();
+    let broker = image.broker(feed.leader);
+    let address = broker.and_then(|broker| addresses::between_brokers(core.config(), broker));
+    let address = address.ok_or_else(|| io::Error::other("the leader has no address"))?;
+    let stream = timeout(CONNECT, TcpStream::connect((&*address.host, address.port))).await??;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+struct Fetcher<'a> {
+    core: &'a Rc<Core>,
+    feed: &'a Rc<Feed>,
+    output: OwnedWriteHalf,
+    input: Input,
+    asked: VecDeque<Asked>,
+    /// Since when an answer is waited for.
+    since: Instant,
+    is_late: bool,
+    correlation_id: i32,
+    rounds: Rounds,
+}
+
+/// What has come, up to the last whole frame.
+struct Input {
+    half: OwnedReadHalf,
+    buffer: BytesMut,
+    frame_bytes_max: usize,
+}
+
+impl Input {
+    /// The next frame, without its size. Nothing is lost where it is dropped.
+    async fn frame(&mut self) -> io::Result<Bytes> {
+        loop {
+            let mut missing = 1 << 16;
+            if let Some(size) = self.buffer.first_chunk::<4>() {
+                let size = u32::from_be_bytes(*size) as usize;
+                if size > self.frame_bytes_max {
+                    return Err(io::Error::other(format!("an answer of {size} bytes")));
+                }
+                if self.buffer.len() >= size + 4 {
+                    self.buffer.advance(4);
+                    return Ok(self.buffer.split_to(size).freeze());
+                }
+                missing = size + 4 - self.buffer.len();
+            }
+            // No more than comes in a moment, whatever a leader claims.
+            self.buffer.reserve(missing.clamp(1 << 12, 4 << 20));
+            if self.half.read_buf(&mut self.buffer).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+impl<'a> Fetcher<'a> {
+    fn new(core: &'a Rc<Core>, feed: &'a Rc<Feed>, stream: TcpStream) -> Self {
+        let (half, output) = stream.into_split();
+        let most = usize::try_from(core.config().replica_fetch_response_max_bytes).unwrap_or(0);
+        let frame_bytes_max = most.max(core.config().message_max_bytes) + ANSWER_EXTRA_BYTES;
+        Self {
+            core,
+            feed,
+            output,
+            input: Input { half, buffer: BytesMut::new(), frame_bytes_max },
+            asked: VecDeque::new(),
+            since: Instant::now(),
+            is_late: false,
+            correlation_id: 0,
+            rounds: Rounds::default(),
+        }
+    }
+
+    async fn run(&mut self) -> io::Result<()> {
+        loop {
+            if self.asked.is_empty() {
+                if self.feed.session.borrow().is_empty() {
+                    return Ok(());
+                }
+                self.ask().await?;
+                // Nothing could be asked yet.
+                if self.asked.is_empty() {
+                    continue;
+                }
+            }
+            let may_ask = self.feed.session.borrow().may_ask(self.asked.len());
+            let wait_ms = u64::try_from(self.core.config().replica_fetch_wait_max_ms).unwrap_or(0);
+            let suspect_at = self.since + Duration::from_millis(wait_ms) + LATE;
+            let answer = tokio::select! {
+                biased;
+                answer = self.input.frame() => answer?,
+                // The leader ends its wait when it sees the next request.
+                () = self.feed.news.notified(), if may_ask => {
+                    self.ask().await?;
+                    continue;
+                }
+                () = sleep_until(suspect_at), if !self.is_late => {
+                    self.is_late = true;
+                    self.core.shared.suspects.add(&self.core.image(), self.feed.leader);
+                    continue;
+                }
+                () = sleep_until(self.since + PATIENCE) => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            };
+            self.since = Instant::now();
+            if std::mem::take(&mut self.is_late) {
+                self.core.shared.suspects.remove(self.feed.leader);
+            }
+            let (correlation_id, body) = open_answer(answer)?;
+            let asked = self.asked.pop_front().filter(|it| it.correlation_id == correlation_id);
+            match asked.map(|asked| asked.what) {
+                None => return Err(io::Error::other("an answer to another request")),
+                Some(What::Records) => {
+                    let answer = FollowerAnswer::parse(body).map_err(io::Error::other)?;
+                    self.take(answer).await?;
+                }
+                Some(What::Start(place)) => self.begin_anew(place, body).await?,
+            }
+        }
+    }
+
+    async fn send(
+        &mut self,
+        (key, version): (i16, i16),
+        body: &[u8],
+        what: What,
+    ) -> io::Result<()> {
+        if self.asked.is_empty() {
+            self.since = Instant::now();
+        }
+        self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
+        self.asked.push_back(Asked { correlation_id: self.correlation_id, what });
+        let header = request_header(key, version, self.correlation_id);
+        self.output.write_all(&frame(&header, body)).await
+    }
+
+    fn following(&self, (topic, index): Key) -> Option<Rc<Partition>> {
+        match self.core.partitions.topic_by_id(topic)?.place(index) {
+            Place::Following(partition) => Some(partition),
+            _ => None,
+        }
+    }
+
+    async fn ask(&mut self) -> io::Result<()> {
+        self.hold_back();
+        let plan = self.feed.session.borrow_mut().plan();
+        let config = self.core.config();
+        let mut wanted = Vec::with_capacity(plan.wanted.len());
+        self.rounds.ask();
+        for place in plan.wanted {
+            let Some(partition) = self.following(place) else { continue };
+            // A batch comes whole, however large its topic lets it be.
+            let whole = partition.topic.config().max_message_bytes + ANSWER_EXTRA_BYTES;
+            self.input.frame_bytes_max = self.input.frame_bytes_max.max(whole);
+            let asked = self.rounds.want(place, partition.directory, &partition.replica.borrow());
+            match asked {
+                Some(asked) => wanted.push(asked),
+                None => self.ask_later(place, partition),
+            }
+        }
+        self.rounds.forget(&plan.forgotten);
+        if wanted.is_empty() && plan.session_id == 0 {
+            // The leader would answer at once, with nothing.
+            self.feed.news.notified().await;
+            return Ok(());
+        }
+        let fetch = FollowerFetch {
+            replica_id: self.core.shared.node_id(),
+            replica_epoch: BrokerEpoch(self.core.shared.broker_epoch()),
+            max_wait_ms: config.replica_fetch_wait_max_ms,
+            min_bytes: config.replica_fetch_min_bytes,
+            max_bytes: config.replica_fetch_response_max_bytes,
+            partition_max_bytes: config.replica_fetch_max_bytes,
+            session_id: plan.session_id,
+            session_epoch: plan.session_epoch,
+            wanted,
+            forgotten: plan.forgotten,
+        };
+        let body = fetch.encode().map_err(io::Error::other)?;
+        self.send((FETCH, VERSION), &body, What::Records).await
+    }
+
+    async fn take(&mut self, answer: FollowerAnswer) -> io::Result<()> {
+        if answer.error_code != ErrorCode::None {
+            // The session is another's: all is named again, on a new connection.
+            return Err(io::Error::other(answer.error_code.name()));
+        }
+        self.core.shared.contact.replicated(self.core.now());
+        self.feed.session.borrow_mut().answered(answer.session_id);
+        let under_way = self.asked.iter().filter(|asked| matches!(asked.what, What::Records));
+        self.rounds.answer(under_way.count());
+        let (mut taken, mut lost) = (Vec::new(), Vec::new());
+        for mut fetched in answer.partitions {
+            let place = fetched.place;
+            let Some(partition) = self.following(place) else { continue };
+            count(self.core, &partition, &fetched);
+            let has_room = take_room(&partition, &fetched.records);
+            if !has_room {
+                // The leader's log start still counts: it may free space.
+                fetched.records.clear();
+            }
+            let is_accepted = fetched.diverging_epoch.is_none();
+            let now = self.core.wall_clock();
+            let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
+            if is_accepted && matches!(outcome, Taken::Heard | Taken::Changed) {
+                set_withdrawn(self.core, &partition, !has_room);
+            }
+            match outcome {
+                Taken::Heard if !has_room => {
+                    partition::progress(self.core, &partition);
+                    self.pause(place, sleep(TROUBLE_RETRY));
+                }
+                Taken::Asked => {}
+                Taken::Late => self.feed.session.borrow_mut().touch(place),
+                Taken::Changed => {
+                    self.core.partitions.mark_dirty(self.core, &partition);
+                    taken.push(partition);
+                }
+                Taken::Heard => {
+                    let start = || partition.replica.borrow().log().log_start_offset();
+                    let before = start();
+                    partition::progress(self.core, &partition);
+                    if start() > before {
+                        // The leader waits for it, where records were deleted.
+                        taken.push(partition);
+                    }
+                }
+                Taken::Lost => lost.push((place, partition)),
+                Taken::Refused(code) => {
+                    tracing::debug!(partition = %partition.name(), code = code.name(), "not fetched");
+                    self.pause(place, sleep(PARTITION_RETRY));
+                }
+                Taken::Trouble => self.pause(place, sleep(TROUBLE_RETRY)),
+            }
+        }
+        for (place, partition) in lost {
+            self.ask_start(place, &partition).await?;
+        }
+        // In this turn of the core, and not after it.
+        for partition in taken {
+            self.settle(&partition).await;
+        }
+        Ok(())
+    }
+
+    /// Asks for more once what was taken counts.
+    async fn settle(&self, partition: &Rc<Partition>) {
+        if partition.settled().await {
+            partition::progress(self.core, partition);
+            self.feed.session.borrow_mut().touch((partition.topic.id, partition.index));
+        }
+    }
+
+    /// Asks for a partition once all that it has counts: after a start, or a cut.
+    fn ask_later(&self, place: Key, partition: Rc<Partition>) {
+        if !self.feed.unsettled.borrow_mut().insert(place) {
+            return;
+        }
+        let feed = Rc::clone(self.feed);
+        tokio::task::spawn_local(async move {
+            let is_here = partition.settled().await;
+            drop(partition);
+            feed.unsettled.borrow_mut().remove(&place);
+            if is_here {
+                feed.session.borrow_mut().touch(place);
+                feed.news.notify_one();
+            }
+        });
+    }
+
+    /// Leaves out the partitions that use up their rate, until there is more of it.
+    fn hold_back(&self) {
+        if !self.core.shared.throttles.follower.is_used_up(self.core.now()) {
+            return;
+        }
+        let followed = self.feed.session.borrow().followed();
+        for place in followed {
+            let partition = self.following(place);
+            if let Some(partition) = partition.filter(|it| !held_back(self.core, it).is_zero()) {
+                // It may be closed meanwhile.
+                let (core, partition) = (Rc::clone(self.core), Rc::downgrade(&partition));
+                self.pause(place, async move {
+                    let left = || partition.upgrade().map(|it| held_back(&core, &it));
+                    while let Some(wait) = left().filter(|wait| !wait.is_zero()) {
+                        sleep(wait.min(RATE_LOOK)).await;
+                    }
+                });
+            }
+        }
+    }
+
+    /// Asks for a partition no more until something has ended.
+    fn pause(&self, place: Key, end: impl Future<Output = ()> + 'static) {
+        self.feed.session.borrow_mut().remove(place);
+        let core = Rc::clone(self.core);
+        let leader = self.feed.leader;
+        tokio::task::spawn_local(async move {
+            end.await;
+            let topic = core.partitions.topic_by_id(place.0);
+            let is_followed =
+                topic.is_some_and(|topic| matches!(topic.place(place.1), Place::Following(_)));
+            let image = core.image();
+            let now = image.topics().partition(place.0, place.1).and_then(|it| it.leader);
+            if is_followed && now == Some(leader) {
+                core.following.follow(&core, place, Some(leader));
+            }
+        });
+    }
+
+    /// The leader no longer has what follows this log: it is to say where its own begins.
+    async fn ask_start(&mut self, place: Key, partition: &Partition) -> io::Result<()> {
+        let is_asked = |asked: &Asked| matches!(asked.what, What::Start(other) if other == place);
+        if self.asked.iter().any(is_asked) {
+            return Ok(());
+        }
+        let asked = ListOffsetsPartition::default()
+            .with_partition_index(place.1.0)
+            .with_current_leader_epoch(partition.replica.borrow().leader_epoch().0)
+            .with_timestamp(EARLIEST);
+        let topic = ListOffsetsTopic::default()
+            .with_name(TopicName(text(&partition.topic.name)))
+            .with_partitions(vec![asked]);
+        let request = ListOffsetsRequest::default()
+            .with_replica_id(WireId(self.core.shared.node_id().0))
+            .with_topics(vec![topic]);
+        let body = codec::encode_request(LIST_OFFSETS.1, &request).map_err(io::Error::other)?;
+        self.send(LIST_OFFSETS, &body, What::Start(place)).await
+    }
+
+    /// The leader has said where its log begins: this one begins anew there.
+    async fn begin_anew(&mut self, place: Key, body: Bytes) -> io::Result<()> {
+        let (key, version) = LIST_OFFSETS;
+        let answer: ListOffsetsResponse =
+            codec::decode_answer(key, version, body).map_err(io::Error::other)?;
+        let Some(partition) = self.following(place) else { return Ok(()) };
+        let mut found = answer.topics.iter().flat_map(|topic| &topic.partitions);
+        let start = found.next().filter(|found| found.error_code == 0 && found.offset >= 0);
+        let Some(start) = start.map(|found| Offset(found.offset)) else {
+            self.pause(place, sleep(PARTITION_RETRY));
+            return Ok(());
+        };
+        if self.rounds.begin_anew(&mut partition.replica.borrow_mut(), place, start) {
+            tracing::warn!(partition = %partition.name(), %start, "the leader no longer has what follows this replica's log: it begins anew");
+            self.core.partitions.mark_dirty(self.core, &partition);
+        }
+        self.settle(&partition).await;
+        Ok(())
+    }
+}
+
+/// Applies the low-space mark. As on a leader, coordinators and transaction markers are exempt.
+fn take_room(partition: &Partition, records: &[u8]) -> bool {
+    records.is_empty()
+        || partition.space.take(records.len())
+        || is_internal(&partition.topic.name)
+        || are_markers(records)
+}
+
+/// How long a replica must wait before it asks for more: those that are behind may be filled slowly only.
+fn held_back(core: &Core, partition: &Partition) -> Duration {
+    let (config, own) = (partition.topic.config(), (partition.index, core.shared.node_id()));
+    let is_in_sync = partition.replica.borrow().lag() == 0;
+    core.shared.throttles.follower.wait(&config.throttled_followers, own, is_in_sync, core.now())
+}
+
+/// Counts what came of a partition against its rate.
+fn count(core: &Core, partition: &Partition, fetched: &Fetched) {
+    let (config, own) = (partition.topic.config(), (partition.index, core.shared.node_id()));
+    let size_bytes = fetched.records.len() as u64;
+    core.counters.replication.bytes_in.update(|bytes| bytes + size_bytes);
+    core.shared.throttles.follower.count(&config.throttled_followers, own, size_bytes, core.now());
+}

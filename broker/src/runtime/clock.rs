@@ -1,0 +1,9 @@
+//! The monotonic clock.
+
+use std::time::Instant;
+
+/// The monotonic clock: that of tokio, which simulations turn.
+#[must_use]
+pub fn monotonic() -> Instant {
+    tokio::time::Instant::now().into_std()
+}

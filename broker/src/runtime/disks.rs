@@ -1,0 +1,49 @@
+//! Opens disk engines and measures free space.
+
+use std::io;
+use std::path::Path;
+
+use storage::disk::Engine;
+use storage::disk::probe::{EngineSetting, open_engine};
+
+use super::placement::CoreId;
+use super::stats::registry::Metrics;
+
+/// Size of a file system and what of it can still be used, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskSpace {
+    /// All of it.
+    pub total: u64,
+    /// What is free for this process.
+    pub usable: u64,
+}
+
+/// Asks the file system that holds a path. Blocks.
+#[must_use]
+pub fn disk_space(path: &Path) -> Option<DiskSpace> {
+    let stat = rustix::fs::statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+    Some(DiskSpace { total: bytes(stat.f_blocks), usable: bytes(stat.f_bavail) })
+}
+
+/// Makes the disk engine of a core; the first core says which it is and why.
+///
+/// # Errors
+/// The setting demands io_uring and the kernel refuses it.
+pub fn engine(
+    setting: EngineSetting,
+    dir: &Path,
+    core: CoreId,
+    metrics: &Metrics,
+) -> io::Result<Box<dyn Engine>> {
+    let (engine, report) = open_engine(setting, dir)?;
+    if core == CoreId(0) {
+        metrics.set_engine(&report);
+        if report.refusal.is_some() {
+            tracing::warn!("{report}");
+        } else {
+            tracing::info!("{report}");
+        }
+    }
+    Ok(engine)
+}

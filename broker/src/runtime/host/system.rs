@@ -1,0 +1,119 @@
+//! The real sockets, threads and disks.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use socket2::SockRef;
+use storage::disk::FileSystem;
+use storage::disk::plain::PlainFs;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::LocalSet;
+
+use crate::runtime::out_queue::{OutQueue, Sent};
+use crate::runtime::pool::{Pool, PoolThreads};
+
+pub(crate) use std::net::TcpListener as BoundListener;
+
+pub(crate) use controller::Controller;
+#[cfg(not(test))]
+pub(crate) use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+pub(crate) use tokio::net::{TcpListener, TcpStream, lookup_host};
+pub(crate) use tokio::runtime::Handle as Spawner;
+pub(crate) use tokio::spawn;
+
+pub(crate) use crate::runtime::bind::bind;
+pub(crate) use crate::runtime::disks::disk_space;
+pub(crate) use crate::runtime::disks::engine;
+
+/// A low-priority thread gets a tenth of a contended CPU.
+const NICENESS: i32 = 10;
+
+pub(crate) fn file_system() -> Arc<dyn FileSystem> {
+    Arc::new(PlainFs)
+}
+
+pub(crate) fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
+    SockRef::from(stream).set_keepalive(true)
+}
+
+/// Sends until the queue is empty or the socket is full.
+pub(crate) fn send(stream: &TcpStream, queue: &mut OutQueue) -> io::Result<Sent> {
+    queue.send(stream.as_fd())
+}
+
+/// Shuts down both directions. Any thread may call this.
+pub(crate) fn shut_down(stream: &TcpStream) {
+    // The call fails only if the connection has already ended.
+    let _ = rustix::net::shutdown(stream, rustix::net::Shutdown::Both);
+}
+
+pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
+    Pool::start(threads)
+}
+
+/// Runs a blocking job on a new low-priority thread.
+pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("slow".to_owned()).stack_size(1 << 20);
+    let run = move || {
+        // On Linux this applies to the calling thread only.
+        let _ = rustix::process::setpriority_process(None, NICENESS);
+        job();
+    };
+    thread.spawn(run).map(drop)
+}
+
+/// A single-threaded runtime whose thread has not started yet.
+#[derive(Debug)]
+pub(crate) struct EventLoop(Runtime);
+
+impl EventLoop {
+    pub(crate) fn new() -> io::Result<Self> {
+        Builder::new_current_thread().enable_all().build().map(Self)
+    }
+
+    /// Lets other threads spawn tasks on this loop.
+    pub(crate) fn spawner(&self) -> Spawner {
+        self.0.handle().clone()
+    }
+
+    /// Runs `main` on a new thread. All tasks of the loop end when `main` does.
+    pub(crate) fn start<F: Future<Output = ()> + 'static>(
+        self,
+        name: &str,
+        main: impl FnOnce() -> F + Send + 'static,
+    ) -> io::Result<Thread> {
+        let (stop, stopped) = oneshot::channel();
+        let run = move || {
+            LocalSet::new().block_on(&self.0, async {
+                tokio::select! {
+                    biased;
+                    _ = stopped => {}
+                    () = main() => {}
+                }
+            });
+        };
+        let handle = std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        Ok(Thread { stop, handle })
+    }
+}
+
+/// A running [`EventLoop`]. Dropping it cancels the loop without waiting.
+#[derive(Debug)]
+pub(crate) struct Thread {
+    stop: oneshot::Sender<()>,
+    handle: JoinHandle<()>,
+}
+
+impl Thread {
+    /// Cancels the loop and waits for its thread.
+    pub(crate) fn stop(self) {
+        drop(self.stop);
+        let thread = self.handle.thread().clone();
+        if self.handle.join().is_err() {
+            tracing::error!(thread = thread.name(), "a thread panicked");
+        }
+    }
+}

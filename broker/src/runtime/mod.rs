@@ -1,0 +1,12 @@
+//! What every other module runs on: clocks, threads, sockets, disks, logging and counters.
+
+pub(crate) mod bind;
+pub(crate) mod clock;
+pub(crate) mod disks;
+pub(crate) mod host;
+pub mod log_limiter;
+pub mod logging;
+pub mod out_queue;
+pub mod placement;
+pub mod pool;
+pub(crate) mod stats;

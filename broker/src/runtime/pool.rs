@@ -1,0 +1,339 @@
+//! Threads for what may block: opening and recovering logs, rolls, checkpoints, searches, recompression.
+//!
+//! What clients ask for may take long, as long as they like: searches and cold reads, which wait for disks, and compression, which
+//! takes CPU. Such jobs never have all threads, so that a log that must begin a segment does not wait for them; nor does either kind
+//! of them, so that a consumer's read does not wait until the backlog of a producer is compressed.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use tokio::sync::oneshot;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The pool has stopped, or the job panicked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the broker is stopping")]
+pub struct PoolStopped;
+
+/// A handle of the pool; the last one to go ends its threads after the jobs before.
+#[derive(Clone, Debug)]
+pub struct Pool {
+    handle: Arc<Handle>,
+}
+
+/// The threads.
+#[derive(Debug)]
+pub struct PoolThreads {
+    threads: Vec<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct Handle {
+    shared: Arc<Shared>,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shared.lock().closed = true;
+        self.shared.changed.notify_all();
+    }
+}
+
+/// What the threads take jobs from. The lock is held only to take one, never on the data path.
+#[derive(Debug)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+    threads: usize,
+    /// Replaces `changed` for simulated threads.
+    #[cfg(test)]
+    pushed: tokio::sync::Notify,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Short,
+    /// It may wait long for a disk.
+    Long,
+    /// It may take much CPU.
+    Heavy,
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: VecDeque<Job>,
+    running: usize,
+}
+
+#[derive(Default)]
+struct State {
+    short: Queue,
+    long: Queue,
+    heavy: Queue,
+    closed: bool,
+}
+
+impl State {
+    fn queue(&mut self, kind: Kind) -> &mut Queue {
+        match kind {
+            Kind::Short => &mut self.short,
+            Kind::Long => &mut self.long,
+            Kind::Heavy => &mut self.heavy,
+        }
+    }
+
+    /// Takes the next job that may begin.
+    fn next(&mut self, threads: usize) -> Option<(Kind, Job)> {
+        let is_full = self.long.running + self.heavy.running >= (threads - 1).max(1);
+        [Kind::Short, Kind::Long, Kind::Heavy].into_iter().find_map(|kind| {
+            let queue = self.queue(kind);
+            if kind != Kind::Short && (is_full || queue.running + 2 >= threads.max(3)) {
+                return None;
+            }
+            let job = queue.jobs.pop_front()?;
+            queue.running += 1;
+            Some((kind, job))
+        })
+    }
+}
+
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("State")
+            .field("short", &self.short.jobs.len())
+            .field("long", &self.long.jobs.len())
+            .field("heavy", &self.heavy.jobs.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A thread's life.
+    fn work(&self) {
+        let mut state = self.lock();
+        loop {
+            let Some((kind, job)) = state.next(self.threads) else {
+                if state.closed && state.long.jobs.is_empty() && state.heavy.jobs.is_empty() {
+                    return;
+                }
+                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            };
+            drop(state);
+            state = self.run(kind, job);
+        }
+    }
+
+    fn run(&self, kind: Kind, job: Job) -> MutexGuard<'_, State> {
+        // Whoever waits for it hears that it is gone; the thread goes on.
+        if catch_unwind(AssertUnwindSafe(job)).is_err() {
+            tracing::error!("a job of the pool panicked");
+        }
+        let mut state = self.lock();
+        state.queue(kind).running -= 1;
+        if kind != Kind::Short {
+            self.changed.notify_one();
+        }
+        state
+    }
+}
+
+impl Pool {
+    /// Starts `count` threads.
+    ///
+    /// # Errors
+    /// The operating system gives no thread.
+    pub fn start(count: usize) -> std::io::Result<(Self, PoolThreads)> {
+        let count = count.max(1);
+        let (pool, mut started) = Self::without_threads(count);
+        let shared = &pool.handle.shared;
+        for index in 0..count {
+            let shared = Arc::clone(shared);
+            started.threads.push(
+                std::thread::Builder::new()
+                    .name(format!("pool-{index}"))
+                    .stack_size(1 << 20)
+                    .spawn(move || shared.work())?,
+            );
+        }
+        Ok((pool, started))
+    }
+
+    /// A pool for `threads` threads, none of which has started.
+    pub(crate) fn without_threads(threads: usize) -> (Self, PoolThreads) {
+        let shared = Shared {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            threads,
+            #[cfg(test)]
+            pushed: tokio::sync::Notify::new(),
+        };
+        let pool = Self { handle: Arc::new(Handle { shared: Arc::new(shared) }) };
+        (pool, PoolThreads { threads: Vec::new() })
+    }
+
+    /// Waits for the next job of a simulated thread.
+    #[cfg(test)]
+    pub(crate) async fn next_job(&self) -> impl FnOnce() {
+        let shared = &self.handle.shared;
+        loop {
+            let next = shared.lock().next(shared.threads);
+            match next {
+                Some((kind, job)) => return move || drop(shared.run(kind, job)),
+                None => shared.pushed.notified().await,
+            }
+        }
+    }
+
+    fn push(&self, job: Job, kind: Kind) {
+        let shared = &self.handle.shared;
+        let mut state = shared.lock();
+        state.queue(kind).jobs.push_back(job);
+        drop(state);
+        shared.changed.notify_one();
+        #[cfg(test)]
+        shared.pushed.notify_one();
+    }
+
+    /// Runs a job some time soon.
+    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+        self.push(Box::new(job), Kind::Short);
+    }
+
+    /// Runs a job that may take long some time.
+    pub fn spawn_long(&self, job: impl FnOnce() + Send + 'static) {
+        self.push(Box::new(job), Kind::Long);
+    }
+
+    /// Runs a job that may take minutes and that nobody waits for: on a thread of its own, with low priority.
+    pub fn spawn_slow(&self, job: impl FnOnce() + Send + 'static) {
+        // The thread finds it there: where none can be had, the pool does.
+        let place: Arc<Mutex<Option<Job>>> = Arc::new(Mutex::new(Some(Box::new(job))));
+        let theirs = Arc::clone(&place);
+        if let Err(error) = super::host::spawn_low_priority(move || run_from(&theirs)) {
+            tracing::debug!(%error, "no thread of its own for a slow job");
+            self.spawn_long(move || run_from(&place));
+        }
+    }
+
+    /// Runs a job soon and gives back what it gave.
+    ///
+    /// # Errors
+    /// The job panicked, or the pool has stopped.
+    pub async fn call<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, PoolStopped> {
+        self.start_job(job, Kind::Short).await.map_err(|_| PoolStopped)
+    }
+
+    /// As [`Pool::call`], for a job that may take long.
+    ///
+    /// # Errors
+    /// As for [`Pool::call`].
+    pub async fn call_long<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, PoolStopped> {
+        self.start_job(job, Kind::Long).await.map_err(|_| PoolStopped)
+    }
+
+    /// As [`Pool::call`], for a job that may take much CPU.
+    ///
+    /// # Errors
+    /// As for [`Pool::call`].
+    pub async fn call_heavy<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, PoolStopped> {
+        self.start_job(job, Kind::Heavy).await.map_err(|_| PoolStopped)
+    }
+
+    fn start_job<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> R + Send + 'static,
+        kind: Kind,
+    ) -> oneshot::Receiver<R> {
+        let (sender, receiver) = oneshot::channel();
+        let run = move || {
+            let _ = sender.send(job());
+        };
+        self.push(Box::new(run), kind);
+        receiver
+    }
+}
+
+fn run_from(place: &Mutex<Option<Job>>) {
+    let job = place.lock().unwrap_or_else(PoisonError::into_inner).take();
+    if let Some(job) = job {
+        job();
+    }
+}
+
+impl PoolThreads {
+    /// Waits until the threads are gone; every [`Pool`] handle must be dropped before.
+    pub fn join(self) {
+        for thread in self.threads {
+            if thread.join().is_err() {
+                tracing::error!("a pool thread panicked");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn each_kind_of_long_jobs_leaves_a_thread_for_the_other() {
+        let job = || -> Job { Box::new(|| ()) };
+        for (threads, due) in [
+            (3, vec![Kind::Long, Kind::Heavy]),
+            (5, vec![Kind::Long, Kind::Long, Kind::Long, Kind::Heavy]),
+            (2, vec![Kind::Long]),
+            (1, vec![Kind::Long]),
+        ] {
+            let mut state = State::default();
+            for _ in 0..9 {
+                state.long.jobs.push_back(job());
+                state.heavy.jobs.push_back(job());
+            }
+            let begun = std::iter::from_fn(|| state.next(threads)).map(|(kind, _)| kind);
+            assert_eq!(begun.collect::<Vec<_>>(), due, "{threads}");
+        }
+    }
+
+    #[test]
+    fn long_jobs_and_panics_leave_a_thread_for_the_others() {
+        let (pool, threads) = Pool::start(2).expect("threads");
+        let (release, released) = mpsc::channel::<()>();
+        let released = Arc::new(Mutex::new(released));
+        let (tell, told) = mpsc::channel();
+        for number in 0..3 {
+            let (released, tell) = (Arc::clone(&released), tell.clone());
+            pool.spawn_long(move || {
+                let _ = released.lock().expect("no panic").recv();
+                let _ = tell.send(number);
+            });
+        }
+        for _ in 0..3 {
+            pool.spawn(|| panic!("on purpose"));
+        }
+        pool.spawn(move || tell.send(9).expect("somebody listens"));
+        assert_eq!(told.recv(), Ok(9), "while the first long one still runs");
+        drop(release);
+        drop(pool);
+        assert_eq!(told.iter().collect::<Vec<_>>(), [0, 1, 2], "none is forgotten at the end");
+        threads.join();
+    }
+}

@@ -1,0 +1,156 @@
+//! A node that is not told who the controllers are asks some that it knows: `controller.quorum.bootstrap.servers` (KIP-853). A new
+//! broker that is told asks them of which cluster they are.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::time::Duration;
+
+use controller::QuorumConfig;
+use controller::bootstrap::knows_controllers;
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kelda_config::BrokerConfig;
+use kelda_config::bootstrap::bootstrap_config;
+use protocol_compat::ids::BrokerId;
+use storage::disk::FileSystem;
+
+use super::ServerError;
+use crate::net::link::Link;
+
+/// Key and version of DescribeCluster: the first that can ask for controllers.
+const DESCRIBE_CLUSTER: (i16, i16) = (60, 1);
+const CONTROLLERS: i8 = 2;
+/// How long one may be silent.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Between two rounds.
+const RETRY: Duration = Duration::from_millis(200);
+/// Rounds after which it is told again that nobody answers.
+const ROUNDS_TOLD: u32 = 15;
+
+/// Adds to the settings who the controllers are, and of which cluster, where neither they nor the log directories say it. `None` where
+/// `stop` came before anybody answered.
+///
+/// # Errors
+/// The log directories cannot be read, or the controllers are of another cluster than is set.
+pub async fn complete(
+    mut config: BrokerConfig,
+    fs: &dyn FileSystem,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<BrokerConfig>, ServerError> {
+    let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
+    let found = tokio::select! {
+        found = find(&config, &known) => found,
+        () = stop => return Ok(None),
+    };
+    let cluster_id = found.cluster_id.to_string();
+    if let Some(expected) = config.cluster_id.as_ref().filter(|id| **id != cluster_id) {
+        return Err(ServerError::Refused(format!(
+            "{} names controllers of cluster {cluster_id}, and this node is to be of {expected}",
+            known.setting
+        )));
+    }
+    tracing::info!(%cluster_id, controllers = found.brokers.len(), "the controllers are found");
+    config.cluster_id = Some(cluster_id);
+    if config.quorum == QuorumConfig::Dynamic {
+        config.quorum = QuorumConfig::Joined(controllers(&found, config.node_id));
+    }
+    Ok(Some(config))
+}
+
+/// Controllers that can be asked, and the setting that names them.
+struct Known {
+    setting: &'static str,
+    addresses: Vec<(String, u16)>,
+}
+
+/// Whom to ask; `None` where nothing is to be asked.
+fn known(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<Option<Known>, ServerError> {
+    let is_controller = config.roles.controller;
+    match &config.quorum {
+        QuorumConfig::Static(voters) => {
+            let is_told = is_controller || config.cluster_id.is_some();
+            if is_told || knows_controllers(&bootstrap_config(config), fs)? {
+                return Ok(None);
+            }
+            let addresses = voters.iter().map(|(_, host, port)| (host.clone(), *port)).collect();
+            Ok(Some(Known { setting: "controller.quorum.voters", addresses }))
+        }
+        QuorumConfig::Dynamic => {
+            let addresses = config.bootstrap_controllers.clone();
+            // The first controller of a cluster need not ask itself.
+            let is_first = addresses.iter().all(|(host, port)| is_here(config, host, *port));
+            if addresses.is_empty()
+                || is_controller && (is_first || knows_controllers(&bootstrap_config(config), fs)?)
+            {
+                return Ok(None);
+            }
+            Ok(Some(Known { setting: "controller.quorum.bootstrap.servers", addresses }))
+        }
+        QuorumConfig::Joined(_) => Ok(None),
+    }
+}
+
+/// Whether an address is that of this node's own controller.
+fn is_here(config: &BrokerConfig, host: &str, port: u16) -> bool {
+    let is_advertised =
+        config.controller_listeners.iter().any(|own| own.host == host && own.port == port);
+    let is_bound = config
+        .listeners
+        .iter()
+        .any(|own| config.controller_listener_names.contains(&own.name) && own.port == port);
+    let mut found = (host, port).to_socket_addrs().into_iter().flatten();
+    is_advertised || is_bound && found.any(is_of_this_machine)
+}
+
+/// A packet to one of this machine's own addresses would leave from there. None is sent.
+fn is_of_this_machine(address: SocketAddr) -> bool {
+    let any = match address.ip() {
+        IpAddr::V4(_) => "0.0.0.0:0",
+        IpAddr::V6(_) => "[::]:0",
+    };
+    let leaves_from = UdpSocket::bind(any).and_then(|socket| {
+        socket.connect(address)?;
+        socket.local_addr()
+    });
+    leaves_from.is_ok_and(|from| from.ip() == address.ip())
+}
+
+/// Asks one after the other until one knows the controllers.
+async fn find(config: &BrokerConfig, known: &Known) -> DescribeClusterResponse {
+    let link = |(host, port): &(String, u16)| {
+        let address = format!("{host}:{port}");
+        Link::start(Box::new(move || Some(address.clone())), PATIENCE)
+    };
+    let links: Vec<_> = known.addresses.iter().map(link).collect();
+    let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);
+    let mut round = 0_u32;
+    loop {
+        round += 1;
+        for link in &links {
+            let answer: Option<DescribeClusterResponse> =
+                link.ask(DESCRIBE_CLUSTER, &request).await;
+            let known = answer.filter(|it| !controllers(it, config.node_id).is_empty());
+            if let Some(known) = known.filter(|it| it.error_code == 0) {
+                return known;
+            }
+        }
+        if round == ROUNDS_TOLD {
+            round = 0;
+            let hint = if config.roles.controller {
+                ": the first controller of a new cluster is formatted by `kelda format --standalone FILE`"
+            } else {
+                ""
+            };
+            tracing::warn!("none of {} knows the controllers yet{hint}", known.setting);
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// The others that are named.
+fn controllers(answer: &DescribeClusterResponse, own: BrokerId) -> Vec<(BrokerId, String, u16)> {
+    let controllers = answer.brokers.iter().filter(|it| it.broker_id.0 != own.0);
+    let address =
+        |it: &kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker| {
+            Some((BrokerId(it.broker_id.0), it.host.to_string(), u16::try_from(it.port).ok()?))
+        };
+    controllers.filter_map(address).collect()
+}

@@ -1,0 +1,255 @@
+//! HTTP for operators, on a thread and a port of its own: `/metrics`, `/livez`, `/readyz`, `/healthz`, and
+//! `/groups/GROUP/timeline`. Reads only.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use kelda_exposition::meters::Meters;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, oneshot};
+use tokio::task::AbortHandle;
+
+use crate::coordination::host;
+use crate::core::shared::{BrokerState, Shared};
+use crate::runtime::clock::monotonic;
+use crate::{health, metrics};
+
+/// Prometheus refuses an answer that does not say what it is.
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Connections at a time, so that they take no descriptors from logs. The oldest gives way to a new one: silent ones keep nobody
+/// from asking whether the broker lives.
+const CONNECTIONS_MAX: usize = 32;
+/// A request's head must be there within this.
+const HEADER_WITHIN: Duration = Duration::from_secs(5);
+/// A connection lasts no longer than this.
+const CONNECTION_WITHIN: Duration = Duration::from_secs(30);
+/// Pause after `accept` failed, such as for want of descriptors.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// What requests are answered from.
+#[derive(Clone, Debug)]
+struct Served {
+    shared: Arc<Shared>,
+    /// One scrape at a time: a second one would ask the cores for the same.
+    meters: Arc<Mutex<Meters>>,
+    /// Whether a watcher has heard that the broker is ready.
+    is_told: Arc<AtomicBool>,
+}
+
+/// The running thread.
+#[derive(Debug)]
+pub struct Admin {
+    thread: JoinHandle<()>,
+    stop: oneshot::Sender<()>,
+}
+
+impl Admin {
+    /// Says on a socket that the broker lives and waits for the metadata quorum, until there is more to say.
+    ///
+    /// # Errors
+    /// The operating system gives no thread.
+    pub fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
+        let waits = || async {
+            (StatusCode::SERVICE_UNAVAILABLE, "not ready: waiting for the metadata quorum\n")
+        };
+        let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
+        Self::serve(routes, socket.try_clone()?)
+    }
+
+    /// Starts to answer on a socket that does not block.
+    ///
+    /// # Errors
+    /// The operating system gives no thread.
+    pub fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
+        let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
+        let routes = Router::new()
+            .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
+            .route("/metrics", get(page))
+            .route("/livez", get(|| async { "ok\n" }))
+            .route("/readyz", get(ready))
+            .route("/readyz/news", get(news))
+            .route("/healthz", get(healthy))
+            .route("/groups/{group}/timeline", get(timeline))
+            .with_state(Served { shared, meters, is_told: Arc::default() });
+        Self::serve(routes, socket)
+    }
+
+    /// Answers by these routes.
+    ///
+    /// # Errors
+    /// The operating system gives no thread.
+    pub fn serve(routes: Router, socket: std::net::TcpListener) -> io::Result<Self> {
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
+            if let Err(error) = serve(routes, socket, stopped) {
+                tracing::error!(%error, "the admin listener has ended");
+            }
+        })?;
+        Ok(Self { thread, stop })
+    }
+
+    /// Ends the thread; scrapes under way are cut off.
+    pub fn stop(self) {
+        let _ = self.stop.send(());
+        if self.thread.join().is_err() {
+            tracing::error!("the admin thread panicked");
+        }
+    }
+}
+
+fn serve(
+    routes: Router,
+    socket: std::net::TcpListener,
+    stopped: oneshot::Receiver<()>,
+) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let listener = TcpListener::from_std(socket)?;
+        tokio::select! {
+            () = accept(listener, routes) => {}
+            _ = stopped => {}
+        }
+        Ok(())
+    })
+}
+
+/// Serves connections until the thread ends.
+async fn accept(listener: TcpListener, routes: Router) {
+    let mut connections: VecDeque<AbortHandle> = VecDeque::with_capacity(CONNECTIONS_MAX);
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::debug!(%error, "the admin listener cannot accept");
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
+        };
+        connections.retain(|connection| !connection.is_finished());
+        if connections.len() == CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+        }
+        let service = TowerToHyperService::new(routes.clone());
+        let connection = tokio::spawn(async move {
+            let served = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEADER_WITHIN)
+                .serve_connection(TokioIo::new(stream), service);
+            // Whoever keeps a connection longer than that connects again.
+            let _ = tokio::time::timeout(CONNECTION_WITHIN, served).await;
+        });
+        connections.push_back(connection.abort_handle());
+    }
+}
+
+async fn page(State(served): State<Served>) -> impl IntoResponse {
+    let mut meters = served.meters.lock().await;
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], metrics::page(&served.shared, &mut meters).await)
+}
+
+async fn ready(State(served): State<Served>) -> (StatusCode, String) {
+    readiness(&served.shared, StatusCode::OK)
+}
+
+/// As [`ready`], but a degraded broker fails the check.
+async fn healthy(State(served): State<Served>) -> (StatusCode, String) {
+    readiness(&served.shared, StatusCode::SERVICE_UNAVAILABLE)
+}
+
+/// As [`ready`], for `kelda health --watch`: that the broker is ready is news once, then there is no content.
+async fn news(State(served): State<Served>) -> (StatusCode, String) {
+    let answer = readiness(&served.shared, StatusCode::OK);
+    if answer.0 == StatusCode::OK && served.is_told.swap(true, Ordering::Relaxed) {
+        return (StatusCode::NO_CONTENT, String::new());
+    }
+    answer
+}
+
+/// What happened in a group, as JSON; `kelda group timeline` asks for it.
+async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> impl IntoResponse {
+    let json = [(header::CONTENT_TYPE, "application/json")];
+    let shared = served.shared;
+    for core in shared.placement.cores() {
+        let (sender, receiver) = oneshot::channel();
+        let wanted = group.clone();
+        shared
+            .mailbox(core)
+            .answer(move |core| drop(sender.send(core.coordinators.timeline(&wanted))));
+        if let Ok(Some(told)) = receiver.await {
+            let text = serde_json::to_string(&told).unwrap_or_default();
+            return (StatusCode::OK, json, text + "\n");
+        }
+    }
+    let text = match host::coordinator(&shared.controller.image(), &group) {
+        Some(broker) if broker != shared.node_id() => {
+            format!(
+                "group {group} is coordinated by broker {broker}: ask the admin port of that one\n"
+            )
+        }
+        _ => format!(
+            "nothing has happened in group {group} since this broker began to coordinate it; `kelda group list` shows the groups that are there\n"
+        ),
+    };
+    (StatusCode::NOT_FOUND, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text)
+}
+
+/// `degraded` is the status of a broker that serves only some of its partitions.
+fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
+    if let Some(stall) = shared.progress.stall() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("stalled: {stall}\n"));
+    }
+    let (status, text) = readiness_of(shared.state.get(), shared.is_cut_off());
+    let problems = if status == StatusCode::OK { health::problems(shared) } else { Vec::new() };
+    if problems.is_empty() {
+        return (status, text.to_owned());
+    }
+    (degraded, format!("degraded\n{}\n", problems.join("\n")))
+}
+
+fn readiness_of(state: BrokerState, is_cut_off: bool) -> (StatusCode, &'static str) {
+    match state {
+        BrokerState::Running if is_cut_off => {
+            let why = "cut off: neither a controller nor another broker is heard\n";
+            (StatusCode::SERVICE_UNAVAILABLE, why)
+        }
+        BrokerState::Running => (StatusCode::OK, "ready\n"),
+        BrokerState::Recovery => {
+            (StatusCode::SERVICE_UNAVAILABLE, "starting: logs are recovered\n")
+        }
+        BrokerState::PendingShutdown | BrokerState::ShuttingDown => {
+            (StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_broker_is_ready() {
+        for (state, due) in [
+            (BrokerState::Recovery, 503),
+            (BrokerState::Running, 200),
+            (BrokerState::PendingShutdown, 503),
+            (BrokerState::ShuttingDown, 503),
+        ] {
+            assert_eq!(readiness_of(state, false).0.as_u16(), due, "{state:?}");
+        }
+    }
+}

@@ -1,0 +1,554 @@
+//! Starts a broker and stops it: directories, the metadata quorum, cores, listeners, signals.
+
+pub(crate) mod controller_http;
+pub mod discover;
+pub mod http;
+pub mod member;
+pub mod timers;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use controller::bootstrap::{self, InitialController, ScramUser};
+use controller::config_defs::BrokerConfigRules;
+use controller::image::ConfigResource;
+use controller::{ControllerConfig, ControllerError, MetadataImage, QuorumConfig, QuorumObserver};
+use kelda_config::bootstrap::{bootstrap_config, controller_endpoints};
+use kelda_config::{BrokerConfig, dynamic};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::AbortHandle;
+
+use self::http::Admin;
+use self::member::{Member, QUORUM_STOPPED};
+use crate::cluster::apply;
+use crate::cluster::register::{self, Heartbeats};
+use crate::core::Core;
+use crate::core::mailbox::mailbox;
+use crate::core::reactor::CoreThread;
+use crate::core::shared::{BrokerState, Parts, Shared};
+use crate::log_dirs::Directories;
+use crate::net::listener;
+use crate::partition::{Partition, Place};
+use crate::replication::handover;
+use crate::runtime::bind::{self, SocketOptions};
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{self, BoundListener};
+use crate::runtime::placement::CoreId;
+use crate::runtime::pool::PoolThreads;
+use crate::runtime::stats::registry::Metrics;
+
+/// Why a broker did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// A listener's address cannot be had.
+    #[error("listener {name}://{host}:{port} cannot be opened: {source}")]
+    Listen {
+        /// Name of the listener.
+        name: String,
+        /// Host to bind.
+        host: String,
+        /// Port to bind.
+        port: u16,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The address for metrics and health checks cannot be had.
+    #[error("kelda.admin.listener={host}:{port} cannot be opened: {source}")]
+    ListenAdmin {
+        /// Host to bind.
+        host: String,
+        /// Port to bind.
+        port: u16,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The metadata quorum cannot start.
+    #[error(transparent)]
+    Controller(#[from] ControllerError),
+    /// The log directories cannot be used.
+    #[error(transparent)]
+    Directories(#[from] storage::dirs::DirError),
+    /// Threads, signals or readiness queues cannot be had.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The controller refused this broker.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A broker that serves.
+#[derive(Debug)]
+pub struct Server {
+    shared: Arc<Shared>,
+    threads: Vec<CoreThread>,
+    pool: PoolThreads,
+    admin: Option<Admin>,
+    member: Member,
+    heartbeats: Option<Heartbeats>,
+}
+
+/// Runs a broker until SIGTERM or SIGINT, then stops it cleanly.
+///
+/// # Errors
+/// It cannot start.
+pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        // Before anything is started, so that no signal is lost.
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let stop = async {
+            tokio::select! {
+                _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
+                _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
+            }
+        };
+        run_until(config, stop).await
+    })
+}
+
+/// Runs a node until `stop` completes or the node fails.
+pub(crate) async fn run_until(
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
+    let started = monotonic();
+    let mut stop = std::pin::pin!(stop);
+    let Some(config) = discover::complete(config, &*host::file_system(), &mut stop).await? else {
+        return Ok(());
+    };
+    if !config.roles.broker {
+        return member::run(config, stop).await;
+    }
+    let Some(server) = Server::start(config, &mut stop).await? else { return Ok(()) };
+    for (name, address) in server.listening() {
+        tracing::info!(listener = %name, %address, "listening");
+    }
+    tracing::info!(took = ?started.elapsed(), "Kelda started");
+    // Container tools wait for these words; the last ones are those of Kafka before it had a quorum of its own.
+    tracing::info!(
+        "[KafkaRaftServer nodeId={node}] Kafka Server started",
+        node = server.shared.node_id()
+    );
+    tracing::info!(
+        "[BrokerServer id={node}] Transitioning from RECOVERY to RUNNING",
+        node = server.shared.node_id()
+    );
+    tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
+    tokio::select! {
+        () = &mut stop => {}
+        () = server.shared.controller.own().stopped() => {
+            // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
+            server.stop().await;
+            return Err(ServerError::Refused(QUORUM_STOPPED.to_owned()));
+        }
+        () = server.shared.directories.all_failed() => {
+            // As Apache Kafka: whoever started it learns of it, and may start it again.
+            server.stop().await;
+            return Err(ServerError::Refused("every log directory has failed".to_owned()));
+        }
+    }
+    server.stop().await;
+    tracing::info!("Kelda stopped");
+    Ok(())
+}
+
+/// Formats the log directories as a first start does; false when they were formatted before. `voters` are the first ones of a quorum
+/// whose voters come and go, where that is not this node alone; `levels` those of its features that are not the newest; `users` those that it
+/// begins with.
+///
+/// # Errors
+/// They belong to another cluster or node, or cannot be written.
+pub fn format(
+    config: &BrokerConfig,
+    voters: Option<Vec<InitialController>>,
+    levels: BTreeMap<String, i16>,
+    users: Vec<ScramUser>,
+) -> Result<bool, ServerError> {
+    Ok(kelda_config::bootstrap::format(config, voters, levels, users)?)
+}
+
+impl Server {
+    /// Starts a broker; it serves on return. `None` where `stop` came before the metadata quorum had a leader.
+    ///
+    /// # Errors
+    /// It cannot start; what was started is stopped again.
+    pub async fn start(
+        config: BrokerConfig,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<Self>, ServerError> {
+        let mut stop = std::pin::pin!(stop);
+        raise_descriptor_limit();
+        let config = Arc::new(config);
+        let fs = host::file_system();
+        let sockets = bind_all(&config)?;
+        let controller_socket = member::bind_controller(&config)?;
+        let admin = bind_admin(&config)?;
+        let waiting = admin.as_ref().map(Admin::wait).transpose()?;
+        let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
+        introduce(&config, &identity);
+        let mut directories = Directories::open(&fs, &identity)?;
+        directories.refresh_space(config.low_space_bytes);
+        let (mailboxes, inboxes): (Vec<_>, Vec<_>) =
+            (0..core_count(&config)).map(|_| mailbox()).unzip();
+        let metrics =
+            Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
+        let controller = controller_config(&config, &identity, metrics.quorum.observer());
+        let publisher = apply::publisher(mailboxes.clone());
+        let member = member::join(
+            &config,
+            controller.clone(),
+            Arc::clone(&fs),
+            controller_socket,
+            publisher,
+        )?;
+        if !member.is_current(&mut stop).await {
+            let outcome = member.check_running();
+            member.stop().await;
+            return outcome.map(|()| None);
+        }
+        let image = member.active.image();
+        tell_overridden(&config, &image);
+        directories.reconcile(&*fs, &image, config.node_id);
+        let directories = Arc::new(directories);
+        let (pool, pool_threads) = host::start_pool(pool_count(&config))?;
+        let listening = |(name, socket): &(Arc<str>, BoundListener)| {
+            Some((Arc::clone(name), socket.local_addr().ok()?))
+        };
+        let shared = Arc::new(Shared::new(Parts {
+            config,
+            cluster_id: identity.cluster_id.as_str().into(),
+            mailboxes,
+            pool,
+            controller: member.active.clone(),
+            fs,
+            directories,
+            metrics,
+            listening: sockets.iter().filter_map(listening).collect(),
+        }));
+        let mut threads = Vec::with_capacity(inboxes.len());
+        for (id, inbox) in shared.placement.cores().zip(inboxes) {
+            let setting = shared.config.engine;
+            let directory = shared.config.log_dirs.first().cloned().unwrap_or_default();
+            let metrics = shared.metrics.clone();
+            let make_engine = move || host::engine(setting, &directory, id, &metrics);
+            threads.push(CoreThread::start(id, Arc::clone(&shared), inbox, make_engine)?);
+        }
+        if let Some(waiting) = waiting {
+            waiting.stop();
+        }
+        let admin = admin.map(|socket| Admin::start(Arc::clone(&shared), socket)).transpose()?;
+        let mut server =
+            Self { shared, threads, pool: pool_threads, admin, member, heartbeats: None };
+        let served = tokio::select! {
+            served = server.serve(sockets, controller) => Some(served),
+            () = server.shared.controller.own().stopped() => Some(Err(QUORUM_STOPPED.to_owned())),
+            () = &mut stop => None,
+        };
+        match served {
+            Some(Ok(())) => {}
+            Some(Err(refused)) => {
+                server.stop().await;
+                return Err(ServerError::Refused(refused));
+            }
+            // Logs may take long to recover, and a broker with this id may live.
+            None => {
+                server.stop().await;
+                return Ok(None);
+            }
+        }
+        server.heartbeats = Some(Heartbeats::start(Arc::clone(&server.shared))?);
+        server.shared.state.advance(BrokerState::Running);
+        Ok(Some(server))
+    }
+
+    /// The addresses of the listeners, by name.
+    #[must_use]
+    pub fn listening(&self) -> &[(Arc<str>, std::net::SocketAddr)] {
+        &self.shared.listening
+    }
+
+    /// Registers the broker and lets clients in.
+    async fn serve(
+        &self,
+        sockets: Vec<(Arc<str>, BoundListener)>,
+        controller: ControllerConfig,
+    ) -> Result<(), String> {
+        self.on_first_core(move |core| async move {
+            register::register(&core.shared).await?;
+            if core.shared.is_stopping() {
+                return Ok(());
+            }
+            let shared = Arc::clone(&core.shared);
+            tokio::task::spawn_local(async move {
+                let joins = shared.config.joins_quorum;
+                member::introduce_controller(&shared.controller, &controller, joins).await;
+            });
+            open_doors(&core, sockets);
+            Ok(())
+        })
+        .await
+        .unwrap_or_else(|| Err("the first core ended while starting".to_owned()))
+    }
+
+    async fn on_first_core<R, F, Fut>(&self, run: F) -> Option<R>
+    where
+        R: Send + 'static,
+        F: FnOnce(Rc<Core>) -> Fut + Send + 'static,
+        Fut: Future<Output = R> + 'static,
+    {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.shared.mailbox(CoreId(0)).answer(move |core| {
+            let future = run(Rc::clone(core));
+            tokio::task::spawn_local(async move {
+                let _ = sender.send(future.await);
+            });
+        });
+        receiver.await.ok()
+    }
+
+    /// Stops cleanly: leadership is given up, logs are closed and synced, the clean-stop markers are written.
+    pub async fn stop(mut self) {
+        self.shared.state.advance(BrokerState::PendingShutdown);
+        if let Some(heartbeats) = self.heartbeats.take() {
+            heartbeats.end();
+        }
+        self.on_first_core(leave).await;
+        if let Some(admin) = self.admin.take() {
+            admin.stop();
+        }
+        self.member.stop().await;
+        for thread in &mut self.threads {
+            thread.stop();
+        }
+        for thread in self.threads.drain(..) {
+            thread.join();
+        }
+        let Self { shared, pool, .. } = self;
+        match Arc::try_unwrap(shared) {
+            Ok(shared) => {
+                drop(shared);
+                pool.join();
+            }
+            // Someone still holds it; the process ends anyway.
+            Err(_) => tracing::debug!("the pool is left to the end of the process"),
+        }
+    }
+}
+
+/// Lets clients in, and begins what goes on beside them.
+fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
+    let directories = Arc::clone(&core.shared.directories);
+    core.shared.pool.spawn(move || directories.recovered());
+    for (name, socket) in sockets {
+        let accepting = listener::accept(Rc::clone(core), socket, name);
+        let accepting = tokio::task::spawn_local(accepting);
+        core.accepting.borrow_mut().push(accepting.abort_handle());
+    }
+    let shared = Arc::clone(&core.shared);
+    core.shared.pool.spawn_long(move || {
+        shared.directories.remove_leftovers(|| shared.is_stopping());
+    });
+    tokio::task::spawn_local(crate::log_dirs::cleaner::run(Rc::clone(core)));
+    tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
+    let moving = Rc::clone(core);
+    tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
+    tokio::task::spawn_local(crate::log_dirs::checkpoint_regularly(Rc::clone(core)));
+}
+
+/// Gives up what this broker leads, and closes its logs.
+async fn leave(core: Rc<Core>) {
+    handover::begin(&core).await;
+    tokio::join!(register::shut_down(&core.shared), handover::end(&core));
+    handover::close(&core).await;
+    core.shared.state.advance(BrokerState::ShuttingDown);
+    for owner in core.shared.placement.cores() {
+        let closed = core.on_core_async(owner, close_core).await;
+        if closed.is_err() {
+            tracing::error!(core = owner.0, "a core could not close its partitions");
+        }
+    }
+    let directories = Arc::clone(&core.shared.directories);
+    let epoch = core.shared.broker_epoch();
+    let _ = core.shared.pool.call(move || directories.close(epoch)).await;
+}
+
+/// Ends the connections of a core and closes its logs.
+async fn close_core(core: Rc<Core>) {
+    // Who comes now had best go to another broker at once.
+    core.accepting.take().iter().for_each(AbortHandle::abort);
+    // Logs that are being opened are closed, too.
+    let _still = core.updates.hold().await;
+    for connection in core.connections.borrow().values() {
+        connection.close();
+    }
+    // Side by side: syncs of several files share a commit of the journal.
+    let mut closing = tokio::task::JoinSet::new();
+    for partition in core.partitions.all() {
+        closing.spawn_local(close_partition(Rc::clone(&core), partition));
+    }
+    closing.join_all().await;
+}
+
+async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
+    let (directory, name) = (partition.directory, partition.name());
+    let (topic, index) = (Arc::clone(&partition.topic.name), partition.index);
+    let Some(log) = core.partitions.close(&core, partition, Place::NotLeader).await else {
+        return;
+    };
+    let directories = Arc::clone(&core.shared.directories);
+    let close = move || directories.close_log(directory, &topic, index, log);
+    if let Ok(Err(error)) = core.shared.pool.call(close).await {
+        tracing::error!(partition = %name, %error, "a log could not be closed cleanly");
+        core.shared.directory_failed(directory, &error);
+    }
+}
+
+fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, BoundListener)>, ServerError> {
+    let options = SocketOptions {
+        backlog: config.socket_listen_backlog_size,
+        send_buffer_bytes: config.socket_send_buffer_bytes,
+        receive_buffer_bytes: config.socket_receive_buffer_bytes,
+    };
+    let mut sockets = Vec::new();
+    for wanted in &config.listeners {
+        // Those of the controller are its own.
+        if config.controller_listener_names.contains(&wanted.name) {
+            continue;
+        }
+        let socket = host::bind(&wanted.host, wanted.port, options).map_err(|source| {
+            ServerError::Listen {
+                name: wanted.name.clone(),
+                host: wanted.host.clone(),
+                port: wanted.port,
+                source,
+            }
+        })?;
+        sockets.push((wanted.name.as_str().into(), socket));
+    }
+    Ok(sockets)
+}
+
+/// The admin listener, unless `kelda.admin.listener` is empty. Without a word about it in the settings, a port that is taken
+/// is no reason not to start: another broker of this machine has it.
+pub(crate) fn bind_admin(
+    config: &BrokerConfig,
+) -> Result<Option<std::net::TcpListener>, ServerError> {
+    let Some((host, port)) = &config.admin_listener else { return Ok(None) };
+    let options =
+        SocketOptions { backlog: 50, send_buffer_bytes: None, receive_buffer_bytes: None };
+    match bind::bind(host, *port, options) {
+        Ok(socket) => {
+            let address = socket.local_addr()?;
+            tracing::info!(%address, "admin listener: /metrics, /readyz, /healthz, /livez");
+            Ok(Some(socket))
+        }
+        Err(error) if config.settings.explicit_value("kelda.admin.listener").is_none() => {
+            tracing::warn!(%error, port, "no metrics: the default admin port is taken; kelda.admin.listener names another");
+            Ok(None)
+        }
+        Err(source) => Err(ServerError::ListenAdmin { host: host.clone(), port: *port, source }),
+    }
+}
+
+/// Whose data is where: what an operator looks for first when topics seem to be gone.
+pub(crate) fn introduce(config: &BrokerConfig, identity: &bootstrap::NodeIdentity) {
+    let paths = identity.directories.iter().map(|(path, _)| path);
+    let paths: Vec<_> = paths
+        .map(|path| {
+            std::path::absolute(path).unwrap_or_else(|_| path.clone()).display().to_string()
+        })
+        .collect();
+    tracing::info!(
+        version = %env!("CARGO_PKG_VERSION"),
+        cluster_id = %identity.cluster_id,
+        node_id = config.node_id.0,
+        data = %paths.join(","),
+        durability = %config.settings.text("kelda.durability"),
+        "Kelda starts"
+    );
+    if let QuorumConfig::Static(voters) = &config.quorum
+        && let Some((_, host, port)) = voters.iter().find(|(id, ..)| *id == config.node_id)
+        && !config.controller_listeners.iter().any(|listener| listener.port == *port)
+    {
+        tracing::warn!(
+            "controller.quorum.voters says that this node is at {host}:{port}, where it does not listen: the others do not find it, unless something forwards there"
+        );
+    }
+    if identity.formatted {
+        tracing::info!(
+            "there was no data: this is a new {}",
+            if config.is_alone { "cluster" } else { "node of its cluster" }
+        );
+    }
+}
+
+/// What is set for all brokers in the cluster, or for this one, wins over the file: whoever changes the file wonders.
+fn tell_overridden(config: &BrokerConfig, image: &MetadataImage) {
+    for (name, set) in config.settings.explicit() {
+        let of = |resource| image.configs().get(&resource, &name);
+        let wins = of(ConfigResource::broker(config.node_id));
+        let wins = wins.or_else(|| of(ConfigResource::broker_default()));
+        if wins.is_some_and(|wins| **wins != *set) {
+            // Without the values: some are passwords.
+            tracing::warn!(
+                "{name} of this node's settings does not count: the cluster has another value, which kafka-configs --entity-type brokers shows and changes"
+            );
+        }
+    }
+}
+
+pub(crate) fn controller_config(
+    config: &BrokerConfig,
+    identity: &bootstrap::NodeIdentity,
+    observer: QuorumObserver,
+) -> ControllerConfig {
+    let (directory, directory_id) = identity.metadata.clone();
+    let mut controller =
+        ControllerConfig::new(config.node_id, identity.cluster_id.clone(), directory, directory_id);
+    controller.quorum = config.quorum.clone();
+    controller.controller_endpoints = controller_endpoints(config);
+    controller.static_configs = config.settings.explicit();
+    let node = config.node_id;
+    controller.broker_config_rules = BrokerConfigRules::new(move |named, resource, configs| {
+        // Those of each broker of the cluster can be changed by way of any other.
+        dynamic::check(named.unwrap_or(node), resource, configs)
+    });
+    controller.observer = observer;
+    controller.max_idle_interval_ms = config.metadata_max_idle_interval_ms;
+    controller.snapshot_bytes_between = config.metadata_snapshot_bytes_between;
+    controller.snapshot_interval_ms = config.metadata_snapshot_interval_ms;
+    controller.log_segment_bytes = config.metadata_log_segment_bytes;
+    controller.log_segment_ms = config.metadata_log_segment_ms;
+    controller.retention_bytes = config.metadata_max_retention_bytes;
+    controller.retention_ms = config.metadata_max_retention_ms;
+    controller.broker_session_timeout_ms = config.broker_session_timeout_ms;
+    controller.timeouts = config.quorum_timeouts;
+    controller.is_controller = config.roles.controller;
+    controller
+}
+
+fn core_count(config: &BrokerConfig) -> u16 {
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    // Measured on 2 CPUs: one core serves more per CPU-second, since nothing crosses cores, and leaves the other CPU to
+    // the kernel, the pool and the quorum (docs/decisions/0003).
+    let count = config.num_cores.unwrap_or(if cpus <= 2 { 1 } else { cpus });
+    u16::try_from(count.max(1)).unwrap_or(u16::MAX)
+}
+
+fn pool_count(config: &BrokerConfig) -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    config.pool_threads.unwrap_or_else(|| (cpus / 2).max(3))
+}
+
+/// As many descriptors as the system allows: connections and segments take one each.
+fn raise_descriptor_limit() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::debug!(%error, "the limit on open files stays as it is");
+    }
+}

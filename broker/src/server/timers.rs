@@ -1,0 +1,146 @@
+//! What a core does by the clock: time-outs, sessions, retention, checkpoints. One task, no timer for each thing.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::coordination::host;
+use crate::core::Core;
+use crate::net::CloseReason;
+use crate::runtime::placement::CoreId;
+use crate::share::state::{PRUNE_INTERVAL, prune};
+
+/// How often time-outs are looked at. A wait may be longer than asked for by this.
+const STEP: Duration = Duration::from_millis(50);
+
+/// How long a client may stay with a broker that is cut off. Most leave before by themselves, and the sooner: they ask who leads, and are
+/// told of the others.
+const SEND_AWAY_AFTER: Duration = Duration::from_secs(1);
+
+/// Runs until the core ends.
+pub async fn run(core: Rc<Core>) {
+    let mut ticks = tokio::time::interval(STEP);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let start = core.now();
+    let mut second = start;
+    let mut retention = start;
+    let mut pruned = start;
+    let mut busy = thread_cpu();
+    let mut cut_off = None;
+    loop {
+        ticks.tick().await;
+        core.shared.progress.tick(core.id);
+        core.read_clocks();
+        let now = core.now();
+        expire_produces(&core);
+        if core.shared.is_unheard() {
+            crate::replication::alter_partition::give_up(&core);
+        }
+        match cut_off {
+            _ if !core.shared.is_cut_off() => cut_off = None,
+            None => {
+                cut_off = Some(now);
+                if core.id == CoreId(0) {
+                    tracing::warn!(
+                        "cut off: neither a controller nor another broker is heard; clients are sent to the others"
+                    );
+                }
+            }
+            Some(since) if now.duration_since(since) >= SEND_AWAY_AFTER => {
+                cut_off = Some(now);
+                send_away(&core);
+            }
+            Some(_) => {}
+        }
+        core.each_coordinator(|coordinators| coordinators.tick(&core));
+        core.shares.tick(&core);
+        let since = now.duration_since(second);
+        if since >= Duration::from_secs(1) {
+            second = now;
+            let used = thread_cpu();
+            let idle = since.saturating_sub(used - busy);
+            busy = used;
+            let counters = &core.counters;
+            counters.idle_time.set(counters.idle_time.get() + idle);
+            // Half of it is this second's: a few seconds' mean.
+            let ratio = idle.as_secs_f64() / since.as_secs_f64();
+            counters.idle.set(f64::midpoint(counters.idle.get(), ratio));
+            tick_logs(&core);
+            crate::replication::alter_partition::tick(&core);
+            close_idle(&core);
+            close_overdue(&core);
+        }
+        let every = Duration::from_millis(core.config().log_retention_check_interval_ms);
+        if now.duration_since(pruned) >= PRUNE_INTERVAL {
+            pruned = now;
+            tokio::task::spawn_local(prune(Rc::clone(&core)));
+        }
+        if now.duration_since(retention) >= every {
+            retention = now;
+            for partition in core.partitions.all() {
+                partition.replica.borrow_mut().log_mut().start_retention(core.wall_clock());
+                core.partitions.mark_dirty(&core, &partition);
+            }
+        }
+    }
+}
+
+/// CPU time of this thread.
+fn thread_cpu() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+}
+
+fn expire_produces(core: &Rc<Core>) {
+    if core.in_flight.bytes() == 0 {
+        // Nothing waits, however many connections there are.
+        return;
+    }
+    let now = core.now();
+    let connections: Vec<_> = core.connections.borrow().values().map(Rc::clone).collect();
+    for connection in connections {
+        for pending in connection.overdue_produces(now) {
+            pending.time_out(core);
+        }
+    }
+}
+
+fn tick_logs(core: &Rc<Core>) {
+    let mut removed = Vec::new();
+    for partition in core.partitions.all() {
+        partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
+        core.partitions.mark_dirty(core, &partition);
+        removed.extend(partition.removed());
+    }
+    host::tell_removed(core, removed);
+}
+
+/// Requests that have been coming for long, while others wait for the memory that they hold.
+fn close_overdue(core: &Rc<Core>) {
+    for number in core.partials.overdue(core.now()) {
+        let connection = core.connections.borrow().get(&number).map(Rc::clone);
+        if let Some(connection) = connection {
+            if let Some(held_back) = core.closed_lines.line(core.now()) {
+                tracing::info!(peer = %connection.peer.address, held_back, "connection closed: its request is not coming to an end, and others wait");
+            }
+            connection.close();
+        }
+    }
+}
+
+/// Others lead by now. Clients hear who from any other broker, and ask one only when this one ends their connections.
+fn send_away(core: &Rc<Core>) {
+    core.connections.borrow().values().for_each(|connection| connection.close());
+}
+
+/// As Kafka, also where the peer waits for an answer or does not take one: it may be gone.
+fn close_idle(core: &Rc<Core>) {
+    let limit = core.config().connections_max_idle;
+    let now = core.now();
+    for connection in core.connections.borrow().values() {
+        if now.duration_since(connection.last_active()) > limit {
+            core.shared.metrics.closed.with_label_values(&[CloseReason::Closed.name()]).inc();
+            tracing::debug!(peer = %connection.peer.address, "connection closed: idle for connections.max.idle.ms");
+            connection.abort();
+        }
+    }
+}

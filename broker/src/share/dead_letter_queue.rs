@@ -1,0 +1,349 @@
+//! Dead letters (KIP-1191): what a share group gives up goes to a topic that an administrator reads.
+//!
+//! A record is first kept as on its way (`state.rs`), then written here, then kept as done. After a crash in between it is written
+//! again: it is there at least once, and no consumer gets it any more. Where it cannot be written the log says why, and the group
+//! goes on without.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kelda_config::dynamic;
+use kelda_coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
+use kelda_coordinator::share::ShareKey;
+use kelda_coordinator::share_partition::DeadBatch;
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::{
+    BATCH_OVERHEAD_BYTES, BatchBuilder, BatchError, BatchIter, BatchOptions, NewRecord, Record,
+    records,
+};
+use protocol_compat::ids::{PartitionIndex, Timestamp};
+
+use super::acquire::read_from;
+use super::state::Held;
+use super::wake;
+use crate::core::Core;
+use crate::fetch::read::bytes_of;
+#[doc(hidden)]
+pub use crate::kraft::auto_create::ENABLED;
+use crate::kraft::auto_create::create_dead_letter_topic;
+use crate::partition::each_partition::on_partition;
+use crate::partition::read_error::report_io_to_owner;
+use crate::produce::append_own;
+
+/// Bytes of the log that are looked at together.
+const READ_BYTES: u32 = 1 << 20;
+/// Letters that are made together.
+const LETTERS_MAX: i64 = 10_000;
+/// How long a topic that cannot take letters now is left alone; then twice as long each time.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+
+/// Why there are no letters.
+#[derive(Debug, thiserror::Error)]
+enum Undelivered {
+    #[error("errors.deadletterqueue.topic.name of the group is not set")]
+    NoTopic,
+    #[error("{0} does not begin with errors.deadletterqueue.topic.name.prefix")]
+    Prefix(String),
+    #[error(
+        "there is no topic {0}, and errors.deadletterqueue.auto.create.topics.enable is not true"
+    )]
+    Missing(String),
+    #[error("{ENABLED} of topic {0} is not true")]
+    NotEnabled(String),
+    #[error("topic {0} answers {1}")]
+    Refused(String, ErrorCode),
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    #[error("the broker is stopping")]
+    Stopping,
+    #[error("the replica has failed")]
+    Unreadable,
+}
+
+/// Writes letters of records that are kept as on their way. Then these are done, also where nobody takes the letters.
+pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) {
+    let key = &held.key;
+    for batch in dead {
+        match deliver(&core, key, batch).await {
+            Ok(()) => {}
+            // The next start or the next leader goes on with them.
+            Err(Undelivered::Stopping | Undelivered::Unreadable) => return,
+            Err(error) => tracing::error!(
+                group = %key.group, topic = %key.topic, partition = %key.partition, first = batch.first,
+                last = batch.last, %error, "records that a share group gives up leave no dead letters"
+            ),
+        }
+        held.machine.borrow_mut().buried(&batch);
+        held.write(&core);
+        wake(&core, key);
+    }
+}
+
+async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(), Undelivered> {
+    let queue = queue(core, &key.group).await?;
+    let image = core.image();
+    // With its topic the records have gone.
+    let Some(source) = image.topics().by_id(key.topic) else { return Ok(()) };
+    let Some(topic) = core.partitions.topic_by_name(&queue) else {
+        return Err(Undelivered::Missing(queue));
+    };
+    let count = image.topics().by_id(topic.id).map_or(1, |topic| topic.partition_count());
+    let index = i32::try_from(count).map_or(0, |count| key.partition.0 % count.max(1));
+    let letters = Letters {
+        topic: Arc::clone(source.name()),
+        key: key.clone(),
+        dead,
+        batch_bytes_max: topic.config().max_message_bytes,
+        unfolded_bytes_max: core.config().socket_request_max_bytes,
+    };
+    let has_copies = copies_dead_letters(&image, &key.group);
+    let mut next = dead.first;
+    while next <= dead.last {
+        let mut slice = None;
+        if has_copies {
+            let read = read_from(core, key, next, READ_BYTES).await;
+            // A replica that stays online, for example without a free descriptor, has no successor.
+            let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
+            if read.error != ErrorCode::None && has_failed() {
+                return Err(Undelivered::Unreadable);
+            }
+            slice = read.slice;
+        }
+        let (letters, now) = (letters.clone(), core.wall_clock());
+        let written = core.shared.pool.call_heavy(move || {
+            // A record that is no longer in the log gets a letter that says where it was.
+            let bytes = slice.as_ref().map(bytes_of).transpose();
+            bytes.map(|bytes| letters.write(next, &bytes.unwrap_or_default(), now))
+        });
+        let (batches, end) = match written.await.map_err(|_| Undelivered::Stopping)? {
+            Ok(written) => written?,
+            Err(cause) => {
+                report_io_to_owner(core, key.topic, key.partition, cause).await;
+                return Err(Undelivered::Unreadable);
+            }
+        };
+        for batch in batches {
+            append(core, &queue, PartitionIndex(index), batch).await?;
+        }
+        next = end;
+    }
+    Ok(())
+}
+
+/// The topic that takes the letters of a group.
+async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
+    let image = core.image();
+    let node = core.shared.node_id();
+    let settings = dynamic::effective(&core.config().settings, image.configs(), node);
+    let name = dead_letter_topic(&image, group).ok_or(Undelivered::NoTopic)?.to_string();
+    if !name.starts_with(settings.text("errors.deadletterqueue.topic.name.prefix")) {
+        return Err(Undelivered::Prefix(name));
+    }
+    if image.topics().by_name(&name).is_none() {
+        if !settings.flag("errors.deadletterqueue.auto.create.topics.enable") {
+            return Err(Undelivered::Missing(name));
+        }
+        create_dead_letter_topic(core, &name).await;
+        return Ok(name);
+    }
+    let is_enabled = image.configs().of_topic(&name).and_then(|configs| configs.get(ENABLED));
+    if is_enabled.is_none_or(|value| &**value != "true") {
+        return Err(Undelivered::NotEnabled(name));
+    }
+    Ok(name)
+}
+
+/// Appends letters; tries again where it may help.
+async fn append(
+    core: &Rc<Core>,
+    topic: &str,
+    index: PartitionIndex,
+    batch: Bytes,
+) -> Result<(), Undelivered> {
+    let mut pause = PAUSE;
+    loop {
+        let Err(code) = on_partition(core, topic, index, batch.clone(), append_own).await else {
+            return Ok(());
+        };
+        if !code.is_retriable() || pause > PAUSE_MAX {
+            return Err(Undelivered::Refused(topic.to_owned(), code));
+        }
+        tokio::time::sleep(pause).await;
+        pause *= 2;
+    }
+}
+
+/// Letters of records that were given up together.
+#[derive(Clone, Debug)]
+struct Letters {
+    /// The name of the topic that they are of.
+    topic: Arc<str>,
+    key: ShareKey,
+    dead: DeadBatch,
+    /// Of their batches.
+    batch_bytes_max: usize,
+    /// Of what one batch of the log may unfold to.
+    unfolded_bytes_max: usize,
+}
+
+impl Letters {
+    /// Batches of letters from the record at `from` on, and for which record the next begin. They have the keys and values that are in
+    /// `log`, a piece of the records' partition, and all else is empty.
+    fn write(
+        &self,
+        from: i64,
+        log: &Bytes,
+        now: Timestamp,
+    ) -> Result<(Vec<Bytes>, i64), BatchError> {
+        let (found, end) = self.read(log, from);
+        let end = end.unwrap_or(i64::MAX).min(self.dead.last + 1).min(from + LETTERS_MAX);
+        let numbers = [self.key.partition.0.to_string(), self.dead.delivery_count.to_string()];
+        let mut full = Vec::new();
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        for offset in from..end {
+            let place = offset.to_string();
+            let headers = [
+                ("__dlq.errors.topic", &*self.topic),
+                ("__dlq.errors.partition", &numbers[0]),
+                ("__dlq.errors.offset", &place),
+                ("__dlq.errors.group", &self.key.group),
+                ("__dlq.errors.delivery.count", &numbers[1]),
+                ("__dlq.errors.message", self.dead.cause.text()),
+            ];
+            let headers = headers.map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+            let mut letter =
+                NewRecord { timestamp: now, headers: &headers, ..NewRecord::default() };
+            if let Some(record) = found.get(&offset) {
+                let copy = NewRecord {
+                    key: record.key.as_deref(),
+                    value: record.value.as_deref(),
+                    ..letter
+                };
+                if BATCH_OVERHEAD_BYTES + size_bytes(&copy) <= self.batch_bytes_max {
+                    letter = copy;
+                }
+            }
+            if batch.count() > 0 && batch.size_bytes() + size_bytes(&letter) > self.batch_bytes_max
+            {
+                let next = BatchBuilder::new(BatchOptions::default());
+                full.push(std::mem::replace(&mut batch, next).build()?);
+            }
+            batch.push(letter)?;
+        }
+        full.push(batch.build()?);
+        Ok((full, end))
+    }
+
+    /// The records of a piece of a log that letters are about, and what follows the piece; `None` where it has nothing.
+    fn read(&self, log: &Bytes, from: i64) -> (BTreeMap<i64, Record>, Option<i64>) {
+        let mut found = BTreeMap::new();
+        let mut end = None;
+        for batch in BatchIter::new(log).map_while(Result::ok) {
+            end = Some(batch.header.next_offset().0);
+            let bytes = log.slice(batch.position..batch.position + batch.bytes.len());
+            if batch.header.attributes.is_control() {
+                continue;
+            }
+            let Ok(list) = records(&bytes, self.unfolded_bytes_max) else { continue };
+            let wanted = from..=self.dead.last;
+            let list =
+                list.map_while(Result::ok).filter(|record| wanted.contains(&record.offset.0));
+            found.extend(list.map(|record| (record.offset.0, record)));
+        }
+        (found, end.filter(|end| *end > from))
+    }
+}
+
+/// Bytes of a record in a batch, or a few more.
+fn size_bytes(record: &NewRecord<'_>) -> usize {
+    let fields = record.headers.iter().flat_map(|(key, value)| [Some(*key), *value]);
+    let fields = fields.chain([record.key, record.value]);
+    // Lengths, deltas and counts take up to 5 bytes each.
+    fields.flatten().map(|field| field.len() + 5).sum::<usize>() + 30
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::batch::RecordHeader;
+    use protocol_compat::ids::{Offset, TopicId, Uuid};
+
+    use super::*;
+    use kelda_coordinator::share_partition::Cause;
+
+    fn letters(first: i64, last: i64, batch_bytes_max: usize) -> Letters {
+        Letters {
+            topic: "orders".into(),
+            key: ShareKey {
+                group: "g".into(),
+                topic: TopicId(Uuid::from_u128(1)),
+                partition: PartitionIndex(3),
+            },
+            dead: DeadBatch { first, last, delivery_count: 2, cause: Cause::Rejected },
+            batch_bytes_max,
+            unfolded_bytes_max: 1 << 20,
+        }
+    }
+
+    fn log(first: i64, values: &[usize]) -> Bytes {
+        let options = BatchOptions { base_offset: Offset(first), ..BatchOptions::default() };
+        let mut batch = BatchBuilder::new(options);
+        for size in values {
+            let value = vec![b'v'; *size];
+            let record = NewRecord { key: Some(b"k"), value: Some(&value), ..NewRecord::default() };
+            batch.push(record).expect("fits");
+        }
+        batch.build().expect("a batch")
+    }
+
+    fn read(batches: &[Bytes]) -> Vec<Record> {
+        let lists = batches.iter().map(|batch| records(batch, 1 << 20).expect("a batch"));
+        lists.flatten().map(|record| record.expect("a record")).collect()
+    }
+
+    fn header(record: &Record, name: &str) -> String {
+        let find = |header: &&RecordHeader| header.key == name.as_bytes();
+        let value = record.headers.iter().find(find).and_then(|header| header.value.clone());
+        String::from_utf8(value.expect("a value").to_vec()).expect("text")
+    }
+
+    #[test]
+    fn a_letter_says_what_became_of_a_record_and_has_what_is_left_of_it() {
+        // The batch at 10 has three records, of which the last is rejected, and the log has nothing more yet.
+        let piece = log(10, &[1, 2, 3]);
+        let letters = letters(12, 14, 1 << 20);
+        let (batches, next) = letters.write(12, &piece, Timestamp(7)).expect("written");
+        assert_eq!(next, 13);
+        let [letter] = &read(&batches)[..] else { panic!("one letter") };
+        assert_eq!((letter.timestamp, letter.key.as_deref()), (Timestamp(7), Some(&b"k"[..])));
+        assert_eq!(letter.value.as_deref(), Some(&b"vvv"[..]));
+        for (name, value) in [
+            ("__dlq.errors.topic", "orders"),
+            ("__dlq.errors.partition", "3"),
+            ("__dlq.errors.offset", "12"),
+            ("__dlq.errors.group", "g"),
+            ("__dlq.errors.delivery.count", "2"),
+            ("__dlq.errors.message", "Offset rejected by client."),
+        ] {
+            assert_eq!(header(letter, name), value);
+        }
+        let (batches, next) = letters.write(13, &Bytes::new(), Timestamp(7)).expect("written");
+        let rest = read(&batches);
+        assert_eq!((next, rest.len()), (15, 2));
+        assert!(rest.iter().all(|letter| letter.key.is_none() && letter.value.is_none()));
+    }
+
+    #[test]
+    fn letters_are_as_large_as_their_topic_takes_them() {
+        let piece = log(0, &[100, 5_000, 100, 600, 600]);
+        let letters = letters(0, 4, 1_000);
+        let (batches, _) = letters.write(0, &piece, Timestamp(7)).expect("written");
+        assert!(batches.iter().all(|batch| batch.len() <= 1_000));
+        let sizes = read(&batches).into_iter().map(|letter| letter.value.map(|value| value.len()));
+        let due = [Some(100), None, Some(100), Some(600), Some(600)];
+        assert_eq!(sizes.collect::<Vec<_>>(), due);
+    }
+}

@@ -1,0 +1,58 @@
+//! Asks a broker's admin port.
+
+use std::io::{ErrorKind, Read, Write};
+use std::time::Duration;
+
+use kelda_client::client::connect_one;
+use kelda_client::error::CliError;
+
+const WITHIN: Duration = Duration::from_secs(5);
+/// Largest answer that is read.
+const ANSWER_BYTES_MAX: u64 = 16 << 20;
+
+/// The status and body of an answer.
+pub(super) fn get(admin: &str, path: &str) -> Result<(u16, String), CliError> {
+    let asked = ask(admin, path).map_err(|error| {
+        CliError::Unhealthy(match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+                format!("{admin} did not answer within {WITHIN:?}")
+            }
+            _ => format!(
+                "{admin}: {error}; the broker listens where its kelda.admin.listener says: --admin HOST:PORT"
+            ),
+        })
+    })?;
+    let (head, body) = asked.split_once("\r\n\r\n").unwrap_or((&asked, ""));
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
+    Ok((status, body.to_owned()))
+}
+
+fn ask(admin: &str, path: &str) -> std::io::Result<String> {
+    let mut stream = connect_one(admin, WITHIN)?;
+    // Of version 1.0, so that the body comes in one piece.
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+/// A name as one segment of a path.
+pub(super) fn escape(name: &str) -> String {
+    let mut out = String::new();
+    for byte in name.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            out.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_are_one_segment() {
+        assert_eq!(super::escape("a/b c-ä"), "a%2Fb%20c-%C3%A4");
+    }
+}

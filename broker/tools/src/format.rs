@@ -1,0 +1,226 @@
+//! How `kelda consume` prints a record: kcat's format texts, or JSON.
+
+use std::io::{self, Write};
+
+use kelda_client::error::CliError;
+use protocol_compat::batch::Record;
+use serde_json::{Value, json};
+
+/// A part of a format text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Piece {
+    Text(Vec<u8>),
+    Topic,
+    Partition,
+    Offset,
+    Timestamp,
+    Key,
+    KeySize,
+    Value,
+    ValueSize,
+    Headers,
+}
+
+/// How records are printed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Format {
+    /// One object a line, as `kcat -J` has it.
+    Json,
+    /// A format text.
+    Text(FormatText),
+}
+
+/// A format text that was understood.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct FormatText(Vec<Piece>);
+
+impl Format {
+    /// Reads a text with `%t` topic, `%p` partition, `%o` offset, `%T` timestamp, `%k` key, `%K` its size, `%s` value, `%S` its
+    /// size (-1 for null), `%h` headers, `%%`, and `\n`, `\t`, `\r`, `\\`.
+    pub(super) fn parse(text: &str) -> Result<Self, CliError> {
+        let mut pieces = Vec::new();
+        let mut plain = Vec::new();
+        let mut chars = text.chars();
+        while let Some(char) = chars.next() {
+            let piece = match (char, chars.clone().next()) {
+                ('\\', Some(escaped @ ('n' | 't' | 'r' | '\\'))) => {
+                    chars.next();
+                    plain.push(match escaped {
+                        'n' => b'\n',
+                        't' => b'\t',
+                        'r' => b'\r',
+                        _ => b'\\',
+                    });
+                    continue;
+                }
+                ('%', Some('%')) => {
+                    chars.next();
+                    plain.push(b'%');
+                    continue;
+                }
+                ('%', Some(name)) => {
+                    chars.next();
+                    piece(name).ok_or_else(|| unknown(text, &format!("%{name}")))?
+                }
+                ('%', None) => return Err(unknown(text, "%")),
+                (char, _) => {
+                    plain.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
+                    continue;
+                }
+            };
+            if !plain.is_empty() {
+                pieces.push(Piece::Text(std::mem::take(&mut plain)));
+            }
+            pieces.push(piece);
+        }
+        if !plain.is_empty() {
+            pieces.push(Piece::Text(plain));
+        }
+        Ok(Self::Text(FormatText(pieces)))
+    }
+
+    /// Prints a record.
+    pub(super) fn write(
+        &self,
+        out: &mut impl Write,
+        topic: &str,
+        partition: i32,
+        record: &Record,
+    ) -> io::Result<()> {
+        match self {
+            Self::Json => {
+                serde_json::to_writer(&mut *out, &object(topic, partition, record))?;
+                out.write_all(b"\n")
+            }
+            Self::Text(FormatText(pieces)) => {
+                pieces.iter().try_for_each(|piece| piece.write(out, topic, partition, record))
+            }
+        }
+    }
+}
+
+fn piece(name: char) -> Option<Piece> {
+    Some(match name {
+        't' => Piece::Topic,
+        'p' => Piece::Partition,
+        'o' => Piece::Offset,
+        'T' => Piece::Timestamp,
+        'k' => Piece::Key,
+        'K' => Piece::KeySize,
+        's' => Piece::Value,
+        'S' => Piece::ValueSize,
+        'h' => Piece::Headers,
+        _ => return None,
+    })
+}
+
+fn unknown(format: &str, what: &str) -> CliError {
+    CliError::Usage(format!(
+        "--format {format}: {what} is not one of %t %p %o %T %k %K %s %S %h %%"
+    ))
+}
+
+impl Piece {
+    fn write(
+        &self,
+        out: &mut impl Write,
+        topic: &str,
+        partition: i32,
+        record: &Record,
+    ) -> io::Result<()> {
+        let size = |bytes: Option<&bytes::Bytes>| {
+            bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).unwrap_or(i64::MAX))
+        };
+        match self {
+            Self::Text(text) => out.write_all(text),
+            Self::Topic => out.write_all(topic.as_bytes()),
+            Self::Partition => write!(out, "{partition}"),
+            Self::Offset => write!(out, "{}", record.offset),
+            Self::Timestamp => write!(out, "{}", record.timestamp.0),
+            Self::Key => out.write_all(record.key.as_deref().unwrap_or_default()),
+            Self::KeySize => write!(out, "{}", size(record.key.as_ref())),
+            Self::Value => out.write_all(record.value.as_deref().unwrap_or_default()),
+            Self::ValueSize => write!(out, "{}", size(record.value.as_ref())),
+            Self::Headers => {
+                for (at, header) in record.headers.iter().enumerate() {
+                    if at > 0 {
+                        out.write_all(b",")?;
+                    }
+                    out.write_all(&header.key)?;
+                    out.write_all(b"=")?;
+                    out.write_all(header.value.as_deref().unwrap_or(b"NULL"))?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+fn object(topic: &str, partition: i32, record: &Record) -> Value {
+    let text = |bytes: Option<&bytes::Bytes>| {
+        bytes.map_or(Value::Null, |bytes| String::from_utf8_lossy(bytes).into_owned().into())
+    };
+    let headers = record
+        .headers
+        .iter()
+        .flat_map(|header| [text(Some(&header.key)), text(header.value.as_ref())]);
+    let mut object = json!({
+        "topic": topic,
+        "partition": partition,
+        "offset": record.offset.0,
+        "tstype": "create",
+        "ts": record.timestamp.0,
+        "key": text(record.key.as_ref()),
+        "payload": text(record.value.as_ref()),
+    });
+    if !record.headers.is_empty() {
+        object["headers"] = headers.collect();
+    }
+    object
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use protocol_compat::batch::RecordHeader;
+    use protocol_compat::ids::{Offset, Timestamp};
+
+    use super::*;
+
+    fn printed(format: &Format) -> String {
+        let header = |key: &'static str, value: Option<&'static str>| RecordHeader {
+            key: Bytes::from_static(key.as_bytes()),
+            value: value.map(|value| Bytes::from_static(value.as_bytes())),
+        };
+        let record = Record {
+            offset: Offset(7),
+            timestamp: Timestamp(1_000),
+            sequence: None,
+            key: None,
+            value: Some(Bytes::from_static("wörld".as_bytes())),
+            headers: vec![header("a", Some("1")), header("b", None)],
+        };
+        let mut out = Vec::new();
+        format.write(&mut out, "t", 3, &record).expect("memory");
+        String::from_utf8(out).expect("text")
+    }
+
+    #[test]
+    fn format_texts_are_kcats() {
+        let format = Format::parse(r"%t/%p@%o %T [%k:%K] %s(%S) %h 100%% é\t.\n").expect("known");
+        assert_eq!(printed(&format), "t/3@7 1000 [:-1] wörld(6) a=1,b=NULL 100% é\t.\n");
+        for bad in ["%x", "50%"] {
+            assert!(Format::parse(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn json_is_kcats() {
+        let object: Value = serde_json::from_str(&printed(&Format::Json)).expect("an object");
+        assert_eq!(
+            object,
+            json!({"topic": "t", "partition": 3, "offset": 7, "tstype": "create", "ts": 1000,
+                   "key": null, "payload": "wörld", "headers": ["a", "1", "b", null]})
+        );
+    }
+}

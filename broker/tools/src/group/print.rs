@@ -1,0 +1,153 @@
+//! Groups as text for people and as JSON for programs.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::super::say;
+use super::Lag;
+use super::cluster::{Group, Listed, Place};
+
+/// Prints rows with their columns aligned; nothing for no rows.
+pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
+    if rows.is_empty() {
+        return;
+    }
+    let width = |at: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count());
+        cells.chain([head[at].len()]).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let line = |cells: &mut dyn Iterator<Item = &str>| {
+        let cells = cells.zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        say!("{}", cells.collect::<Vec<_>>().join("  ").trim_end());
+    };
+    line(&mut head.iter().copied());
+    for row in rows {
+        line(&mut row.iter().map(String::as_str));
+    }
+}
+
+fn or_dash(value: Option<i64>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub(super) fn list(groups: &[Listed], json: bool) {
+    if json {
+        let groups = groups.iter().map(|group| {
+            json!({
+                "group": group.id,
+                "type": group.kind,
+                "state": group.state,
+                "protocol_type": group.protocol_type,
+            })
+        });
+        say!("{}", groups.collect::<Value>());
+        return;
+    }
+    let rows = groups.iter().map(|group| {
+        let kind = if group.protocol_type.is_empty() { "-" } else { &group.protocol_type };
+        vec![group.id.clone(), group.state.clone(), group.kind.clone(), kind.to_owned()]
+    });
+    table(&["GROUP", "STATE", "TYPE", "PROTOCOL"], &rows.collect::<Vec<_>>());
+}
+
+fn lag_object(((topic, partition), lag): (&Place, &Lag)) -> Value {
+    json!({
+        "topic": topic,
+        "partition": partition,
+        "committed": lag.committed,
+        "start": lag.start,
+        "end": lag.end,
+        "lag": lag.records(),
+        "lost": lag.lost(),
+    })
+}
+
+pub(super) fn describe(groups: &[(Group, BTreeMap<Place, Lag>)], json: bool) {
+    if json {
+        let groups = groups.iter().map(|(group, lags)| {
+            let members = group.members.iter().map(|member| {
+                json!({
+                    "member": member.id,
+                    "instance": member.instance,
+                    "client": member.client,
+                    "host": member.host,
+                    "partitions": member.partitions,
+                })
+            });
+            json!({
+                "group": group.id,
+                "type": group.kind,
+                "state": group.state,
+                "protocol": group.protocol,
+                "coordinator": group.coordinator,
+                "members": members.collect::<Value>(),
+                "offsets": lags.iter().map(lag_object).collect::<Value>(),
+            })
+        });
+        say!("{}", groups.collect::<Value>());
+        return;
+    }
+    for (group, lags) in groups {
+        let protocol = if group.protocol.is_empty() { "-" } else { &group.protocol };
+        say!(
+            "{}  {}  {}  assignor {protocol}  members {}  coordinator {}",
+            group.id,
+            group.state,
+            group.kind,
+            group.members.len(),
+            group.coordinator,
+        );
+        // A row for each member that reads a partition: in share groups there may be several.
+        let rows = lags.iter().flat_map(|(place, lag)| {
+            let owners = group.members.iter().filter(|member| member.partitions.contains(place));
+            let mut owners: Vec<_> =
+                owners.map(|member| vec![member.id.clone(), member.host.clone()]).collect();
+            if owners.is_empty() {
+                owners.push(vec!["-".to_owned(), "-".to_owned()]);
+            }
+            owners.into_iter().map(|owner| [row(place, lag), owner].concat())
+        });
+        let head = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "LOST", "MEMBER", "HOST"];
+        table(&head, &rows.collect::<Vec<_>>());
+        let idle = group.members.iter().filter(|member| member.partitions.is_empty());
+        for member in idle {
+            say!("no partitions: {} of {} at {}", member.id, member.client, member.host);
+        }
+    }
+}
+
+fn row((topic, partition): &Place, lag: &Lag) -> Vec<String> {
+    vec![
+        topic.clone(),
+        partition.to_string(),
+        or_dash(lag.committed),
+        or_dash(lag.end),
+        or_dash(lag.records()),
+        lag.lost().to_string(),
+    ]
+}
+
+pub(super) fn lag(groups: &[(String, BTreeMap<Place, Lag>)], json: bool) {
+    if json {
+        let groups = groups.iter().map(|(id, lags)| {
+            let sum = |each: fn(&Lag) -> i64| lags.values().map(each).sum::<i64>();
+            json!({
+                "group": id,
+                "lag": sum(|lag| lag.records().unwrap_or(0)),
+                "lost": sum(Lag::lost),
+                "partitions": lags.iter().map(lag_object).collect::<Value>(),
+            })
+        });
+        say!("{}", groups.collect::<Value>());
+        return;
+    }
+    let rows = groups.iter().flat_map(|(id, lags)| lags.iter().map(move |lag| (id, lag)));
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_key(|(_, (_, lag))| std::cmp::Reverse((lag.lost(), lag.records())));
+    let rows =
+        rows.into_iter().map(|(id, (place, lag))| [vec![id.clone()], row(place, lag)].concat());
+    let head = ["GROUP", "TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "LOST"];
+    table(&head, &rows.collect::<Vec<_>>());
+}

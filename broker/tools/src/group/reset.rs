@@ -1,0 +1,253 @@
+//! `kelda group reset`: the ways of Kafka's own tool. Nothing changes without `--execute`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::error::CliError;
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, Committer, Place};
+use super::print::table;
+use super::share::SHARE;
+use super::{described_group, is_live};
+use crate::{counted, say, time};
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("way").required(true))]
+#[command(group = clap::ArgGroup::new("scope").required(true))]
+pub(super) struct Reset {
+    /// The group.
+    group: String,
+    /// A topic, or some of its partitions as TOPIC:0,2. May be given several times.
+    #[arg(long, short, group = "scope")]
+    topic: Vec<String>,
+    /// All topics that the group has committed offsets for.
+    #[arg(long, group = "scope")]
+    all_topics: bool,
+    /// To the first record that is there.
+    #[arg(long, group = "way")]
+    to_earliest: bool,
+    /// Behind the last record.
+    #[arg(long, group = "way")]
+    to_latest: bool,
+    /// To where the group stands: commits it again.
+    #[arg(long, group = "way")]
+    to_current: bool,
+    /// To this offset.
+    #[arg(long, group = "way", value_name = "OFFSET")]
+    to_offset: Option<i64>,
+    /// So many records on, or back with a minus.
+    #[arg(long, group = "way", value_name = "RECORDS", allow_negative_numbers = true)]
+    shift_by: Option<i64>,
+    /// To the first record of this time or later, such as 2026-12-17T06:21:00.000; UTC unless +01:00 follows.
+    #[arg(long, group = "way", value_name = "TIME", value_parser = time::parse)]
+    to_datetime: Option<i64>,
+    /// To the first record that is no older than this, such as PT30M, P1DT2H or 90s.
+    #[arg(long, group = "way", value_name = "DURATION", value_parser = time::parse_duration)]
+    by_duration: Option<Duration>,
+    /// Do it.
+    #[arg(long)]
+    execute: bool,
+    /// Print a JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Where offsets are moved to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Way {
+    Earliest,
+    Latest,
+    /// Where the group stands.
+    Current,
+    Offset(i64),
+    ShiftBy(i64),
+    /// The first record of this time or later.
+    Time(i64),
+}
+
+/// Where a partition stands and will stand.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Move {
+    pub(crate) from: Option<i64>,
+    pub(crate) to: i64,
+    /// Whether the way leads there. Where it leads nowhere, it is the end of the log.
+    pub(crate) is_found: bool,
+}
+
+/// The milliseconds since 1970 of so long ago.
+pub(crate) fn ago(age: Duration) -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.saturating_sub(age).as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Where a way leads a group that stands at `committed`, within what the logs have. Fails where one of these partitions cannot be asked.
+pub(crate) fn moves(
+    cluster: &mut Cluster,
+    places: &BTreeSet<Place>,
+    committed: &BTreeMap<Place, i64>,
+    way: Way,
+) -> Result<BTreeMap<Place, Move>, CliError> {
+    let mut leaders = cluster.leaders(&places.iter().map(|(topic, _)| topic.clone()).collect())?;
+    leaders.retain(|place, _| places.contains(place));
+    let starts = cluster.offsets_at(&leaders, EARLIEST)?;
+    let ends = cluster.offsets_at(&leaders, LATEST)?;
+    let times = match way {
+        Way::Time(time) => cluster.offsets_at(&leaders, time.max(0))?,
+        _ => BTreeMap::new(),
+    };
+    let mut moves = BTreeMap::new();
+    for place in places {
+        let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else {
+            let (topic, index) = place;
+            return Err(CliError::Failed(format!(
+                "{topic}-{index} is not there or has no leader: no offset is changed"
+            )));
+        };
+        let from = committed.get(place).copied();
+        let to = match way {
+            Way::Earliest => Some(start),
+            Way::Latest => Some(end),
+            Way::Current => from,
+            Way::Offset(offset) => Some(offset),
+            Way::ShiftBy(records) => from.map(|from| from.saturating_add(records)),
+            Way::Time(_) => times.get(place).copied(),
+        };
+        let step = Move { from, to: to.unwrap_or(end).clamp(start, end), is_found: to.is_some() };
+        moves.insert(place.clone(), step);
+    }
+    Ok(moves)
+}
+
+impl Reset {
+    pub(super) fn run(self, cluster: &mut Cluster) -> Result<(), CliError> {
+        // A group that is not there yet may be given its first offsets.
+        let group = cluster.describe(&self.group)?;
+        let is_share = group.as_ref().is_some_and(|group| group.kind == SHARE);
+        let committed = self.committed(cluster, is_share)?;
+        let needs_group = self.all_topics || (self.shift_by.is_some() && committed.is_empty());
+        if group.is_none() && needs_group {
+            return Err(cluster.not_found(&self.group));
+        }
+        if let Some(group) = group.filter(|group| group.is_live()) {
+            return Err(is_live(&group, "its offsets can be reset"));
+        }
+        let places = self.scope(cluster, &committed)?;
+        let moves = moves(cluster, &places, &committed, self.way())?;
+        let lost = moves.iter().find(|(_, step)| self.shift_by.is_some() && !step.is_found);
+        if let Some(((topic, index), _)) = lost {
+            return Err(CliError::Usage(format!(
+                "{topic}-{index} has no committed offset to shift: give its topic a way such as --to-earliest"
+            )));
+        }
+        self.print(&moves);
+        if !self.execute {
+            return Ok(());
+        }
+        let offsets: BTreeMap<_, _> =
+            moves.into_iter().map(|(place, step)| (place, step.to)).collect();
+        let refused = if is_share {
+            cluster.alter_share(&self.group, &offsets)?
+        } else {
+            cluster.commit(&self.group, &Committer::default(), &offsets)?
+        };
+        if let Some(((topic, index), why)) = refused.first() {
+            let now = described_group(cluster, &self.group)?;
+            if now.is_live() {
+                return Err(is_live(&now, "its offsets can be reset"));
+            }
+            return Err(CliError::Failed(format!("{topic}-{index}: {why}")));
+        }
+        if !self.json {
+            say!("committed {} of group {}", counted(offsets.len(), "offset"), self.group);
+        }
+        Ok(())
+    }
+
+    /// Where the group stands.
+    fn committed(
+        &self,
+        cluster: &mut Cluster,
+        is_share: bool,
+    ) -> Result<BTreeMap<Place, i64>, CliError> {
+        if !is_share {
+            return cluster.offsets(&self.group);
+        }
+        let lags = cluster.share_lags(&self.group)?.into_iter();
+        Ok(lags.filter_map(|(place, lag)| Some((place, lag.committed?))).collect())
+    }
+
+    /// The partitions that are meant.
+    fn scope(
+        &self,
+        cluster: &mut Cluster,
+        committed: &BTreeMap<Place, i64>,
+    ) -> Result<BTreeSet<Place>, CliError> {
+        if self.all_topics {
+            return Ok(committed.keys().cloned().collect());
+        }
+        let mut all = BTreeSet::new();
+        for item in &self.topic {
+            let (topic, indexes) = item.split_once(':').unwrap_or((item, ""));
+            let wrong = |_| CliError::Usage(format!("--topic {item}: expected TOPIC or TOPIC:0,2"));
+            let indexes = indexes.split(',').filter(|index| !index.is_empty());
+            let indexes: BTreeSet<i32> =
+                indexes.map(str::parse).collect::<Result<_, _>>().map_err(wrong)?;
+            let places = cluster.places(&BTreeSet::from([topic.to_owned()]))?;
+            if places.is_empty() {
+                return Err(CliError::NotFound(format!(
+                    "topic {topic} not found; `kelda topic list` shows those that are there"
+                )));
+            }
+            let missing = indexes.iter().find(|i| !places.contains(&(topic.to_owned(), **i)));
+            if let Some(missing) = missing {
+                let count = places.len();
+                return Err(CliError::NotFound(format!(
+                    "topic {topic} has no partition {missing}: it has {count}"
+                )));
+            }
+            let own = places.into_iter();
+            all.extend(own.filter(|(_, i)| indexes.is_empty() || indexes.contains(i)));
+        }
+        Ok(all)
+    }
+
+    fn way(&self) -> Way {
+        match (
+            self.to_offset,
+            self.shift_by,
+            self.to_datetime.or_else(|| self.by_duration.map(ago)),
+        ) {
+            (Some(offset), ..) => Way::Offset(offset),
+            (_, Some(records), _) => Way::ShiftBy(records),
+            (.., Some(time)) => Way::Time(time),
+            _ if self.to_earliest => Way::Earliest,
+            _ if self.to_latest => Way::Latest,
+            _ => Way::Current,
+        }
+    }
+
+    fn print(&self, moves: &BTreeMap<Place, Move>) {
+        if self.json {
+            let partitions = moves.iter().map(|((topic, partition), step)| {
+                json!({"topic": topic, "partition": partition, "committed": step.from, "new": step.to})
+            });
+            let partitions = partitions.collect::<Value>();
+            say!(
+                "{}",
+                json!({"group": self.group, "executed": self.execute, "partitions": partitions})
+            );
+            return;
+        }
+        let rows = moves.iter().map(|((topic, partition), step)| {
+            let from = step.from.map_or_else(|| "-".to_owned(), |from| from.to_string());
+            vec![topic.clone(), partition.to_string(), from, step.to.to_string()]
+        });
+        table(&["TOPIC", "PARTITION", "COMMITTED", "NEW"], &rows.collect::<Vec<_>>());
+        if !self.execute {
+            say!("nothing is changed yet: add --execute to commit the new offsets");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! `kelda group timeline`: asks the admin port of the broker that coordinates the group.
+
+use clap::Args;
+use kelda_client::client::with_port;
+use kelda_client::connect::Connect;
+use kelda_client::error::CliError;
+use serde_json::Value;
+
+use crate::{admin, say, time};
+
+/// Where a broker's admin listener is that is not configured.
+const ADMIN_PORT: u16 = 9404;
+
+#[derive(Debug, Args)]
+pub(super) struct Timeline {
+    /// The group.
+    group: String,
+    /// Host and port of the admin listener of the broker that coordinates it; without, port 9404 of the host in --bootstrap-server.
+    #[arg(long)]
+    admin: Option<String>,
+    /// Print a JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The admin listener on the host of the first of these brokers.
+fn beside(brokers: &str) -> String {
+    let broker = with_port(brokers.split(',').next().unwrap_or_default().trim());
+    let host = broker.rsplit_once(':').map_or("", |(host, _)| host);
+    format!("{host}:{ADMIN_PORT}")
+}
+
+impl Timeline {
+    pub(super) fn run(&self, connect: &Connect) -> Result<(), CliError> {
+        let admin = self.admin.clone().unwrap_or_else(|| beside(&connect.bootstrap_server));
+        let path = format!("/groups/{}/timeline", admin::escape(&self.group));
+        let (status, body) = admin::get(&admin, &path)?;
+        match status {
+            200 => {}
+            404 => return Err(CliError::NotFound(body.trim().to_owned())),
+            _ => return Err(CliError::Failed(format!("{admin}: {}", body.trim()))),
+        }
+        if self.json {
+            say!("{}", body.trim());
+            return Ok(());
+        }
+        let answer: Value = serde_json::from_str(&body)
+            .map_err(|error| CliError::Failed(format!("{admin}: {error}")))?;
+        if let Some(dropped) = answer["dropped"].as_u64().filter(|dropped| *dropped > 0) {
+            say!("{dropped} older events are forgotten");
+        }
+        for event in answer["events"].as_array().into_iter().flatten() {
+            let at = time::format(event["at_ms"].as_i64().unwrap_or(0));
+            say!("{at}  {}", event["text"].as_str().unwrap_or_default());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_admin_listener_is_on_the_brokers_host() {
+        for (brokers, due) in [
+            ("localhost:9092", "localhost:9404"),
+            ("kafka", "kafka:9404"),
+            ("[::1]:1, b:2", "[::1]:9404"),
+        ] {
+            assert_eq!(super::beside(brokers), due);
+        }
+    }
+}

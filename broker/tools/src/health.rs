@@ -1,0 +1,57 @@
+//! `kelda health`: for the health checks of containers.
+//!
+//! A container engine starts a process for each check, which costs more than an idle broker does, and it waits for as long before the
+//! first as between two. So the image has checks follow each other closely, and a check takes its time while there is no news.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use kelda_client::error::CliError;
+
+use crate::admin;
+
+/// How long a check goes on without news, and without an answer.
+const WATCH: Duration = Duration::from_secs(30);
+const PAUSE_READY: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Args)]
+pub(super) struct Health {
+    /// Host and port of the admin listener.
+    #[arg(long, default_value = "localhost:9404")]
+    admin: String,
+    /// For checks that follow each other closely: waits until the broker is ready, then watches it for 30 s at a time.
+    #[arg(long)]
+    watch: bool,
+}
+
+impl Health {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let begin = Instant::now();
+        let path = if self.watch { "/readyz/news" } else { "/readyz" };
+        loop {
+            let answer = admin::get(&self.admin, path);
+            let (is_over, pause) = match &answer {
+                Ok((200, _)) => (true, PAUSE),
+                // Logs may take long to recover: the engine knows how long it waits for a check.
+                Ok((503, _)) => (false, PAUSE),
+                Ok(_) => (begin.elapsed() >= WATCH, PAUSE_READY),
+                Err(_) => (begin.elapsed() >= WATCH, PAUSE),
+            };
+            if is_over || !self.watch {
+                return say(answer?);
+            }
+            sleep(pause);
+        }
+    }
+}
+
+fn say((status, body): (u16, String)) -> Result<(), CliError> {
+    match status {
+        200 => super::say!("{}", body.trim()),
+        204 => super::say!("ready"),
+        _ => return Err(CliError::Unhealthy(body.trim().to_owned())),
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! The commands of `kelda`, and Kafka's tools under their own names.
+//!
+//! Results go to stdout and errors to stderr. [`CliError`] has the exit codes.
+
+mod admin;
+pub mod bench;
+mod consume;
+mod format;
+mod group;
+mod health;
+mod log;
+mod new_node;
+pub mod node_config;
+mod produce;
+mod releases;
+mod scram;
+pub mod stock;
+mod time;
+mod topic;
+mod txn;
+
+use std::io::Write;
+
+use clap::Subcommand;
+use kelda_client::CliError;
+
+use self::topic::{create_topic, delete_topics};
+
+/// A command that does not run a broker.
+#[derive(Debug, Subcommand)]
+#[allow(private_interfaces, reason = "callers only parse and run a command")]
+pub enum Tool {
+    /// Format the log directories of a node that is to be part of a cluster.
+    Format(new_node::Format),
+    /// Create, list, describe, alter and delete topics of any Kafka cluster.
+    Topic(topic::Topic),
+    /// List, describe, reset and delete groups of any Kafka cluster; the timeline of each.
+    Group(group::Command),
+    /// List, describe and end transactions of any Kafka cluster; find those that hang.
+    Txn(txn::Txn),
+    /// Send lines or files to a topic of any Kafka cluster.
+    Produce(produce::Produce),
+    /// Print the records of a topic of any Kafka cluster.
+    Consume(consume::Consume),
+    /// Dump, verify and repair the files of a log directory.
+    Log(log::Log),
+    /// Load any Kafka broker and measure it.
+    Bench(bench::Bench),
+    /// Ask a broker of this machine, by its admin port, whether it is ready.
+    Health(health::Health),
+}
+
+impl Tool {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The reason for the failure, with its exit code.
+    pub fn run(self) -> Result<(), CliError> {
+        match self {
+            Self::Format(format) => format.run(),
+            Self::Topic(topic) => topic.run(),
+            Self::Group(group) => group.run(),
+            Self::Txn(txn) => txn.run(),
+            Self::Produce(produce) => produce.run(),
+            Self::Consume(consume) => consume.run(),
+            Self::Log(log) => log.run(),
+            Self::Bench(bench) => bench.run(),
+            Self::Health(health) => health.run(),
+        }
+    }
+}
+
+/// Prints a line; ends the process where nobody reads any more, such as behind `| head`, and that is no failure.
+#[macro_export]
+macro_rules! say {
+    ($($words:tt)*) => {
+        $crate::print_line(&format!($($words)*))
+    };
+}
+
+#[doc(hidden)]
+pub fn print_line(line: &str) {
+    if writeln!(std::io::stdout(), "{line}").is_err() {
+        std::process::exit(0);
+    }
+}
+
+/// So many of something: `1 record`, `2 records`.
+fn counted(count: impl TryInto<u64>, what: &str) -> String {
+    let count = count.try_into().unwrap_or(u64::MAX);
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}

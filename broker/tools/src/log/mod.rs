@@ -1,0 +1,273 @@
+//! `kelda log`: dumps, verifies and repairs the files of a log directory without a broker.
+
+pub(super) mod dump;
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use kelda_client::error::CliError;
+use storage::dirs::DirError;
+use storage::disk::FileSystem;
+use storage::disk::plain::PlainFs;
+use storage::format::names::{LOG_SUFFIX, META_PROPERTIES, parse_file_name};
+use storage::log::{Inspection, OfflineDir};
+use uuid::Uuid;
+
+use self::dump::DumpOptions;
+use crate::{counted, say};
+
+const METADATA_DIR: &str = "__cluster_metadata-0";
+const REPLICA_ADVICE: &str = "If the partition has another intact replica, do not apply a repair: \
+    start the broker, and it fetches the damaged records from the leader.";
+const DIVERGENCE_ADVICE: &str = "If the partition has other replicas, stop their brokers and move \
+    its directory out of their log directories before you start this broker. Otherwise the \
+    replicas keep different records.";
+
+#[derive(Debug, Args)]
+pub(super) struct Log {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Print the batches of segments, or the entries of an index or a snapshot.
+    Dump {
+        /// A log directory, a partition directory or a file.
+        path: PathBuf,
+        #[command(flatten)]
+        options: DumpOptions,
+    },
+    /// Verify every file. The exit code is 1 if any is damaged.
+    Verify {
+        /// A log directory, a partition directory or one of its files.
+        path: PathBuf,
+    },
+    /// Salvage the intact records of a partition that has no other replica. Stop the broker first.
+    Repair {
+        /// A log directory, a partition directory or one of its files.
+        path: PathBuf,
+        /// Change the files. Without this flag the command is a dry run.
+        #[arg(long)]
+        apply: bool,
+        /// Let a controller that lost metadata vote without catching up. This can lose committed
+        /// metadata: use it only when a majority of the voters lost theirs.
+        #[arg(long)]
+        force_vote: bool,
+    },
+}
+
+fn failed(error: impl Display) -> CliError {
+    CliError::Failed(error.to_string())
+}
+
+impl Log {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        match self.command {
+            Command::Dump { path, options } => dump(&path, &options),
+            Command::Verify { path } => verify(&Target::open(&path, false)?),
+            Command::Repair { path, apply, force_vote } => {
+                let target = Target::open(&path, apply)?;
+                if force_vote { allow_vote(&target, apply) } else { repair(&target, apply) }
+            }
+        }
+    }
+}
+
+/// The partition directories that a path selects, and their log directory.
+struct Target {
+    log_dir: OfflineDir,
+    partitions: Vec<PathBuf>,
+    /// The path names the whole log directory.
+    is_log_dir: bool,
+}
+
+impl Target {
+    fn open(given: &Path, locks: bool) -> Result<Self, CliError> {
+        let path = given.canonicalize().or_else(|_| std::path::absolute(given)).map_err(failed)?;
+        let dir = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
+        let is_log_dir = dir.join(META_PROPERTIES).exists() || dir.join(METADATA_DIR).exists();
+        let root = dir.parent().filter(|_| !is_log_dir).unwrap_or(dir);
+        let mut log_dir = OfflineDir::read(Arc::new(PlainFs), root).map_err(failed)?;
+        let mut partitions = log_dir.partitions().map_err(failed)?;
+        partitions.extend(Some(root.join(METADATA_DIR)).filter(|dir| dir.exists()));
+        if !is_log_dir {
+            // A missing partition directory is valid if a checkpoint names it.
+            if !partitions.iter().any(|known| known == dir) && segments(dir)?.is_empty() {
+                let what = if dir.exists() { "holds no log" } else { "does not exist" };
+                return Err(CliError::NotFound(format!("{} {what}", path.display())));
+            }
+            partitions = vec![dir.to_owned()];
+        }
+        if locks {
+            log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(|error| match error {
+                DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
+                error => failed(error),
+            })?;
+        }
+        Ok(Self { log_dir, partitions, is_log_dir })
+    }
+
+    /// Visits every partition, also after an error. Returns for how many `visit` returned true.
+    fn count(&self, visit: impl Fn(&Path) -> Result<bool, CliError>) -> Result<usize, CliError> {
+        let (mut count, mut errors) = (0, Vec::new());
+        for dir in &self.partitions {
+            match visit(dir) {
+                Ok(is_counted) => count += usize::from(is_counted),
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        if errors.is_empty() { Ok(count) } else { Err(failed(errors.join("\n"))) }
+    }
+}
+
+fn segments(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
+    if !dir.exists() {
+        return Ok(Vec::new());
+    }
+    let entries =
+        PlainFs.list(dir).map_err(|error| failed(format!("{}: {error}", dir.display())))?;
+    let logs =
+        entries.into_iter().filter(|entry| parse_file_name(&entry.name, LOG_SUFFIX).is_some());
+    Ok(logs.map(|entry| dir.join(entry.name)).collect())
+}
+
+fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
+    if path.is_file() {
+        if !dump::is_supported(path) {
+            return Err(CliError::NotFound(format!("{} holds no log", path.display())));
+        }
+        return options.dump(path);
+    }
+    for dir in Target::open(path, false)?.partitions {
+        segments(&dir)?.iter().try_for_each(|segment| options.dump(segment))?;
+    }
+    Ok(())
+}
+
+fn verify(target: &Target) -> Result<(), CliError> {
+    let damaged = target.count(|dir| {
+        if dir.ends_with(METADATA_DIR) {
+            return Ok(print_lines(
+                dir,
+                &controller::repair::verify(&PlainFs, dir).map_err(failed)?,
+            ));
+        }
+        Ok(print_inspection(dir, &target.log_dir.inspect(dir).map_err(failed)?))
+    })?;
+    if target.is_log_dir && !target.partitions.iter().any(|dir| dir.ends_with(METADATA_DIR)) {
+        say!("{METADATA_DIR} is not here: the node needs it in another of its directories");
+    }
+    if damaged == 0 {
+        return Ok(());
+    }
+    let all = counted(target.partitions.len(), "log");
+    Err(failed(format!("found damage in {damaged} of {all}: see `kelda log repair`")))
+}
+
+fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
+    let damaged = target.count(|dir| {
+        if dir.ends_with(METADATA_DIR) {
+            let steps = controller::repair::repair(&PlainFs, dir, apply).map_err(failed)?;
+            return Ok(print_lines(dir, &steps));
+        }
+        if target.is_log_dir && !dir.exists() {
+            // The broker would take an empty log here for the replica, and delete a moved one.
+            return Err(failed(format!(
+                "{} is missing. If it was moved to another log directory or its topic was deleted, \
+                 start the broker. If it is lost, run the repair with this path",
+                dir.display()
+            )));
+        }
+        let (found, originals) = if apply {
+            target.log_dir.repair(dir, Uuid::new_v4()).map_err(failed)?
+        } else {
+            (target.log_dir.inspect(dir).map_err(failed)?, None)
+        };
+        let is_damaged = print_inspection(dir, &found);
+        if let Some(originals) = originals {
+            if !segments(&originals)?.is_empty() {
+                say!("  the original segments are in {}", originals.display());
+            }
+            if !found.lost.is_empty() {
+                say!("  {DIVERGENCE_ADVICE}");
+            }
+        } else if !found.lost.is_empty() {
+            say!("  {REPLICA_ADVICE}");
+        }
+        Ok(is_damaged)
+    })?;
+    let logs = counted(damaged, "log");
+    match (damaged, apply) {
+        (0, _) => say!("nothing to repair"),
+        (_, true) => say!("repaired {logs}"),
+        (_, false) => {
+            return Err(failed(format!(
+                "dry run, nothing was changed: add --apply to repair {logs}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn allow_vote(target: &Target, apply: bool) -> Result<(), CliError> {
+    let dir = target.partitions.iter().find(|dir| dir.ends_with(METADATA_DIR));
+    let dir = dir
+        .ok_or_else(|| CliError::Usage(format!("--force-vote needs the path of {METADATA_DIR}")))?;
+    print_lines(dir, &controller::repair::force_vote(&PlainFs, dir, apply).map_err(failed)?);
+    if !apply {
+        say!("dry run, nothing was changed: add --apply");
+    }
+    Ok(())
+}
+
+/// Returns whether there are any lines.
+fn print_lines(dir: &Path, lines: &[String]) -> bool {
+    say!("{}:{}", dir.display(), if lines.is_empty() { " ok" } else { "" });
+    lines.iter().for_each(|line| say!("  {line}"));
+    !lines.is_empty()
+}
+
+/// Returns whether anything is damaged.
+fn print_inspection(dir: &Path, found: &Inspection) -> bool {
+    let is_damaged = !found.damage.is_empty() || !found.rebuildable.is_empty();
+    let (state, records) =
+        (if is_damaged { "damaged" } else { "ok" }, counted(found.records, "intact record"));
+    say!("{}: {state}, {records}, log end offset {}", dir.display(), found.end);
+    for damage in &found.damage {
+        say!("  {} at position {}: {}", damage.path.display(), damage.position, damage.reason);
+    }
+    for path in &found.rebuildable {
+        say!("  {} is damaged or missing, and can be rebuilt without loss", path.display());
+    }
+    for lost in &found.lost {
+        say!("  lost offsets: {} to {}", lost.start, lost.end.0 - 1);
+    }
+    found.notes.iter().for_each(|note| say!("  {note}"));
+    is_damaged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_partition_is_recreated_only_when_it_is_named() {
+        let root = tempfile::tempdir().expect("a directory");
+        std::fs::write(root.path().join(META_PROPERTIES), "").expect("written");
+        for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
+            std::fs::write(root.path().join(name), "0\n1\nt 0 9\n").expect("written");
+        }
+        let missing = root.path().join("t-0");
+        let whole = Target::open(root.path(), true).expect("opened");
+        assert!(
+            repair(&whole, true).is_err_and(|error| error.to_string().contains("t-0 is missing"))
+        );
+        assert!(!missing.exists());
+        let named = Target::open(&missing, false).expect("opened");
+        repair(&Target { log_dir: whole.log_dir, ..named }, true).expect("repaired");
+        assert!(missing.exists());
+    }
+}

@@ -1,0 +1,17 @@
+//! Loads a node's configuration for a command.
+
+use std::path::Path;
+
+use kelda_client::error::CliError;
+use kelda_config::{BrokerConfig, ConfigError};
+
+/// Reads the settings: file, environment, overrides.
+pub fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerConfig, CliError> {
+    BrokerConfig::load(file, overrides).map_err(|error| match error {
+        ConfigError::Override(_) => CliError::Usage(error.to_string()),
+        ConfigError::Read { .. } => CliError::NotFound(error.to_string()),
+        ConfigError::Invalid(_) => {
+            CliError::Failed(format!("the configuration is wrong:\n{error}"))
+        }
+    })
+}

@@ -1,0 +1,144 @@
+//! `kafka-get-offsets`.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::Parser;
+use kelda_client::connect::{name, topics};
+use kelda_client::error::CliError;
+
+use super::pattern::{Pattern, compile};
+use super::properties::Properties;
+use super::{KAFKA_VERSION, failed, log};
+use crate::group::Cluster;
+use crate::say;
+
+/// Print the offsets of partitions.
+#[derive(Debug, Parser)]
+#[command(name = "kafka-get-offsets", version = KAFKA_VERSION, infer_long_args = true)]
+pub(super) struct GetOffsets {
+    #[arg(long)]
+    bootstrap_server: String,
+    #[arg(long)]
+    command_config: Option<PathBuf>,
+    /// The topics whose names match.
+    #[arg(long)]
+    topic: Option<String>,
+    /// Numbers with commas between.
+    #[arg(long)]
+    partitions: Option<String>,
+    /// Patterns of topics, each perhaps with partitions: a:1,b:0-3,c:5-,d:-3
+    #[arg(long)]
+    topic_partitions: Option<String>,
+    /// A time in milliseconds, latest, earliest, max-timestamp, earliest-local, latest-tiered or earliest-pending-upload.
+    #[arg(long, default_value = "latest", allow_hyphen_values = true)]
+    time: String,
+    #[arg(long)]
+    exclude_internal_topics: bool,
+}
+
+/// Partitions of the topics whose names match.
+struct Rule {
+    topic: Option<Pattern>,
+    partitions: BTreeSet<i32>,
+    from: i32,
+    end: i32,
+}
+
+impl Rule {
+    fn all(topic: Option<Pattern>) -> Self {
+        Self { topic, partitions: BTreeSet::new(), from: 0, end: i32::MAX }
+    }
+
+    /// Reads `TOPIC`, `TOPIC:1`, `TOPIC:1-`, `TOPIC:-3` or `TOPIC:1-3`, of which the last is not meant.
+    fn parse(text: &str) -> Result<Self, CliError> {
+        let wrong = || failed(format!("Invalid rule specification: {text}"));
+        let (topic, range) = text.split_once(':').unwrap_or((text, ""));
+        let mut rule = Self::all((!topic.is_empty()).then(|| compile(topic)).transpose()?);
+        let number = |text: &str| text.parse::<i32>().map_err(|_| wrong());
+        match range.split_once('-') {
+            Some((from, end)) => {
+                rule.from = if from.is_empty() { 0 } else { number(from)? };
+                rule.end = if end.is_empty() { i32::MAX } else { number(end)? };
+            }
+            None if range.is_empty() => {}
+            None => rule.partitions = BTreeSet::from([number(range)?]),
+        }
+        Ok(rule)
+    }
+
+    fn has(&self, topic: &str, partition: i32) -> bool {
+        self.topic.as_ref().is_none_or(|pattern| pattern.is_match(topic))
+            && (self.partitions.is_empty() || self.partitions.contains(&partition))
+            && (self.from..self.end).contains(&partition)
+    }
+}
+
+impl GetOffsets {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        self.print().map_err(|error| {
+            let what = format!("Error occurred: {error}");
+            log(&format!("ERROR {error}"));
+            failed(what)
+        })
+    }
+
+    fn print(&self) -> Result<(), CliError> {
+        let (time, rules) = (self.time()?, self.rules()?);
+        let client = Properties::read(self.command_config.as_deref(), &[])?;
+        let connect = client.connect(&self.bootstrap_server, "GetOffsetShell")?;
+        let mut found = topics(&mut connect.client()?, &[])?;
+        found.retain(|topic| !(self.exclude_internal_topics && topic.is_internal));
+        let mut cluster = Cluster::connect(&connect)?;
+        let mut places =
+            cluster.leaders(&found.iter().map(|topic| name(topic).to_owned()).collect())?;
+        places.retain(|(topic, index), _| rules.iter().any(|rule| rule.has(topic, *index)));
+        if places.is_empty() {
+            return Err(failed("Could not match any topic-partitions with the specified filters"));
+        }
+        let mut offsets: Vec<_> = cluster.offsets_at(&places, time)?.into_iter().collect();
+        // 10 comes before 2.
+        offsets.sort_by_key(|((topic, index), _)| (topic.clone(), index.to_string()));
+        for ((topic, index), offset) in offsets {
+            say!("{topic}:{index}:{offset}");
+        }
+        Ok(())
+    }
+
+    fn time(&self) -> Result<i64, CliError> {
+        Ok(match &*self.time {
+            "latest" => -1,
+            "earliest" => -2,
+            "max-timestamp" => -3,
+            "earliest-local" => -4,
+            "latest-tiered" => -5,
+            "earliest-pending-upload" => -6,
+            text => text.parse().map_err(|_| {
+                failed(format!(
+                    "Malformed time argument {text}. Please use -1 or latest / -2 or earliest / -3 or max-timestamp / -4 or earliest-local / -5 or latest-tiered / -6 or earliest-pending-upload, or a specified long format timestamp"
+                ))
+            })?,
+        })
+    }
+
+    fn rules(&self) -> Result<Vec<Rule>, CliError> {
+        if let Some(rules) = &self.topic_partitions {
+            if self.topic.is_some() || self.partitions.is_some() {
+                return Err(failed(
+                    "--topic-partitions cannot be used with --topic or --partitions",
+                ));
+            }
+            return rules.split(',').map(Rule::parse).collect();
+        }
+        let mut rule = Rule::all(self.topic.as_deref().map(compile).transpose()?);
+        if let Some(partitions) = &self.partitions {
+            let numbers = partitions.split(',').map(str::parse).collect::<Result<_, _>>();
+            rule.partitions = numbers.map_err(|_| {
+                failed(format!(
+                    "--partitions expects a comma separated list of numeric partition ids, but received: {partitions}"
+                ))
+            })?;
+        }
+        Ok(vec![rule])
+    }
+}

@@ -1,0 +1,40 @@
+//! Names as Kafka's tools take them: expressions of Java's, with look-ahead and references back.
+
+use fancy_regex::{Regex, RegexBuilder};
+use kelda_client::error::CliError;
+
+/// Steps back that a name may take; one that takes more does not match.
+const BACKTRACK_MAX: usize = 100_000;
+
+/// An expression that whole names match.
+pub(super) struct Pattern(Regex);
+
+impl Pattern {
+    pub(super) fn is_match(&self, name: &str) -> bool {
+        self.0.is_match(name).unwrap_or(false)
+    }
+}
+
+/// Reads an expression. A comma stands between alternatives.
+pub(super) fn compile(given: &str) -> Result<Pattern, CliError> {
+    let pattern = given.replace(',', "|").replace(char::is_whitespace, "");
+    let pattern = pattern.trim_matches(['"', '\'']);
+    let build = |pattern: &str| RegexBuilder::new(pattern).backtrack_limit(BACKTRACK_MAX).build();
+    // By itself first: `a)(b` is none, and would be one between parentheses.
+    let whole = build(pattern).and_then(|_| build(&format!(r"\A(?:{pattern})\z")));
+    whole.map(Pattern).map_err(|_| CliError::Failed(format!("{pattern} is an invalid regex.")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whole_names_match_also_by_what_does_not_follow() {
+        let is_match = |pattern: &str, name: &str| compile(pattern).expect("fine").is_match(name);
+        assert!(is_match("^(?!__).*", "orders") && !is_match("^(?!__).*", "__consumer_offsets"));
+        assert!(is_match("orders, users", "users") && !is_match("orders, users", "users2"));
+        assert!(!is_match("(a*)*b\\1", &"a".repeat(60)), "it gives up");
+        assert!(compile("a)(b").is_err());
+    }
+}

@@ -1,0 +1,263 @@
+//! `kafka-consumer-groups --reset-offsets`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use clap::Args;
+use protocol_compat::ErrorCode;
+use protocol_compat::hashing::java_string_hash;
+
+use super::columns::{Column, print};
+use super::consumer_groups::{Named, Refusal, consumers, message};
+use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log};
+use crate::group::{Cluster, Committer, Group, Place, Way, ago, moves};
+use crate::{say, time};
+
+/// What Java throws at a partition that is not there.
+const UNKNOWN: &str = "org.apache.kafka.common.errors.UnknownTopicOrPartitionException";
+/// Texts that are longer stand in quotes in an export.
+const PLAIN_SIZE_MAX: usize = 24;
+
+// Where offsets are reset to, and what is done about it. Other actions take these, too, and have no use for them. No `///`: clap
+// would take it for what the tool is about.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("way"))]
+pub(super) struct Reset {
+    #[arg(long)]
+    all_topics: bool,
+    #[arg(long, group = "way")]
+    to_earliest: bool,
+    #[arg(long, group = "way")]
+    to_latest: bool,
+    #[arg(long, group = "way")]
+    to_current: bool,
+    #[arg(long, group = "way", allow_negative_numbers = true)]
+    to_offset: Option<i64>,
+    #[arg(long, group = "way", allow_negative_numbers = true)]
+    shift_by: Option<i64>,
+    #[arg(long, group = "way")]
+    to_datetime: Option<String>,
+    #[arg(long, group = "way")]
+    by_duration: Option<String>,
+    /// Lines with topic, partition and offset, and a group in front where there are several.
+    #[arg(long, group = "way")]
+    from_file: Option<PathBuf>,
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
+    #[arg(long)]
+    execute: bool,
+    /// Print lines that --from-file takes.
+    #[arg(long)]
+    export: bool,
+}
+
+/// As Java's CSV writer has a text.
+fn quoted(text: &str) -> String {
+    let is_plain = text.len() <= PLAIN_SIZE_MAX && text.chars().all(|char| char > ',');
+    if is_plain { text.to_owned() } else { format!("\"{}\"", text.replace('"', "\"\"")) }
+}
+
+/// The order in which Java's maps have partitions.
+fn hash((topic, index): &Place) -> i32 {
+    (31 + index).wrapping_mul(31).wrapping_add(java_string_hash(topic))
+}
+
+fn none_missing<'a>(missing: impl Iterator<Item = &'a Place>) -> Result<(), Refusal> {
+    let missing: Vec<_> = missing.map(|(topic, index)| format!("{topic}-{index}")).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let why = format!("The partitions \"{}\" do not exist", missing.join(","));
+    Err(Refusal::Told(UNKNOWN, why))
+}
+
+impl Reset {
+    pub(super) fn run(
+        &self,
+        cluster: &mut Cluster,
+        mut groups: Vec<String>,
+        topics: &[String],
+    ) -> Result<(), Refusal> {
+        if topics.is_empty() && !self.all_topics && self.from_file.is_none() {
+            let what = "One of the reset scopes should be defined: --all-topics, --topic.";
+            return Err(failed(what).into());
+        }
+        if !self.execute && !self.dry_run {
+            eprintln!(
+                "WARN: nothing is changed without --execute; --dry-run says that this is meant."
+            );
+        }
+        let way = self.way()?;
+        let is_one = groups.len() == 1;
+        let mut rows = Vec::new();
+        in_hash_order(&mut groups, HASH_MAP_CAPACITY, |group| java_string_hash(group));
+        for id in groups {
+            if let Some(group) = consumers(cluster, &id)?.filter(Group::is_live) {
+                say!(
+                    "\nError: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
+                    group.state
+                );
+                continue;
+            }
+            let offsets = match way {
+                Some(way) => self.moved(cluster, &id, topics, way)?,
+                None => self.told(cluster, &id, is_one)?,
+            };
+            if self.execute {
+                let refusals = cluster.commit(&id, &Committer::default(), &offsets)?;
+                if let Some(((topic, index), why)) = refusals.first() {
+                    return Err(failed(format!("{topic}-{index}: {why}")).into());
+                }
+            }
+            let mut offsets: Vec<_> = offsets.into_iter().collect();
+            in_hash_order(&mut offsets, HASH_MAP_CAPACITY, |(place, _)| hash(place));
+            rows.extend(offsets.into_iter().map(|((topic, index), offset)| {
+                vec![id.clone(), topic, index.to_string(), offset.to_string()]
+            }));
+        }
+        if self.export {
+            for row in rows {
+                let cells = row.iter().skip(usize::from(is_one)).map(|cell| quoted(cell));
+                say!("{}", cells.collect::<Vec<_>>().join(","));
+            }
+            return Ok(());
+        }
+        let columns = [
+            Column::wide("GROUP", 15),
+            Column::wide("TOPIC", 15),
+            Column::wide("PARTITION", 10),
+            Column::last("NEW-OFFSET"),
+        ];
+        say!("");
+        print(&columns, &rows);
+        Ok(())
+    }
+
+    /// Where a way leads a group.
+    fn moved(
+        &self,
+        cluster: &mut Cluster,
+        id: &str,
+        topics: &[String],
+        way: Way,
+    ) -> Result<BTreeMap<Place, i64>, Refusal> {
+        let committed = cluster.offsets(id)?;
+        let places = if self.all_topics {
+            committed.keys().cloned().collect()
+        } else {
+            let named = Named::find(cluster, topics)?;
+            if !named.missing.is_empty() {
+                return Err(Refusal::Told(
+                    UNKNOWN,
+                    message(ErrorCode::UnknownTopicOrPartition.code()),
+                ));
+            }
+            let missing = named.places.iter().filter(|(_, is_there)| !**is_there);
+            none_missing(missing.map(|(place, _)| place))?;
+            named.places.into_keys().collect()
+        };
+        let moves = moves(cluster, &places, &committed, way)?;
+        for ((topic, index), step) in &moves {
+            match way {
+                Way::ShiftBy(_) if !step.is_found => {
+                    return Err(failed(format!(
+                        "Cannot shift offset for partition {topic}-{index} since there is no current committed offset"
+                    ))
+                    .into());
+                }
+                Way::Time(_) if !step.is_found => say!(
+                    "\nWarn: Partition {index} from topic {topic} is empty. Falling back to latest known offset."
+                ),
+                Way::Offset(offset) if offset != step.to => {
+                    log(&format!(
+                        "WARN {topic}-{index} has no offset {offset}: {} is taken",
+                        step.to
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(moves.into_iter().map(|(place, step)| (place, step.to)).collect())
+    }
+
+    /// Nothing where a file says where to.
+    fn way(&self) -> Result<Option<Way>, Refusal> {
+        Ok(Some(if self.from_file.is_some() {
+            return Ok(None);
+        } else if let Some(text) = &self.by_duration {
+            Way::Time(duration(text)?)
+        } else if let Some(text) = &self.to_datetime {
+            Way::Time(datetime(text)?)
+        } else if let Some(offset) = self.to_offset {
+            Way::Offset(offset)
+        } else if let Some(records) = self.shift_by {
+            Way::ShiftBy(records)
+        } else if self.to_earliest {
+            Way::Earliest
+        } else if self.to_latest {
+            Way::Latest
+        } else if self.to_current {
+            Way::Current
+        } else {
+            let what = "--reset-offsets takes one of --to-earliest, --to-latest, --to-current, --to-offset, --shift-by, --to-datetime, --by-duration and --from-file";
+            return Err(failed(what).into());
+        }))
+    }
+
+    /// What the file says of a group, within what the logs have.
+    fn told(
+        &self,
+        cluster: &mut Cluster,
+        group: &str,
+        is_one: bool,
+    ) -> Result<BTreeMap<Place, i64>, Refusal> {
+        let Some(path) = &self.from_file else { return Ok(BTreeMap::new()) };
+        let wrong = |why: String| failed(format!("{}: {why}", path.display()));
+        let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
+        let mut offsets = BTreeMap::new();
+        for line in text.lines().filter(|line| !line.is_empty()) {
+            let fields: Vec<_> =
+                line.split(',').map(|field| field.trim_matches([' ', '"'])).collect();
+            let unclear = || wrong(format!("{line}: expected TOPIC,PARTITION,OFFSET"));
+            let (topic, index, offset) = match *fields {
+                [topic, index, offset] if is_one => (topic, index, offset),
+                [id, topic, index, offset] if id == group => (topic, index, offset),
+                [_, _, _, _] => continue,
+                _ => return Err(unclear().into()),
+            };
+            let place = (topic.to_owned(), index.parse().map_err(|_| unclear())?);
+            let offset = offset.parse().map_err(|_| unclear())?;
+            offsets.insert(place, offset);
+        }
+        let there = cluster.places(&offsets.keys().map(|(topic, _)| topic.clone()).collect())?;
+        let places: BTreeSet<_> = offsets.keys().cloned().collect();
+        none_missing(places.difference(&there))?;
+        let moves = moves(cluster, &places, &offsets, Way::Current)?;
+        Ok(moves.into_iter().map(|(place, step)| (place, step.to)).collect())
+    }
+}
+
+/// The time of so long ago: `PT1H`.
+fn duration(text: &str) -> Result<i64, Refusal> {
+    let duration = Some(text).filter(|text| text.starts_with(['P', 'p']));
+    let duration = duration.and_then(|text| time::parse_duration(text).ok());
+    duration.map(ago).ok_or_else(|| {
+        let why = "Text cannot be parsed to a Duration";
+        Refusal::Told("java.time.format.DateTimeParseException", why.to_owned())
+    })
+}
+
+/// `2026-12-18T16:00:00.000`, in which milliseconds have to be.
+fn datetime(text: &str) -> Result<i64, Refusal> {
+    let wrong = |why: String| {
+        let why = format!("java.text.ParseException: {why}");
+        Refusal::Told("java.lang.RuntimeException", why)
+    };
+    if !text.contains('T') {
+        let why = "Error parsing timestamp. It does not contain a 'T' according to ISO8601 format";
+        return Err(wrong(why.to_owned()));
+    }
+    let time = Some(text).filter(|text| text.contains('.'));
+    let time = time.and_then(|text| time::parse(text).ok());
+    time.ok_or_else(|| wrong(format!("Unparseable date: \"{text}\"")))
+}

@@ -1,0 +1,408 @@
+//! `kelda topic`.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
+use kafka_protocol::messages::{
+    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+use kelda_client::client::{Client, refusal, text};
+use kelda_client::connect::{Connect, empty, name, not_found, topics};
+use kelda_client::error::CliError;
+use kelda_config::nearest::nearest;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::to_base64;
+use serde_json::{Value, json};
+
+use crate::{counted, say};
+
+/// A topic's `resource_type` in requests about configs.
+const TOPIC: i8 = 2;
+/// `config_operation` that gives a config back to its default.
+const DELETE: i8 = 1;
+/// `source` of a topic's own config in DescribeConfigs answers.
+const SOURCE_TOPIC: i8 = 1;
+
+#[derive(Debug, Args)]
+pub(super) struct Topic {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create a topic.
+    Create {
+        /// Its name.
+        name: String,
+        /// Partitions; the broker's default without.
+        #[arg(long, short)]
+        partitions: Option<i32>,
+        /// Replicas; the broker's default without.
+        #[arg(long, short)]
+        replication_factor: Option<i16>,
+        /// A config, such as retention.ms=60000. May be given several times.
+        #[arg(long, short, value_name = "NAME=VALUE")]
+        config: Vec<String>,
+        /// Succeed where it is there already.
+        #[arg(long)]
+        if_not_exists: bool,
+    },
+    /// List the names of topics.
+    List {
+        /// Leave out those of Kafka's own.
+        #[arg(long)]
+        exclude_internal: bool,
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show partitions, replicas and configs.
+    Describe {
+        /// Topics to show; all without.
+        names: Vec<String>,
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Add partitions, set configs or give them back to their defaults.
+    Alter(Alter),
+    /// Delete topics.
+    Delete {
+        /// Their names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Succeed where they are not there.
+        #[arg(long)]
+        if_exists: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+struct Alter {
+    /// The topic.
+    name: String,
+    /// How many partitions it has from now on: more than before. Keys may go to other partitions then.
+    #[arg(long, short, group = "change")]
+    partitions: Option<i32>,
+    /// A config, such as retention.ms=60000. May be given several times.
+    #[arg(long, short, group = "change", value_name = "NAME=VALUE")]
+    config: Vec<String>,
+    /// A config that is to have its default again. May be given several times.
+    #[arg(long, group = "change", value_name = "NAME")]
+    delete_config: Vec<String>,
+}
+
+impl Topic {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let mut client = self.connect.client()?;
+        let timeout_ms = self.connect.timeout_ms();
+        match self.action {
+            Action::Create { name, partitions, replication_factor, config, if_not_exists } => {
+                let topic = CreatableTopic::default()
+                    .with_name(TopicName(text(&name)))
+                    .with_num_partitions(partitions.unwrap_or(-1))
+                    .with_replication_factor(replication_factor.unwrap_or(-1))
+                    .with_configs(configs(&config)?);
+                create(&mut client, topic, timeout_ms, if_not_exists)
+            }
+            Action::List { exclude_internal, json } => list(&mut client, exclude_internal, json),
+            Action::Describe { names, json } => describe(&mut client, &names, json),
+            Action::Alter(alter) => alter.run(&mut client, timeout_ms),
+            Action::Delete { names, if_exists } => {
+                delete(&mut client, &names, timeout_ms, if_exists)
+            }
+        }
+    }
+}
+
+/// Names and values of configs.
+fn pairs(given: &[String]) -> Result<Vec<(&str, &str)>, CliError> {
+    given
+        .iter()
+        .map(|item| {
+            item.split_once('=').ok_or_else(|| {
+                CliError::Usage(format!(
+                    "--config {item}: expected NAME=VALUE, such as retention.ms=60000"
+                ))
+            })
+        })
+        .collect()
+}
+
+pub(super) fn configs(given: &[String]) -> Result<Vec<CreatableTopicConfig>, CliError> {
+    let config = |(name, value)| {
+        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+    };
+    Ok(pairs(given)?.into_iter().map(config).collect())
+}
+
+/// What a request about a topic came to.
+fn done(
+    client: &mut Client,
+    name: &str,
+    code: i16,
+    reason: Option<&StrBytes>,
+) -> Result<(), CliError> {
+    match ErrorCode::from_code(code) {
+        Some(ErrorCode::None) => Ok(()),
+        Some(ErrorCode::UnknownTopicOrPartition) => Err(not_found(client, name)),
+        _ => {
+            let refusal = refusal(code, reason.map(StrBytes::as_str));
+            Err(CliError::Failed(format!("topic {name}: {refusal}")))
+        }
+    }
+}
+
+impl Alter {
+    /// A broker takes any name, and says that it is done.
+    fn check_deleted(&self, client: &mut Client) -> Result<(), CliError> {
+        if self.delete_config.is_empty() {
+            return Ok(());
+        }
+        let topic = MetadataResponseTopic::default().with_name(Some(TopicName(text(&self.name))));
+        let described = describe_configs(client, &[topic])?.into_iter().next().ok_or_else(empty)?;
+        done(client, &self.name, described.error_code, described.error_message.as_ref())?;
+        let known = || described.configs.iter().map(|config| config.name.as_str());
+        let unknown = self.delete_config.iter().find(|wanted| known().all(|name| name != *wanted));
+        unknown.map_or(Ok(()), |wanted| {
+            let near = nearest(wanted, known()).map(|near| format!("; nearest: {near}"));
+            let near = near.unwrap_or_default();
+            Err(CliError::Usage(format!("{wanted} is no config of a topic{near}")))
+        })
+    }
+
+    /// Configs first: they can be set back.
+    fn run(self, client: &mut Client, timeout_ms: i32) -> Result<(), CliError> {
+        let name = &*self.name;
+        self.check_deleted(client)?;
+        let set = pairs(&self.config)?.into_iter().map(|(config, value)| {
+            AlterableConfig::default().with_name(text(config)).with_value(Some(text(value)))
+        });
+        let deleted = self.delete_config.iter().map(|config| {
+            AlterableConfig::default()
+                .with_name(text(config))
+                .with_config_operation(DELETE)
+                .with_value(None)
+        });
+        let configs: Vec<_> = set.chain(deleted).collect();
+        if !configs.is_empty() {
+            let count = configs.len();
+            let resource = AlterConfigsResource::default()
+                .with_resource_type(TOPIC)
+                .with_resource_name(text(name))
+                .with_configs(configs);
+            let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+            let answer = client.call(&request)?;
+            let result = answer.responses.first().ok_or_else(empty)?;
+            done(client, name, result.error_code, result.error_message.as_ref())?;
+            say!("altered {} of topic {name}", counted(count, "config"));
+        }
+        if let Some(count) = self.partitions {
+            let topic = CreatePartitionsTopic::default()
+                .with_name(TopicName(text(name)))
+                .with_count(count)
+                .with_assignments(None);
+            let request = CreatePartitionsRequest::default()
+                .with_topics(vec![topic])
+                .with_timeout_ms(timeout_ms);
+            let answer = client.call(&request)?;
+            let result = answer.results.first().ok_or_else(empty)?;
+            done(client, name, result.error_code, result.error_message.as_ref())?;
+            say!("topic {name} has {} now", counted(count, "partition"));
+        }
+        Ok(())
+    }
+}
+
+/// Asks for a topic to be made; gives what the broker says of it.
+pub(crate) fn create_topic(
+    client: &mut Client,
+    topic: CreatableTopic,
+    timeout_ms: i32,
+) -> Result<CreatableTopicResult, CliError> {
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(timeout_ms);
+    let answer = client.call(&request)?;
+    answer.topics.into_iter().next().ok_or_else(empty)
+}
+
+fn create(
+    client: &mut Client,
+    topic: CreatableTopic,
+    timeout_ms: i32,
+    if_not_exists: bool,
+) -> Result<(), CliError> {
+    let name = topic.name.to_string();
+    let result = create_topic(client, topic, timeout_ms)?;
+    if if_not_exists && result.error_code == ErrorCode::TopicAlreadyExists.code() {
+        return Ok(());
+    }
+    done(client, &name, result.error_code, result.error_message.as_ref())?;
+    say!("created topic {name}");
+    Ok(())
+}
+
+fn list(client: &mut Client, exclude_internal: bool, json: bool) -> Result<(), CliError> {
+    let mut found = topics(client, &[])?;
+    found.retain(|topic| !(exclude_internal && topic.is_internal));
+    if json {
+        say!("{}", found.iter().map(name).collect::<Value>());
+    } else {
+        found.iter().for_each(|topic| say!("{}", name(topic)));
+    }
+    Ok(())
+}
+
+fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), CliError> {
+    let mut found = topics(client, names)?;
+    let missing =
+        found.iter().find(|topic| topic.error_code != 0).map(|topic| name(topic).to_owned());
+    found.retain(|topic| topic.error_code == 0);
+    let configs = overrides(client, &found)?;
+    let none = BTreeMap::new();
+    let of = |topic: &MetadataResponseTopic| configs.get(name(topic)).unwrap_or(&none);
+    if json {
+        say!("{}", found.iter().map(|topic| object(topic, of(topic))).collect::<Value>());
+    } else {
+        found.iter().for_each(|topic| print(topic, of(topic)));
+    }
+    missing.map_or(Ok(()), |missing| Err(not_found(client, &missing)))
+}
+
+fn ids(nodes: &[BrokerId]) -> Vec<i32> {
+    nodes.iter().map(|node| node.0).collect()
+}
+
+fn print(topic: &MetadataResponseTopic, configs: &BTreeMap<String, String>) {
+    let join = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(",") };
+    let texts = |nodes: &[BrokerId]| join(ids(nodes).iter().map(ToString::to_string).collect());
+    let replicas = topic.partitions.first().map_or(0, |partition| partition.replica_nodes.len());
+    say!(
+        "{}  id {}  partitions {}  replicas {replicas}  configs {}",
+        name(topic),
+        to_base64(topic.topic_id),
+        topic.partitions.len(),
+        join(configs.iter().map(|(name, value)| format!("{name}={value}")).collect()),
+    );
+    for partition in &topic.partitions {
+        say!(
+            "  {}  leader {}  epoch {}  replicas {}  isr {}",
+            partition.partition_index,
+            partition.leader_id.0,
+            partition.leader_epoch,
+            texts(&partition.replica_nodes),
+            texts(&partition.isr_nodes),
+        );
+    }
+}
+
+fn object(topic: &MetadataResponseTopic, configs: &BTreeMap<String, String>) -> Value {
+    let partitions = topic.partitions.iter().map(|partition| {
+        json!({
+            "partition": partition.partition_index,
+            "leader": partition.leader_id.0,
+            "leader_epoch": partition.leader_epoch,
+            "replicas": ids(&partition.replica_nodes),
+            "isr": ids(&partition.isr_nodes),
+        })
+    });
+    json!({
+        "name": name(topic),
+        "id": to_base64(topic.topic_id),
+        "is_internal": topic.is_internal,
+        "configs": configs,
+        "partitions": partitions.collect::<Value>(),
+    })
+}
+
+/// What DescribeConfigs says of topics.
+pub(super) fn describe_configs(
+    client: &mut Client,
+    topics: &[MetadataResponseTopic],
+) -> Result<Vec<DescribeConfigsResult>, CliError> {
+    if topics.is_empty() {
+        return Ok(Vec::new());
+    }
+    let resources = topics.iter().map(|topic| {
+        DescribeConfigsResource::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(text(name(topic)))
+            .with_configuration_keys(None)
+    });
+    let request = DescribeConfigsRequest::default().with_resources(resources.collect());
+    Ok(client.call(&request)?.results)
+}
+
+/// The topics' own configs.
+fn overrides(
+    client: &mut Client,
+    topics: &[MetadataResponseTopic],
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, CliError> {
+    let own = |result: &DescribeConfigsResult| {
+        let own = result.configs.iter().filter(|config| config.config_source == SOURCE_TOPIC);
+        own.map(|config| {
+            (config.name.to_string(), config.value.as_deref().unwrap_or_default().to_owned())
+        })
+        .collect()
+    };
+    let results = describe_configs(client, topics)?;
+    Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
+}
+
+/// Asks for topics to be deleted; gives what the broker says of each.
+pub(crate) fn delete_topics(
+    client: &mut Client,
+    names: &[String],
+    timeout_ms: i32,
+) -> Result<Vec<DeletableTopicResult>, CliError> {
+    let states = names
+        .iter()
+        .map(|name| DeleteTopicState::default().with_name(Some(TopicName(text(name)))))
+        .collect();
+    // Version 6 has one field where older ones have another.
+    let request = DeleteTopicsRequest::default().with_timeout_ms(timeout_ms).with_topics(states);
+    let answer = if client.version(20, 6, 6).is_ok() {
+        client.call(&request)?
+    } else {
+        let names = names.iter().map(|name| TopicName(text(name))).collect();
+        client.call(&request.with_topics(Vec::new()).with_topic_names(names))?
+    };
+    Ok(answer.responses)
+}
+
+fn delete(
+    client: &mut Client,
+    names: &[String],
+    timeout_ms: i32,
+    if_exists: bool,
+) -> Result<(), CliError> {
+    let mut outcome = Ok(());
+    for result in &delete_topics(client, names, timeout_ms)? {
+        let name = result.name.as_ref().map_or("", |name| name.as_str());
+        if if_exists && result.error_code == ErrorCode::UnknownTopicOrPartition.code() {
+            continue;
+        }
+        match done(client, name, result.error_code, result.error_message.as_ref()) {
+            Ok(()) => say!("deleted topic {name}"),
+            failed => outcome = failed,
+        }
+    }
+    outcome
+}

@@ -1,0 +1,314 @@
+//! `kelda txn`: transactions that are open, and those that hang (KIP-664).
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use kafka_protocol::messages::describe_producers_request::TopicRequest;
+use kafka_protocol::messages::describe_producers_response::ProducerState;
+use kafka_protocol::messages::describe_transactions_response::TransactionState;
+use kafka_protocol::messages::write_txn_markers_request::{
+    WritableTxnMarker, WritableTxnMarkerTopic,
+};
+use kafka_protocol::messages::{
+    DescribeProducersRequest, DescribeTransactionsRequest, InitProducerIdRequest,
+    ListTransactionsRequest, TopicName, TransactionalId, WriteTxnMarkersRequest,
+};
+use kelda_client::client::{Client, refusal, text};
+use kelda_client::clock::wall_clock;
+use kelda_client::connect::{Connect, Leaders, RETRY, brokers, empty, missing, name, topics};
+use kelda_client::error::CliError;
+use protocol_compat::ErrorCode;
+use serde_json::{Value, json};
+
+use super::group::table;
+use crate::{say, time};
+
+#[derive(Debug, Args)]
+pub(super) struct Txn {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List transactional ids and where their transactions stand.
+    List {
+        /// Only these states, such as Ongoing. With commas between.
+        #[arg(long, value_delimiter = ',')]
+        state: Vec<String>,
+        /// Only transactions that are open for longer, such as 5m.
+        #[arg(long, value_parser = time::parse_duration)]
+        longer_than: Option<Duration>,
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show producers, partitions and times.
+    Describe {
+        /// Transactional ids.
+        #[arg(required = true)]
+        ids: Vec<String>,
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Find transactions that are open in a partition while no coordinator knows of them: readers of committed records stand still
+    /// before them.
+    Hanging {
+        /// Topics to look at; all without.
+        topics: Vec<String>,
+        /// Only those without a record for so long.
+        #[arg(long, default_value = "15m", value_parser = time::parse_duration)]
+        older_than: Duration,
+    },
+    /// End the open transaction of a transactional id, whose producer is gone. One that still lives is fenced.
+    Terminate {
+        /// The transactional id.
+        id: String,
+    },
+    /// End a transaction that `hanging` has found in a partition: its records are never read by readers of committed ones. That it
+    /// hangs is not checked: the producer of a live one would not hear of it.
+    Abort {
+        /// The topic.
+        topic: String,
+        /// The partition.
+        partition: i32,
+        /// Where the transaction begins, as `hanging` tells.
+        #[arg(long)]
+        start_offset: i64,
+    },
+}
+
+impl Txn {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        match self.action {
+            Action::List { state, longer_than, json } => {
+                list(&self.connect, &state, longer_than, json)
+            }
+            Action::Describe { ids, json } => describe(&self.connect, &ids, json),
+            Action::Hanging { topics, older_than } => hanging(&self.connect, &topics, older_than),
+            Action::Terminate { id } => terminate(&self.connect, &id),
+            Action::Abort { topic, partition, start_offset } => {
+                abort(&self.connect, &topic, partition, start_offset)
+            }
+        }
+    }
+}
+
+fn check(code: i16, what: &str) -> Result<(), CliError> {
+    if code == 0 {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!("{what}: {}", refusal(code, None))))
+}
+
+fn list(
+    connect: &Connect,
+    states: &[String],
+    longer_than: Option<Duration>,
+    json: bool,
+) -> Result<(), CliError> {
+    let longer_than = longer_than.map_or(-1, |time| i64::try_from(time.as_millis()).unwrap_or(-1));
+    let request = ListTransactionsRequest::default()
+        .with_state_filters(states.iter().map(|state| text(state)).collect())
+        .with_duration_filter(longer_than);
+    let mut rows = Vec::new();
+    for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
+        let answer = broker.call(&request)?;
+        check(answer.error_code, "transactions")?;
+        if let Some(unknown) = answer.unknown_state_filters.first() {
+            return Err(CliError::Usage(format!(
+                "{} is no state of a transaction; they are Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit and CompleteAbort",
+                &**unknown
+            )));
+        }
+        rows.extend(answer.transaction_states.into_iter().map(|listed| {
+            let id = listed.transactional_id.to_string();
+            (id, listed.transaction_state.to_string(), listed.producer_id.0)
+        }));
+    }
+    rows.sort();
+    if json {
+        let row = |(id, state, producer): &(String, String, i64)| json!({ "transactional_id": id, "state": state, "producer_id": producer });
+        say!("{}", rows.iter().map(row).collect::<Value>());
+    } else {
+        let cells =
+            |(id, state, producer): (String, String, i64)| vec![id, state, producer.to_string()];
+        let rows: Vec<_> = rows.into_iter().map(cells).collect();
+        table(&["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID"], &rows);
+    }
+    Ok(())
+}
+
+/// The transactions that a broker coordinates, of these ids.
+fn coordinated(broker: &mut Client, ids: &[String]) -> Result<Vec<TransactionState>, CliError> {
+    let request = DescribeTransactionsRequest::default()
+        .with_transactional_ids(ids.iter().map(|id| TransactionalId(text(id))).collect());
+    let mut states = broker.call(&request)?.transaction_states;
+    states.retain(|state| {
+        let code = ErrorCode::from_code(state.error_code);
+        !matches!(code, Some(ErrorCode::NotCoordinator | ErrorCode::TransactionalIdNotFound))
+    });
+    states.iter().try_for_each(|state| check(state.error_code, &state.transactional_id))?;
+    Ok(states)
+}
+
+fn describe(connect: &Connect, ids: &[String], json: bool) -> Result<(), CliError> {
+    let mut found = Vec::new();
+    for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
+        found.extend(coordinated(&mut broker, ids)?);
+    }
+    let described = ids.iter().map(|id| {
+        let state = found.iter().find(|state| **state.transactional_id == **id);
+        state.ok_or_else(|| missing("txn", id, std::iter::empty()))
+    });
+    let described = described.collect::<Result<Vec<_>, _>>()?;
+    if json {
+        say!("{}", described.iter().copied().map(object).collect::<Value>());
+        return Ok(());
+    }
+    for state in &described {
+        let started = match state.transaction_start_time_ms {
+            ..0 => "-".to_owned(),
+            ms => time::format(ms),
+        };
+        say!(
+            "{}  {}  producer {} epoch {}  started {started}  timeout {} ms",
+            &**state.transactional_id,
+            &*state.transaction_state,
+            state.producer_id.0,
+            state.producer_epoch,
+            state.transaction_timeout_ms,
+        );
+        for topic in &state.topics {
+            let partitions = topic.partitions.iter().map(ToString::to_string);
+            say!("  {}  {}", &**topic.topic, partitions.collect::<Vec<_>>().join(","));
+        }
+    }
+    Ok(())
+}
+
+fn object(state: &TransactionState) -> Value {
+    let topics =
+        state.topics.iter().map(|topic| (topic.topic.to_string(), json!(topic.partitions)));
+    json!({
+        "transactional_id": &**state.transactional_id,
+        "state": &*state.transaction_state,
+        "producer_id": state.producer_id.0,
+        "producer_epoch": state.producer_epoch,
+        "start_time_ms": state.transaction_start_time_ms,
+        "timeout_ms": state.transaction_timeout_ms,
+        "partitions": topics.collect::<serde_json::Map<_, _>>(),
+    })
+}
+
+/// The producers of a partition that have a transaction open there.
+fn open_in(leaders: &mut Leaders, partition: i32) -> Result<Vec<ProducerState>, CliError> {
+    let address = leaders.address(partition)?.to_owned();
+    let topic = TopicRequest::default()
+        .with_name(TopicName(text(&leaders.topic)))
+        .with_partition_indexes(vec![partition]);
+    let request = DescribeProducersRequest::default().with_topics(vec![topic]);
+    let answer = leaders.connection(&address)?.call(&request)?;
+    let answer = answer.topics.into_iter().flat_map(|topic| topic.partitions).next();
+    let answer = answer.ok_or_else(empty)?;
+    check(answer.error_code, &format!("{}-{partition}", leaders.topic))?;
+    let mut producers = answer.active_producers;
+    producers.retain(|producer| producer.current_txn_start_offset >= 0);
+    Ok(producers)
+}
+
+fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result<(), CliError> {
+    let mut known = Vec::new();
+    let states = ["Ongoing", "PrepareCommit", "PrepareAbort"].map(text).to_vec();
+    let request = ListTransactionsRequest::default().with_state_filters(states);
+    for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
+        let answer = broker.call(&request)?;
+        check(answer.error_code, "transactions")?;
+        known.extend(answer.transaction_states.into_iter().map(|listed| listed.producer_id));
+    }
+    let older_than = i64::try_from(older_than.as_millis()).unwrap_or(i64::MAX);
+    let newest = wall_clock().0.saturating_sub(older_than);
+    let mut rows = Vec::new();
+    for topic in topics(&mut connect.client()?, wanted)? {
+        let mut leaders = Leaders::find(connect, name(&topic), false)?;
+        for partition in 0..leaders.partition_count() {
+            for producer in open_in(&mut leaders, partition)? {
+                if producer.last_timestamp <= newest && !known.contains(&producer.producer_id) {
+                    rows.push(vec![
+                        leaders.topic.clone(),
+                        partition.to_string(),
+                        producer.current_txn_start_offset.to_string(),
+                        producer.producer_id.0.to_string(),
+                        time::format(producer.last_timestamp),
+                    ]);
+                }
+            }
+        }
+    }
+    if rows.is_empty() {
+        eprintln!("no transaction hangs; `kelda txn list` shows those that are open");
+        return Ok(());
+    }
+    table(&["TOPIC", "PARTITION", "START-OFFSET", "PRODUCER-ID", "LAST-RECORD"], &rows);
+    Ok(())
+}
+
+/// As a new producer with the id, which ends what the last one has left open.
+fn terminate(connect: &Connect, id: &str) -> Result<(), CliError> {
+    for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
+        let found = coordinated(&mut broker, &[id.to_owned()])?;
+        let Some(state) = found.first() else { continue };
+        let begin = InitProducerIdRequest::default()
+            .with_transactional_id(Some(TransactionalId(text(id))))
+            .with_transaction_timeout_ms(state.transaction_timeout_ms);
+        let until = Instant::now() + connect.timeout();
+        loop {
+            let code = broker.call(&begin)?.error_code;
+            // The markers of the last transaction are still being written.
+            let is_ending = code == ErrorCode::ConcurrentTransactions as i16;
+            if !is_ending || Instant::now() > until {
+                check(code, id)?;
+                say!("{id} has no open transaction any more");
+                return Ok(());
+            }
+            std::thread::sleep(RETRY);
+        }
+    }
+    Err(missing("txn", id, std::iter::empty()))
+}
+
+fn abort(
+    connect: &Connect,
+    topic: &str,
+    partition: i32,
+    start_offset: i64,
+) -> Result<(), CliError> {
+    let mut leaders = Leaders::find(connect, topic, false)?;
+    let open = open_in(&mut leaders, partition)?;
+    let found = open.iter().find(|producer| producer.current_txn_start_offset == start_offset);
+    let Some(producer) = found else {
+        return Err(CliError::NotFound(format!(
+            "no transaction of {topic}-{partition} that is open begins at offset {start_offset}; `kelda txn hanging` shows those that hang"
+        )));
+    };
+    let written_to = WritableTxnMarkerTopic::default()
+        .with_name(TopicName(text(topic)))
+        .with_partition_indexes(vec![partition]);
+    let marker = WritableTxnMarker::default()
+        .with_producer_id(producer.producer_id)
+        .with_producer_epoch(i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX))
+        .with_coordinator_epoch(producer.coordinator_epoch.max(0))
+        .with_transaction_result(false)
+        .with_topics(vec![written_to]);
+    let address = leaders.address(partition)?.to_owned();
+    let request = WriteTxnMarkersRequest::default().with_markers(vec![marker]);
+    let answer = leaders.connection(&address)?.call(&request)?;
+    let mut written = answer.markers.iter().flat_map(|marker| &marker.topics);
+    let written = written.next().and_then(|topic| topic.partitions.first()).ok_or_else(empty)?;
+    check(written.error_code, &format!("{topic}-{partition}"))?;
+    say!("aborted the transaction of producer {}", producer.producer_id.0);
+    Ok(())
+}
