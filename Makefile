@@ -33,9 +33,9 @@ compat-kafka:
 
 # Runs every stock client against both, records what they say, and writes docs/compat.md of it.
 compat-docs:
-	KELDA_TEST_BROKER=kafka UPDATE_GOLDEN=1 integration/test.sh -p integration --test compat -- --skip the_page
-	UPDATE_GOLDEN=1 integration/test.sh -p integration --test compat -- --skip the_page
-	UPDATE_GOLDEN=1 integration/test.sh -p integration --test compat -- the_page
+	KELDA_TEST_BROKER=kafka UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat:: --skip the_page
+	UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat:: --skip the_page
+	UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat::the_page
 
 # Installs everything in advance. Each target also installs what it needs.
 setup:
@@ -109,12 +109,12 @@ cluster-loop:
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000
 recreate-loop:
-	KELDA_TEST_ROUNDS=$(ROUNDS) integration/test.sh --workspace --test durability -- --nocapture identity::recreating
+	KELDA_TEST_ROUNDS=$(ROUNDS) integration/test.sh --workspace --test faults -- --nocapture identity::recreating
 
 # Every kind of file, damaged in every way. CELLS=timeindex runs the cells whose names contain that text.
 damage-matrix: $(if $(KELDA_BIN),,build)
 	KELDA_BIN="$${KELDA_BIN:-$${CARGO_TARGET_DIR:-target}/release/kelda}" \
-	  KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) integration/test.sh --workspace --test durability -- --nocapture --test-threads 4 matrix::
+	  KELDA_TEST_CELLS='$(CELLS)' KELDA_TEST_SEED=$(SEED) integration/test.sh --workspace --test faults -- --nocapture --test-threads 4 matrix::
 
 # How long a stock producer waits when a leader or the active controller of three nodes fails, as root; with PARTITIONS=100000 how long
 # the next controller and a broker's start take with so many; with PARTITIONS=10000 REAL=real how long three real nodes elect leaders.

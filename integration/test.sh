@@ -8,8 +8,7 @@ cd "$(dirname "$0")/.."
 # The features of the whole workspace, so that nothing is built twice.
 flags=(--locked --features "integration/live,integration/kafka")
 # Single-node tests whose deadlines are far longer than their steps, so they can share the CPUs.
-tolerant=" streams connect jobs tools handover metadata_handover compaction_beside_kafka \
-  old_versions faults image "
+tolerant=" tools "
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -29,7 +28,7 @@ worker() {
 }
 
 run_cargo() {
-  cargo test "${flags[@]}" --no-fail-fast "$@" 2>&1 | tee "$work/cargo.log" \
+  cargo test "${flags[@]}" --no-fail-fast "$@" 2>&1 | tee -a "$work/cargo.log" \
     || echo "cargo test $*" >> "$work/failed"
 }
 
@@ -41,7 +40,7 @@ run_workspace() {
     | sort -r > "$work/binaries"
   wait "$downloads" || echo "test.sh: a download failed; the tests that need it will retry" >&2
   while IFS=$'\t' read -r kind name rest; do
-    if [ "$kind" != test ] || [ "$name" = fuzz ]; then
+    if [ "$kind" != test ]; then
       queue=unit
     elif [[ $tolerant == *" $name "* ]]; then
       queue=tolerant
@@ -55,6 +54,10 @@ run_workspace() {
   { worker unit 10 >&3 | worker exclusive 0; } 3>&1
   { worker tolerant 0 >&3 | worker tolerant 0; } 3>&1
   run_cargo --workspace --doc
+  export KELDA_TEST_CORES=3
+  run_cargo --workspace --test protocol
+  run_cargo --workspace --test faults --test tools --test clients -- kill_loop:: metrics:: \
+    compat::java_4_4 compat::confluent_kafka compat::franz_go
 }
 
 integration/setup.sh faults clients

@@ -312,3 +312,6 @@ pub fn internal_records(data: &[u8]) {
 pub fn settings(data: &[u8]) {
     let _ = properties::parse(data);
 }
+
+#[cfg(test)]
+mod tests;

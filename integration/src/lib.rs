@@ -3,20 +3,17 @@
 //! Every expectation is observed on Apache Kafka first: with `KELDA_TEST_BROKER=kafka` the same tests run against Apache
 //! Kafka 4.4.0, started by `integration/kafka/kafka.sh`; without, against the `kelda` binary of this tree.
 
+pub mod chaos;
 pub mod compat;
 pub mod expected;
-pub mod failover;
 pub mod fuzz;
 pub mod harness;
 pub mod history;
-pub mod killclean;
-pub mod killcluster;
-pub mod killcommits;
-pub mod killloop;
-pub mod killtransactions;
-mod lanes;
 pub mod load;
 pub mod many_partitions;
 pub mod promql;
 pub mod scrape;
 pub mod wire;
+
+#[doc(hidden)]
+pub use chaos::{failover, killclean, killcluster, killcommits, killloop, killtransactions};

@@ -10,7 +10,7 @@ import org.apache.kafka.common.serialization.*;
 
 /**
  * Kafka's own clients in transactions: Transactions ADDRESS TOPIC PARTITIONS FIRST_ID IDS SEED, until SIGTERM. What they do is said as
- * the events of src/history/mod.rs, each a line of JSON; how they are numbered is in src/killtransactions/mod.rs.
+ * the events of src/history/mod.rs, each a line of JSON; how they are numbered is in src/chaos/killtransactions/mod.rs.
  */
 public class Transactions {
     static final int INSTANCES_MAX = 100_000;

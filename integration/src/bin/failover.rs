@@ -50,7 +50,7 @@ fn real(rounds: u32, partitions: u32) -> Result<()> {
 }
 
 fn producer(rounds: u32) -> Result<()> {
-    let found = integration::failover::run(rounds, &[])?;
+    let found = integration::chaos::failover::run(rounds, &[])?;
     println!("\n{} records acknowledged, each there once and in its order", found.acked);
     for (failure, gaps) in found.gaps {
         line(&format!("{failure:?}"), gaps);

@@ -7,8 +7,8 @@
 
 use std::process::ExitCode;
 
+use integration::chaos::killtransactions::Clients;
 use integration::harness::LoopDisk;
-use integration::killtransactions::Clients;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
         _ => None,
     };
-    match integration::killloop::run(rounds, seed, &[], disk.as_ref()) {
+    match integration::chaos::killloop::run(rounds, seed, &[], disk.as_ref()) {
         Ok(outcomes) => {
             println!(
                 "{} kills, {} records acknowledged, {} batches sent again, back within {} ms at most",
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 }
 
 fn clean(rounds: u32, seed: u64) -> ExitCode {
-    match integration::killclean::run(rounds, seed) {
+    match integration::chaos::killclean::run(rounds, seed) {
         Ok(outcomes) => {
             println!(
                 "{} kills, {} while segments were cleaned, {} while they were put in place; {} records acknowledged, {} left",
@@ -72,7 +72,7 @@ fn clean(rounds: u32, seed: u64) -> ExitCode {
 }
 
 fn cluster(rounds: u32, seed: u64) -> ExitCode {
-    match integration::killcluster::run(rounds, seed, &[]) {
+    match integration::chaos::killcluster::run(rounds, seed, &[]) {
         Ok(outcomes) => {
             println!(
                 "{:?}: {} records acknowledged, {} batches sent again, all replicas in sync within {} ms at most",
@@ -93,7 +93,7 @@ fn cluster(rounds: u32, seed: u64) -> ExitCode {
 }
 
 fn compound(rounds: u32, seed: u64) -> ExitCode {
-    match integration::killcluster::compound::run(rounds, seed) {
+    match integration::chaos::killcluster::compound::run(rounds, seed) {
         Ok(summary) => {
             println!("{summary:?}\n{rounds} episodes, 0 anomalies");
             ExitCode::SUCCESS
@@ -106,7 +106,7 @@ fn compound(rounds: u32, seed: u64) -> ExitCode {
 }
 
 fn cluster_transactions(rounds: u32, seed: u64) -> ExitCode {
-    match integration::killtransactions::cluster::run(rounds, seed, &[]) {
+    match integration::chaos::killtransactions::cluster::run(rounds, seed, &[]) {
         Ok(outcomes) => {
             println!("{:?}: {} transactions committed", outcomes.faults, outcomes.committed);
             outcomes.verdicts.iter().take(20).for_each(|verdict| println!("{verdict}"));
@@ -121,7 +121,7 @@ fn cluster_transactions(rounds: u32, seed: u64) -> ExitCode {
 }
 
 fn commits(rounds: u32, seed: u64) -> ExitCode {
-    match integration::killcommits::run(rounds, seed) {
+    match integration::chaos::killcommits::run(rounds, seed) {
         Ok(outcomes) => {
             println!(
                 "{} kills, {} commits answered, {} assignments given to members; no committed offset went back",
@@ -137,7 +137,7 @@ fn commits(rounds: u32, seed: u64) -> ExitCode {
 }
 
 fn transactions(rounds: u32, seed: u64, clients: Clients) -> ExitCode {
-    match integration::killtransactions::run(rounds, seed, clients) {
+    match integration::chaos::killtransactions::run(rounds, seed, clients) {
         Ok((counts, None)) => {
             println!("{counts:#?}\nno anomaly");
             ExitCode::SUCCESS

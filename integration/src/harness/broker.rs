@@ -547,11 +547,10 @@ pub(super) fn temporary() -> TempDir {
     TempDir::with_prefix("kelda-test-").expect("a temporary folder")
 }
 
-/// Reactors of brokers that this test program starts: three where its name says so, else one.
+/// The `kelda.cores` of a broker whose test does not set it: `KELDA_TEST_CORES`, or one.
 fn cores() -> u16 {
-    let program = std::env::current_exe().unwrap_or_default();
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    if name.contains("_3_cores") { 3 } else { 1 }
+    std::env::var("KELDA_TEST_CORES")
+        .map_or(1, |cores| cores.parse().expect("KELDA_TEST_CORES is a number"))
 }
 
 /// `kafka.sh` with a heap that a small machine can give, and a JVM that starts quickly.

@@ -2,10 +2,13 @@
 
 mod checkpoints;
 mod corruption;
+mod disks;
 mod elections;
 mod exhaustion;
 mod file_kinds;
+mod hostile_load;
 mod identity;
+mod kill_loop;
 mod lost_disks;
 mod matrix;
 mod state;

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::{Context, Result, anyhow, ensure};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
+use crate::chaos::lanes::producer_id;
 use crate::harness::{Broker, Program, wait_for};
 use crate::history::{End, Event, Outcome, Process, Rules, Value, Verdict, check};
-use crate::lanes::producer_id;
 use crate::wire::batch::{Batch, Record, now_ms};
 use crate::wire::requests::{committed_of, fetch_request, produce_request};
 use crate::wire::{Client, create_topic};

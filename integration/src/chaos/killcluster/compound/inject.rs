@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 
 use super::plan::{Condition, Loss, Outage, Plan};
+use crate::chaos::killcluster::faults::{Faults, LOST_PERCENT};
 use crate::harness::damage::{Damage, files_in};
-use crate::killcluster::faults::{Faults, LOST_PERCENT};
 
 fn millis(random: &mut Rng, range: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(random.u64(range))

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use crate::killcluster::faults::Fault;
+use crate::chaos::killcluster::faults::Fault;
 
 /// A fault that persists while other faults happen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -33,7 +33,7 @@ fn kafkas_own_share_consumers_share_release_and_take_over() {
     let output = Command::new("java")
         .args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
         .arg(format!("{libraries}/*"))
-        .arg(repository().join("integration/tests/share_consumers/ShareConsumers.java"))
+        .arg(repository().join("integration/tests/clients/share_consumers/ShareConsumers.java"))
         .args([&*broker.address(), &unique("share"), &unique("share-group")])
         .output()
         .expect("java starts");

@@ -1,6 +1,6 @@
 //! A cluster under load is broken in each way once; `make cluster-loop` goes on with it.
 
-use integration::killcluster::{compound, run};
+use integration::chaos::killcluster::{compound, run};
 
 #[test]
 fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {

@@ -14,9 +14,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use self::faults::{Fault, Faults};
+use crate::chaos::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::harness::eventually;
 use crate::history::{Event, Rules, Verdict, check};
-use crate::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::wire::Client;
 
 const PARTITIONS: i32 = 3;

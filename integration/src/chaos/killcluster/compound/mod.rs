@@ -19,9 +19,9 @@ use fastrand::Rng;
 use self::plan::{Loss, Plan};
 use super::faults::Faults;
 use super::{Load, leaders};
+use crate::chaos::lanes::{Lane, Target, final_event, producer_id, settle};
 use crate::harness::{FAST_SCRUBBER, eventually};
 use crate::history::{Event, Rules, check};
-use crate::lanes::{Lane, Target, final_event, producer_id, settle};
 use crate::wire::unique;
 
 const ALL_NODES: &[i32] = &[1, 2, 3];

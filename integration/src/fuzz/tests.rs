@@ -3,8 +3,8 @@
 use std::fs;
 use std::io::Read;
 
-use integration::fuzz::TARGETS;
-use integration::harness::repository;
+use crate::fuzz::TARGETS;
+use crate::harness::repository;
 use protocol_compat::compression::{Codec, Compression, compress};
 
 /// Inputs for each target.

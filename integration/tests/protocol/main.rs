@@ -1,5 +1,5 @@
 //! What brokers got wrong in public, and what is right, as far as one node can show it: each expectation was observed on
-//! Apache Kafka 4.4.0 (`KELDA_TEST_BROKER=kafka cargo test -p integration --features live --test behaviours`).
+//! Apache Kafka 4.4.0 (`KELDA_TEST_BROKER=kafka cargo test -p integration --features live --test protocol`).
 //! The letters and numbers in the names of tests are those of the project's list of behaviours.
 
 mod admin;
@@ -20,6 +20,7 @@ mod members;
 mod metadata;
 mod newest;
 mod offsets;
+mod old_versions;
 mod produce;
 mod quotas;
 mod recreated;

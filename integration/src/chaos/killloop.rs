@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use crate::chaos::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::harness::{Broker, LoopDisk, wait_for};
 use crate::history::{Rules, Verdict, check};
-use crate::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::wire::create_topic;
 
 const PARTITIONS: i32 = 3;

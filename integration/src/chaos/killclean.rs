@@ -14,8 +14,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::chaos::lanes::producer_id;
 use crate::harness::{Broker, wait_for};
-use crate::lanes::producer_id;
 use crate::wire::batch::{Batch, Record};
 use crate::wire::{Client, create_topic_with};
 

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use kafka_protocol::messages::FindCoordinatorRequest;
 
 use super::{Clients, IDS, PARTITIONS, STOCK_IDS, Scene, final_of, said_by, start_stock};
+use crate::chaos::killcluster::faults::{Fault, Faults};
+use crate::chaos::killtransactions::line::{LIMIT, Line};
 use crate::harness::{Cluster, wait_for};
 use crate::history::{Event, Rules, Verdict, check};
-use crate::killcluster::faults::{Fault, Faults};
-use crate::killtransactions::line::{LIMIT, Line};
 use crate::wire::requests::text;
 
 /// What a run came to.

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use integration::chaos::killloop::{Outcomes, run};
 use integration::harness::{Broker, Kind, LoopDisk, skip, wait_for};
-use integration::killloop::{Outcomes, run};
 use integration::wire::batch::Batch;
 use integration::wire::requests::topic_name;
 use integration::wire::{Client, create_named, create_topic};

@@ -1,0 +1,9 @@
+//! Campaigns that inject faults into real brokers under load and check the resulting history.
+
+pub mod failover;
+pub mod killclean;
+pub mod killcluster;
+pub mod killcommits;
+pub mod killloop;
+pub mod killtransactions;
+mod lanes;

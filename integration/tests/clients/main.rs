@@ -1,0 +1,11 @@
+//! Stock clients and the frameworks built on them.
+
+mod compat;
+#[cfg(feature = "kafka")]
+mod connect;
+#[cfg(feature = "kafka")]
+mod jobs;
+#[cfg(feature = "kafka")]
+mod share_consumers;
+#[cfg(feature = "kafka")]
+mod streams;

@@ -1,0 +1,7 @@
+//! Clusters of three Kelda nodes: replication, administration, quorum changes and failover.
+
+mod admin;
+mod chaos;
+mod replicas;
+mod replication;
+mod voters;

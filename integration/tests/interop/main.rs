@@ -1,0 +1,7 @@
+//! Kelda with Apache Kafka: mixed clusters, shared data directories and compared results.
+
+mod cluster;
+mod compaction;
+mod handover;
+mod metadata_handover;
+mod metrics;
