@@ -183,7 +183,7 @@ fn take(
     core.shared.metrics.low_space_refusals.inc();
     let refused = ProduceError::text(
         ErrorCode::KafkaStorageError,
-        "less space than kelda.low.space.bytes is left in the log directory",
+        "free space in the log directory is below kelda.low.space.bytes",
     );
     refuse(core, &partition.topic, target, refused);
 }

@@ -230,7 +230,7 @@ pub fn prepare(
             }
         };
         if let Err(error) = identity::save(fs, &dir.path) {
-            tracing::warn!(%error, "cannot keep a copy of {META_PROPERTIES}");
+            tracing::warn!(%error, "failed to write the backup copy of {META_PROPERTIES}");
         }
         directories.push((dir.path, id));
     }
@@ -298,7 +298,7 @@ fn agree(config: &BootstrapConfig, found: &[Found]) -> Result<String, Controller
                 let expected = cluster.get_or_insert_with(|| meta.cluster_id.clone());
                 if *expected != meta.cluster_id {
                     return Err(ControllerError::Refused(format!(
-                        "{path} belongs to cluster {}, and cluster {expected} is expected",
+                        "{path} belongs to cluster {}, but the expected cluster id is {expected}",
                         meta.cluster_id
                     )));
                 }
@@ -307,7 +307,8 @@ fn agree(config: &BootstrapConfig, found: &[Found]) -> Result<String, Controller
                 let stranger = dir.entries.iter().find(|entry| !may_stand_in_an_empty_dir(entry));
                 if let Some(entry) = stranger {
                     return Err(ControllerError::Refused(format!(
-                        "{path} has no {META_PROPERTIES} but is not empty (it holds {}): an empty directory is needed to make a new one",
+                        "{path} has no {META_PROPERTIES} but is not empty (it holds {}): only an \
+                         empty directory can be formatted",
                         entry.name
                     )));
                 }

@@ -173,7 +173,7 @@ impl Controller {
             Ok(Ok(())) => Ok(handle),
             Ok(Err(error)) => Err(error),
             Err(mpsc::RecvError) => Err(ControllerError::Refused(
-                "the quorum thread ended while it started; its panic says why".to_owned(),
+                "the quorum thread panicked during startup".to_owned(),
             )),
         }
     }
@@ -381,7 +381,7 @@ impl ControllerHandle {
     pub fn hear(&self, heard: Heard) {
         let Ok(permit) = Arc::clone(&self.shared.news).try_acquire_owned() else {
             // As if the network had lost it: the nodes of a quorum live with that.
-            return tracing::debug!("more is heard from other controllers than can be taken in");
+            return tracing::debug!("dropped Raft message: the queue is full");
         };
         // A controller that has stopped needs no news.
         self.shared.sender.send(Command::Hear(heard, permit));

@@ -338,7 +338,7 @@ impl Core {
             return Ok(UpdateFeaturesResponse::default()
                 .with_error_code(ErrorCode::InvalidUpdateVersion.code())
                 .with_error_message(Some(text(
-                    "kraft.version cannot change before every voter has been heard of",
+                    "kraft.version cannot change until every voter has contacted the leader",
                 ))));
         }
         let updated = self.decide(|context, _, _| features::update(context, request, version))?;
@@ -456,7 +456,7 @@ impl Core {
         let mut voters = self.node.voters().unwrap_or_default().to_vec();
         apply(&mut voters, change);
         let ids: Vec<_> = voters.iter().map(|voter| voter.id.0).collect();
-        tracing::info!(voters = ?ids, "others vote in the metadata quorum");
+        tracing::info!(voters = ?ids, "voter set changed");
         let (now, now_ms) = (self.clock.now_ms(), clock::now_ms());
         let tasks = self.node.change_voters(&mut self.replay, voters, now, now_ms)?;
         match is_told {
@@ -610,7 +610,7 @@ impl Core {
             self.with_context(|context, sessions, now| brokers::fence_stale(context, sessions, now))
         {
             for id in ids {
-                tracing::warn!(broker = %id, "fenced a broker: its process ended, or it sent no heartbeat for broker.session.timeout.ms");
+                tracing::warn!(broker = %id, "fenced broker: its process exited, or it sent no heartbeat for broker.session.timeout.ms");
             }
             self.append(&records)?;
         }
@@ -681,10 +681,7 @@ impl Core {
             self.last_balance_ms = 0;
         }
         if !records.is_empty() {
-            tracing::info!(
-                partitions = records.len(),
-                "leaders go back to the first of their replicas"
-            );
+            tracing::info!(partitions = records.len(), "elected preferred leaders");
         }
         self.append(&records)
     }
@@ -717,7 +714,7 @@ impl Core {
                 self.node.snapshot_written(id, &self.config, clock::now_ms());
             }
             Err(error) => {
-                tracing::warn!(%error, "a metadata snapshot failed; the controller retries it");
+                tracing::warn!(%error, "failed to write metadata snapshot: retrying");
                 self.snapshot_after_ms = self.clock.now_ms() + SNAPSHOT_RETRY_MS;
             }
         }

@@ -250,7 +250,7 @@ fn segments_before_the_oldest_snapshot_go() {
     // Without the snapshot, what was before the log is gone.
     remove(&disk, names(&disk, ".checkpoint"));
     let refused = open_with(&disk, rolling).err().expect("something is missing").to_string();
-    assert!(refused.contains("no snapshot holds what was before"), "{refused}");
+    assert!(refused.contains("no snapshot covers the earlier records"), "{refused}");
 }
 
 #[test]

@@ -145,7 +145,7 @@ impl Driver {
                 Ok(Some(driver)) => self = driver,
                 Ok(None) => return,
                 Err(error) => {
-                    return tracing::error!(%error, "the controller stops: its metadata log failed");
+                    return tracing::error!(%error, "metadata log failed: stopping the controller");
                 }
             }
         }

@@ -90,7 +90,7 @@ impl Checkpoints {
                 return Ok(OffsetCheckpoint::new());
             };
             Ok(offset_checkpoint::parse(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(path = %path.display(), %error, "unreadable checkpoint: taken as empty");
+                tracing::warn!(path = %path.display(), %error, "ignored unreadable checkpoint");
                 OffsetCheckpoint::new()
             }))
         };
@@ -100,7 +100,7 @@ impl Checkpoints {
         }
         let high_watermarks = read(HIGH_WATERMARK_CHECKPOINT)?;
         if high_watermarks.is_empty() && !positions.is_empty() {
-            tracing::warn!(dir = %dir.display(), "no high watermarks are known: leaders wait for their replicas in sync");
+            tracing::warn!(dir = %dir.display(), "high watermark checkpoint is missing: leaders wait for their ISR to fetch");
         }
         for (partition, offset) in high_watermarks {
             positions.entry(partition).or_default().high_watermark = offset;

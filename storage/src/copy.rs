@@ -121,7 +121,9 @@ impl LogCopy {
         // Records that are gone leave their offsets: these are not given again.
         if self.end() < log.written() {
             if self.end() > log.log_start_offset() {
-                return Err(CopyError::Source("its last offsets have no records".to_owned()));
+                return Err(CopyError::Source(
+                    "the log ends in offsets without records".to_owned(),
+                ));
             }
             self.has_begun = true;
             self.log.truncate_fully_and_start_at(log.written());
@@ -199,7 +201,7 @@ impl LogDir {
         let path: PathBuf = copy.log.dir().to_owned();
         drop(copy);
         if let Err(error) = self.remove(&path) {
-            tracing::warn!(%error, "a copy of a partition is not removed; the next start tries again");
+            tracing::warn!(%error, "failed to delete future replica: retrying at the next startup");
         }
     }
 }

@@ -53,7 +53,7 @@ pub enum DirError {
         path: PathBuf,
     },
     /// It has files but no `meta.properties`, so that it must not be formatted.
-    #[error("{path} has no meta.properties but holds `{found}`: it is not formatted over")]
+    #[error("{path} has no meta.properties but holds `{found}`: refusing to format it")]
     NotEmpty {
         /// The directory.
         path: PathBuf,
@@ -247,7 +247,7 @@ impl LogDir {
                 previous_broker_epoch = epoch;
             }
             Some(Err(error)) => {
-                tracing::warn!(path = %mark_path.display(), %error, "taken as an unclean stop");
+                tracing::warn!(path = %mark_path.display(), %error, "invalid clean shutdown file: assuming an unclean shutdown");
             }
         }
         if mark.is_some() {
@@ -323,7 +323,7 @@ impl LogDir {
             file.write_all_at(&[cache.into()], 0)
         };
         if let Err(error) = write() {
-            tracing::debug!(path = %path.display(), %error, "the next start will verify all again");
+            tracing::debug!(path = %path.display(), %error, "failed to write the page cache marker");
         }
     }
 
@@ -481,7 +481,7 @@ impl LogDir {
                 tracker.register();
             }
             if let Err(error) = self.mark_damaged(partition, damage) {
-                tracing::warn!(%partition, %error, "the damage could not be recorded");
+                tracing::warn!(%partition, %error, "failed to record log damage");
             }
         }
         let (mut log, report) = opened?;
@@ -520,7 +520,7 @@ impl LogDir {
         let dir = self.partition_path(&partition.topic, partition.partition);
         let found = self.topic_id(&dir)?;
         if let Some(earlier) = found.filter(|earlier| *earlier != topic_id) {
-            tracing::warn!(dir = %dir.display(), %earlier, "the log of an earlier topic is set aside: its directory ends in -stray now, and may be removed");
+            tracing::warn!(dir = %dir.display(), %earlier, "topic id mismatch: renamed the log of an earlier topic to *-stray; it can be removed");
             self.mark_stray(std::slice::from_ref(partition), || unique)?;
         }
         let durable = self.checkpoints.durable();
@@ -729,7 +729,7 @@ impl LogDir {
             };
             write().map_err(|cause| failed("writing of", &path, cause))?;
         } else {
-            tracing::warn!(path = %self.path.display(), open, "logs are still open: the next start will recover them");
+            tracing::warn!(path = %self.path.display(), open, "logs are still open at shutdown: the next startup will recover them");
         }
         // The file stays, as Apache Kafka leaves it: another process may have opened it, and wait for the lock on this one.
         drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());

@@ -453,7 +453,7 @@ impl<S: Shard> Slot<S> {
         let batch_bytes_max = config.batch_bytes_max.saturating_sub(BATCH_OVERHEAD_BYTES);
         if let Some(size) = fx.records.iter().map(record_size).find(|size| *size > batch_bytes_max)
         {
-            tracing::warn!(%partition, size, "a request to the coordinator is refused: it leads to a record above max.message.bytes");
+            tracing::warn!(%partition, size, "rejected coordinator request: its record exceeds max.message.bytes");
             // As Apache Kafka says it.
             let code = ErrorCode::UnknownServerError;
             let replies = fx.replies_when_committed.into_iter();
@@ -485,7 +485,7 @@ impl<S: Shard> Slot<S> {
         for record in &fx.records {
             match self.shard.replay(context, record) {
                 Ok(back) => undo.push(back),
-                Err(error) => tracing::error!(%error, "a record of our own cannot be replayed"),
+                Err(error) => tracing::error!(%error, "failed to replay a new coordinator record"),
             }
         }
         if let Some(marker) = end {
@@ -590,7 +590,7 @@ impl<S: Shard> Slot<S> {
                 out.push(Action::Append { partition, append, leader_epoch, batch });
             }
             Err(error) => {
-                tracing::error!(%error, "records of a coordinator do not make a batch");
+                tracing::error!(%error, "failed to encode coordinator record batch");
                 self.failed(now, partition, config, append, ErrorCode::UnknownServerError, out);
             }
         }

@@ -26,7 +26,7 @@ const GROUP: i8 = 32;
 const BROKER_LOGGER_SOURCE: i8 = 6;
 /// Entries in one answer of resources that need not exist to be described.
 const ENTRIES_OF_NOTHING_MAX: usize = 1_000_000;
-const TOO_MANY: &str = "The answer would be too long: ask for fewer resources at a time.";
+const TOO_MANY: &str = "The response would be too large: describe fewer resources per request.";
 /// What Kafka says to a type that it does not know.
 const UNKNOWN_TYPE: &str = "This most likely occurs because of a request being malformed by the client library or the \
      message was sent to an incompatible broker. See the broker logs for more details.";

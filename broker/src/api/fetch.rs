@@ -70,7 +70,7 @@ pub async fn handle(
     }
     core.counters.told(FETCH, core.now(), response.error_code, 1);
     let chunks = encode(version, header.correlation_id, &response)
-        .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} answer: {error}")))?;
+        .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))?;
     connection.complete(core, place, |out| {
         for chunk in chunks {
             match chunk {

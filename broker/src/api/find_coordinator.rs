@@ -64,10 +64,7 @@ async fn find(core: &Rc<Core>, context: &Context, kind: i8, key: StrBytes) -> Co
         TRANSACTION => TRANSACTION_TOPIC,
         SHARE if context.version >= 6 && ShareKey::parse(&key).is_some() => SHARE_STATE_TOPIC,
         _ => {
-            return failed(
-                ErrorCode::InvalidRequest,
-                "no such type of coordinator, or no key of it",
-            );
+            return failed(ErrorCode::InvalidRequest, "invalid coordinator type or key");
         }
     };
     crate::kraft::auto_create::create_own(core, topic).await;

@@ -77,7 +77,7 @@ pub async fn handle(
     let codes = response.topics.iter().flat_map(|(_, list)| list).map(|part| part.error_code);
     core.counters.told_each(SHARE_FETCH, core.now(), codes);
     let chunks = encode(header.correlation_id, &response).map_err(|error| {
-        CloseReason::BadRequest(format!("ShareFetch v{version} answer: {error}"))
+        CloseReason::BadRequest(format!("ShareFetch v{version} response: {error}"))
     })?;
     connection.complete(core, place, |out| {
         for chunk in chunks {

@@ -72,9 +72,9 @@ async fn keep(core: &Rc<Core>, group: &Arc<str>, wanted: Vec<UnkeptTopic>) -> Ke
                 entry.1.insert(partition);
             }
             Ok(Err(code)) => {
-                tracing::warn!(%group, topic = %name, %partition, ?code, "a share group gets a partition later: its state cannot be made");
+                tracing::warn!(%group, topic = %name, %partition, ?code, "failed to initialize share partition state: assignment is delayed");
             }
-            Err(error) => tracing::error!(%error, "making the state of a share partition failed"),
+            Err(error) => tracing::error!(%error, "share partition initialization task failed"),
         }
     }
     kept
@@ -344,6 +344,6 @@ pub async fn kept_of_deleted(
 pub async fn group_deleted(core: &Rc<Core>, group: &Arc<str>, kept: &KeptPartitions) {
     let code = delete_state(core, group, kept, |_| true).await;
     if code != ErrorCode::None {
-        tracing::warn!(%group, ?code, "state of a deleted share group is left over");
+        tracing::warn!(%group, ?code, "failed to delete share group state");
     }
 }

@@ -28,7 +28,7 @@ const NEGATIVE_LEADER_EPOCH: Refusal =
 const NEGATIVE_STATE_EPOCH: Refusal =
     (ErrorCode::InvalidRequest, "The state epoch cannot be a negative number.");
 const NO_SUCH_RECORDS: Refusal =
-    (ErrorCode::InvalidRequest, "There are no such records, or no such state of them.");
+    (ErrorCode::InvalidRequest, "Invalid offset range or delivery state.");
 
 fn not_negative(number: i32, refusal: Refusal) -> Result<i32, Refusal> {
     if number < 0 { Err(refusal) } else { Ok(number) }
@@ -54,7 +54,7 @@ fn explained(code: ErrorCode) -> Refusal {
         ErrorCode::FencedStateEpoch => {
             "The coordinator rejected the request because the state epoch did not match."
         }
-        _ => "This is not the correct coordinator, or it cannot answer now.",
+        _ => "This is not the correct coordinator, or the coordinator is not available.",
     };
     (code, text)
 }

@@ -109,7 +109,7 @@ async fn create(
     if failed.is_empty() {
         return None;
     }
-    tracing::debug!(?failed, "topics of a streams group cannot be created");
+    tracing::debug!(?failed, "failed to create internal topics of streams group");
     let told = failed.iter().take(ERRORS_TOLD).cloned().collect::<Vec<_>>().join(", ");
     let more = failed.len().saturating_sub(ERRORS_TOLD);
     Some(if more == 0 { told } else { format!("{told} and {more} more") })

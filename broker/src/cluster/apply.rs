@@ -132,7 +132,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         // Host names are resolved.
         let read = move || shared.quotas.configure(image.client_quotas());
         if let Err(error) = core.shared.pool.call(read).await {
-            tracing::debug!(%error, "quotas stay as they are");
+            tracing::debug!(%error, "failed to update client quotas");
         }
     }
     let of_clients = |it: &ConfigResource| it.kind == ConfigResourceKind::ClientMetrics;
@@ -140,7 +140,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         let (shared, image) = (Arc::clone(&core.shared), Arc::clone(&image));
         let read = move || shared.telemetry.configure(image.configs());
         if let Err(error) = core.shared.pool.call(read).await {
-            tracing::debug!(%error, "subscriptions of metrics stay as they are");
+            tracing::debug!(%error, "failed to update client metrics subscriptions");
         }
     }
     let changed: BTreeSet<TopicId> = if delta.from_start {
@@ -170,7 +170,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     }
     while let Some(ended) = opening.join_next().await {
         if let Err(error) = ended {
-            tracing::error!(%error, "opening a partition failed");
+            tracing::error!(%error, "failed to open partition");
         }
     }
 }
@@ -200,7 +200,7 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
         shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));
     };
     if let Err(error) = core.shared.pool.call(read).await {
-        tracing::debug!(%error, "limits of connections stay as they are");
+        tracing::debug!(%error, "failed to update connection limits");
     }
 }
 

@@ -61,7 +61,8 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
             if !std::mem::replace(&mut is_told, true) {
                 tracing::warn!(
                     ?patience,
-                    "another broker has node.id {}{}: waiting, should it be one that has just ended",
+                    "duplicate broker registration for node.id {}{}: retrying until the previous \
+                     session expires",
                     shared.node_id(),
                     namesake(shared)
                 );
@@ -74,13 +75,13 @@ async fn enter(shared: &Shared) -> Result<bool, String> {
         }
         if is_too_early {
             return Err(format!(
-                "another broker has node.id {}{}: each needs one of its own",
+                "duplicate broker registration for node.id {}{}: each node needs a unique node.id",
                 shared.node_id(),
                 namesake(shared)
             ));
         }
         return Err(format!(
-            "the controller refuses the registration of this broker: {}",
+            "the controller rejected the broker registration: {}",
             code.map_or("unknown error", ErrorCode::name)
         ));
     };
@@ -242,7 +243,7 @@ async fn send_heartbeats(shared: &Shared) {
         let is_unknown = answer.error_code == ErrorCode::StaleBrokerEpoch.code();
         let level_now = metadata_version();
         if is_unknown {
-            tracing::warn!("the controller does not know this broker any more: it registers anew");
+            tracing::warn!("broker registration is stale: registering again");
         }
         if is_unknown || level_now != level {
             match register(shared).await {
@@ -250,7 +251,7 @@ async fn send_heartbeats(shared: &Shared) {
                 Err(error) => tracing::error!("{error}"),
             }
         } else if answer.error_code != 0 {
-            tracing::warn!(code = answer.error_code, "the controller refused a heartbeat");
+            tracing::warn!(code = answer.error_code, "the controller rejected a broker heartbeat");
         }
     }
 }
@@ -265,5 +266,5 @@ pub async fn shut_down(shared: &Shared) {
         }
         tokio::time::sleep(RETRY).await;
     }
-    tracing::warn!("the controller did not finish the controlled shutdown in time");
+    tracing::warn!("controlled shutdown timed out");
 }

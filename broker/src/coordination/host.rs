@@ -385,14 +385,14 @@ impl<S: Kind> Host for Coordinators<S> {
                     let took = core.now().saturating_duration_since(begin);
                     let took_ms = millis(took);
                     coordinators.loads_ms.borrow_mut().record(core.now(), took.as_secs_f64() * 1e3);
-                    tracing::debug!(partition = %partition.name(), took_ms, "the groups of a partition are loaded");
+                    tracing::debug!(partition = %partition.name(), took_ms, "loaded coordinator state");
                     coordinators.with_runtime(&core, |runtime, out| {
                         runtime.end_load(now(&core), loading, high_watermark, out);
                     });
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::error!(partition = %partition.name(), %error, "what a coordinator keeps in a partition cannot be loaded");
+                    tracing::error!(partition = %partition.name(), %error, "failed to load coordinator state");
                     coordinators.runtime.borrow_mut().fail_load(id);
                 }
             }

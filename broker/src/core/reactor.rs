@@ -65,7 +65,7 @@ impl CoreThread {
                 }
             }
         })?;
-        is_ready.recv().map_err(|_| io::Error::other("a core thread ended while starting"))??;
+        is_ready.recv().map_err(|_| io::Error::other("a core thread exited during startup"))??;
         Ok(Self { thread, stop: Some(stop) })
     }
 
@@ -101,7 +101,7 @@ async fn run(
             spawn_local(vital(reap_when_ready(Rc::clone(&core), fd)));
         }
         Some(Err(error)) => {
-            tracing::error!(%error, "the disk engine's completions cannot be watched");
+            tracing::error!(%error, "failed to poll disk engine completions");
             return;
         }
         None => {}
@@ -119,7 +119,7 @@ async fn vital(task: impl Future<Output = ()>) {
     impl Drop for Guard {
         fn drop(&mut self) {
             if std::thread::panicking() {
-                tracing::error!("a task of a core panicked: the broker ends");
+                tracing::error!("a core task panicked: exiting");
                 std::process::abort();
             }
         }
@@ -152,7 +152,7 @@ async fn take_turns(core: Rc<Core>) {
         if after - before > STALL {
             core.shared.metrics.stalls.inc();
             if let Some(held_back) = lines.line(after) {
-                tracing::warn!(took = ?(after - before), core = id_of(&core), held_back, "a core was held up: the disk blocks writes, or the machine gives no CPU");
+                tracing::warn!(took = ?(after - before), core = id_of(&core), held_back, "core was blocked: slow disk writes or CPU starvation");
             }
         }
     }
@@ -186,7 +186,7 @@ async fn reap_when_ready(core: Rc<Core>, fd: OwnedFd) {
     let watched = match AsyncFd::with_interest(fd, Interest::READABLE) {
         Ok(watched) => watched,
         Err(error) => {
-            tracing::error!(%error, "the disk engine's completions cannot be watched");
+            tracing::error!(%error, "failed to poll disk engine completions");
             return;
         }
     };
@@ -199,7 +199,7 @@ async fn reap_when_ready(core: Rc<Core>, fd: OwnedFd) {
                 core.turn.wake();
             }
             Err(error) => {
-                tracing::error!(%error, "the disk engine's completions cannot be watched");
+                tracing::error!(%error, "failed to poll disk engine completions");
                 return;
             }
         }

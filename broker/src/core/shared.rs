@@ -284,7 +284,7 @@ impl Shared {
     /// A lack of descriptors is no fault of the disk: what needed one fails alone, and is tried again.
     pub fn directory_failed(&self, directory: DirectoryId, error: &DirectoryFailed) {
         if error.is_shortage() {
-            tracing::error!(%directory, %error, "raise the limit on open files (ulimit -n): partitions and connections need more");
+            tracing::error!(%directory, %error, "too many open files: raise the limit on open files (ulimit -n)");
             return;
         }
         if error.damage().is_some() {

@@ -114,7 +114,8 @@ async fn convert(
             return;
         }
         let Some(next_offset) = set.next_offset else {
-            let error = BatchError::new(ErrorCode::CorruptMessage, "a slice without a whole batch");
+            let error =
+                BatchError::new(ErrorCode::CorruptMessage, "log slice has no complete batch");
             *result = Read::failed(told(planned, &error));
             return;
         };
@@ -132,7 +133,7 @@ fn told(planned: &Planned, error: &BatchError) -> ErrorCode {
     };
     if code != ErrorCode::UnsupportedCompressionType {
         let partition = planned.partition.partition;
-        tracing::error!(topic = ?planned.topic, %partition, %error, "an old consumer cannot read on");
+        tracing::error!(topic = ?planned.topic, %partition, %error, "failed to down-convert records");
     }
     code
 }
@@ -144,7 +145,7 @@ fn messages(
     wanted: &DowngradeRules,
 ) -> Result<MessageSet, BatchError> {
     if bytes.len() < slice.len as usize {
-        return Err(BatchError::new(ErrorCode::KafkaStorageError, "the file ends early"));
+        return Err(BatchError::new(ErrorCode::KafkaStorageError, "unexpected end of file"));
     }
     downgrade(bytes, wanted)
 }

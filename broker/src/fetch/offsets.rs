@@ -105,7 +105,7 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
         }),
         Ok(_) => Ok(Found::NOTHING),
         Err(error) => {
-            tracing::warn!(partition = %partition.name(), %error, "a search by timestamp failed");
+            tracing::warn!(partition = %partition.name(), %error, "offset lookup by timestamp failed");
             Err(crate::partition::read_error::report(&core, &partition, &error))
         }
     }

@@ -64,7 +64,7 @@ async fn create_as(core: &Rc<Core>, context: Option<&Context>, topics: Vec<Creat
         } else if topic.error_code != ErrorCode::TopicAlreadyExists as i16 {
             tracing::warn!(
                 topic = %&**topic.name, code = topic.error_code, message = ?topic.error_message,
-                "a topic could not be created on demand"
+                "failed to auto-create topic"
             );
         }
     }

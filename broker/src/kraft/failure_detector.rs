@@ -105,7 +105,7 @@ async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
     };
     sleep(grace).await;
     if controller.broker_gone(id, epoch.0).await {
-        tracing::warn!(broker = %id, "a broker is gone: it is silent, and its port is closed; others lead its partitions");
+        tracing::warn!(broker = %id, "detected broker failure (no heartbeat, port closed): fencing the broker");
     }
 }
 

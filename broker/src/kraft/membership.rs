@@ -47,7 +47,7 @@ pub(crate) async fn keep(active: &ActiveController, config: &ControllerConfig, j
             return;
         }
         if code != 0 {
-            tracing::debug!(code, "this controller has not got its place in the quorum yet");
+            tracing::debug!(code, "controller has not joined the quorum yet");
             tokio::time::sleep(RETRY).await;
         }
     }

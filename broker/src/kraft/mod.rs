@@ -204,7 +204,7 @@ impl Links {
                 host::spawn(failure_detector::watch(carried.clone()));
                 host::spawn(async move {
                     if let Err(error) = listener::run(carried, listener).await {
-                        tracing::error!(%error, "others cannot reach this controller");
+                        tracing::error!(%error, "failed to start the controller listener");
                     }
                 });
             }
@@ -307,12 +307,12 @@ impl Links {
                     && let Some(held_back) = lock(&self.shared.strangers).line(monotonic())
                 {
                     let own = &self.shared.speaker.cluster_id;
-                    tracing::error!(controller = %from, %own, held_back, "another controller is not of this node's own cluster: kelda.cluster.id or controller.quorum.voters differs between the two, or one has a log directory that belongs elsewhere; one that was made with wrong settings must be emptied");
+                    tracing::error!(controller = %from, %own, held_back, "inconsistent cluster id from another controller: kelda.cluster.id or controller.quorum.voters differs between the nodes, or a log directory belongs to another cluster; empty any directory that was formatted with the wrong settings");
                 }
                 self.hear(Heard::Answered { id, from, standing, answer });
             }
             Err(error) => {
-                tracing::debug!(%from, %error, "an answer of another controller cannot be read");
+                tracing::debug!(%from, %error, "failed to decode controller response");
                 self.hear(Heard::Unreachable { id, to: from });
             }
         }

@@ -40,7 +40,7 @@ pub async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
         let block = core.shared.controller.ask(request).await;
         if block.error_code != 0 {
             // Clients try again; the code of the controller means nothing to them.
-            tracing::warn!(code = block.error_code, "no producer ids from the controller");
+            tracing::warn!(code = block.error_code, "AllocateProducerIds request failed");
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         let start = block.producer_id_start.0;

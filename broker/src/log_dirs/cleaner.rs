@@ -312,15 +312,15 @@ async fn clean_here(
                 tracing::debug!(partition = %name, %from, %upto, read_bytes, freed_bytes, keys, ?took, "log cleaned");
             }
             if keyless > 0 {
-                tracing::warn!(partition = %name, keyless, "records without a key were dropped by compaction");
+                tracing::warn!(partition = %name, keyless, "compaction dropped records without a key");
             }
         }
-        CleaningOutcome::Stopped => tracing::debug!(partition = %name, "cleaning stopped"),
+        CleaningOutcome::Stopped => tracing::debug!(partition = %name, "compaction aborted"),
         CleaningOutcome::NoRoom(what) => {
-            tracing::warn!(partition = %name, what, "compaction has no room and is tried again");
+            tracing::warn!(partition = %name, what, "not enough disk space for compaction: retrying later");
         }
         CleaningOutcome::Uncleanable(what) => {
-            tracing::error!(partition = %name, what, "a partition cannot be compacted, and is not tried again before the next start");
+            tracing::error!(partition = %name, what, "compaction failed: the partition is uncleanable until the broker restarts");
         }
     }
     Some(outcome)

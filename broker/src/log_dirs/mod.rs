@@ -86,7 +86,7 @@ pub struct OpenLog {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The directory that the metadata names is not one of ours, or is offline.
-    #[error("log directory {0} is not there or offline")]
+    #[error("log directory {0} is missing or offline")]
     NoDirectory(DirectoryId),
     /// Every directory is offline.
     #[error("no log directory is online")]
@@ -169,7 +169,7 @@ impl Directories {
             let before = found.len();
             found.extend(partitions.map(|partition| (log_dir.id(), partition)));
             if !log_dir.was_clean() && found.len() > before {
-                tracing::info!(path = %path.display(), "the last stop was not clean: logs are recovered");
+                tracing::info!(path = %path.display(), "unclean shutdown detected: recovering logs");
             }
             list.push(Directory {
                 log_dir,
@@ -182,7 +182,7 @@ impl Directories {
         }
         if let (true, Some((path, error))) = (list.is_empty(), unreadable.first()) {
             let cause = Arc::new(io::Error::other(error.clone()));
-            let attempt = format!("opening of every log directory, {} first,", path.display());
+            let attempt = format!("opening of all log directories (first: {})", path.display());
             return Err(DirectoryFailed { attempt, cause }.into());
         }
         for (path, error) in &unreadable {
@@ -218,10 +218,11 @@ impl Directories {
             match directory.space.refresh(space, mark) {
                 Some(true) => tracing::error!(
                     %path, usable_bytes = space.usable,
-                    "little space is left (kelda.low.space.bytes): producers are refused until there is more, and followers stop replicating"
+                    "low disk space (kelda.low.space.bytes): rejecting Produce requests and \
+                     pausing replication"
                 ),
                 Some(false) => tracing::info!(
-                    %path, usable_bytes = space.usable, "there is space again: producers are served"
+                    %path, usable_bytes = space.usable, "disk space recovered: accepting Produce requests"
                 ),
                 None => {}
             }
@@ -269,7 +270,7 @@ impl Directories {
     /// Lets the next start verify all of a directory whose disk failed.
     pub fn distrust(&self, id: DirectoryId) {
         if let Some(Err(error)) = self.get(id).map(|directory| directory.log_dir.distrust()) {
-            tracing::debug!(directory = %id, %error, "a failed directory is as it was");
+            tracing::debug!(directory = %id, %error, "failed to mark the log directory for full recovery");
         }
     }
 
@@ -474,7 +475,7 @@ impl Directories {
                 .mark_deleted(std::slice::from_ref(&found.partition), Uuid::new_v4)
             {
                 Ok(marked) => {
-                    tracing::info!(partition = %found.partition, directory = %id, "a copy is removed: the partition is in another log directory");
+                    tracing::info!(partition = %found.partition, directory = %id, "deleting duplicate replica: the partition is in another log directory");
                     found.kind = PartitionDirKind::Deleted;
                     found.path = marked.into_iter().next().unwrap_or(found.path);
                     self.found.push((id, found));
@@ -518,7 +519,8 @@ impl Directories {
             }
             tracing::warn!(
                 path = %directory.path().display(), count = strays.len(), first = %strays[0],
-                "partitions that the metadata does not know are set aside: their directories end in -stray now; remove them only if their topics were deleted"
+                "renamed partitions that are not in the metadata to *-stray; remove them only if \
+                 their topics were deleted"
             );
         }
         self.found.retain(|(_, found)| !is_stray(found));
@@ -539,7 +541,7 @@ impl Directories {
         for (directory, partitions) in missing {
             tracing::error!(
                 %directory, partitions,
-                "partitions are in a log directory that is not there: is a disk not mounted, or a directory missing from log.dirs?"
+                "partitions are assigned to a missing log directory: check the mounts and log.dirs"
             );
         }
     }
@@ -564,7 +566,7 @@ impl Directories {
     pub fn close(&self, broker_epoch: i64) {
         for directory in &self.list {
             if let Err(error) = directory.log_dir.close(broker_epoch) {
-                tracing::warn!(path = %directory.path().display(), %error, "a log directory could not be closed cleanly");
+                tracing::warn!(path = %directory.path().display(), %error, "failed to close log directory cleanly");
             }
         }
     }
@@ -608,7 +610,7 @@ pub async fn discard(
         // Where they still stand under their names, no new topic may open them.
         Ok(Err(failure)) => core.shared.directory_failed(directory, &failure),
         Err(stopped) => {
-            tracing::debug!(%directory, %stopped, "the next start removes what is left");
+            tracing::debug!(%directory, %stopped, "deferred partition deletion to the next startup");
         }
     }
 }

@@ -109,7 +109,7 @@ impl Directories {
                 None => !is_replica(name),
             });
             if let Err(error) = pruned {
-                tracing::warn!(%error, "stale checkpoint entries stay until the next checkpoint");
+                tracing::warn!(%error, "failed to remove stale checkpoint entries");
             }
         }
     }

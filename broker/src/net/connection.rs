@@ -55,10 +55,10 @@ pub enum CloseReason {
     #[error("{0}")]
     BadRequest(String),
     /// A Produce request with acks=0 failed: there is no answer to say so in.
-    #[error("a request without acknowledgement failed: {0}")]
+    #[error("a request with acks=0 failed: {0}")]
     Unacknowledged(&'static str),
     /// Nothing came for `connections.max.idle.ms`, or the broker stops.
-    #[error("closed by the broker: idle, or stopping")]
+    #[error("closed by the broker: idle timeout or shutdown")]
     Closed,
 }
 
@@ -79,8 +79,10 @@ impl CloseReason {
 
 fn frame_length(length: i32) -> String {
     match other_protocol(length.to_be_bytes()) {
-        Some(protocol) => format!("it speaks {protocol}, and this port Kafka's protocol"),
-        None => format!("a frame of {length} bytes is not between 0 and socket.request.max.bytes"),
+        Some(protocol) => format!("received {protocol} on a plaintext Kafka listener"),
+        None => {
+            format!("invalid request size {length}: must be between 0 and socket.request.max.bytes")
+        }
     }
 }
 
@@ -336,7 +338,7 @@ impl Connection {
                 tokio::task::spawn_local(async move { this.send_when_writable().await });
             }
             Err(error) => {
-                tracing::debug!(peer = %self.peer.address, %error, "sending failed");
+                tracing::debug!(peer = %self.peer.address, %error, "failed to send response");
                 drop(sending);
                 self.shut();
             }
@@ -568,7 +570,7 @@ mod tests {
         ));
         assert!(matches!(input(&[0, 0, 0, 11]).next_frame(10), Err(CloseReason::FrameLength(11))));
         let http = input(b"GET / HTTP/1.1").next_frame(10).expect_err("no frame").to_string();
-        assert_eq!(http, "it speaks HTTP, and this port Kafka's protocol");
+        assert_eq!(http, "received HTTP on a plaintext Kafka listener");
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl LimitConfig {
                 Ok(addresses) => per_ip_overrides
                     .extend(addresses.map(|address| (address.ip().to_canonical(), limit))),
                 Err(error) => {
-                    tracing::warn!(host, %error, "max.connections.per.ip.overrides: the host is not known and has no limit of its own");
+                    tracing::warn!(host, %error, "ignored max.connections.per.ip.overrides entry: unknown host");
                 }
             }
         }

@@ -81,7 +81,7 @@ impl Link {
     ) -> Option<R> {
         let body = codec::encode_request(version, request)
             .inspect_err(
-                |error| tracing::error!(key, %error, "a request to another node cannot be written"),
+                |error| tracing::error!(key, %error, "failed to encode inter-node request"),
             )
             .ok()?;
         let (sender, answer) = oneshot::channel();
@@ -90,7 +90,7 @@ impl Link {
         let answer = answer.await.ok().flatten()?;
         codec::decode_answer(key, version, answer)
             .inspect_err(
-                |error| tracing::warn!(key, %error, "an answer of another node cannot be read"),
+                |error| tracing::warn!(key, %error, "failed to decode inter-node response"),
             )
             .ok()
     }
@@ -124,7 +124,7 @@ async fn run(address: Address, patience: Duration, mut waiting: mpsc::Receiver<C
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%address, %error, "no connection to another node");
+            tracing::debug!(%address, %error, "connection to node failed");
         }
     }
 }
@@ -219,11 +219,11 @@ pub(crate) fn header_of(client_id: &str, key: i16, version: i16, correlation_id:
 pub fn open_answer(mut answer: Bytes) -> io::Result<(i32, Bytes)> {
     let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
     if answer.len() < 5 {
-        return Err(invalid("an answer without a header"));
+        return Err(invalid("response has no header"));
     }
     let correlation_id = answer.get_i32();
     if answer.get_u8() != 0 {
-        return Err(invalid("tagged fields in the header of an answer"));
+        return Err(invalid("unexpected tagged fields in response header"));
     }
     Ok((correlation_id, answer))
 }
@@ -246,7 +246,10 @@ pub fn frame(header: &[u8], body: &[u8]) -> Bytes {
 pub async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let size = usize::try_from(input.read_u32().await?).unwrap_or(usize::MAX);
     if size > FRAME_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {size} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("invalid frame size {size}"),
+        ));
     }
     // Memory is taken as the bytes come, and not as they are announced.
     let mut bytes = BytesMut::new();

@@ -22,7 +22,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::error!(%error, listener = %name, "the listener cannot be watched");
+            tracing::error!(%error, listener = %name, "failed to poll listener socket");
             return;
         }
     };
@@ -36,7 +36,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                 let Some(admitted) = admit(&core, address, &name).await else {
                     core.shared.metrics.refused.inc();
                     if let Some(held_back) = core.closed_lines.line(monotonic()) {
-                        tracing::info!(peer = %address, held_back, "connection closed: its address has max.connections.per.ip");
+                        tracing::info!(peer = %address, held_back, "connection rejected: max.connections.per.ip reached");
                     }
                     continue;
                 };
@@ -51,13 +51,13 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                 }
                 core.shared.metrics.accepted.with_label_values(&[&*name]).inc();
                 if let Err(error) = hand_over(&core, stream, address, admitted, number) {
-                    tracing::debug!(peer = %address, %error, "a connection was lost while it was accepted");
+                    tracing::debug!(peer = %address, %error, "connection lost during accept");
                 }
                 number += 1;
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(%error, listener = %name, "accepting fails; it is tried again until it works");
+                    tracing::warn!(%error, listener = %name, "failed to accept connection: retrying");
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -75,7 +75,7 @@ async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Opt
         if matches!(admission, Admission::Full | Admission::At(_)) && !is_waiting {
             is_waiting = true;
             core.shared.metrics.delayed.with_label_values(&[&**listener]).inc();
-            tracing::debug!(%listener, peer = %address, "a connection waits: max.connections or max.connection.creation.rate is reached");
+            tracing::debug!(%listener, peer = %address, "connection delayed: max.connections or max.connection.creation.rate reached");
         }
         match admission {
             Admission::Admitted => return Some(Admitted::new(limits, listener, address.ip())),
@@ -116,7 +116,7 @@ fn hand_over(
     let stream = stream.into_std()?;
     core.shared.mailbox(target).answer(move |core| match TcpStream::from_std(stream) {
         Ok(stream) => Connection::start(core, stream, peer, admitted),
-        Err(error) => tracing::warn!(%error, "a connection cannot be watched"),
+        Err(error) => tracing::warn!(%error, "failed to poll connection socket"),
     });
     Ok(())
 }

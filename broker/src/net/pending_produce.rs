@@ -162,7 +162,7 @@ impl PendingProduce {
             let result =
                 encode_response(self.version, self.correlation_id, &response, out.buffer());
             if let Err(error) = result {
-                tracing::error!(%error, "a Produce answer cannot be encoded");
+                tracing::error!(%error, "failed to encode Produce response");
                 self.connection.close();
             }
         });

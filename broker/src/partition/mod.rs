@@ -393,7 +393,10 @@ impl Partitions {
     pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
         let slot = usize::try_from(completion.ticket.0 >> 1).unwrap_or(usize::MAX);
         let Some(partition) = self.slots.borrow().get(slot).cloned().flatten() else {
-            tracing::error!(ticket = completion.ticket.0, "a disk operation of no partition ended");
+            tracing::error!(
+                ticket = completion.ticket.0,
+                "disk operation completed for an unknown partition"
+            );
             return;
         };
         partition.in_flight.update(|count| count - 1);
@@ -646,7 +649,7 @@ fn append_now(
                 return;
             }
             if matches!(error, storage::log::AppendError::Directory(_)) {
-                tracing::debug!(partition = %partition.name(), %error, "append refused");
+                tracing::debug!(partition = %partition.name(), %error, "append rejected");
             }
             refuse(core, &partition.topic, target, ProduceError::from_append(&error));
             return;

@@ -56,16 +56,16 @@ impl Default for Moves {
 /// Why a move ended early.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
-    #[error("it is not wanted any more")]
+    #[error("the move was cancelled")]
     Cancelled,
-    #[error("the partition is not here any more")]
+    #[error("the replica is no longer on this broker")]
     Gone,
     /// It follows another leader, who lacks some of what was copied.
-    #[error("the log was cut meanwhile")]
+    #[error("source log was truncated during the move")]
     Cut,
     #[error("the broker is stopping")]
     Stopping,
-    #[error("the controller refuses the new place")]
+    #[error("the controller rejected the directory assignment")]
     Refused,
     #[error("{0}")]
     Copy(#[from] CopyError),
@@ -130,10 +130,10 @@ async fn run(core: &Rc<Core>, partition: &Weak<Partition>, moving: &Rc<Move>) {
     match ended {
         Ok(()) => {
             let seconds = (monotonic() - began).as_secs_f64();
-            tracing::info!(partition = %name, directory = %moving.to, bytes = moving.size_bytes.get(), seconds, "a partition has moved to another log directory");
+            tracing::info!(partition = %name, directory = %moving.to, bytes = moving.size_bytes.get(), seconds, "moved replica to another log directory");
         }
         Err(error) => {
-            tracing::warn!(partition = %name, directory = %moving.to, %error, "a partition does not move to another log directory");
+            tracing::warn!(partition = %name, directory = %moving.to, %error, "failed to move replica to another log directory");
             if let Ended::Copy(CopyError::Target(failure)) = &error {
                 core.shared.directory_failed(moving.to, failure);
             }
@@ -326,7 +326,7 @@ pub async fn resume(core: &Rc<Core>) {
             topic.map(|topic| start(core, &topic.name, index, to))
         });
         if let Ok(Some(Err(code))) = resumed.await {
-            tracing::warn!(?code, directory = %to, partition = %index, "a partition does not go on moving");
+            tracing::warn!(?code, directory = %to, partition = %index, "failed to resume replica move");
         }
     }
 }

@@ -97,7 +97,7 @@ fn begins_anew(core: &Core, topic: &Topic, index: PartitionIndex, image: &Partit
 async fn open(core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, image: &PartitionImage) {
     let begins_anew = begins_anew(core, topic, index, image);
     if begins_anew {
-        tracing::warn!(topic = %topic.name, partition = %index, "the log directory of a replica is gone: it gets all from its leader again");
+        tracing::warn!(topic = %topic.name, partition = %index, "log directory of the replica is missing: replicating again from the leader");
     }
     let assigned = home(core, topic, index, image).filter(|_| !begins_anew);
     open_at(core, topic, index, image, assigned).await;
@@ -206,7 +206,7 @@ async fn lead_later(core: Rc<Core>, partition: Rc<Partition>) {
 
 /// Removes a replica that is not one any more.
 async fn give_up(core: &Rc<Core>, topic: &Topic, index: PartitionIndex) {
-    tracing::info!(partition = %topic.partition_name(index), "this broker is no replica any more: its files go");
+    tracing::info!(partition = %topic.partition_name(index), "replica was reassigned: deleting its log");
     if let Some((directory, files)) = release(core, topic, index, Place::NotLeader).await {
         crate::log_dirs::discard(core, directory, vec![files]).await;
     }
@@ -297,7 +297,7 @@ async fn open_at(
         }
         Err(stopped) => {
             topic.set_place(index, Place::NotLeader);
-            tracing::debug!(topic = %topic.name, partition = %index, %stopped, "not opened");
+            tracing::debug!(topic = %topic.name, partition = %index, %stopped, "partition not opened");
         }
     }
 }

@@ -327,7 +327,7 @@ impl Addresses {
                         .named
                         .extend(found.map(|address| (address.ip().to_canonical(), limit))),
                     Err(error) => {
-                        tracing::warn!(host, %error, "connection_creation_rate: the host is not known and has no limit of its own");
+                        tracing::warn!(host, %error, "ignored connection_creation_rate quota: unknown host");
                     }
                 },
                 None => {}

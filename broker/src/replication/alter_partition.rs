@@ -156,7 +156,7 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         .with_topics(topics);
     let response = core.shared.controller.ask(request).await;
     if response.error_code != 0 {
-        tracing::warn!(code = response.error_code, "the controller does not hear who is in sync");
+        tracing::warn!(code = response.error_code, "AlterPartition request failed");
     }
     let mut taken = 0;
     for (key, is_more) in asked {
@@ -174,7 +174,7 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
         settle(core, key, answer);
     }
     if taken > 0 {
-        tracing::info!(partitions = taken, "other replicas are in sync now");
+        tracing::info!(partitions = taken, "ISR updated");
     }
 }
 
@@ -185,13 +185,13 @@ fn settle(core: &Rc<Core>, key: Key, answer: Option<&Answer>) {
     let outcome = outcome(answer, known.map(|known| known.replicas.as_slice()).unwrap_or_default());
     match &outcome {
         Outcome::Taken(Assignment { isr, .. }) => {
-            tracing::debug!(partition = %partition.name(), ?isr, "other replicas are in sync now");
+            tracing::debug!(partition = %partition.name(), ?isr, "ISR updated");
             partition.isr_count.set(isr.len());
         }
         Outcome::Refused => {}
         Outcome::Unclear => {
             let code = answer.map(|answer| answer.error_code);
-            tracing::debug!(partition = %partition.name(), ?code, "who is in sync is left to the metadata");
+            tracing::debug!(partition = %partition.name(), ?code, "AlterPartition result unknown: waiting for metadata");
         }
     }
     partition.replica.borrow_mut().settle_isr(outcome, core.now());

@@ -210,7 +210,7 @@ async fn on_all<F: Future<Output = ()> + 'static>(
         let core = Rc::clone(core);
         all.spawn_local(async move {
             if core.on_core_async(owner, run).await.is_err() {
-                tracing::warn!(core = owner.0, "a core does not hand over");
+                tracing::warn!(core = owner.0, "leadership handover failed on a core");
             }
         });
     }

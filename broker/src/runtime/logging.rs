@@ -148,8 +148,9 @@ fn parse(text: &str) -> Result<BTreeMap<String, &'static str>, String> {
             _ => {
                 let loggers: Vec<_> = MODULES.iter().map(|(top, _)| *top).collect();
                 return Err(format!(
-                    "environment variable KELDA_LOG={text}: {part}: expected one of {}, or LOGGER=LEVEL, with commas between, \
-                     such as info,storage=debug; loggers are {} and their modules, such as broker::api",
+                    "environment variable KELDA_LOG={text}: {part}: expected one of {}, or \
+                     LOGGER=LEVEL, separated by commas, such as info,storage=debug; loggers are {} \
+                     and their modules, such as broker::api",
                     level_names(),
                     loggers.join(", ")
                 ));

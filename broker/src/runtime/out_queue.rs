@@ -209,7 +209,7 @@ impl OutQueue {
         match rustix::fs::sendfile(socket, fd, Some(&mut offset), count as usize) {
             Ok(0) => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "a slice on its way to a client was cut off its file",
+                "segment was truncated while a Fetch response was being sent",
             )),
             Ok(sent) => {
                 let sent_u32 = u32::try_from(sent).unwrap_or(*len);
@@ -256,7 +256,7 @@ fn read_slice(file: &FileRef, pos: u64, len: u32) -> io::Result<Bytes> {
     if read < bytes.len() {
         return Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
-            "a slice on its way to a client was cut off its file",
+            "segment was truncated while a Fetch response was being sent",
         ));
     }
     Ok(bytes.into())

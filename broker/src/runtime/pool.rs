@@ -134,7 +134,7 @@ impl Shared {
     fn run(&self, kind: Kind, job: Job) -> MutexGuard<'_, State> {
         // Whoever waits for it hears that it is gone; the thread goes on.
         if catch_unwind(AssertUnwindSafe(job)).is_err() {
-            tracing::error!("a job of the pool panicked");
+            tracing::error!("a pool job panicked");
         }
         let mut state = self.lock();
         state.queue(kind).running -= 1;
@@ -218,7 +218,7 @@ impl Pool {
         let place: Arc<Mutex<Option<Job>>> = Arc::new(Mutex::new(Some(Box::new(job))));
         let theirs = Arc::clone(&place);
         if let Err(error) = super::host::spawn_low_priority(move || run_from(&theirs)) {
-            tracing::debug!(%error, "no thread of its own for a slow job");
+            tracing::debug!(%error, "failed to start a background thread");
             self.spawn_long(move || run_from(&place));
         }
     }

@@ -43,11 +43,12 @@ pub async fn complete(
     let cluster_id = found.cluster_id.to_string();
     if let Some(expected) = config.cluster_id.as_ref().filter(|id| **id != cluster_id) {
         return Err(ServerError::Refused(format!(
-            "{} names controllers of cluster {cluster_id}, and this node is to be of {expected}",
+            "{} names controllers of cluster {cluster_id}, but this node expects cluster \
+             {expected}",
             known.setting
         )));
     }
-    tracing::info!(%cluster_id, controllers = found.brokers.len(), "the controllers are found");
+    tracing::info!(%cluster_id, controllers = found.brokers.len(), "discovered controllers");
     config.cluster_id = Some(cluster_id);
     if config.quorum == QuorumConfig::Dynamic {
         config.quorum = QuorumConfig::Joined(controllers(&found, config.node_id));
@@ -135,11 +136,12 @@ async fn find(config: &BrokerConfig, known: &Known) -> DescribeClusterResponse {
         if round == ROUNDS_TOLD {
             round = 0;
             let hint = if config.roles.controller {
-                ": the first controller of a new cluster is formatted by `kelda format --standalone FILE`"
+                ": format the first controller of a new cluster with `kelda format --standalone \
+                 FILE`"
             } else {
                 ""
             };
-            tracing::warn!("none of {} knows the controllers yet{hint}", known.setting);
+            tracing::warn!("waiting for controller discovery through {}{hint}", known.setting);
         }
         tokio::time::sleep(RETRY).await;
     }

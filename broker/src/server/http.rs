@@ -95,7 +95,7 @@ impl Admin {
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
             if let Err(error) = serve(routes, socket, stopped) {
-                tracing::error!(%error, "the admin listener has ended");
+                tracing::error!(%error, "admin listener failed");
             }
         })?;
         Ok(Self { thread, stop })
@@ -133,7 +133,7 @@ async fn accept(listener: TcpListener, routes: Router) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::debug!(%error, "the admin listener cannot accept");
+                tracing::debug!(%error, "admin listener failed to accept connection");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -198,11 +198,13 @@ async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> im
     let text = match host::coordinator(&shared.controller.image(), &group) {
         Some(broker) if broker != shared.node_id() => {
             format!(
-                "group {group} is coordinated by broker {broker}: ask the admin port of that one\n"
+                "group {group} is coordinated by broker {broker}: query that broker's admin \
+                 listener\n"
             )
         }
         _ => format!(
-            "nothing has happened in group {group} since this broker began to coordinate it; `kelda group list` shows the groups that are there\n"
+            "no events in group {group} since this broker became its coordinator; `kelda group \
+             list` shows the existing groups\n"
         ),
     };
     (StatusCode::NOT_FOUND, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text)

@@ -145,7 +145,7 @@ impl Member {
                     known = &mut known => return known.is_ok(),
                     () = tokio::time::sleep(TOLD_AFTER) => {
                         let missing = self.missing().await;
-                        tracing::warn!(%missing, "waiting for the metadata quorum: most of controller.quorum.voters must run, and reach each other; a voter that lost its metadata does not count (see docs/durability.md)");
+                        tracing::warn!(%missing, "waiting for the metadata quorum: a majority of controller.quorum.voters must be running and reachable; a voter that lost its metadata does not count (see docs/runbook.md)");
                     }
                 }
             }
@@ -233,7 +233,7 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
         .with_features(features.collect());
     let answer = active.ask(request).await;
     if answer.error_code != 0 {
-        tracing::debug!(code = answer.error_code, "this controller is not registered");
+        tracing::debug!(code = answer.error_code, "controller registration failed");
     }
 }
 

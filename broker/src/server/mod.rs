@@ -290,7 +290,7 @@ impl Server {
             Ok(())
         })
         .await
-        .unwrap_or_else(|| Err("the first core ended while starting".to_owned()))
+        .unwrap_or_else(|| Err("the first core exited during startup".to_owned()))
     }
 
     async fn on_first_core<R, F, Fut>(&self, run: F) -> Option<R>
@@ -333,7 +333,7 @@ impl Server {
                 pool.join();
             }
             // Someone still holds it; the process ends anyway.
-            Err(_) => tracing::debug!("the pool is left to the end of the process"),
+            Err(_) => tracing::debug!("pool is still in use at shutdown"),
         }
     }
 }
@@ -367,7 +367,7 @@ async fn leave(core: Rc<Core>) {
     for owner in core.shared.placement.cores() {
         let closed = core.on_core_async(owner, close_core).await;
         if closed.is_err() {
-            tracing::error!(core = owner.0, "a core could not close its partitions");
+            tracing::error!(core = owner.0, "a core failed to close its partitions");
         }
     }
     let directories = Arc::clone(&core.shared.directories);
@@ -401,7 +401,7 @@ async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
     let directories = Arc::clone(&core.shared.directories);
     let close = move || directories.close_log(directory, &topic, index, log);
     if let Ok(Err(error)) = core.shared.pool.call(close).await {
-        tracing::error!(partition = %name, %error, "a log could not be closed cleanly");
+        tracing::error!(partition = %name, %error, "failed to close log cleanly");
         core.shared.directory_failed(directory, &error);
     }
 }
@@ -446,7 +446,7 @@ pub(crate) fn bind_admin(
             Ok(Some(socket))
         }
         Err(error) if config.settings.explicit_value("kelda.admin.listener").is_none() => {
-            tracing::warn!(%error, port, "no metrics: the default admin port is taken; kelda.admin.listener names another");
+            tracing::warn!(%error, port, "metrics and health checks are disabled: the default admin port is in use; set kelda.admin.listener");
             Ok(None)
         }
         Err(source) => Err(ServerError::ListenAdmin { host: host.clone(), port: *port, source }),
@@ -467,20 +467,21 @@ pub(crate) fn introduce(config: &BrokerConfig, identity: &bootstrap::NodeIdentit
         node_id = config.node_id.0,
         data = %paths.join(","),
         durability = %config.settings.text("kelda.durability"),
-        "Kelda starts"
+        "Kelda starting"
     );
     if let QuorumConfig::Static(voters) = &config.quorum
         && let Some((_, host, port)) = voters.iter().find(|(id, ..)| *id == config.node_id)
         && !config.controller_listeners.iter().any(|listener| listener.port == *port)
     {
         tracing::warn!(
-            "controller.quorum.voters says that this node is at {host}:{port}, where it does not listen: the others do not find it, unless something forwards there"
+            "controller.quorum.voters lists this node at {host}:{port}, but no controller listener \
+             uses that port: the node is unreachable unless the port is forwarded"
         );
     }
     if identity.formatted {
         tracing::info!(
-            "there was no data: this is a new {}",
-            if config.is_alone { "cluster" } else { "node of its cluster" }
+            "formatted empty log directories for a new {}",
+            if config.is_alone { "cluster" } else { "cluster member" }
         );
     }
 }
@@ -494,7 +495,8 @@ fn tell_overridden(config: &BrokerConfig, image: &MetadataImage) {
         if wins.is_some_and(|wins| **wins != *set) {
             // Without the values: some are passwords.
             tracing::warn!(
-                "{name} of this node's settings does not count: the cluster has another value, which kafka-configs --entity-type brokers shows and changes"
+                "static config {name} is overridden by a dynamic config; see kafka-configs \
+                 --entity-type brokers"
             );
         }
     }
@@ -549,6 +551,6 @@ fn raise_descriptor_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::debug!(%error, "the limit on open files stays as it is");
+        tracing::debug!(%error, "failed to raise the limit on open files");
     }
 }

@@ -41,7 +41,8 @@ pub async fn run(core: Rc<Core>) {
                 cut_off = Some(now);
                 if core.id == CoreId(0) {
                     tracing::warn!(
-                        "cut off: neither a controller nor another broker is heard; clients are sent to the others"
+                        "cut off from the cluster: no controller or broker is reachable; \
+                         redirecting clients to other brokers"
                     );
                 }
             }
@@ -120,7 +121,7 @@ fn close_overdue(core: &Rc<Core>) {
         let connection = core.connections.borrow().get(&number).map(Rc::clone);
         if let Some(connection) = connection {
             if let Some(held_back) = core.closed_lines.line(core.now()) {
-                tracing::info!(peer = %connection.peer.address, held_back, "connection closed: its request is not coming to an end, and others wait");
+                tracing::info!(peer = %connection.peer.address, held_back, "connection closed: incomplete request timed out while request memory was exhausted");
             }
             connection.close();
         }

@@ -119,7 +119,7 @@ async fn take_once(
     }
     let Some(slice) = read.slice else { return nothing() };
     let found = batches(&slice).map_err(|error| {
-        tracing::error!(partition = %partition.name(), %error, "batches for a share group cannot be read");
+        tracing::error!(partition = %partition.name(), %error, "failed to read batches for share group");
         crate::partition::read_error::report_io(core, partition, error).err().unwrap_or(ErrorCode::KafkaStorageError)
     })?;
     let read: Vec<ReadBatch> = found.iter().map(|(batch, _)| *batch).collect();

@@ -49,12 +49,13 @@ enum Undelivered {
     #[error("{0} does not begin with errors.deadletterqueue.topic.name.prefix")]
     Prefix(String),
     #[error(
-        "there is no topic {0}, and errors.deadletterqueue.auto.create.topics.enable is not true"
+        "topic {0} does not exist, and errors.deadletterqueue.auto.create.topics.enable is not \
+         true"
     )]
     Missing(String),
     #[error("{ENABLED} of topic {0} is not true")]
     NotEnabled(String),
-    #[error("topic {0} answers {1}")]
+    #[error("write to topic {0} failed with {1}")]
     Refused(String, ErrorCode),
     #[error(transparent)]
     Batch(#[from] BatchError),
@@ -74,7 +75,7 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
             Err(Undelivered::Stopping | Undelivered::Unreadable) => return,
             Err(error) => tracing::error!(
                 group = %key.group, topic = %key.topic, partition = %key.partition, first = batch.first,
-                last = batch.last, %error, "records that a share group gives up leave no dead letters"
+                last = batch.last, %error, "failed to write records to the dead letter queue"
             ),
         }
         held.machine.borrow_mut().buried(&batch);

@@ -72,7 +72,7 @@ impl Held {
                 let request = ShareRequest::Write { key: self.key.clone(), changes };
                 if let Err(code) = ask(&core, &self.key, request).await {
                     // What was not written may not count: all that is not done is given again.
-                    tracing::warn!(key = ?self.key, ?code, "the state of a share partition is not written");
+                    tracing::warn!(key = ?self.key, ?code, "failed to write share partition state");
                     let mut held = core.shares.held.borrow_mut();
                     if held.get(&self.key).is_some_and(|held| Rc::ptr_eq(held, &self)) {
                         held.remove(&self.key);

@@ -45,12 +45,12 @@ pub(super) async fn within(
 /// An injected fault must explain each error and each damage report that a node logs.
 pub(super) fn log_line(process: &Process, level: Level, line: &str) {
     let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
-    let is_explained = if line.starts_with("a batch of the leader is not taken") {
+    let is_explained = if line.starts_with("rejected invalid batch from the leader") {
         // The damage is on the leader.
         true
     } else if line.contains("damaged") || line.contains("corrupt") {
         was_damaged
-    } else if line.contains("is not there or offline") {
+    } else if line.contains("is missing or offline") {
         // An earlier process may have been unable to create the replica.
         was_damaged || process.machine.had_disk_errors.get()
     } else if line.contains("stall") {

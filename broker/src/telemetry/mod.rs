@@ -88,7 +88,7 @@ impl Telemetry {
     /// INVALID_RECORD for what cannot be read, TELEMETRY_TOO_LARGE for what unfolds to too much.
     pub fn keep(&self, source: Source, codec: Codec, payload: &Bytes) -> Result<(), ErrorCode> {
         let payload = decompress(codec, payload, PAYLOAD_BYTES_MAX).map_err(|error| {
-            tracing::debug!(client = %source.client_id, %error, "telemetry cannot be decompressed");
+            tracing::debug!(client = %source.client_id, %error, "failed to decompress client telemetry");
             match error {
                 CompressionError::TooLarge { .. } => ErrorCode::TelemetryTooLarge,
                 CompressionError::Corrupt { .. } | CompressionError::Level { .. } => {
@@ -97,7 +97,7 @@ impl Telemetry {
             }
         })?;
         lock(&self.series).replace(&source, &payload).map_err(|error| {
-            tracing::debug!(client = %source.client_id, %error, "telemetry cannot be read");
+            tracing::debug!(client = %source.client_id, %error, "failed to decode client telemetry");
             ErrorCode::InvalidRecord
         })
     }
@@ -107,7 +107,7 @@ impl Telemetry {
         let instances = lock(&self.instances).count(now);
         text.gauge(
             "kelda_client_telemetry_instances",
-            "Clients that have asked what metrics to push.",
+            "Clients that requested a telemetry subscription.",
             instances,
         );
         let mut series = lock(&self.series);
@@ -115,7 +115,7 @@ impl Telemetry {
         let dropped = series.dropped();
         text.counter(
             "kelda_client_telemetry_dropped_total",
-            "Values that clients pushed and that were one too many.",
+            "Client metric values dropped because a limit was reached.",
             dropped,
         );
     }

@@ -11,7 +11,7 @@ const ATTRIBUTES_MAX: usize = 32;
 
 /// The bytes are no such message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("no OpenTelemetry metrics: {0}")]
+#[error("invalid OpenTelemetry metrics: {0}")]
 pub struct Malformed(&'static str);
 
 /// What a value means.
@@ -53,12 +53,12 @@ impl<'a> Value<'a> {
     fn bytes(self) -> Result<&'a [u8], Malformed> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            Self::Number(_) | Self::Fixed(_) | Self::Short => Err(Malformed("type of a field")),
+            Self::Number(_) | Self::Fixed(_) | Self::Short => Err(Malformed("invalid field type")),
         }
     }
 
     fn text(self) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| Malformed("text that is not UTF-8"))
+        std::str::from_utf8(self.bytes()?).map_err(|_| Malformed("invalid UTF-8"))
     }
 
     fn number(&self) -> u64 {
@@ -76,20 +76,20 @@ impl<'a> Fields<'a> {
     fn varint(&mut self) -> Result<u64, Malformed> {
         let mut number = 0_u64;
         for shift in (0..64).step_by(7) {
-            let (&byte, rest) = self.0.split_first().ok_or(Malformed("it ends early"))?;
+            let (&byte, rest) = self.0.split_first().ok_or(Malformed("truncated message"))?;
             self.0 = rest;
             number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Ok(number);
             }
         }
-        Err(Malformed("a number is too long"))
+        Err(Malformed("varint is too long"))
     }
 
     fn take(&mut self, count: u64) -> Result<&'a [u8], Malformed> {
         let count = usize::try_from(count).ok();
         let taken = count.and_then(|count| self.0.split_at_checked(count));
-        let (taken, rest) = taken.ok_or(Malformed("it ends early"))?;
+        let (taken, rest) = taken.ok_or(Malformed("truncated message"))?;
         self.0 = rest;
         Ok(taken)
     }
@@ -110,7 +110,7 @@ impl<'a> Fields<'a> {
                 self.take(4)?;
                 Value::Short
             }
-            _ => return Err(Malformed("kind of a field")),
+            _ => return Err(Malformed("invalid wire type")),
         };
         Ok((key >> 3, value))
     }

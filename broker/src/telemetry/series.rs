@@ -112,7 +112,7 @@ impl Series {
         all.sort_unstable_by_key(|(a, _)| *a);
         for family in all.chunk_by(|(a, _), (b, _)| a.0 == b.0) {
             let Some(((name, _), first)) = family.first() else { continue };
-            let mut out = text.family(name, first.kind, "Told by clients (KIP-714).");
+            let mut out = text.family(name, first.kind, "Reported by clients (KIP-714).");
             for ((_, labels), sample) in family {
                 out.sample(labels, sample.value);
             }

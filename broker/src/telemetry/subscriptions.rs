@@ -80,7 +80,7 @@ impl Subscription {
             match RegexBuilder::new(&whole).size_limit(PROGRAM_BYTES_MAX).build() {
                 Ok(regex) => selectors.push((selector.trim().to_owned(), regex)),
                 Err(error) => {
-                    tracing::warn!(subscription = name, pattern, %error, "no client is asked for these metrics");
+                    tracing::warn!(subscription = name, pattern, %error, "ignored client metrics subscription: invalid match pattern");
                     return None;
                 }
             }

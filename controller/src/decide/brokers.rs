@@ -53,7 +53,7 @@ pub(crate) fn register(
     let id = BrokerId(request.broker_id.0);
     let before = context.image.broker(id);
     if let Err(error) = check_registration(context, sessions, now_ms, request, before) {
-        tracing::debug!(broker = %id, %error, "broker registration refused");
+        tracing::debug!(broker = %id, %error, "broker registration rejected");
         return refusal(error.code());
     }
     let mut records = Vec::new();
@@ -338,7 +338,7 @@ fn enter(
             }
         }
         State::Unfenced => {
-            tracing::info!(broker = %broker.id, "a broker is in service");
+            tracing::info!(broker = %broker.id, "unfenced broker");
             records.push(MetadataRecord::BrokerRegistrationChange(
                 BrokerRegistrationChangeRecord { fenced: -1, ..change },
             ));

@@ -314,7 +314,7 @@ pub(crate) fn updated(
         let is_older = request.current_leader_epoch < view.epoch.0;
         let code =
             if is_older { ErrorCode::FencedLeaderEpoch } else { ErrorCode::UnknownLeaderEpoch };
-        return Err(RequestError::new(code, "another leader is meant"));
+        return Err(RequestError::new(code, "leader epoch mismatch"));
     }
     view.check_may_change("updating")?;
     let supported = &request.k_raft_version_feature;
@@ -324,7 +324,7 @@ pub(crate) fn updated(
     if !has_listener || !(versions.0..=versions.1).contains(&KRAFT_VERSIONS.1) {
         return Err(RequestError::new(
             ErrorCode::InvalidRequest,
-            "a voter that others cannot reach, or of another time",
+            "the voter lacks the controller listener or does not support the kraft.version",
         ));
     }
     let found = view.find(request.voter_id, request.voter_directory_id);

@@ -179,7 +179,8 @@ pub(crate) fn elect(
                 partition = %key.1,
                 leader = %chosen.id,
                 log_end_offset = %chosen.log.end,
-                "no replica is known to be complete: elected the most complete log"
+                "unclean leader election: no replica is known to be complete, elected the most \
+                 complete log"
             );
         }
         comparison.elect(chosen.id, rules)

@@ -648,7 +648,7 @@ fn directories(ids: Vec<Uuid>, replicas: usize) -> Result<Vec<DirectoryId>> {
         return Ok(vec![DIRECTORY_MIGRATING; replicas]);
     }
     if ids.len() != replicas {
-        return Err(format!("{} directories of {replicas} replicas", ids.len()));
+        return Err(format!("{} directories for {replicas} replicas", ids.len()));
     }
     Ok(ids.into_iter().map(DirectoryId).collect())
 }

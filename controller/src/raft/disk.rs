@@ -106,7 +106,7 @@ impl LogWriter {
                 Ok(None) => return Ok(()),
                 // Appends must not wait for this.
                 Err(error) => {
-                    tracing::warn!(%error, "metadata retention is retried after the next snapshot");
+                    tracing::warn!(%error, "metadata retention failed: retrying after the next snapshot");
                     return Ok(());
                 }
             };

@@ -107,7 +107,7 @@ impl<W: Worker> Lane<W> {
             Ok(()) => self.retry_at = None,
             Err(error) if is_retried(&error) => {
                 if self.retry_at.replace(now + RETRY_MS).is_none() {
-                    tracing::warn!(%error, "the controller cannot write metadata and keeps retrying");
+                    tracing::warn!(%error, "failed to write metadata: retrying");
                 }
             }
             Err(error) => return Err(error),

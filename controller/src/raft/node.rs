@@ -129,7 +129,7 @@ impl Node {
         let mut out = Vec::new();
         self.reject_damaged_download(&mut event);
         if event == Event::Tick && now >= self.watchdog.deadline(self.quorum.fetch_ms()) {
-            tracing::warn!("the active controller resigns: its metadata disk makes no progress");
+            tracing::warn!("active controller resigned: the metadata disk makes no progress");
             event = Event::Resign;
         }
         if event != Event::Tick || self.timers_run() {
@@ -260,10 +260,10 @@ impl Node {
                 .is_none_or(|old| old.epoch != epoch || (voted.is_some() && old.voted != voted));
         match (self.state.status, status) {
             (Status::New, Status::Recovering) => tracing::info!(
-                "the cluster exists: this empty controller votes once it has caught up"
+                "joining an existing cluster: this empty controller votes once it has caught up"
             ),
             (Status::Recovering, Status::Voting) => {
-                tracing::info!("this node has recovered its place in the metadata quorum")
+                tracing::info!("caught up and rejoined the metadata quorum")
             }
             _ => {}
         }
@@ -389,7 +389,7 @@ impl Node {
         }
         if self.bootstrap.is_empty() {
             return Err(ControllerError::Refused(format!(
-                "{} has neither metadata nor the snapshot of a format",
+                "{} has neither a metadata log nor a bootstrap snapshot",
                 self.dir.display()
             )));
         }
@@ -607,7 +607,7 @@ fn replay_log(log: &RecentLog, replay: &mut Replay, to: Offset) -> Result<(), Co
     while from < to {
         let bytes = log.read(from);
         if bytes.is_empty() {
-            return Err(ControllerError::Corrupt(format!("nothing can be read at offset {from}")));
+            return Err(ControllerError::Corrupt(format!("no readable batch at offset {from}")));
         }
         for batch in batch::decode_all(&bytes)? {
             if from >= to {

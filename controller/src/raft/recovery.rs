@@ -240,7 +240,7 @@ impl Inspection {
         let with_causes = |loss: String| Some([&self.repairable[..], &[loss]].concat().join("; "));
         if let Some(first) = self.segments.first().filter(|it| it.base > self.end.offset) {
             return Ok(with_causes(format!(
-                "{} begins at offset {} and no snapshot holds what was before",
+                "{} begins at offset {} and no snapshot covers the earlier records",
                 first.path.display(),
                 first.base
             )));

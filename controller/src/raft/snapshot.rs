@@ -166,7 +166,7 @@ pub(crate) fn read(
 ) -> Result<SnapshotContent, ControllerError> {
     let path = dir.join(id.file_name());
     let bytes = read_file(fs, &path, SIZE_BYTES_MAX)?
-        .ok_or_else(|| ControllerError::Corrupt(format!("{} is gone", path.display())))?;
+        .ok_or_else(|| ControllerError::Corrupt(format!("{} no longer exists", path.display())))?;
     decode(&bytes).map_err(|error| in_file(error, &path))
 }
 
@@ -234,7 +234,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let footed = matches!(last, Some(Content::Control(records))
         if matches!(records.last(), Some(ControlRecord::SnapshotFooter)));
     if !headed || !footed {
-        return Err(ControllerError::Corrupt("a snapshot without header or footer".to_owned()));
+        return Err(ControllerError::Corrupt("snapshot header or footer is missing".to_owned()));
     }
     let mut content = SnapshotContent::default();
     collect(&mut content, batches);

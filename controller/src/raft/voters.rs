@@ -160,8 +160,8 @@ fn check_same(
     }
     let set: Vec<_> = set.iter().map(ToString::to_string).collect();
     let why = format!(
-        "whose settings have the voters {}: controller.quorum.voters must name the same on all nodes. To change them, stop all nodes and remove \
-         {METADATA_DIR}/quorum-state of each",
+        "configured with the voters {}: controller.quorum.voters must be identical on all nodes. \
+         To change the voters, stop all nodes and remove {METADATA_DIR}/quorum-state on each",
         set.join(", ")
     );
     Err(refuse(config, promised, &why))
@@ -183,9 +183,9 @@ fn check_fixed(config: &ControllerConfig, voters: &[BrokerId]) -> Result<(), Con
         return Ok(());
     }
     let why = if config.is_controller {
-        "a controller: controller.quorum.voters must name the same on all nodes"
+        "a controller: controller.quorum.voters must be identical on all nodes"
     } else {
-        "no controller: add that role, or take it out of the voters"
+        "not a controller: add that role to process.roles, or remove the node from the voters"
     };
     Err(refuse(config, voters, why))
 }
@@ -198,7 +198,7 @@ fn check_own_place(config: &ControllerConfig, voters: &[Voter]) -> Result<(), Co
         return Err(refuse(
             config,
             &ids,
-            "no controller: add that role, or remove it by kafka-metadata-quorum",
+            "not a controller: add that role, or remove the voter with kafka-metadata-quorum",
         ));
     }
     if ids != [config.node_id] && config.peers.is_none() {
@@ -220,7 +220,8 @@ fn check_own_place(config: &ControllerConfig, voters: &[Voter]) -> Result<(), Co
         return Err(ControllerError::Refused(what));
     }
     tracing::warn!(
-        "{what}: this one has no vote until kafka-metadata-quorum removes the old one and adds it"
+        "{what}: this node cannot vote until the old voter is removed and the new one added with \
+         kafka-metadata-quorum"
     );
     Ok(())
 }
@@ -243,7 +244,7 @@ mod tests {
         // As if the line with all voters were forgotten.
         let refused = check(voters(&[1, 2, 3])).expect_err("others vote, too");
         assert!(refused.contains("has the voters 1, 2, 3"), "{refused}");
-        assert!(refused.contains("settings have the voters 3"), "{refused}");
+        assert!(refused.contains("configured with the voters 3"), "{refused}");
         assert!(check(voters(&[3])).is_ok());
     }
 

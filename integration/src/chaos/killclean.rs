@@ -237,7 +237,7 @@ pub fn run(rounds: u32, seed: u64) -> Result<Outcomes> {
         outcomes.left = settle(&writers, &address, &topic)
             .with_context(|| format!("round {round}, seed {seed}"))?;
     }
-    ensure!(!broker.has_logged("cannot be compacted"), "a partition could not be compacted");
+    ensure!(!broker.has_logged("compaction failed"), "a partition could not be compacted");
     broker.stop();
     Ok(outcomes)
 }

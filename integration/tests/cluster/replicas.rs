@@ -242,7 +242,7 @@ fn a_leader_serves_after_a_crash_what_was_committed_before() {
     assert_eq!(partition.high_watermark, 3, "{answer:?}");
     fs::remove_file(&files[1]).expect("removed");
     cluster.node(2).start_again();
-    assert!(cluster.node(2).has_logged("no high watermarks are known"));
+    assert!(cluster.node(2).has_logged("high watermark checkpoint is missing"));
     cluster.await_in_sync(&topic);
     cluster.node(2).kill();
     fs::write(&files[1], "0\nbroken\n").expect("written");

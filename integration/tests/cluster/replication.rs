@@ -208,14 +208,17 @@ fn a_second_broker_with_an_id_that_is_there_is_turned_away() {
     let patience = ("initial.broker.registration.timeout.ms", "1000");
     let mut twin = cluster.twin("2", &[("controller.quorum.voters", &voters), patience]);
     assert!(!twin.wait().success());
-    assert!(twin.has_logged("each needs one of its own"), "{}", twin.log_tail());
+    assert!(twin.has_logged("each node needs a unique node.id"), "{}", twin.log_tail());
     let topic = cluster.create_topic("twin", 1, &[("min.insync.replicas", "2")]);
     assert_eq!(cluster.write(&topic, "by both that were there"), 0);
     // It need not be turned away to stop.
     let patience = ("initial.broker.registration.timeout.ms", "600000");
     let mut twin = cluster.twin("1", &[("controller.quorum.voters", &voters), patience]);
     assert!(
-        wait_for(LIMIT, || twin.has_logged("another broker has node.id 1").then_some(())).is_some()
+        wait_for(LIMIT, || twin
+            .has_logged("duplicate broker registration for node.id 1")
+            .then_some(()))
+        .is_some()
     );
     twin.stop();
 }
@@ -387,7 +390,7 @@ fn nodes_that_stop_together_stop_cleanly() {
         for id in [2, 3] {
             cluster.node(id).start_again();
             let node = cluster.node(id);
-            assert!(!node.has_logged("the last stop was not clean"), "{id} in round {round}");
+            assert!(!node.has_logged("unclean shutdown detected"), "{id} in round {round}");
         }
         cluster.await_in_sync(&topic);
     }

@@ -317,7 +317,7 @@ fn the_log_says_who_changed_topics_and_who_is_no_client() {
         "topic created topic=\"t\" partitions=2 id=",
         "topic altered topic=\"t\" partitions=2 configs=\"retention.ms=60000\" client=\"kelda-cli\" address=\"127.0.0.1:",
         "topic deleted topic=\"t\" id=",
-        "it speaks HTTP",
+        "received HTTP",
     ] {
         let logged = wait_for(LIMIT, || broker.has_logged(text).then_some(()));
         assert!(logged.is_some(), "{text}: {}", broker.log_tail());
@@ -350,7 +350,7 @@ fn a_port_where_no_broker_answers_is_said() {
     let listed = kelda(&["topic", "list", "-b", &address], "");
     server.join().expect("it answers");
     let said = String::from_utf8_lossy(&listed.stderr).into_owned();
-    assert!(said.contains("it speaks HTTP"), "{said}");
+    assert!(said.contains("received HTTP"), "{said}");
 }
 
 #[test]

@@ -111,7 +111,7 @@ impl BatchBuilder {
             .checked_sub(self.options.base_offset.0)
             .and_then(|delta| i32::try_from(delta).ok())
             .filter(|delta| *delta > self.last_offset_delta)
-            .ok_or_else(|| invalid(format!("offset {offset} does not follow in the batch")))?;
+            .ok_or_else(|| invalid(format!("offset {offset} is out of sequence in the batch")))?;
         if self.count == 0 {
             self.base_timestamp = record.timestamp.0;
         }
@@ -124,7 +124,7 @@ impl BatchBuilder {
         }
         let fits = self.body.len() + size <= MAX_BODY && i32::try_from(size).is_ok();
         if !fits {
-            return Err(invalid("the batch would be larger than its length field can say".into()));
+            return Err(invalid("the batch would exceed the maximum batch length".into()));
         }
         let body = &mut self.body;
         write_varlong(body, length(size));
@@ -223,7 +223,7 @@ pub(super) fn assemble(
         &compressed
     };
     header.batch_length = i32::try_from(BATCH_OVERHEAD_BYTES - LENGTH_PREFIX_BYTES + body.len())
-        .map_err(|_| invalid("the batch is larger than its length field can say".into()))?;
+        .map_err(|_| invalid("the batch exceeds the maximum batch length".into()))?;
     let mut bytes = Vec::with_capacity(BATCH_OVERHEAD_BYTES + body.len());
     bytes.extend_from_slice(&header.to_bytes());
     bytes.extend_from_slice(body);

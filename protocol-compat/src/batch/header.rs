@@ -160,7 +160,7 @@ impl BatchHeader {
             return Err(BatchError::new(
                 ErrorCode::CorruptMessage,
                 format!(
-                    "a batch header has {BATCH_OVERHEAD_BYTES} bytes, {} are left",
+                    "a batch header needs {BATCH_OVERHEAD_BYTES} bytes, {} remain",
                     bytes.len()
                 ),
             ));
@@ -177,7 +177,7 @@ impl BatchHeader {
             return Err(BatchError::new(
                 ErrorCode::CorruptMessage,
                 format!(
-                    "batch length {} is below the least of {MIN_BATCH_LENGTH}",
+                    "batch length {} is below the minimum of {MIN_BATCH_LENGTH}",
                     header.batch_length
                 ),
             ));

@@ -54,7 +54,7 @@ pub fn records(batch: &Bytes, limit_bytes: usize) -> Result<Records, BatchError>
     let header = BatchHeader::parse(batch)?;
     if batch.len() < header.batch_size() {
         return Err(corrupt(format!(
-            "a batch of {} bytes ends after {}",
+            "batch of {} bytes is truncated after {}",
             header.batch_size(),
             batch.len()
         )));
@@ -65,7 +65,7 @@ pub fn records(batch: &Bytes, limit_bytes: usize) -> Result<Records, BatchError>
     let body = batch.slice(BATCH_OVERHEAD_BYTES..header.batch_size());
     let body = decompress(codec, &body, limit_bytes)?;
     let left = usize::try_from(header.records_count)
-        .map_err(|_| corrupt(format!("a batch of {} records", header.records_count)))?;
+        .map_err(|_| corrupt(format!("invalid record count {}", header.records_count)))?;
     Ok(Records { body, header, position: 0, left })
 }
 
@@ -139,7 +139,7 @@ impl RawRecord {
             .ok()
             .and_then(|size| at.checked_add(size))
             .filter(|end| *end <= body.len())
-            .ok_or_else(|| corrupt(format!("a record of {size} bytes at {position}")))?;
+            .ok_or_else(|| corrupt(format!("invalid record size {size} at {position}")))?;
         let body = &body[..end];
         if at >= end {
             return Err(corrupt(format!("an empty record at {position}")));
@@ -152,16 +152,19 @@ impl RawRecord {
         let value = read_bytes(body, &mut at)?;
         let count = read_varint(body, &mut at)?;
         let header_count = usize::try_from(count)
-            .map_err(|_| corrupt(format!("a record with {count} headers at {position}")))?;
+            .map_err(|_| corrupt(format!("invalid header count {count} at {position}")))?;
         let headers = at..end;
         for _ in 0..header_count {
             if read_bytes(body, &mut at)?.is_none() {
-                return Err(corrupt(format!("a header without a key at {position}")));
+                return Err(corrupt(format!("null header key at {position}")));
             }
             read_bytes(body, &mut at)?;
         }
         if at != end {
-            return Err(corrupt(format!("{} bytes after the record at {position}", end - at)));
+            return Err(corrupt(format!(
+                "{} trailing bytes after the record at {position}",
+                end - at
+            )));
         }
         Ok((Self { timestamp_delta, offset_delta, key, value, header_count, headers }, end))
     }
@@ -191,14 +194,18 @@ pub(super) fn corrupt(message: String) -> BatchError {
 pub(super) fn read_bytes(body: &[u8], at: &mut usize) -> Result<Option<Range<usize>>, BatchError> {
     let length = read_varint(body, at)?;
     if length < 0 {
-        return if length == -1 { Ok(None) } else { Err(corrupt(format!("a length of {length}"))) };
+        return if length == -1 {
+            Ok(None)
+        } else {
+            Err(corrupt(format!("invalid length {length}")))
+        };
     }
     let start = *at;
     let end = usize::try_from(length)
         .ok()
         .and_then(|length| start.checked_add(length))
         .filter(|end| *end <= body.len())
-        .ok_or_else(|| corrupt(format!("a field of {length} bytes at {start}")))?;
+        .ok_or_else(|| corrupt(format!("invalid field length {length} at {start}")))?;
     *at = end;
     Ok(Some(start..end))
 }
@@ -213,7 +220,7 @@ pub(super) fn read_varint(body: &[u8], at: &mut usize) -> Result<i32, BatchError
         return Ok(i32::from(byte >> 1) ^ -i32::from(byte & 1));
     }
     let raw = read_unsigned(body, at, 5)?;
-    let raw = u32::try_from(raw).map_err(|_| corrupt("a varint of over 32 bits".to_owned()))?;
+    let raw = u32::try_from(raw).map_err(|_| corrupt("varint exceeds 32 bits".to_owned()))?;
     Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed())
 }
 
@@ -242,7 +249,7 @@ fn read_unsigned(body: &[u8], at: &mut usize, bytes_max: usize) -> Result<u64, B
             return Ok(value);
         }
     }
-    Err(corrupt(format!("a varint without an end at {at}")))
+    Err(corrupt(format!("unterminated varint at {at}")))
 }
 
 /// Appends a zigzag varint.

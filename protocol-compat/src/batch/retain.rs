@@ -68,7 +68,7 @@ impl<'a> KeyedRecords<'a> {
             .ok()
             .and_then(|size| at.checked_add(size))
             .filter(|end| *end <= self.body.len() && *end > at)
-            .ok_or_else(|| corrupt(format!("a record of {size} bytes at {start}")))?;
+            .ok_or_else(|| corrupt(format!("invalid record size {size} at {start}")))?;
         let body = &self.body[..end];
         // Attributes: unused in this format.
         at += 1;
@@ -149,7 +149,7 @@ pub fn retain(
     out.extend_from_slice(&[0; BATCH_OVERHEAD_BYTES]);
     write(out);
     new.batch_length = i32::try_from(out.len() - start - LENGTH_PREFIX_BYTES)
-        .map_err(|_| corrupt("a batch of over 2 GiB".to_owned()))?;
+        .map_err(|_| corrupt("batch exceeds 2 GiB".to_owned()))?;
     finish(&new, &mut out[start..]);
     Ok(())
 }

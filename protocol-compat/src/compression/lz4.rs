@@ -13,7 +13,7 @@ use super::{Codec, CompressionError};
 const STORED: u32 = 1 << 31;
 /// The format shrinks data to a 255th at best.
 const SHRINKS_AT_MOST: usize = 255;
-const CUT_OFF: &str = "the stream is cut off";
+const CUT_OFF: &str = "truncated stream";
 
 /// What is left of the stream.
 struct Input<'a>(&'a [u8]);
@@ -34,7 +34,7 @@ impl<'a> Input<'a> {
     /// A checksum of `data`, where the frame has any.
     fn checksum(&mut self, is_there: bool, data: &[u8]) -> Result<(), CompressionError> {
         if is_there && self.number()? != xxh32(data, 0) {
-            return Err(corrupt("a checksum differs"));
+            return Err(corrupt("checksum mismatch"));
         }
         Ok(())
     }
@@ -44,7 +44,7 @@ impl<'a> Input<'a> {
 pub(super) fn decompress(data: &[u8], out: &mut Output) -> Result<(), CompressionError> {
     let mut input = Input(data);
     if input.number()? != 0x184d_2204 {
-        return Err(corrupt("no lz4 frame"));
+        return Err(corrupt("invalid frame magic"));
     }
     let descriptor = input.0;
     let (flags, sizes) = match input.take(2)? {
@@ -54,15 +54,15 @@ pub(super) fn decompress(data: &[u8], out: &mut Output) -> Result<(), Compressio
     let largest = match (flags & 0xc3, sizes & 0x8f, sizes >> 4) {
         // Java's clients cannot read these.
         (0x40, ..) if flags & 0x20 == 0 => {
-            return Err(corrupt("blocks that depend on each other"));
+            return Err(corrupt("dependent blocks are not supported"));
         }
         (0x40, 0, exponent @ 4..=7) => 1_usize << (8 + 2 * exponent),
-        _ => return Err(corrupt("a frame descriptor of another version")),
+        _ => return Err(corrupt("unsupported frame descriptor")),
     };
     input.take(usize::from(flags & 8))?;
     let described = &descriptor[..descriptor.len() - input.0.len()];
     if input.take(1)? != [header_checksum(described)] {
-        return Err(corrupt("a frame descriptor whose checksum differs"));
+        return Err(corrupt("frame descriptor checksum mismatch"));
     }
     loop {
         let size = input.number()?;
@@ -71,7 +71,7 @@ pub(super) fn decompress(data: &[u8], out: &mut Output) -> Result<(), Compressio
         }
         let block = input.take((size & !STORED) as usize)?;
         if block.len() > largest {
-            return Err(corrupt("a block that is larger than its frame says"));
+            return Err(corrupt("block exceeds the frame's maximum block size"));
         }
         input.checksum(flags & 16 != 0, block)?;
         unpack_block(block, size & STORED != 0, largest, out)?;
@@ -100,7 +100,7 @@ fn unpack_block(
     match count {
         Some(count) => out.add(count),
         None if room_bytes < most => return Err(out.too_large()),
-        None => return Err(corrupt("a damaged block")),
+        None => return Err(corrupt("invalid block")),
     }
     Ok(())
 }

@@ -119,7 +119,7 @@ pub enum CompressionError {
         what: String,
     },
     /// The level is not one of this codec.
-    #[error("{} has no level {level}", codec.name())]
+    #[error("{} does not support compression level {level}", codec.name())]
     Level {
         /// The codec.
         codec: Codec,

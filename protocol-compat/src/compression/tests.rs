@@ -41,7 +41,7 @@ fn an_lz4_frame_that_javas_clients_cannot_read_is_refused() {
         .expect("built");
     encoder.write_all(b"value").expect("written");
     let refused = decompress(Codec::Lz4, &encoder.finish().0.into(), 100);
-    assert!(refused.is_err_and(|error| error.to_string().contains("depend on each other")));
+    assert!(refused.is_err_and(|error| error.to_string().contains("dependent blocks")));
 }
 
 #[test]

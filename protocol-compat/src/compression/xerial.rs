@@ -48,16 +48,15 @@ fn blocks(data: &[u8]) -> Option<&[u8]> {
 
 /// The first block of several, and those after it.
 fn next_block(blocks: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
-    let (length, after) = blocks.split_first_chunk::<4>().ok_or("a block size that is cut off")?;
-    let length =
-        usize::try_from(i32::from_be_bytes(*length)).map_err(|_| "a negative block size")?;
-    after.split_at_checked(length).ok_or("a block that is cut off")
+    let (length, after) = blocks.split_first_chunk::<4>().ok_or("truncated block size")?;
+    let length = usize::try_from(i32::from_be_bytes(*length)).map_err(|_| "negative block size")?;
+    after.split_at_checked(length).ok_or("truncated block")
 }
 
 fn unpack_block(block: &[u8], out: &mut Output) -> Result<(), CompressionError> {
     let size = snap::raw::decompress_len(block).map_err(|error| corrupt(&error.to_string()))?;
     if size / SHRINKS_AT_MOST > block.len() {
-        return Err(corrupt("a block that claims more than it can hold"));
+        return Err(corrupt("invalid uncompressed block length"));
     }
     let Some(room) = out.room(size).get_mut(..size) else { return Err(out.too_large()) };
     snap::raw::Decoder::new()

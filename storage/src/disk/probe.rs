@@ -92,11 +92,13 @@ impl fmt::Display for Refusal {
             Self::TooOld => f.write_str("this kernel's io_uring lacks needed operations"),
             Self::Sysctl(value) => write!(f, "kernel.io_uring_disabled is {value}"),
             Self::Seccomp => {
-                f.write_str("a seccomp filter refuses io_uring (as Docker's default does)")
+                f.write_str("a seccomp filter blocks io_uring (as Docker's default does)")
             }
-            Self::Memory => f.write_str("no memory may be locked for io_uring (ulimit -l)"),
+            Self::Memory => {
+                f.write_str("the locked memory limit is too low for io_uring (ulimit -l)")
+            }
             Self::Descriptors => f.write_str("no file descriptor is left for io_uring (ulimit -n)"),
-            Self::Other(error) => write!(f, "io_uring is refused: {error}"),
+            Self::Other(error) => write!(f, "io_uring setup failed: {error}"),
         }
     }
 }

@@ -18,7 +18,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<i64>, FormatError> {
     if compact.is_empty() {
         return Ok(None);
     }
-    let bad = || FormatError::new(format!("`{compact}` is no clean-shutdown file"));
+    let bad = || FormatError::new(format!("invalid clean shutdown file `{compact}`"));
     let body = compact.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(bad)?;
     let (mut version, mut epoch) = (None, None);
     for pair in body.split(',') {

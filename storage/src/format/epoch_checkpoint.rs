@@ -44,7 +44,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<EpochEntry>, FormatError> {
             .last()
             .is_some_and(|last| last.epoch >= entry.epoch || last.start_offset > entry.start_offset)
         {
-            return Err(FormatError::new("epochs do not rise"));
+            return Err(FormatError::new("leader epochs are not increasing"));
         }
         entries.push(entry);
     }

@@ -55,7 +55,7 @@ pub(super) fn entry_lines(bytes: &[u8]) -> Result<Vec<&str>, FormatError> {
     let count: usize = lines
         .next()
         .and_then(|line| line.parse().ok())
-        .ok_or_else(|| FormatError::new("no number of entries"))?;
+        .ok_or_else(|| FormatError::new("missing entry count"))?;
     let lines: Vec<&str> = lines.collect();
     if lines.len() != count {
         return Err(FormatError::new(format!("{} entries instead of {count}", lines.len())));

@@ -60,10 +60,10 @@ pub fn encode(entries: &[ProducerEntry]) -> Vec<u8> {
 /// # Errors
 /// Another version, a wrong checksum, or a count that the bytes do not bear out.
 pub fn parse(bytes: &[u8]) -> Result<Vec<ProducerEntry>, FormatError> {
-    let short = || FormatError::new(format!("{} bytes are too few", bytes.len()));
+    let short = || FormatError::new(format!("truncated snapshot of {} bytes", bytes.len()));
     let version = i16::from_be_bytes(array(bytes, 0).ok_or_else(short)?);
     if version != VERSION {
-        return Err(FormatError::new(format!("snapshot of version {version}")));
+        return Err(FormatError::new(format!("unsupported snapshot version {version}")));
     }
     let crc = u32::from_be_bytes(array(bytes, 2).ok_or_else(short)?);
     if crc32c(bytes.get(CRC_START..).ok_or_else(short)?) != crc {

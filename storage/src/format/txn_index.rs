@@ -53,18 +53,21 @@ impl AbortedTxn {
 /// A length that is no multiple of the entry, another version, or offsets that do not rise.
 pub fn parse(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FormatError> {
     if !bytes.len().is_multiple_of(ENTRY_BYTES) {
-        return Err(FormatError::new(format!("{} bytes are no whole entries", bytes.len())));
+        return Err(FormatError::new(format!(
+            "size {} is not a multiple of the entry size",
+            bytes.len()
+        )));
     }
     let mut entries: Vec<AbortedTxn> = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
     for chunk in bytes.chunks_exact(ENTRY_BYTES) {
         let Some((version, entry)) = AbortedTxn::parse(chunk) else { break };
         if version != VERSION {
-            return Err(FormatError::new(format!("entry of version {version}")));
+            return Err(FormatError::new(format!("unsupported entry version {version}")));
         }
         if entry.first_offset >= entry.last_offset
             || entries.last().is_some_and(|last| last.last_offset >= entry.last_offset)
         {
-            return Err(FormatError::new("offsets do not rise"));
+            return Err(FormatError::new("offsets are not increasing"));
         }
         entries.push(entry);
     }

@@ -57,7 +57,7 @@ impl Log {
         Some(LogIo::Job(LogJob::new("reserve", Slot::Ahead, move || {
             let reserved = File::reserve(&*file, range.start, range.end - range.start);
             if let Err(error) = &reserved {
-                tracing::debug!(%error, "no space was taken ahead of appends");
+                tracing::debug!(%error, "failed to preallocate segment space");
             }
             Ok(Outcome::Reserved(reserved.is_ok()))
         })))

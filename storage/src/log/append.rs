@@ -135,13 +135,13 @@ impl Log {
         let size_bytes = batch.bytes.len();
         if size_bytes < BATCH_OVERHEAD_BYTES || size_bytes != batch.header.batch_size() {
             return Err(AppendError::Malformed(format!(
-                "{size_bytes} bytes are not the batch of {} that their header describes",
+                "batch has {size_bytes} bytes, but its header declares {}",
                 batch.header.batch_size()
             )));
         }
         let delta = batch.header.last_offset_delta;
         if delta < 0 || base_offset.checked_add(i64::from(delta) + 1).is_none() {
-            return Err(AppendError::Malformed(format!("last offset delta {delta}")));
+            return Err(AppendError::Malformed(format!("invalid last offset delta {delta}")));
         }
         let segment_bytes = self.config.segment_bytes;
         if size_bytes > segment_bytes as usize {

@@ -174,7 +174,7 @@ pub(super) fn cut(files: &SegmentFiles, size: u64) -> Result<(), DirectoryFailed
         file.set_len(size)?;
         file.sync_data()
     };
-    cut().map_err(|cause| failed("cutting of", &files.path(LOG_SUFFIX), cause))
+    cut().map_err(|cause| failed("truncation of", &files.path(LOG_SUFFIX), cause))
 }
 
 /// What is to be made durable of a segment whose data is durable.

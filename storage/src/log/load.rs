@@ -160,7 +160,7 @@ impl Loader<'_> {
         }
         if log_start > end {
             // DeleteRecords was noted for data that a crash then took.
-            tracing::warn!(dir = %self.dir.display(), %log_start, %end, "log start is past the log end: starting anew there");
+            tracing::warn!(dir = %self.dir.display(), %log_start, %end, "log start offset is past the log end offset: truncating fully and restarting there");
             let bases: Vec<Offset> = segments.iter().map(|segment| segment.base).collect();
             jobs::mark_deleted(&*self.fs, &self.dir, &bases)?;
             jobs::remove_deleted(&*self.fs, &self.dir, &bases)?;
@@ -362,7 +362,7 @@ impl Loader<'_> {
             if self.open_active(&mut segments[last])? || self.report.created {
                 return Ok(segments[last].end);
             }
-            tracing::warn!(dir = %self.dir.display(), "the active segment does not match its indexes although the stop was clean: verifying it");
+            tracing::warn!(dir = %self.dir.display(), "the active segment does not match its indexes after a clean shutdown: verifying it");
             self.args.recovery_point = segments[last].base;
         }
         self.recover(segments, from)
@@ -689,7 +689,7 @@ impl Loader<'_> {
                 }
                 Ok(())
             };
-            cut().map_err(|cause| self.failed("cutting of", &path, cause))?;
+            cut().map_err(|cause| self.failed("truncation of", &path, cause))?;
         }
         Ok(())
     }

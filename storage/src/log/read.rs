@@ -375,7 +375,7 @@ fn parse_header(segment: &Segment, bytes: &[u8], position: u64) -> Result<BatchH
         && header.last_offset_delta >= 0
         && position + header.batch_size() as u64 <= u64::from(segment.size);
     if !in_segment {
-        return Err(corrupt(format!("batch of offset {} does not fit", header.base_offset)));
+        return Err(corrupt(format!("batch at offset {} is out of bounds", header.base_offset)));
     }
     Ok(header)
 }
@@ -440,7 +440,7 @@ fn read_nowait(
     match file.read_at_nowait(bytes, position) {
         Ok(count) if count == bytes.len() => Ok(()),
         Ok(count) => {
-            Err(corrupt(segment, suffix, position + count as u64, "the file ends here".into()))
+            Err(corrupt(segment, suffix, position + count as u64, "unexpected end of file".into()))
         }
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(ReadError::Cold(Cold::Range { file: file.clone(), pos: position, len: COLD_BYTES }))

@@ -88,7 +88,10 @@ impl Loader<'_> {
                 continue;
             }
             let reason = bad.unwrap_or_else(|| {
-                format!("it ends at offset {}, before the next segment begins", segment.end)
+                format!(
+                    "the segment ends at offset {}, before the next segment begins",
+                    segment.end
+                )
             });
             self.cut(segments, at, &reason)?;
             break;
@@ -157,7 +160,7 @@ impl Loader<'_> {
             let file = segment.files.open_log()?;
             // Only what is clean can be let go. Whether it arrived is seen by reading.
             if let Err(error) = file.sync_data() {
-                tracing::warn!(path = %segment.files.path(LOG_SUFFIX).display(), %error, "data of the last process was not written");
+                tracing::warn!(path = %segment.files.path(LOG_SUFFIX).display(), %error, "failed to sync data written by the previous process");
             }
             file.drop_cached(position)
         };
@@ -187,7 +190,7 @@ impl Loader<'_> {
             cut_bytes,
             segments_dropped = behind.len(),
             reason,
-            "cut the end of a log that was not stopped cleanly"
+            "truncated log after an unclean shutdown"
         );
         jobs::cut(&segment.files, u64::from(segment.size))?;
         segment.written = segment.size;
@@ -415,7 +418,7 @@ impl Loader<'_> {
                     break;
                 }
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "unreadable producer snapshot: an older one is taken");
+                    tracing::warn!(path = %path.display(), %error, "unreadable producer snapshot: falling back to an older one");
                     self.forget_snapshot(offset)?;
                 }
             }

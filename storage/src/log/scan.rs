@@ -117,7 +117,7 @@ impl<'a> Scanner<'a> {
             if self.is_blank()? {
                 return Ok(Step::End);
             }
-            return Ok(Step::Bad(format!("{left} bytes are no batch")));
+            return Ok(Step::Bad(format!("incomplete batch of {left} bytes")));
         }
         let whole = self.position >= self.whole_from;
         let ahead = match (whole, self.last_size > SPARSE_FROM_BYTES) {
@@ -145,13 +145,16 @@ impl<'a> Scanner<'a> {
         };
         let size = header.batch_size();
         if size as u64 > left {
-            return Ok(Step::Bad(format!("a batch of {size} bytes, but {left} are left")));
+            return Ok(Step::Bad(format!("batch declares {size} bytes, but only {left} remain")));
         }
         if header.last_offset_delta < 0
             || header.base_offset.0 < 0
             || header.base_offset.checked_add(i64::from(header.last_offset_delta) + 1).is_none()
         {
-            return Ok(Step::Bad(format!("offsets {} of no batch", header.base_offset)));
+            return Ok(Step::Bad(format!(
+                "invalid offset range at base offset {}",
+                header.base_offset
+            )));
         }
         if whole {
             let covered = self.position + CRC_START as u64..self.position + size as u64;

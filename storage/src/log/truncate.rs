@@ -153,7 +153,7 @@ fn discard(
             file.set_len(u64::from(kept.size))?;
             file.sync_data()
         };
-        cut().map_err(|cause| failed("cutting of", &path, cause))?;
+        cut().map_err(|cause| failed("truncation of", &path, cause))?;
     }
     for entry in entries {
         let snapshot = names::parse_file_name(&entry.name, SNAPSHOT_SUFFIX);

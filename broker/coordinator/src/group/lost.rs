@@ -78,7 +78,7 @@ impl GroupShard {
                 topic_deleted,
             };
             if self.timelines.tell(now, &group, what) {
-                tracing::warn!(%group, topic, partitions, records, topic_deleted, "a group has lost records: they were removed before it had committed them");
+                tracing::warn!(%group, topic, partitions, records, topic_deleted, "records were deleted before the group committed their offsets");
             }
         }
     }

@@ -372,7 +372,7 @@ impl GroupShard {
     /// Has a request decided again, once what it has led to is replayed.
     fn again(&self, token: Token, request: GroupRequest, fx: &mut Fx) {
         if self.tries >= TRIES_MAX {
-            tracing::error!(?request, "a request changes its group again and again");
+            tracing::error!(?request, "group request exceeded the limit on state changes");
             fx.replies.push((token, Self::refuse(request, ErrorCode::UnknownServerError)));
             return;
         }
@@ -581,7 +581,7 @@ impl Shard for GroupShard {
                 Ok(self.replay_streams(context.clock, group, piece))
             }
             Record::Other(kind) => {
-                tracing::debug!(kind, "a record of another kind of group is left alone");
+                tracing::debug!(kind, "ignored a record of an unsupported group type");
                 Ok(Undo::Nothing)
             }
         }

@@ -99,10 +99,12 @@ impl<S: Shard> Loading<S> {
             next = Some(batch.header.next_offset());
             let whole = bytes.slice(batch.position..batch.position + batch.bytes.len());
             if let Err(error) = self.replay_batch(&batch.header, &whole) {
-                tracing::error!(%error, offset = %batch.header.base_offset, "a batch of the coordinator's log cannot be read");
+                tracing::error!(%error, offset = %batch.header.base_offset, "failed to read a batch of the coordinator log");
             }
         }
-        next.ok_or_else(|| BatchError::new(ErrorCode::CorruptMessage, "no whole batch".to_owned()))
+        next.ok_or_else(|| {
+            BatchError::new(ErrorCode::CorruptMessage, "incomplete batch".to_owned())
+        })
     }
 
     fn replay_batch(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<(), BatchError> {
@@ -123,7 +125,7 @@ impl<S: Shard> Loading<S> {
                 ReplayContext { offset: Some(record.offset), producer, clock: self.now.clock };
             let record = CoordinatorRecord { key, value: record.value };
             if let Err(error) = self.shard.replay(context, &record) {
-                tracing::warn!(%error, "a record of the coordinator's log was left out");
+                tracing::warn!(%error, "skipped invalid coordinator record");
             }
         }
         Ok(())

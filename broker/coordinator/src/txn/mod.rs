@@ -283,7 +283,7 @@ impl TxnShard {
             None => by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall)),
             Some(Known { transaction, .. }) if transaction.state.is_ending() => return None,
             Some(Known { transaction, .. }) if transaction.state == State::Ongoing => {
-                tracing::info!(transactional_id = %id, "a producer begins: the transaction that its predecessor left open is aborted");
+                tracing::info!(transactional_id = %id, "fenced previous producer: aborting its transaction");
                 let fenced = transaction.fenced(now.wall);
                 self.decide_end(id, &fenced, fx);
                 return None;
@@ -478,7 +478,7 @@ impl TxnShard {
         let again = known.again.take_if(|(at, _)| *at <= now.clock);
         if known.transaction.times_out().is_some_and(|at| at <= now.wall) {
             let timeout_ms = known.transaction.timeout_ms;
-            tracing::info!(transactional_id = %id, timeout_ms, "a transaction was open for too long: it is aborted");
+            tracing::info!(transactional_id = %id, timeout_ms, "transaction timed out: aborting");
             let fenced = known.transaction.fenced(now.wall);
             self.decide_end(id, &fenced, fx);
         }

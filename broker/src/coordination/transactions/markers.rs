@@ -55,7 +55,7 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
     let elsewhere = elsewhere.join_all().await.into_iter().flatten();
     for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
         if code != ErrorCode::None {
-            tracing::debug!(transactional_id = %markers.id, %topic, %index, code = code.name(), "a marker was not written");
+            tracing::debug!(transactional_id = %markers.id, %topic, %index, code = code.name(), "failed to write transaction marker");
         }
         markers.told(&topic, index, code);
     }

@@ -77,7 +77,7 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
         };
         if let Err(error) = ended {
             core.shared.suspects.add(&core.image(), feed.leader);
-            tracing::debug!(leader = %feed.leader, %error, "fetching from a leader ended");
+            tracing::debug!(leader = %feed.leader, %error, "replica fetcher disconnected");
         }
         feed.session.borrow_mut().reset();
         sleep(RETRY).await;
@@ -122,7 +122,7 @@ impl Input {
             if let Some(size) = self.buffer.first_chunk::<4>() {
                 let size = u32::from_be_bytes(*size) as usize;
                 if size > self.frame_bytes_max {
-                    return Err(io::Error::other(format!("an answer of {size} bytes")));
+                    return Err(io::Error::other(format!("invalid response size {size}")));
                 }
                 if self.buffer.len() >= size + 4 {
                     self.buffer.advance(4);
@@ -196,7 +196,7 @@ impl<'a> Fetcher<'a> {
             let (correlation_id, body) = open_answer(answer)?;
             let asked = self.asked.pop_front().filter(|it| it.correlation_id == correlation_id);
             match asked.map(|asked| asked.what) {
-                None => return Err(io::Error::other("an answer to another request")),
+                None => return Err(io::Error::other("correlation id mismatch")),
                 Some(What::Records) => {
                     let answer = FollowerAnswer::parse(body).map_err(io::Error::other)?;
                     self.take(answer).await?;
@@ -314,7 +314,7 @@ impl<'a> Fetcher<'a> {
                 }
                 Taken::Lost => lost.push((place, partition)),
                 Taken::Refused(code) => {
-                    tracing::debug!(partition = %partition.name(), code = code.name(), "not fetched");
+                    tracing::debug!(partition = %partition.name(), code = code.name(), "replica fetch failed");
                     self.pause(place, sleep(PARTITION_RETRY));
                 }
                 Taken::Trouble => self.pause(place, sleep(TROUBLE_RETRY)),
@@ -427,7 +427,7 @@ impl<'a> Fetcher<'a> {
             return Ok(());
         };
         if self.rounds.begin_anew(&mut partition.replica.borrow_mut(), place, start) {
-            tracing::warn!(partition = %partition.name(), %start, "the leader no longer has what follows this replica's log: it begins anew");
+            tracing::warn!(partition = %partition.name(), %start, "fetch offset out of range: truncating fully and restarting at the leader's log start offset");
             self.core.partitions.mark_dirty(self.core, &partition);
         }
         self.settle(&partition).await;

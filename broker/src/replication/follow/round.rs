@@ -125,7 +125,7 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
     if let Some(parted) = fetched.diverging_epoch {
         let (end, high_watermark) = (replica.log().staged(), replica.log().high_watermark());
         if parted.end_offset < end {
-            tracing::info!(dir = %replica.log().dir().display(), %end, epoch = %parted.epoch, leader_end = %parted.end_offset, "records that were not committed are cut: the leader has others, or none");
+            tracing::info!(dir = %replica.log().dir().display(), %end, epoch = %parted.epoch, leader_end = %parted.end_offset, "truncated log at diverging epoch");
         }
         if parted.end_offset < fetched.log_start_offset {
             // All that it has is others', as is what it remembers of producers; or nobody can tell.
@@ -134,7 +134,7 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
             replica.cut(parted);
         }
         if replica.log().high_watermark() < high_watermark {
-            tracing::warn!(dir = %replica.log().dir().display(), %high_watermark, "committed records are cut: an unclean leader was elected");
+            tracing::warn!(dir = %replica.log().dir().display(), %high_watermark, "truncated committed records after an unclean leader election");
         }
         return Taken::Changed;
     }
@@ -146,7 +146,7 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
             Ok(batch) => batch,
             Err(what) => {
                 // The leader's disk has other bytes than it was given, or the network.
-                tracing::error!(dir = %replica.log().dir().display(), what, "a batch of the leader is not taken");
+                tracing::error!(dir = %replica.log().dir().display(), what, "rejected invalid batch from the leader");
                 return taken.and_trouble();
             }
         };
@@ -160,7 +160,7 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
             // It was on its way twice.
             Err(AppendError::OffsetsNotContinuous { .. }) => {}
             Err(error) => {
-                tracing::warn!(dir = %replica.log().dir().display(), %error, "a batch of the leader is not appended");
+                tracing::warn!(dir = %replica.log().dir().display(), %error, "failed to append replicated batch");
                 return taken.and_trouble();
             }
         }
@@ -192,7 +192,7 @@ fn next_batch(records: &mut Bytes) -> Option<Result<CheckedBatch, String>> {
     }
     let bytes = records.split_to(header.batch_size());
     if !header.crc_matches(&bytes) {
-        return Some(Err(format!("its checksum at offset {} is wrong", header.base_offset)));
+        return Some(Err(format!("CRC mismatch at offset {}", header.base_offset)));
     }
     Some(Ok(CheckedBatch { bytes, header, unfinished: None }))
 }

@@ -81,7 +81,7 @@ impl Controller {
             while let Some(wait) = turns.timeout() {
                 let _ = timeout(wait.max(Duration::from_millis(1)), notify.notified()).await;
                 if let Err(error) = turns.take() {
-                    tracing::error!(%error, "the controller stops: its metadata log failed");
+                    tracing::error!(%error, "metadata log failed: stopping the controller");
                 }
             }
         });

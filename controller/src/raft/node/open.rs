@@ -177,7 +177,7 @@ fn read_log(
             ends.append(end_of(&batch));
         }
         if recent.end().offset <= from {
-            return Err(ControllerError::Corrupt(format!("nothing can be read at offset {from}")));
+            return Err(ControllerError::Corrupt(format!("no readable batch at offset {from}")));
         }
         recent.evict(snapshot, begin);
     }

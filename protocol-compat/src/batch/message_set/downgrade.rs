@@ -77,12 +77,14 @@ impl Writer<'_> {
         if !header.crc_matches(batch.bytes) {
             return Err(corrupt(format!("the batch at offset {} is damaged", header.base_offset)));
         }
-        let codec =
-            header.attributes.codec().ok_or_else(|| invalid("an unknown codec".to_owned()))?;
+        let codec = header
+            .attributes
+            .codec()
+            .ok_or_else(|| invalid("unknown compression codec".to_owned()))?;
         if codec == Codec::Zstd {
             return Err(BatchError::new(
                 ErrorCode::UnsupportedCompressionType,
-                "messages of the old formats know no Zstandard",
+                "message formats v0 and v1 do not support Zstandard",
             ));
         }
         let magic = self.rules.magic;

@@ -105,7 +105,7 @@ impl<'a> Messages<'a> {
             return Err(corrupt(format!("Invalid magic found in record: {}", magic.cast_signed())));
         }
         if magic > 1 {
-            return Err(invalid("a batch in the midst of messages".to_owned()));
+            return Err(invalid("record batch inside a legacy message set".to_owned()));
         }
         let mut fields = Fields(&bytes[PREFIX_BYTES..]);
         let stored = fields.take().map(u32::from_be_bytes)?;
@@ -155,7 +155,7 @@ impl<'a> Fields<'a> {
         if size == -1 {
             return Ok(None);
         }
-        let size = usize::try_from(size).map_err(|_| invalid(format!("a size of {size}")))?;
+        let size = usize::try_from(size).map_err(|_| invalid(format!("invalid size {size}")))?;
         let (taken, rest) = self.0.split_at_checked(size).ok_or_else(too_short)?;
         self.0 = rest;
         Ok(Some(taken))
@@ -163,7 +163,7 @@ impl<'a> Fields<'a> {
 }
 
 fn too_short() -> BatchError {
-    invalid("a message that ends before its fields do".to_owned())
+    invalid("truncated message".to_owned())
 }
 
 fn invalid(message: String) -> BatchError {

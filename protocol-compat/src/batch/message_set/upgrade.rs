@@ -76,7 +76,7 @@ fn push_wrapped(
     rules: &ProduceRules,
 ) -> Result<(), BatchError> {
     if codec == Codec::Zstd {
-        return Err(invalid("messages of this format know no Zstandard".to_owned()));
+        return Err(invalid("this message format does not support Zstandard".to_owned()));
     }
     let value = wrapper
         .value
@@ -92,7 +92,7 @@ fn push_wrapped(
         let message = message?;
         if message.magic != wrapper.magic {
             return Err(invalid(format!(
-                "a message of magic {} within one of magic {}",
+                "inner message magic {} does not match wrapper magic {}",
                 message.magic, wrapper.magic
             )));
         }

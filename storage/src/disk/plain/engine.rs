@@ -63,7 +63,7 @@ impl PlainEngine {
             match thread.spawn(move || shared.work()) {
                 Ok(worker) => self.workers.push(worker),
                 Err(error) => {
-                    tracing::warn!(%error, "no thread for disk work");
+                    tracing::warn!(%error, "failed to start a disk I/O thread");
                     break;
                 }
             }

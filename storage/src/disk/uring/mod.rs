@@ -130,7 +130,7 @@ impl RingEngine {
             stall: StallGuard::default(),
         };
         if let Err(error) = engine.limit_workers(WORKERS) {
-            tracing::debug!(%error, "the kernel keeps its own bound on disk workers");
+            tracing::debug!(%error, "failed to limit io_uring worker threads");
         }
         Ok(engine)
     }
@@ -185,7 +185,7 @@ impl RingEngine {
         let result = file.write_all_at(chunks, pos);
         let slept = sleeps.map(sleeps_since);
         if self.stall.wrote(start, Instant::now(), slept) {
-            tracing::debug!("a write waited for the disk; the ring writes for a while");
+            tracing::debug!("a write blocked: switching to io_uring writes temporarily");
         }
         result
     }

@@ -89,7 +89,7 @@ impl Output {
             return Ok(file.clone());
         }
         let dir: &Path = &self.segment.files.dir;
-        let free = self.fs().free_bytes(dir).map_err(|cause| Halt::of("a look at", dir, cause))?;
+        let free = self.fs().free_bytes(dir).map_err(|cause| Halt::of("statvfs of", dir, cause))?;
         if free < self.limit {
             let why = format!("{free} bytes are free, and up to {} may be needed", self.limit);
             return Err(Halt::Later(why));
@@ -109,7 +109,7 @@ impl Output {
                     .read_at(&mut bytes, self.written)
                     .map_err(|cause| Halt::of("reading for", &path, cause))?;
                 if count < bytes.len() {
-                    return Err(Halt::Uncleanable(format!("{} became shorter", path.display())));
+                    return Err(Halt::Uncleanable(format!("{} was truncated", path.display())));
                 }
                 self.write(&file, bytes, meter)?;
             }
@@ -163,7 +163,10 @@ impl Output {
     fn add(&mut self, header: &BatchHeader, meter: &mut Meter) -> Result<(), Halt> {
         let reach = header.last_offset().0 - self.segment.base.0;
         if reach > i64::from(i32::MAX) {
-            return Err(Halt::Uncleanable(format!("offset {} is too far", header.last_offset())));
+            return Err(Halt::Uncleanable(format!(
+                "offset {} overflows the index",
+                header.last_offset()
+            )));
         }
         self.segment.add(header, self.index_interval_bytes);
         if self.buffer.len() >= self.buffer_bytes {

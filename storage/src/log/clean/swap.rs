@@ -133,7 +133,7 @@ pub(in crate::log) fn recover(
             .collect();
         covered.sort_unstable();
         covered.dedup();
-        tracing::info!(dir = %dir.display(), base_offset = %base, replaces = covered.len(), "completing a cleaned segment");
+        tracing::info!(dir = %dir.display(), base_offset = %base, replaces = covered.len(), "completing interrupted compaction swap");
         complete(fs, dir, base, &covered)?;
     }
     Ok(any)

@@ -94,7 +94,7 @@ impl GroupShard {
             group.give_up(ErrorCode::RebalanceInProgress, &mut fx.replies);
         }
         self.timelines.tell(now, id, Happening::Became { protocol: "consumer" });
-        tracing::info!(group = %id, "a classic group becomes a consumer group");
+        tracing::info!(group = %id, "upgraded classic group to consumer group");
         Ok(())
     }
 
@@ -180,6 +180,6 @@ impl ConsumerGroup {
         }
         group.protocol = group.select_protocol();
         fx.records.push(group_record(&self.id, Some(&group.to_record())));
-        tracing::info!(group = %self.id, "a consumer group becomes a classic group");
+        tracing::info!(group = %self.id, "downgraded consumer group to classic group");
     }
 }

@@ -128,7 +128,7 @@ impl GroupShard {
         if late.is_empty() {
             return;
         }
-        tracing::debug!(group = %id, members = ?late, "members of a consumer group are out of time");
+        tracing::debug!(group = %id, members = ?late, "consumer group members timed out");
         let session = self.config.consumer.session_timeout(self.topics.image(), id);
         let late = late.into_iter().map(|(member, silence)| {
             let known = group.member(&member);

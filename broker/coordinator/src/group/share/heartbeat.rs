@@ -233,7 +233,7 @@ impl GroupShard {
         let late = group.timers.expired(now.clock).into_iter();
         let late: Vec<_> = late.map(|(member, _)| member).collect();
         if !late.is_empty() {
-            tracing::debug!(group = %id, members = ?late, "members of a share group are out of time");
+            tracing::debug!(group = %id, members = ?late, "share group members timed out");
             self.remove_sharers(now, id, &late, fx);
         }
     }

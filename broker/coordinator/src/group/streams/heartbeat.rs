@@ -548,7 +548,7 @@ impl StreamsGroup {
         self.configured = Some(configured);
         if is_due || self.epoch.as_ref() != Some(&next) {
             let next = GroupEpoch { epoch: next.epoch.saturating_add(1), ..next };
-            tracing::debug!(group = %self.id, epoch = next.epoch, "a streams group is to be assigned anew");
+            tracing::debug!(group = %self.id, epoch = next.epoch, "started streams group rebalance");
             fx.records.push(StreamsRecord::Epoch(Some(next)).write(&self.id));
         }
         Ok(())

@@ -82,7 +82,7 @@ impl GroupShard {
         let Some(group) = streams_mut(&mut self.groups, id) else { return };
         let late = group.timers.expired(now.clock);
         if !late.is_empty() {
-            tracing::debug!(group = %id, members = ?late, "members of a streams group are out of time");
+            tracing::debug!(group = %id, members = ?late, "streams group members timed out");
             let late = late.into_iter().map(|(member, silence)| {
                 let known = group.member(&member).filter(|_| silence != Silence::Session);
                 let after_ms = millis(known.map_or(session, Member::rebalance_timeout));
@@ -145,7 +145,7 @@ impl StreamsGroup {
     /// A member wants all of them to end.
     pub(super) fn ask_for_shutdown(&mut self, member: &str) {
         if self.shutdown_by.is_none() {
-            tracing::info!(group = %self.id, member, "a member of a streams group asks all of them to end");
+            tracing::info!(group = %self.id, member, "streams group member requested application shutdown");
             self.shutdown_by = Some(member.into());
         }
     }

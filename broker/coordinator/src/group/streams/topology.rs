@@ -312,7 +312,7 @@ impl Counts<'_> {
         let (Some(external), Some(own)) =
             (external.collect::<Option<Vec<_>>>(), own.collect::<Option<Vec<_>>>())
         else {
-            return Err(invalid("A copartition group names a source that is not there.").into());
+            return Err(invalid("A copartition group refers to an unknown source topic.").into());
         };
         let count = |name: &str| self.of(name).unwrap_or(0);
         let different = |names: &mut dyn Iterator<Item = &str>| {
