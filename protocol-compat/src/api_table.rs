@@ -1,5 +1,11 @@
-//! The APIs that are served, in which versions: one table for the router and for ApiVersions. What is not here is neither
-//! advertised nor answered.
+//! The table of APIs. Both listeners route by it, and ApiVersions advertises exactly its rows.
+
+use self::Route::{Both, Broker, Controller, Forwarded, Quorum};
+use crate::access::Access::{self, Authenticated, InterBroker, Needs, Open};
+use crate::access::Operation::{
+    Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
+};
+use crate::access::Resource::{Cluster, Config, Group, Topic, TransactionalId};
 
 /// One API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +45,9 @@ impl ApiRow {
 /// Key of ApiVersions, whose answers always have the oldest header: a client reads them before it knows any version.
 pub const API_VERSIONS: i16 = 18;
 
-const fn row(key: i16, name: &'static str, min: i16, max: i16, flexible_since: i16) -> ApiRow {
+#[doc(hidden)]
+#[must_use]
+pub const fn row(key: i16, name: &'static str, min: i16, max: i16, flexible_since: i16) -> ApiRow {
     ApiRow {
         key,
         name,
@@ -52,124 +60,248 @@ const fn row(key: i16, name: &'static str, min: i16, max: i16, flexible_since: i
     }
 }
 
-/// All APIs, by key.
-pub const TABLE: &[ApiRow] = &[
-    row(0, "Produce", 0, 13, 9),
-    row(1, "Fetch", 0, 18, 12),
-    // Version 11 adds a special timestamp and no field.
-    ApiRow { crate_min: 1, request_max: 10, response_max: 10, ..row(2, "ListOffsets", 0, 11, 6) },
-    row(3, "Metadata", 0, 13, 9),
-    row(8, "OffsetCommit", 0, 10, 8),
-    row(9, "OffsetFetch", 0, 10, 6),
-    row(10, "FindCoordinator", 0, 6, 3),
-    row(11, "JoinGroup", 0, 9, 6),
-    row(12, "Heartbeat", 0, 4, 4),
-    row(13, "LeaveGroup", 0, 5, 4),
-    row(14, "SyncGroup", 0, 5, 4),
-    row(15, "DescribeGroups", 0, 6, 5),
-    row(16, "ListGroups", 0, 5, 3),
-    // Version 5 adds fields to requests that are of no use here, and none to answers.
-    ApiRow { request_max: 4, response_max: 4, ..row(API_VERSIONS, "ApiVersions", 0, 5, 3) },
-    ApiRow { crate_min: 2, ..row(19, "CreateTopics", 0, 7, 5) },
-    ApiRow { crate_min: 1, ..row(20, "DeleteTopics", 0, 6, 4) },
-    row(21, "DeleteRecords", 0, 2, 2),
-    row(22, "InitProducerId", 0, 5, 2),
-    ApiRow { crate_min: 2, ..row(23, "OffsetForLeaderEpoch", 0, 4, 4) },
-    row(24, "AddPartitionsToTxn", 0, 5, 3),
-    row(25, "AddOffsetsToTxn", 0, 4, 3),
-    row(26, "EndTxn", 0, 5, 3),
-    row(27, "WriteTxnMarkers", 1, 2, 1),
-    row(28, "TxnOffsetCommit", 0, 6, 3),
-    ApiRow { crate_min: 1, ..row(32, "DescribeConfigs", 0, 4, 4) },
-    row(33, "AlterConfigs", 0, 2, 2),
-    ApiRow { crate_min: 1, ..row(34, "AlterReplicaLogDirs", 0, 2, 2) },
-    // The answers of the newest version have a field more: see `codec::newer`.
-    ApiRow { crate_min: 1, request_max: 4, ..row(35, "DescribeLogDirs", 0, 5, 2) },
-    row(37, "CreatePartitions", 0, 3, 2),
-    ApiRow { request_max: 2, ..row(42, "DeleteGroups", 0, 3, 2) },
-    row(43, "ElectLeaders", 0, 2, 2),
-    row(44, "IncrementalAlterConfigs", 0, 1, 1),
-    row(45, "AlterPartitionReassignments", 0, 1, 0),
-    row(46, "ListPartitionReassignments", 0, 0, 0),
-    row(47, "OffsetDelete", 0, 0, 1),
-    row(48, "DescribeClientQuotas", 0, 1, 1),
-    row(49, "AlterClientQuotas", 0, 1, 1),
-    row(55, "DescribeQuorum", 0, 2, 0),
-    row(57, "UpdateFeatures", 0, 2, 0),
-    row(60, "DescribeCluster", 0, 2, 0),
-    row(61, "DescribeProducers", 0, 0, 0),
-    row(64, "UnregisterBroker", 0, 0, 0),
-    row(65, "DescribeTransactions", 0, 0, 0),
-    row(66, "ListTransactions", 0, 2, 0),
-    row(68, "ConsumerGroupHeartbeat", 0, 1, 0),
-    row(69, "ConsumerGroupDescribe", 0, 1, 0),
-    row(71, "GetTelemetrySubscriptions", 0, 0, 0),
-    row(72, "PushTelemetry", 0, 0, 0),
-    row(74, "ListConfigResources", 0, 1, 0),
-    row(75, "DescribeTopicPartitions", 0, 0, 0),
-    row(76, "ShareGroupHeartbeat", 1, 1, 0),
-    row(77, "ShareGroupDescribe", 1, 1, 0),
-    // What version 2 adds: see `codec::newer`.
-    ApiRow { request_max: 1, response_max: 1, ..row(78, "ShareFetch", 1, 2, 0) },
-    ApiRow { request_max: 1, ..row(79, "ShareAcknowledge", 1, 2, 0) },
-    // Version 1 adds a switch to requests that is of no use here, and nothing to answers.
-    ApiRow { request_max: 0, response_max: 0, ..row(80, "AddRaftVoter", 0, 1, 0) },
-    row(81, "RemoveRaftVoter", 0, 0, 0),
-    row(83, "InitializeShareGroupState", 0, 0, 0),
-    row(84, "ReadShareGroupState", 0, 0, 0),
-    row(85, "WriteShareGroupState", 0, 1, 0),
-    row(86, "DeleteShareGroupState", 0, 0, 0),
-    row(87, "ReadShareGroupStateSummary", 0, 1, 0),
-    row(88, "StreamsGroupHeartbeat", 0, 1, 0),
-    row(89, "StreamsGroupDescribe", 0, 1, 0),
-    // The answers of the newest version have a field more: see `codec::share`.
-    ApiRow { request_max: 0, ..row(90, "DescribeShareGroupOffsets", 0, 1, 0) },
-    row(91, "AlterShareGroupOffsets", 0, 0, 0),
-    row(92, "DeleteShareGroupOffsets", 0, 0, 0),
-    row(93, "StreamsGroupTopologyDescriptionUpdate", 0, 0, 0),
-    row(94, "UnregisterController", 0, 0, 0),
-];
-
-/// The API with this key, if clients are served it.
-#[must_use]
-pub const fn lookup(key: i16) -> Option<&'static ApiRow> {
-    row_of(TABLE, key)
+/// The kind of a listener.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ListenerKind {
+    /// Serves clients and other brokers.
+    Broker,
+    /// Serves the metadata quorum, brokers and administrators.
+    Controller,
 }
 
-const fn row_of(table: &'static [ApiRow], key: i16) -> Option<&'static ApiRow> {
+/// Where an API is served.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Route {
+    /// On broker listeners.
+    Broker,
+    /// On controller listeners.
+    Controller,
+    /// On controller listeners, by Raft, which has its own codecs and responds in any order.
+    Quorum,
+    /// On both kinds of listener, by the node that receives the request.
+    Both,
+    /// On both kinds of listener. A broker forwards the request to the active controller.
+    Forwarded,
+}
+
+impl Route {
+    /// Whether a listener of this kind serves the API.
+    #[must_use]
+    pub const fn includes(self, listener: ListenerKind) -> bool {
+        match listener {
+            ListenerKind::Broker => !matches!(self, Controller | Quorum),
+            ListenerKind::Controller => !matches!(self, Broker),
+        }
+    }
+}
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct ApiSpec<A = Api> {
+    /// The API.
+    pub api: A,
+    /// The key and the versions.
+    pub wire: ApiRow,
+    /// The listeners that serve the API.
+    pub route: Route,
+    /// The permissions that a request needs.
+    pub access: Access,
+}
+
+/// Declares `Api` and `APIS`. Every column up to the access rule is mandatory:
+///
+/// ```
+/// use protocol_compat::{access::Access, api_table::Route};
+/// protocol_compat::api_rows! { Ping = 99, 0..=0, 0, Route::Broker, Access::Open; }
+/// ```
+///
+/// ```compile_fail
+/// use protocol_compat::api_table::Route;
+/// protocol_compat::api_rows! { Ping = 99, 0..=0, 0, Route::Broker; }
+/// ```
+#[doc(hidden)]
+#[macro_export]
+macro_rules! api_rows {
+    ($($name:ident = $key:literal, $min:literal..=$max:literal, $flexible:literal,
+        $route:expr, $access:expr $(, $field:ident: $value:literal)*;)*) => {
+        /// An API that Kelda serves.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Api {
+            $(#[doc = concat!("Key ", $key, ".")] $name,)*
+        }
+
+        /// Every API, ordered by key.
+        pub const APIS: &[$crate::api_table::ApiSpec<Api>] = &[$($crate::api_table::ApiSpec {
+            api: Api::$name,
+            wire: $crate::api_table::ApiRow {
+                $($field: $value,)*
+                ..$crate::api_table::row($key, stringify!($name), $min, $max, $flexible)
+            },
+            route: $route,
+            access: $access,
+        },)*];
+    };
+}
+
+// Name = key, versions, first flexible version, route, access rule, limits of `kafka-protocol`.
+api_rows! {
+    Produce = 0, 0..=13, 9, Broker, Needs(&[(Write, Topic), (Write, TransactionalId)]);
+    Fetch = 1, 0..=18, 12, Broker, Needs(&[(Read, Topic)]);
+    QuorumFetch = 1, 17..=18, 12, Quorum, InterBroker;
+    // Version 11 adds a special timestamp and no field.
+    ListOffsets = 2, 0..=11, 6, Broker, Needs(&[(Describe, Topic)]),
+        crate_min: 1, request_max: 10, response_max: 10;
+    Metadata = 3, 0..=13, 9, Broker, Needs(&[(Describe, Topic)]);
+    OffsetCommit = 8, 0..=10, 8, Broker, Needs(&[(Read, Group), (Read, Topic)]);
+    OffsetFetch = 9, 0..=10, 6, Broker, Needs(&[(Describe, Group), (Describe, Topic)]);
+    FindCoordinator = 10, 0..=6, 3, Broker,
+        Needs(&[(Describe, Group), (Describe, TransactionalId)]);
+    JoinGroup = 11, 0..=9, 6, Broker, Needs(&[(Read, Group)]);
+    Heartbeat = 12, 0..=4, 4, Broker, Needs(&[(Read, Group)]);
+    LeaveGroup = 13, 0..=5, 4, Broker, Needs(&[(Read, Group)]);
+    SyncGroup = 14, 0..=5, 4, Broker, Needs(&[(Read, Group)]);
+    DescribeGroups = 15, 0..=6, 5, Broker, Needs(&[(Describe, Group)]);
+    ListGroups = 16, 0..=5, 3, Broker, Needs(&[(Describe, Group)]);
+    // Version 5 adds fields to requests that are of no use here, and none to answers.
+    ApiVersions = 18, 0..=5, 3, Both, Open, request_max: 4, response_max: 4;
+    CreateTopics = 19, 0..=7, 5, Forwarded, Needs(&[(Create, Topic)]), crate_min: 2;
+    DeleteTopics = 20, 0..=6, 4, Forwarded, Needs(&[(Delete, Topic)]), crate_min: 1;
+    DeleteRecords = 21, 0..=2, 2, Broker, Needs(&[(Delete, Topic)]);
+    InitProducerId = 22, 0..=5, 2, Broker, Needs(&[(Write, TransactionalId)]);
+    OffsetForLeaderEpoch = 23, 0..=4, 4, Broker, Needs(&[(Describe, Topic)]), crate_min: 2;
+    AddPartitionsToTxn = 24, 0..=5, 3, Broker, Needs(&[(Write, Topic), (Write, TransactionalId)]);
+    AddOffsetsToTxn = 25, 0..=4, 3, Broker, Needs(&[(Write, TransactionalId), (Read, Group)]);
+    EndTxn = 26, 0..=5, 3, Broker, Needs(&[(Write, TransactionalId)]);
+    WriteTxnMarkers = 27, 1..=2, 1, Broker, InterBroker;
+    TxnOffsetCommit = 28, 0..=6, 3, Broker,
+        Needs(&[(Write, TransactionalId), (Read, Group), (Read, Topic)]);
+    DescribeConfigs = 32, 0..=4, 4, Both, Needs(&[(DescribeConfigs, Config)]), crate_min: 1;
+    AlterConfigs = 33, 0..=2, 2, Forwarded, Needs(&[(AlterConfigs, Config)]);
+    AlterReplicaLogDirs = 34, 0..=2, 2, Broker, Needs(&[(Alter, Cluster)]), crate_min: 1;
+    // The answers of the newest version have a field more: see `codec::newer`.
+    DescribeLogDirs = 35, 0..=5, 2, Broker, Needs(&[(Describe, Cluster)]),
+        crate_min: 1, request_max: 4;
+    CreatePartitions = 37, 0..=3, 2, Forwarded, Needs(&[(Alter, Topic)]);
+    DeleteGroups = 42, 0..=3, 2, Broker, Needs(&[(Delete, Group)]), request_max: 2;
+    ElectLeaders = 43, 0..=2, 2, Forwarded, Needs(&[(Alter, Cluster)]);
+    IncrementalAlterConfigs = 44, 0..=1, 1, Forwarded, Needs(&[(AlterConfigs, Config)]);
+    AlterPartitionReassignments = 45, 0..=1, 0, Forwarded, Needs(&[(Alter, Cluster)]);
+    ListPartitionReassignments = 46, 0..=0, 0, Both, Needs(&[(Describe, Cluster)]);
+    OffsetDelete = 47, 0..=0, 1, Broker, Needs(&[(Delete, Group), (Read, Topic)]);
+    DescribeClientQuotas = 48, 0..=1, 1, Broker, Needs(&[(DescribeConfigs, Cluster)]);
+    AlterClientQuotas = 49, 0..=1, 1, Forwarded, Needs(&[(AlterConfigs, Cluster)]);
+    Vote = 52, 2..=2, 0, Quorum, InterBroker;
+    BeginQuorumEpoch = 53, 1..=1, 1, Quorum, InterBroker;
+    EndQuorumEpoch = 54, 1..=1, 1, Quorum, InterBroker;
+    DescribeQuorum = 55, 0..=2, 0, Forwarded, Needs(&[(Describe, Cluster)]);
+    AlterPartition = 56, 2..=3, 0, Controller, InterBroker;
+    UpdateFeatures = 57, 0..=2, 0, Forwarded, Needs(&[(Alter, Cluster)]);
+    Envelope = 58, 0..=0, 0, Controller, InterBroker;
+    FetchSnapshot = 59, 1..=1, 0, Quorum, InterBroker;
+    DescribeCluster = 60, 0..=2, 0, Both, Authenticated;
+    DescribeProducers = 61, 0..=0, 0, Broker, Needs(&[(Read, Topic)]);
+    BrokerRegistration = 62, 0..=4, 0, Controller, InterBroker;
+    // Version 2 adds a tagged field.
+    BrokerHeartbeat = 63, 0..=2, 0, Controller, InterBroker, request_max: 1, response_max: 1;
+    UnregisterBroker = 64, 0..=0, 0, Forwarded, Needs(&[(Alter, Cluster)]);
+    DescribeTransactions = 65, 0..=0, 0, Broker,
+        Needs(&[(Describe, TransactionalId), (Describe, Topic)]);
+    ListTransactions = 66, 0..=2, 0, Broker, Needs(&[(Describe, TransactionalId)]);
+    AllocateProducerIds = 67, 0..=0, 0, Controller, InterBroker;
+    ConsumerGroupHeartbeat = 68, 0..=1, 0, Broker, Needs(&[(Read, Group), (Describe, Topic)]);
+    ConsumerGroupDescribe = 69, 0..=1, 0, Broker, Needs(&[(Describe, Group), (Describe, Topic)]);
+    ControllerRegistration = 70, 0..=0, 0, Controller, InterBroker;
+    GetTelemetrySubscriptions = 71, 0..=0, 0, Broker, Authenticated;
+    PushTelemetry = 72, 0..=0, 0, Broker, Authenticated;
+    AssignReplicasToDirs = 73, 0..=0, 0, Controller, InterBroker;
+    ListConfigResources = 74, 0..=1, 0, Broker, Needs(&[(DescribeConfigs, Cluster)]);
+    DescribeTopicPartitions = 75, 0..=0, 0, Broker, Needs(&[(Describe, Topic)]);
+    ShareGroupHeartbeat = 76, 1..=1, 0, Broker, Needs(&[(Read, Group), (Describe, Topic)]);
+    ShareGroupDescribe = 77, 1..=1, 0, Broker, Needs(&[(Describe, Group), (Describe, Topic)]);
+    // What version 2 adds: see `codec::newer`.
+    ShareFetch = 78, 1..=2, 0, Broker, Needs(&[(Read, Group), (Read, Topic)]),
+        request_max: 1, response_max: 1;
+    ShareAcknowledge = 79, 1..=2, 0, Broker, Needs(&[(Read, Group), (Read, Topic)]), request_max: 1;
+    // Version 1 adds a switch to requests that is of no use here, and nothing to answers.
+    AddRaftVoter = 80, 0..=1, 0, Forwarded, Needs(&[(Alter, Cluster)]),
+        request_max: 0, response_max: 0;
+    RemoveRaftVoter = 81, 0..=0, 0, Forwarded, Needs(&[(Alter, Cluster)]);
+    UpdateRaftVoter = 82, 0..=0, 0, Controller, InterBroker;
+    InitializeShareGroupState = 83, 0..=0, 0, Broker, InterBroker;
+    ReadShareGroupState = 84, 0..=0, 0, Broker, InterBroker;
+    WriteShareGroupState = 85, 0..=1, 0, Broker, InterBroker;
+    DeleteShareGroupState = 86, 0..=0, 0, Broker, InterBroker;
+    ReadShareGroupStateSummary = 87, 0..=1, 0, Broker, InterBroker;
+    StreamsGroupHeartbeat = 88, 0..=1, 0, Broker, Needs(&[(Read, Group), (Describe, Topic)]);
+    StreamsGroupDescribe = 89, 0..=1, 0, Broker, Needs(&[(Describe, Group), (Describe, Topic)]);
+    // The answers of the newest version have a field more: see `codec::share`.
+    DescribeShareGroupOffsets = 90, 0..=1, 0, Broker,
+        Needs(&[(Describe, Group), (Describe, Topic)]), request_max: 0;
+    AlterShareGroupOffsets = 91, 0..=0, 0, Broker, Needs(&[(Read, Group), (Read, Topic)]);
+    DeleteShareGroupOffsets = 92, 0..=0, 0, Broker, Needs(&[(Delete, Group), (Read, Topic)]);
+    StreamsGroupTopologyDescriptionUpdate = 93, 0..=0, 0, Broker, Needs(&[(Read, Group)]);
+    UnregisterController = 94, 0..=0, 0, Forwarded, Needs(&[(Alter, Cluster)]);
+}
+
+/// A column of the rows whose route matches a pattern.
+macro_rules! select {
+    ($route:pat => $($column:ident).+) => {{
+        const { &{
+            let (mut found, mut count, mut at) = ([APIS[0].$($column).+; APIS.len()], 0, 0);
+            while at < APIS.len() {
+                if matches!(APIS[at].route, $route) {
+                    found[count] = APIS[at].$($column).+;
+                    count += 1;
+                }
+                at += 1;
+            }
+            (found, count)
+        }}
+    }};
+}
+
+const fn selected<T>(found: &([T; APIS.len()], usize)) -> &[T] {
+    found.0.split_at(found.1).0
+}
+
+/// The APIs of broker listeners, ordered by key.
+pub const TABLE: &[ApiRow] = selected(select!(Broker | Both | Forwarded => wire));
+/// The APIs that only controller listeners serve, except those of Raft.
+pub const CONTROLLER_TABLE: &[ApiRow] = selected(select!(Controller => wire));
+/// The keys in [`TABLE`] that controller listeners also serve.
+pub const ALSO_BY_CONTROLLERS: &[i16] = selected(select!(Both | Forwarded => wire.key));
+
+/// The API with this key, if a listener of this kind serves it.
+#[must_use]
+pub const fn served(listener: ListenerKind, key: i16) -> Option<&'static ApiSpec> {
     let mut at = 0;
-    while at < table.len() {
-        if table[at].key == key {
-            return Some(&table[at]);
+    while at < APIS.len() {
+        if APIS[at].wire.key == key && APIS[at].route.includes(listener) {
+            return Some(&APIS[at]);
         }
         at += 1;
     }
     None
 }
 
-/// What only controllers serve, to the brokers of their cluster. The messages of the quorum itself have codecs of their own.
-pub const CONTROLLER_TABLE: &[ApiRow] = &[
-    row(56, "AlterPartition", 2, 3, 0),
-    row(58, "Envelope", 0, 0, 0),
-    row(62, "BrokerRegistration", 0, 4, 0),
-    // Version 2 adds a tagged field.
-    ApiRow { request_max: 1, response_max: 1, ..row(63, "BrokerHeartbeat", 0, 2, 0) },
-    row(67, "AllocateProducerIds", 0, 0, 0),
-    row(70, "ControllerRegistration", 0, 0, 0),
-    row(73, "AssignReplicasToDirs", 0, 0, 0),
-    row(82, "UpdateRaftVoter", 0, 0, 0),
-];
+/// The API with this key, if broker listeners serve it.
+#[must_use]
+pub const fn lookup(key: i16) -> Option<&'static ApiRow> {
+    match served(ListenerKind::Broker, key) {
+        Some(spec) => Some(&spec.wire),
+        None => None,
+    }
+}
 
-/// What of [`TABLE`] controllers serve, too: to administrators who come to them, and in envelopes.
-pub const ALSO_BY_CONTROLLERS: &[i16] =
-    &[API_VERSIONS, 19, 20, 32, 33, 37, 43, 44, 45, 46, 49, 55, 57, 60, 64, 80, 81, 94];
-
-/// The API with this key, whoever serves it.
+/// The API with this key, on any listener.
 #[must_use]
 pub const fn find(key: i16) -> Option<&'static ApiRow> {
-    match lookup(key) {
-        None => row_of(CONTROLLER_TABLE, key),
-        found => found,
+    if let Some(row) = lookup(key) {
+        return Some(row);
+    }
+    match served(ListenerKind::Controller, key) {
+        Some(spec) => Some(&spec.wire),
+        None => None,
     }
 }
 
@@ -253,7 +385,10 @@ mod tests {
 
     #[test]
     fn keys_rise_and_ranges_are_sound() {
-        assert!(TABLE.windows(2).all(|pair| pair[0].key < pair[1].key));
+        for listener in [ListenerKind::Broker, ListenerKind::Controller] {
+            let served = APIS.iter().filter(|spec| spec.route.includes(listener));
+            assert!(served.is_sorted_by(|a, b| a.wire.key < b.wire.key));
+        }
         assert!(CONTROLLER_TABLE.iter().all(|row| lookup(row.key).is_none()));
         assert!(ALSO_BY_CONTROLLERS.iter().all(|key| lookup(*key).is_some()));
         for row in TABLE.iter().chain(CONTROLLER_TABLE) {

@@ -1,5 +1,6 @@
 //! Pure bytes of the Kafka protocol: no IO, no runtime, no file names.
 
+pub mod access;
 pub mod api_table;
 pub mod batch;
 pub mod codec;

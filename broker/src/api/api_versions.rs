@@ -9,7 +9,7 @@ use kafka_protocol::messages::api_versions_response::{
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
-use protocol_compat::api_table::{self, API_VERSIONS, ApiRow};
+use protocol_compat::api_table::{self, API_VERSIONS, ApiRow, ListenerKind};
 use protocol_compat::codec::{self, CodecError, ExpectedNode};
 use protocol_compat::frame::{self, RequestHeader};
 
@@ -72,13 +72,7 @@ pub fn handle(
     };
     let own = api_table::lookup(API_VERSIONS).map_or(0, |row| row.max);
     if !(0..=own).contains(&version) {
-        // In the oldest version, which every client reads: it then asks again in one that is served.
-        let keys = api_table::TABLE.iter().filter(|row| row.key == API_VERSIONS).map(range);
-        let answer = ApiVersionsResponse::default()
-            .with_error_code(ErrorCode::UnsupportedVersion as i16)
-            .with_api_keys(keys.collect());
-        let out = encode(0, &answer)?;
-        return Ok((ErrorCode::UnsupportedVersion, out.freeze()));
+        return Ok((ErrorCode::UnsupportedVersion, unsupported_version(header)?));
     }
     let request: ApiVersionsRequest = codec::decode_request(API_VERSIONS, version, body.clone())?;
     if version >= 5
@@ -106,8 +100,26 @@ pub fn handle(
 fn offered(image: &MetadataImage) -> Vec<ApiVersion> {
     let mut resources = image.configs().iter().map(|(resource, _)| resource);
     let is_wanted = resources.any(|resource| resource.kind == ConfigResourceKind::ClientMetrics);
-    let keys = api_table::TABLE.iter();
-    keys.filter(|row| is_wanted || !TELEMETRY.contains(&row.key)).map(range).collect()
+    advertised(ListenerKind::Broker)
+        .filter(|api| is_wanted || !TELEMETRY.contains(&api.api_key))
+        .collect()
+}
+
+pub(super) fn advertised(listener: ListenerKind) -> impl Iterator<Item = ApiVersion> {
+    api_table::APIS
+        .iter()
+        .filter(move |spec| spec.route.includes(listener))
+        .map(|spec| range(&spec.wire))
+}
+
+/// The response to an unsupported version. It uses version 0, which every client can read.
+pub(super) fn unsupported_version(header: &RequestHeader) -> Result<Bytes, CodecError> {
+    let response = ApiVersionsResponse::default()
+        .with_error_code(ErrorCode::UnsupportedVersion.code())
+        .with_api_keys(api_table::lookup(API_VERSIONS).into_iter().map(range).collect());
+    let mut out = BytesMut::new();
+    codec::encode_response(API_VERSIONS, 0, header.correlation_id, &response, &mut out)?;
+    Ok(out.freeze())
 }
 
 fn range(row: &ApiRow) -> ApiVersion {

@@ -1,216 +1,224 @@
-//! What a controller serves to the brokers of its cluster, and to administrators who come to it (`bootstrap.controllers`, KIP-919).
+//! Requests on a controller listener: from Raft peers, brokers and administrators (KIP-919).
 
-use bytes::{Bytes, BytesMut};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
 use controller::decide::reassignments;
-use controller::peers::wire::{self, Speaker};
-use controller::{Asked, ControllerHandle, ControllerRequest};
+use controller::{Asked, ControllerHandle};
 use kafka_protocol::messages as m;
-use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
-use kafka_protocol::protocol::{Decodable, Encodable};
+use kafka_protocol::protocol::Encodable;
 use kelda_client::client::text;
-use kelda_config::BrokerConfig;
 use protocol_compat::ErrorCode;
-use protocol_compat::api_table::{self, ALSO_BY_CONTROLLERS, API_VERSIONS, CONTROLLER_TABLE};
-use protocol_compat::codec::{self, CodecError, UnregisterControllerRequest};
-use protocol_compat::frame::{RequestHeader, read_header};
+use protocol_compat::api_table::{Api, ListenerKind, Route};
+use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use tokio::sync::mpsc;
 
-use crate::api::{api_versions, configs};
+use super::api_versions::{advertised, describe, unsupported_version};
+use super::configs;
+use super::handlers::{Handled, handler};
+use super::route::{admit, read_header};
+use crate::kraft::Links;
 use crate::kraft::active::Forwarded;
+use crate::net::connection::{CloseReason, Peer};
+use crate::net::context::RequestContext;
+use crate::net::principal::Principal;
 
 const CONTROLLERS: i8 = 2;
 
-/// Answers a request: the whole frame.
-///
-/// # Errors
-/// An API or version that is not served here, or a body that cannot be read.
-pub(crate) async fn answer(
-    controller: &ControllerHandle,
-    (speaker, config): (&Speaker, &BrokerConfig),
-    header: &RequestHeader,
-    body: Bytes,
-) -> Result<Bytes, CodecError> {
-    let key = header.api_key;
-    let exchange = Exchange { controller, header };
-    macro_rules! decided {
-        ($($request:ty),*) => {
-            match key {
-                API_VERSIONS => exchange.versions(),
-                32 => exchange.configs(config, body),
-                46 => exchange.reassignments(body),
-                58 => Box::pin(exchange.envelope((speaker, config), body)).await,
-                60 => exchange.cluster(speaker, body),
-                $(<$request as ControllerRequest>::KEY => exchange.decide::<$request>(body).await,)*
-                _ => Err(CodecError::NotServed { key, version: header.api_version }),
-            }
-        };
+/// The frame of a response, or `None` if Raft sends it later.
+type Response = Result<Option<Bytes>, CloseReason>;
+pub(super) type Reply<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
+
+/// One connection to a controller listener.
+pub(crate) struct Session {
+    links: Links,
+    peer: Peer,
+    principal: Principal,
+    responses: mpsc::Sender<Bytes>,
+    broker: Option<(BrokerId, BrokerEpoch)>,
+}
+
+impl Session {
+    pub(crate) fn new(links: Links, peer: Peer, responses: mpsc::Sender<Bytes>) -> Self {
+        Self { links, peer, principal: Principal::anonymous(), responses, broker: None }
     }
-    decided!(
-        m::CreateTopicsRequest,
-        m::DeleteTopicsRequest,
-        m::AlterConfigsRequest,
-        m::CreatePartitionsRequest,
-        m::ElectLeadersRequest,
-        m::IncrementalAlterConfigsRequest,
-        m::AlterPartitionReassignmentsRequest,
-        m::AlterClientQuotasRequest,
-        m::DescribeQuorumRequest,
-        m::AlterPartitionRequest,
-        m::UpdateFeaturesRequest,
-        m::BrokerRegistrationRequest,
-        m::BrokerHeartbeatRequest,
-        m::UnregisterBrokerRequest,
-        m::AllocateProducerIdsRequest,
-        m::ControllerRegistrationRequest,
-        m::AssignReplicasToDirsRequest,
-        m::AddRaftVoterRequest,
-        m::RemoveRaftVoterRequest,
-        m::UpdateRaftVoterRequest,
-        UnregisterControllerRequest
+
+    /// The broker that sent its heartbeats on this connection.
+    pub(crate) fn into_broker(self) -> Option<(BrokerId, BrokerEpoch)> {
+        self.broker
+    }
+
+    pub(crate) async fn handle(&mut self, frame: Bytes) -> Handled {
+        let (header, body) = read_header(frame)?;
+        let request = admit(ListenerKind::Controller, &self.peer, &self.principal, header)?;
+        // Every version of a heartbeat starts with the broker's id and epoch.
+        if request.spec.api == Api::BrokerHeartbeat
+            && let Some(mut start) = body.get(..12)
+        {
+            self.broker = Some((BrokerId(start.get_i32()), BrokerEpoch(start.get_i64())));
+        }
+        let Some(frame) = self.run(request, body).await? else { return Ok(()) };
+        self.responses.send(frame).await.map_err(|_| CloseReason::Eof)
+    }
+
+    async fn run(&self, request: RequestContext<'_>, body: Bytes) -> Response {
+        let handle = handler(request.spec.api).controller.ok_or(CloseReason::Closed)?;
+        handle(&ControllerCall { request, session: self }, body).await
+    }
+}
+
+/// A request on a controller listener.
+pub(super) struct ControllerCall<'a> {
+    request: RequestContext<'a>,
+    session: &'a Session,
+}
+
+impl<'a> Deref for ControllerCall<'a> {
+    type Target = RequestContext<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.request
+    }
+}
+
+impl ControllerCall<'_> {
+    fn controller(&self) -> io::Result<&ControllerHandle> {
+        self.session
+            .links
+            .controller()
+            .ok_or_else(|| io::Error::other("the controller is starting"))
+    }
+
+    fn respond(&self, response: &impl Encodable) -> Response {
+        self.encode(response).map(Some)
+    }
+}
+
+pub(super) async fn raft(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    call.session.links.receive(&call.header, &body, &call.session.responses).await?;
+    Ok(None)
+}
+
+/// Passes a request to this node's controller, which responds with NOT_CONTROLLER unless active.
+pub(super) fn decide<'a, Q: Forwarded>(call: &'a ControllerCall<'a>, body: Bytes) -> Reply<'a> {
+    Box::pin(async move {
+        let request: Q = call.decode(body)?;
+        let refused = request.not_controller();
+        let asked = Asked { version: Some(call.version()), ..Asked::default() };
+        let decided = call.controller()?.decide(request, asked).await;
+        call.respond(&decided.unwrap_or(refused))
+    })
+}
+
+pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Bytes) -> Response {
+    if !call.spec.wire.supports(call.version()) {
+        return unsupported_version(&call.header).map(Some).map_err(|error| call.invalid(&error));
+    }
+    let apis = advertised(ListenerKind::Controller).collect();
+    call.respond(&describe(&call.controller()?.image(), call.version(), apis))
+}
+
+pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    let (config, image) = (call.session.links.config(), call.controller()?.image());
+    call.respond(&configs::describe(config, &image, call.version(), &call.decode(body)?))
+}
+
+pub(super) async fn list_reassignments(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    call.respond(&reassignments::list(call.controller()?.image().topics(), &call.decode(body)?))
+}
+
+pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    let request: m::DescribeClusterRequest = call.decode(body)?;
+    let answer = m::DescribeClusterResponse::default().with_controller_id(m::BrokerId(-1));
+    if request.endpoint_type != CONTROLLERS {
+        let message = "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER";
+        return call.respond(
+            &answer
+                .with_error_code(ErrorCode::MismatchedEndpointType as i16)
+                .with_error_message(Some(text(message)))
+                .with_endpoint_type(if call.version() > 0 { CONTROLLERS } else { 1 }),
+        );
+    }
+    let image = call.controller()?.image();
+    let controllers = image.cluster().controllers().filter_map(|controller| {
+        let endpoint = controller.endpoints.first()?;
+        let node = DescribeClusterBroker::default().with_broker_id(m::BrokerId(controller.id.0));
+        Some(node.with_host(text(&endpoint.host)).with_port(i32::from(endpoint.port)))
+    });
+    let leader = call.controller()?.leadership().borrow().leader;
+    call.respond(
+        &answer
+            .with_endpoint_type(CONTROLLERS)
+            .with_cluster_id(text(&call.session.links.speaker().cluster_id))
+            .with_controller_id(m::BrokerId(leader.map_or(-1, |id| id.0)))
+            .with_brokers(controllers.collect()),
     )
 }
 
-struct Exchange<'a> {
-    controller: &'a ControllerHandle,
-    header: &'a RequestHeader,
-}
-
-impl Exchange<'_> {
-    fn read<T: Decodable>(&self, body: Bytes) -> Result<T, CodecError> {
-        codec::decode_request(self.header.api_key, self.header.api_version, body)
-    }
-
-    fn write<T: Encodable>(&self, response: &T) -> Result<Bytes, CodecError> {
-        let RequestHeader { api_key, api_version, correlation_id, .. } = *self.header;
-        let mut out = BytesMut::new();
-        codec::encode_response(api_key, api_version, correlation_id, response, &mut out)?;
-        Ok(out.freeze())
-    }
-
-    async fn decide<Q: Forwarded>(&self, body: Bytes) -> Result<Bytes, CodecError> {
-        let request: Q = self.read(body)?;
-        let refused = request.not_controller();
-        let asked = Asked { version: Some(self.header.api_version), ..Asked::default() };
-        let decided = self.controller.decide(request, asked).await;
-        self.write(&decided.unwrap_or(refused))
-    }
-
-    fn versions(&self) -> Result<Bytes, CodecError> {
-        let own = api_table::lookup(API_VERSIONS).map_or(0, |row| row.max);
-        let version = self.header.api_version;
-        if !(0..=own).contains(&version) {
-            // In the oldest version, which everybody reads and then asks again.
-            let answer = m::ApiVersionsResponse::default()
-                .with_error_code(ErrorCode::UnsupportedVersion as i16)
-                .with_api_keys(served().filter(|row| row.api_key == API_VERSIONS).collect());
-            let header = RequestHeader { api_version: 0, ..self.header.clone() };
-            return Exchange { header: &header, ..*self }.write(&answer);
-        }
-        let image = self.controller.image();
-        self.write(&api_versions::describe(&image, version, served().collect()))
-    }
-
-    fn configs(&self, config: &BrokerConfig, body: Bytes) -> Result<Bytes, CodecError> {
-        let request = self.read(body)?;
-        let image = self.controller.image();
-        self.write(&configs::describe(config, &image, self.header.api_version, &request))
-    }
-
-    fn reassignments(&self, body: Bytes) -> Result<Bytes, CodecError> {
-        let request = self.read(body)?;
-        self.write(&reassignments::list(self.controller.image().topics(), &request))
-    }
-
-    /// The controllers, for administrators.
-    fn cluster(&self, speaker: &Speaker, body: Bytes) -> Result<Bytes, CodecError> {
-        let request: m::DescribeClusterRequest = self.read(body)?;
-        let answer = m::DescribeClusterResponse::default().with_controller_id(m::BrokerId(-1));
-        if request.endpoint_type != CONTROLLERS {
-            let message = "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER";
-            return self.write(
-                &answer
-                    .with_error_code(ErrorCode::MismatchedEndpointType as i16)
-                    .with_error_message(Some(text(message)))
-                    .with_endpoint_type(if self.header.api_version > 0 { CONTROLLERS } else { 1 }),
-            );
-        }
-        let image = self.controller.image();
-        let controllers = image.cluster().controllers().filter_map(|controller| {
-            let endpoint = controller.endpoints.first()?;
-            let node =
-                DescribeClusterBroker::default().with_broker_id(m::BrokerId(controller.id.0));
-            Some(node.with_host(text(&endpoint.host)).with_port(i32::from(endpoint.port)))
-        });
-        let leader = self.controller.leadership().borrow().leader;
-        self.write(
-            &answer
-                .with_endpoint_type(CONTROLLERS)
-                .with_cluster_id(text(&speaker.cluster_id))
-                .with_controller_id(m::BrokerId(leader.map_or(-1, |id| id.0)))
-                .with_brokers(controllers.collect()),
-        )
-    }
-
-    /// A client's request that its broker hands on.
-    async fn envelope(
-        &self,
-        (speaker, config): (&Speaker, &BrokerConfig),
-        body: Bytes,
-    ) -> Result<Bytes, CodecError> {
-        let envelope: m::EnvelopeRequest = self.read(body)?;
-        let refuse = |code: ErrorCode| {
-            self.write(&m::EnvelopeResponse::default().with_error_code(code.code()))
-        };
-        let Ok((header, inner)) = read_header(envelope.request_data) else {
-            return refuse(ErrorCode::InvalidRequest);
-        };
-        if !ALSO_BY_CONTROLLERS.contains(&header.api_key) {
-            return refuse(ErrorCode::InvalidRequest);
-        }
-        if !leads(self.controller, speaker) {
-            return refuse(ErrorCode::NotController);
-        }
-        match answer(self.controller, (speaker, config), &header, inner).await {
-            Ok(frame) => {
-                // Without its size.
-                let data = Some(frame.slice(4..));
-                self.write(&m::EnvelopeResponse::default().with_response_data(data))
-            }
-            Err(error) => {
-                tracing::debug!(%error, "an envelope cannot be opened");
-                refuse(ErrorCode::UnsupportedVersion)
-            }
-        }
-    }
-}
-
-fn leads(controller: &ControllerHandle, speaker: &Speaker) -> bool {
-    controller.leadership().borrow().leader == Some(speaker.id)
-}
-
-/// All that this listener serves.
-fn served() -> impl Iterator<Item = ApiVersion> {
-    let also = ALSO_BY_CONTROLLERS.iter().filter_map(|key| api_table::lookup(*key));
-    let rows = CONTROLLER_TABLE.iter().chain(also).map(|row| (row.key, row.min, row.max));
-    wire::VERSIONS.into_iter().chain(rows).map(|(key, min, max)| {
-        ApiVersion::default().with_api_key(key).with_min_version(min).with_max_version(max)
+pub(super) async fn envelope(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    let leader = call.controller()?.leadership().borrow().leader;
+    let response = m::EnvelopeResponse::default();
+    call.respond(&match run_forwarded(call.session, leader, call.decode(body)?).await {
+        // The embedded response has no length prefix.
+        Ok(frame) => response.with_response_data(frame.map(|frame| frame.slice(4..))),
+        Err(code) => response.with_error_code(code.code()),
     })
+}
+
+/// Runs a forwarded request with the principal and address of the original client.
+async fn run_forwarded(
+    session: &Session,
+    leader: Option<BrokerId>,
+    envelope: m::EnvelopeRequest,
+) -> Result<Option<Bytes>, ErrorCode> {
+    let principal = envelope
+        .request_principal
+        .as_deref()
+        .and_then(Principal::decode)
+        .ok_or(ErrorCode::PrincipalDeserializationFailure)?;
+    let host = &envelope.client_host_address[..];
+    let ip = <[u8; 4]>::try_from(host)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(host).map(IpAddr::from));
+    let address = SocketAddr::new(ip.map_err(|_| ErrorCode::InvalidRequest)?, 0);
+    let peer = Peer::new(address, session.peer.local, Arc::clone(&session.peer.listener));
+    let (header, body) =
+        read_header(envelope.request_data).map_err(|_| ErrorCode::InvalidRequest)?;
+    let unsupported = |error: CloseReason| {
+        tracing::debug!(%error, "rejected a forwarded request");
+        ErrorCode::UnsupportedVersion
+    };
+    let route = protocol_compat::api_table::served(ListenerKind::Controller, header.api_key)
+        .map(|spec| spec.route);
+    if !matches!(route, Some(Route::Forwarded | Route::Both)) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    if leader != Some(session.links.speaker().id) {
+        return Err(ErrorCode::NotController);
+    }
+    let request =
+        admit(ListenerKind::Controller, &peer, &principal, header).map_err(unsupported)?;
+    session.run(request, body).await.map_err(unsupported)
 }
 
 #[cfg(test)]
 mod tests {
     use controller::NotController;
+    use protocol_compat::api_table::APIS;
 
     use super::*;
     use crate::kraft::active::is_refused;
 
     #[test]
-    fn each_api_is_offered_once() {
-        let mut keys: Vec<_> = served().map(|row| row.api_key).collect();
-        let count = keys.len();
-        keys.sort_unstable();
-        keys.dedup();
-        assert_eq!(keys.len(), count);
+    fn the_table_advertises_the_versions_of_the_raft_codec() {
+        let rows = APIS.iter().filter(|spec| spec.route == Route::Quorum).map(|spec| spec.wire);
+        let versions: Vec<_> = rows.map(|row| (row.key, row.min, row.max)).collect();
+        assert_eq!(versions, controller::peers::wire::VERSIONS);
     }
 
     #[test]

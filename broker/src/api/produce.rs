@@ -94,7 +94,7 @@ pub fn handle(
         place: connection.next_place(),
         version,
         correlation_id: header.correlation_id,
-        acks: acks.unwrap_or(Acks::Leader),
+        expects_response: acks != Some(Acks::None),
         began: core.now(),
         pace: if core.handover.is_on() { connection.pace(core.now()) } else { Duration::ZERO },
         deadline: core.now()

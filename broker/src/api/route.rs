@@ -1,95 +1,134 @@
-//! From a frame to the function that answers it, and back to bytes.
+//! The request pipeline.
+//!
+//! ```text
+//! transport > frame > header > table row > context > handler > throttle, metrics > encode
+//! ```
+//!
+//! Every request enters through `admit`: on a broker listener, on a controller listener, or inside
+//! an Envelope.
 
+use std::future::poll_fn;
+use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use controller::decide::{quotas, reassignments};
-use kafka_protocol::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
-use kafka_protocol::protocol::{Decodable, Encodable};
-use protocol_compat::api_table::{self, API_VERSIONS};
-use protocol_compat::codec::{self, CodecError};
-use protocol_compat::{ErrorCode, frame};
+use bytes::Bytes;
+use kafka_protocol::protocol::Encodable;
+use protocol_compat::ErrorCode;
+use protocol_compat::access::Access;
+use protocol_compat::api_table::{Api, ListenerKind, Route};
+use protocol_compat::frame::{self, RequestHeader};
 
-use super::{
-    RequestHeader, add_to_txn, alter_replica_log_dirs, api_versions, client_quotas, configs,
-    consumer_groups, controlled, delete_records, describe_cluster, describe_log_dirs,
-    describe_producers, describe_topic_partitions, describe_transactions, end_txn,
-    find_coordinator, groups, init_producer_id, list_config_resources, list_offsets, metadata,
-    offset_delete, offset_for_leader_epoch, offsets, share_fetch, share_groups, share_state,
-    streams_groups, telemetry, topics, write_txn_markers,
-};
+use super::handlers::{Handled, Handling, OnBroker, handler};
 use crate::core::Core;
 use crate::kraft::codes::Codes;
-use crate::net::connection::{CloseReason, Connection};
-use crate::net::context::Context;
+use crate::kraft::envelope;
+use crate::net::connection::{CloseReason, Connection, Peer};
 #[doc(hidden)]
 pub use crate::net::context::{FETCH, PRODUCE};
+use crate::net::context::{RequestContext, spec_of};
+use crate::net::principal::Principal;
+use crate::net::{addresses, link};
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 
-/// Reads the header of a frame and sees that its API and version are served.
+/// Only brokers send AddPartitionsToTxn from this version on (KIP-890).
+const VERIFICATION_SINCE: i16 = 4;
+
+pub(super) fn read_header(frame: Bytes) -> Result<(RequestHeader, Bytes), CloseReason> {
+    frame::read_header(frame)
+        .map_err(|error| CloseReason::BadRequest(format!("invalid request header: {error}")))
+}
+
+/// Checks that the listener serves a request, and builds its context.
+pub(super) fn admit<'a>(
+    listener: ListenerKind,
+    peer: &'a Peer,
+    principal: &'a Principal,
+    header: RequestHeader,
+) -> Result<RequestContext<'a>, CloseReason> {
+    let spec = spec_of(listener, &header)?;
+    tracing::trace!(
+        api = %spec.wire.name, version = header.api_version, listener = %peer.listener,
+        peer = %peer.address, %principal, client_id = header.client_id.as_deref(),
+        "received request"
+    );
+    Ok(RequestContext { spec, header, peer, principal })
+}
+
+/// Handles one frame of a broker listener.
 ///
 /// # Errors
-/// A frame that is no request, or of an API or version that is not served.
-pub fn open(request: Bytes) -> Result<(RequestHeader, Bytes), CloseReason> {
-    let (header, body) = frame::read_header(request)
-        .map_err(|error| CloseReason::BadRequest(format!("request header: {error}")))?;
-    let served =
-        api_table::lookup(header.api_key).is_some_and(|row| row.supports(header.api_version));
-    // An ApiVersions request of a version that we do not know is answered: the client then takes an older one.
-    if !served && header.api_key != API_VERSIONS {
-        return Err(CloseReason::BadRequest(format!(
-            "API key {} in version {} is not served",
-            header.api_key, header.api_version
-        )));
-    }
-    Ok((header, body))
+/// A malformed or unsupported request closes the connection, as in Kafka.
+pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
+    let (header, body) = read_header(frame)?;
+    let request = admit(ListenerKind::Broker, &connection.peer, &connection.principal, header)?;
+    let limits = connection.limits(core, request.header.client_id.as_deref());
+    let limits = limits.filter(|_| !is_exempt(core, &request));
+    BrokerCall { request, core, connection, limits: limits.as_deref() }.run(body).await
 }
 
-struct Exchange<'a> {
-    core: &'a Rc<Core>,
-    connection: &'a Rc<Connection>,
-    header: &'a RequestHeader,
-    limits: Option<&'a ClientLimits>,
-}
-
-impl Exchange<'_> {
-    fn read<T: Decodable>(&self, body: Bytes) -> Result<T, CloseReason> {
-        let RequestHeader { api_key, api_version, .. } = *self.header;
-        codec::decode_request(api_key, api_version, body).map_err(|error| self.unreadable(&error))
-    }
-
-    fn unreadable(&self, error: &CodecError) -> CloseReason {
-        let RequestHeader { api_key, api_version, .. } = *self.header;
-        CloseReason::BadRequest(format!("API key {api_key} version {api_version}: {error}"))
-    }
-
-    fn context(&self) -> Context {
-        Context {
-            version: self.header.api_version,
-            client_id: self.header.client_id.clone().unwrap_or_default(),
-            peer: self.connection.peer.clone(),
+/// Whether a request is inter-broker traffic, to which client quotas do not apply.
+///
+/// Clients can share the listener and the principal of brokers, so the API counts as well.
+fn is_exempt(core: &Core, request: &RequestContext<'_>) -> bool {
+    let is_inter_broker = match request.spec.api {
+        Api::AddPartitionsToTxn => request.version() >= VERIFICATION_SINCE,
+        // A stopping broker hands over records that it has already charged to their producers.
+        Api::Produce => {
+            request.header.client_id.as_deref() == Some(link::CLIENT_ID)
+                && core.image().brokers().any(|broker| {
+                    broker.in_controlled_shutdown
+                        && (!broker.fenced || core.departed.has(broker.id, core.now()))
+                })
         }
+        _ => request.spec.access == Access::InterBroker,
+    };
+    is_inter_broker
+        && addresses::is_inter_broker(core.config(), &request.peer.listener)
+        && *request.principal == Principal::anonymous()
+}
+
+/// A request on a broker listener.
+pub(super) struct BrokerCall<'a> {
+    request: RequestContext<'a>,
+    pub(super) core: &'a Rc<Core>,
+    pub(super) connection: &'a Rc<Connection>,
+    pub(super) limits: Option<&'a ClientLimits>,
+}
+
+impl<'a> Deref for BrokerCall<'a> {
+    type Target = RequestContext<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.request
+    }
+}
+
+impl BrokerCall<'_> {
+    async fn run(&self, body: Bytes) -> Handled {
+        let mut handling = match handler(self.spec.api).broker.ok_or(CloseReason::Closed)? {
+            OnBroker::Inline(handle) => return handle(self, body),
+            OnBroker::Async(handle) => handle(self, body),
+        };
+        if self.spec.route == Route::Forwarded {
+            handling = Box::pin(envelope::on_behalf_of(self, handling));
+        }
+        let row = &self.spec.wire;
+        // An unsupported ApiVersions version must not create a metric series.
+        let version = self.version().clamp(row.min, row.max);
+        timed(self.core, row.key, version, self.limits, handling).await
     }
 
-    fn send<T: Encodable + Codes>(&self, mut response: T) -> Result<(), CloseReason> {
-        let RequestHeader { api_key, api_version, correlation_id, .. } = *self.header;
+    pub(super) fn respond(&self, mut response: impl Encodable + Codes) -> Handled {
         self.throttle(&mut response);
-        response.codes(&mut |code| self.told(code));
-        let mut out = BytesMut::new();
-        let encoded =
-            codec::encode_response(api_key, api_version, correlation_id, &response, &mut out);
-        if let Err(error) = encoded {
-            tracing::error!(api_key, api_version, %error, "an answer cannot be encoded");
-            return Err(CloseReason::BadRequest(format!("the answer: {error}")));
-        }
-        self.send_frame(out.freeze());
+        response.codes(&mut |code| self.count(code));
+        self.send(self.encode(&response)?);
         Ok(())
     }
 
     /// Tells the client to wait where it went over a limit, and sees to it that it does.
-    fn throttle(&self, response: &mut impl Codes) {
+    fn throttle(&self, response: &mut dyn Codes) {
         let Some(limits) = self.limits else { return };
         let now = monotonic();
         let mut wait = limits.worked(now);
@@ -101,118 +140,65 @@ impl Exchange<'_> {
         self.connection.mute(now, wait);
     }
 
-    fn told(&self, code: i16) {
+    pub(super) fn count(&self, code: i16) {
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         self.core.counters.told(self.header.api_key, self.core.now(), code, 1);
     }
 
-    fn send_frame(&self, answer: Bytes) {
+    pub(super) fn send(&self, frame: Bytes) {
         let place = self.connection.reserve();
-        self.connection.complete(self.core, place, |queue| queue.push_bytes(answer));
+        self.connection.complete(self.core, place, |queue| queue.push_bytes(frame));
     }
 }
 
-/// Answers a request of any API but Produce and Fetch.
-///
-/// # Errors
-/// A body that cannot be read ends the connection.
+/// Runs a handler and counts how long it took, and how long until it first had to wait.
+async fn timed(
+    core: &Rc<Core>,
+    key: i16,
+    version: i16,
+    limits: Option<&ClientLimits>,
+    mut handler: Handling<'_>,
+) -> Handled {
+    let began = monotonic();
+    let mut local = None;
+    let limits = limits.filter(|limits| limits.are_timed());
+    if let Some(limits) = limits {
+        limits.begin();
+    }
+    let answered = poll_fn(|context| {
+        if let Some(limits) = limits {
+            limits.resume(monotonic());
+        }
+        let polled = handler.as_mut().poll(context);
+        if let Some(limits) = limits {
+            limits.pause(monotonic());
+        }
+        local.get_or_insert_with(|| monotonic().saturating_duration_since(began));
+        polled
+    })
+    .await;
+    let local = local.unwrap_or_default();
+    let now = monotonic();
+    core.counters.answered(key, version, now, local, now.saturating_duration_since(began));
+    answered
+}
+
+/// The first half of [`handle`]: reads the header and checks that brokers serve the request.
+#[doc(hidden)]
+pub fn open(frame: Bytes) -> Result<(RequestHeader, Bytes), CloseReason> {
+    let (header, body) = read_header(frame)?;
+    spec_of(ListenerKind::Broker, &header).map(|_| (header, body))
+}
+
+/// The second half of [`handle`], with the caller's choice of quotas.
+#[doc(hidden)]
 pub async fn answer(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     header: RequestHeader,
     body: Bytes,
     limits: Option<&ClientLimits>,
-) -> Result<(), CloseReason> {
-    let exchange = Exchange { core, connection, header: &header, limits };
-    let context = exchange.context();
-    let version = header.api_version;
-    // `api!(Request => answer)`: reads the body as that request, makes the answer, sends it.
-    macro_rules! api {
-        ($request:ident, $response:expr) => {{
-            let $request = exchange.read(body)?;
-            exchange.send($response)
-        }};
-    }
-    match header.api_key {
-        API_VERSIONS => {
-            let answer = api_versions::handle(core, connection, &header, body);
-            let (code, answer) = answer.map_err(|error| exchange.unreadable(&error))?;
-            exchange.told(code as i16);
-            exchange.send_frame(answer);
-            Ok(())
-        }
-        2 if version == 0 => {
-            let wanted = codec::offsets_wanted(&body);
-            api!(r, list_offsets::handle_before(core, r, &wanted).await)
-        }
-        2 => api!(r, list_offsets::handle(core, &context, r).await),
-        3 => api!(r, metadata::handle(core, &context, r).await),
-        8 => api!(r, offsets::commit(core, &context, r).await),
-        9 => api!(r, offsets::fetch(core, &context, r).await),
-        10 => api!(r, find_coordinator::handle(core, &context, r).await),
-        11 => api!(r, groups::join_group(core, &context, r).await),
-        12 => api!(r, groups::heartbeat(core, &context, r).await),
-        13 => api!(r, groups::leave_group(core, &context, r).await),
-        14 => api!(r, groups::sync_group(core, &context, r).await),
-        15 => api!(r, groups::describe_groups(core, &context, r).await),
-        16 => api!(r, groups::list_groups(core, &context, r).await),
-        19 => api!(r, topics::create(core, &context, limits, r).await),
-        20 => api!(r, topics::delete(core, &context, limits, r).await),
-        21 => api!(r, delete_records::handle(core, &context, r).await),
-        22 => api!(r, init_producer_id::handle(core, version, r).await),
-        23 => api!(r, offset_for_leader_epoch::handle(core, r).await),
-        24 => api!(r, add_to_txn::handle(core, version, r).await),
-        25 => api!(r, add_to_txn::offsets(core, version, r).await),
-        26 => api!(r, end_txn::handle(core, version, r).await),
-        27 => api!(r, write_txn_markers::handle(core, r).await),
-        28 => api!(r, offsets::commit_in_transaction(core, &context, r).await),
-        32 => api!(r, configs::describe(core.config(), &core.image(), version, &r)),
-        33 => api!(r, configs::alter(core, &context, r).await),
-        34 => api!(r, alter_replica_log_dirs::handle(core, r).await),
-        35 => api!(r, describe_log_dirs::handle(core, r).await),
-        37 => api!(r, topics::create_partitions(core, &context, limits, r).await),
-        42 => api!(r, groups::delete_groups(core, &context, r).await),
-        43 => api!(r, controlled::elect_leaders(core, r).await),
-        44 => api!(r, configs::incremental_alter(core, &context, r).await),
-        45 => api!(r, controlled::alter_partition_reassignments(core, r).await),
-        46 => api!(r, reassignments::list(core.image().topics(), &r)),
-        47 => api!(r, offset_delete::handle(core, &context, r).await),
-        48 => api!(r, quotas::describe(core.image().client_quotas(), &r)),
-        49 => api!(r, client_quotas::alter(core, r).await),
-        55 => api!(r, controlled::describe_quorum(core, version, r).await),
-        57 => api!(r, controlled::update_features(core, version, r).await),
-        60 => api!(r, describe_cluster::handle(core, &context, &r)),
-        61 => api!(r, describe_producers::handle(core, r).await),
-        64 => api!(r, controlled::unregister_broker(core, r).await),
-        65 => api!(r, describe_transactions::handle(core, r).await),
-        66 => api!(r, describe_transactions::list(core, r).await),
-        68 => api!(r, consumer_groups::heartbeat(core, &context, r).await),
-        69 => api!(r, consumer_groups::describe(core, &context, r).await),
-        71 => api!(r, telemetry::subscriptions(core, connection, &context, &r)),
-        72 => api!(r, telemetry::push(core, connection, &context, r).await),
-        74 => api!(r, list_config_resources::handle(core, &context, &r)),
-        75 => api!(r, describe_topic_partitions::handle(core, &context, &r)),
-        76 => api!(r, share_groups::heartbeat(core, &context, r).await),
-        77 => api!(r, share_groups::describe(core, &context, r).await),
-        78 => share_fetch::handle(core, connection, &header, body, limits).await,
-        79 => {
-            let modes = codec::ShareModes::read(79, version, &body);
-            api!(r, share_fetch::acknowledge_only(core, connection, modes, r).await)
-        }
-        80 => api!(r, core.shared.controller.ask::<AddRaftVoterRequest>(r).await),
-        81 => api!(r, core.shared.controller.ask::<RemoveRaftVoterRequest>(r).await),
-        83 => api!(r, share_state::initialize(core, r).await),
-        84 => api!(r, share_state::read(core, r).await),
-        85 => api!(r, share_state::write(core, &context, r).await),
-        86 => api!(r, share_state::delete(core, r).await),
-        87 => api!(r, share_state::summary(core, r).await),
-        88 => api!(r, streams_groups::heartbeat(core, &context, r).await),
-        89 => api!(r, streams_groups::describe(core, &context, r).await),
-        90 => api!(r, share_groups::describe_offsets(core, &context, r).await),
-        91 => api!(r, share_groups::alter_offsets(core, &context, r).await),
-        92 => api!(r, share_groups::delete_offsets(core, &context, r).await),
-        93 => api!(r, streams_groups::update_description(r)),
-        94 => api!(r, controlled::unregister_controller(core, r).await),
-        key => Err(CloseReason::BadRequest(format!("API key {key} is not served"))),
-    }
+) -> Handled {
+    let request = admit(ListenerKind::Broker, &connection.peer, &connection.principal, header)?;
+    BrokerCall { request, core, connection, limits }.run(body).await
 }

@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use controller::MetadataImage;
 use kelda_client::clock::wall_clock;
 use kelda_config::BrokerConfig;
@@ -35,10 +36,10 @@ use crate::coordination::host::{Coordinators, Host};
 use crate::coordination::transactions::verification::Entrances;
 use crate::fetch::session::Sessions;
 use crate::kraft::producer_ids::ProducerIdBlock;
-use crate::net::Connection;
 use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
 use crate::net::software::Programs;
+use crate::net::{CloseReason, Connection};
 use crate::partition::moves::Moves;
 use crate::partition::outcome::{AppendTarget, RemoteProduces};
 use crate::partition::{Partitions, Topic};
@@ -181,6 +182,20 @@ impl Core {
             wall: Cell::new(wall_clock()),
             released: RefCell::default(),
         })
+    }
+
+    /// Passes a frame from `net` to the request pipeline.
+    pub(crate) fn handle_request<'a>(
+        self: &'a Rc<Self>,
+        connection: &'a Rc<Connection>,
+        frame: Bytes,
+    ) -> impl Future<Output = Result<(), CloseReason>> + 'a {
+        crate::api::handle(self, connection, frame)
+    }
+
+    /// Releases the state that handlers keep for a connection.
+    pub(crate) fn connection_ended(self: &Rc<Self>, number: u64) {
+        crate::api::share_fetch::connection_ended(self, number);
     }
 
     /// Tells the coordinators of every kind.

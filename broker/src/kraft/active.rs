@@ -138,7 +138,7 @@ impl ActiveController {
         let row = api_table::find(Q::KEY)?;
         let newest = row.request_max.min(row.response_max);
         let version = asked.version.unwrap_or(newest).clamp(row.crate_min, newest);
-        self.links.as_ref()?.way(Q::KEY, to)?.ask((Q::KEY, version), request).await
+        super::envelope::send(&self.links.as_ref()?.way(Q::KEY, to)?, version, request).await
     }
 
     /// The offset of metadata that has all that was decided until now.

@@ -9,10 +9,11 @@ use std::time::Duration;
 use controller::ControllerHandle;
 use controller::image::BrokerRegistration;
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Links, lock};
-use crate::runtime::host::{self, TcpStream, lookup_host};
+use crate::net::transport;
+use crate::runtime::host::{self, lookup_host};
 
 /// How long brokers may take to be heard of by a controller that has just begun to lead.
 const GRACE: Duration = Duration::from_millis(50);
@@ -38,7 +39,7 @@ enum Port {
 }
 
 /// The connection by which a broker has sent its heartbeats has ended.
-pub(super) async fn cut(links: Links, id: BrokerId, epoch: BrokerEpoch) {
+pub(crate) async fn cut(links: Links, id: BrokerId, epoch: BrokerEpoch) {
     let Some(controller) = links.controller().cloned() else { return };
     controller.broker_cut(id).await;
     look(links, id, epoch, Duration::ZERO).await;
@@ -117,10 +118,9 @@ async fn port(broker: &BrokerRegistration) -> Port {
             continue;
         };
         let addresses: Vec<_> = addresses.collect();
-        let connected = timeout(CONNECT, TcpStream::connect(&*addresses));
-        match connected.await {
-            Ok(Ok(_)) => return Port::Open,
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => {}
+        match transport::probe(&addresses, CONNECT).await {
+            Ok(()) => return Port::Open,
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {}
             _ => port = Port::Unclear,
         }
     }

@@ -1,29 +1,21 @@
-//! This node among the others: what the nodes of the metadata quorum say to each other, and requests to the active controller.
+//! This node's connections to the metadata quorum: Raft messages, and requests to the active
+//! controller.
 //!
-//! ```text
-//!   quorum thread ──send──► Links ──► net::link     a connection to each of the others ─────────────────────┐
-//!        ▲         answer────┘                                                                              │ hear
-//!        ├──────────────────────── listener.rs      the CONTROLLER listener: reads requests, sends answers ◄┘
-//!        └─── decide ───────────── serve.rs         what brokers and administrators ask of controllers
-//!
-//!   a broker ──ask──► active.rs ──► this node's controller, or the one that leads, by a link
-//!   member.rs   a node's place in the quorum: discover.rs finds it, membership.rs keeps it      page.rs   what a controller tells over HTTP
-//! ```
-//!
-//! What cannot be sent at once is lost, as in a network: the nodes of a quorum live with that.
+//! A Raft message that cannot be sent at once is dropped. Raft retries it.
 
 pub mod active;
 pub(crate) mod assignments;
 pub(crate) mod auto_create;
 pub mod changes;
 pub mod codes;
+pub(crate) mod envelope;
 pub(crate) mod failure_detector;
-mod listener;
 pub(crate) mod membership;
 pub(crate) mod producer_ids;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -36,11 +28,13 @@ use kelda_client::client::text;
 use kelda_config::BrokerConfig;
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::API_VERSIONS;
-use protocol_compat::ids::{BrokerEpoch, BrokerId};
+use protocol_compat::frame::RequestHeader;
+use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::net::link::{Call, Link, frame};
+use crate::net::transport;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
 use crate::runtime::log_limiter::Quiet;
@@ -56,6 +50,8 @@ const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
 const API_VERSIONS_VERSION: i16 = 3;
 const FETCH: i16 = 1;
 const HEARTBEAT: i16 = 63;
+/// Requests that wait for answers, of all nodes together: each has one or two.
+const ASKERS_MAX: usize = 4_096;
 /// After an answer that did not come.
 const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(2);
 const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(10);
@@ -135,11 +131,7 @@ impl Roads {
         let book = Arc::clone(&self.book);
         let address = move || {
             let (host, port) = lock(&book).get(&id)?.clone();
-            Some(if host.contains(':') {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            })
+            Some(transport::address(&host, port))
         };
         let link = Link::start_on(&self.runtime, Box::new(address), self.patience);
         links.insert(id, link.clone());
@@ -159,17 +151,14 @@ pub struct LinksThread {
 }
 
 impl Links {
-    /// Begins to carry messages between this node and the controllers that it knows. `listener` takes
-    /// theirs, and those of brokers and administrators, where this node is one. Nothing is heard before [`Links::attach`].
-    ///
-    /// # Errors
-    /// The system gives no thread, or no readiness for the socket.
-    pub fn start(
+    /// Starts the network thread, which runs `serve` if this node has a controller listener.
+    pub(crate) fn start_with<F: Future<Output = io::Result<()>> + Send + 'static>(
         speaker: Speaker,
         others: BTreeMap<BrokerId, Address>,
         is_fixed: bool,
         listener: Option<BoundListener>,
         config: Arc<BrokerConfig>,
+        serve: fn(Self, BoundListener) -> F,
     ) -> io::Result<(Self, LinksThread)> {
         let runtime = EventLoop::new()?;
         let book: Book = Arc::new(Mutex::new(others));
@@ -203,7 +192,7 @@ impl Links {
             if let Some(listener) = listener {
                 host::spawn(failure_detector::watch(carried.clone()));
                 host::spawn(async move {
-                    if let Err(error) = listener::run(carried, listener).await {
+                    if let Err(error) = serve(carried, listener).await {
                         tracing::error!(%error, "failed to start the controller listener");
                     }
                 });
@@ -219,7 +208,47 @@ impl Links {
         let _ = self.shared.controller.set(controller);
     }
 
-    fn controller(&self) -> Option<&ControllerHandle> {
+    /// Gives a message of another node to the quorum, which answers when it can.
+    pub(crate) async fn receive(
+        &self,
+        header: &RequestHeader,
+        body: &[u8],
+        frames: &mpsc::Sender<Bytes>,
+    ) -> io::Result<()> {
+        static TOKENS: AtomicU64 = AtomicU64::new(0);
+        let (key, correlation_id) = (header.api_key, header.correlation_id);
+        match self.shared.speaker.read_request(key, header.api_version, body) {
+            Ok(request) => {
+                let token = Token(TOKENS.fetch_add(1, Ordering::Relaxed));
+                let asker = Asker { api_key: key, correlation_id, frames: frames.clone() };
+                let mut askers = self.askers();
+                // Of connections that are gone.
+                askers.retain(|_, asker| !asker.frames.is_closed());
+                if askers.len() >= ASKERS_MAX {
+                    return Err(io::Error::other("too many pending quorum requests"));
+                }
+                askers.insert(token, asker);
+                drop(askers);
+                self.hear(Heard::Asked { token, request });
+            }
+            Err(code) => {
+                let nobody = Standing { epoch: LeaderEpoch(0), leader: None };
+                let body = self.write_answer(key, nobody, &Answer::Refused(code));
+                let _ = frames.send(frame(&answer_header(correlation_id), &body)).await;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn speaker(&self) -> &Speaker {
+        &self.shared.speaker
+    }
+
+    pub(crate) fn config(&self) -> &BrokerConfig {
+        &self.shared.config
+    }
+
+    pub(crate) fn controller(&self) -> Option<&ControllerHandle> {
         self.shared.controller.get()
     }
 

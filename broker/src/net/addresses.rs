@@ -40,3 +40,9 @@ pub fn of_broker(core: &Core, broker: &BrokerRegistration, peer: &Peer) -> Optio
     let endpoint = broker.endpoint(&peer.listener)?;
     Some(Address { host: endpoint.host.as_str().into(), port: endpoint.port })
 }
+
+/// Whether other brokers connect to this listener.
+pub(crate) fn is_inter_broker(config: &BrokerConfig, listener: &str) -> bool {
+    let first = config.advertised_listeners.first().map(|first| &first.name);
+    config.inter_broker_listener.as_ref().or(first).is_some_and(|name| name == listener)
+}

@@ -10,22 +10,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protocol_compat::frame::other_protocol;
-use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::context::is_produce;
 use super::limits::Admitted;
 use super::pending_produce::PendingProduce;
+use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
-use crate::api;
+use super::transport::{self, QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
 use crate::runtime::clock::monotonic;
-use crate::runtime::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use crate::runtime::host::TcpStream;
 use crate::runtime::out_queue::{OutQueue, Sent};
 
 /// Bytes that may wait to be sent before the next request is looked at.
@@ -34,10 +33,6 @@ const OUT_BYTES_MAX: usize = 4 << 20;
 const PLACES_MAX: usize = 256;
 /// A peer that takes so long to send more had nothing ready.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Least size of a read buffer.
-const READ_BYTES_MIN: usize = 16 << 10;
-/// A read buffer of large frames holds as many whole frames as fit in this.
-const READ_BYTES_LARGE: usize = 128 << 10;
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +94,12 @@ pub struct Peer {
     pub listener: Arc<str>,
 }
 
+impl Peer {
+    pub(crate) fn new(address: SocketAddr, local: SocketAddr, listener: Arc<str>) -> Self {
+        Self { address, host: format!("/{}", address.ip()).into(), local, listener }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Sending {
     replies: Replies,
@@ -115,7 +116,8 @@ pub struct Connection {
     pub number: u64,
     /// The other side.
     pub peer: Peer,
-    writer: Arc<OwnedWriteHalf>,
+    pub(crate) principal: Principal,
+    writer: QueueWriter,
     sending: RefCell<Sending>,
     /// Something left: there may be room again.
     room: Notify,
@@ -148,7 +150,7 @@ impl Drop for Served {
         self.connection.shut();
         self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);
-        api::share_fetch::connection_ended(&self.core, self.connection.number);
+        self.core.connection_ended(self.connection.number);
         self.core.counters.closed(&self.connection.peer.listener, self.core.now());
     }
 }
@@ -157,12 +159,13 @@ impl Connection {
     /// Starts serving a socket on this core.
     pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, admitted: Admitted) {
         let number = core.next_connection_number();
-        let (reader, writer) = stream.into_split();
-        let writer = Arc::new(writer);
-        core.shared.sockets.insert(core.id, number, Arc::clone(&writer));
+        let (reader, writer) = transport::split(stream);
+        let writer = writer.into_queue_writer();
+        core.shared.sockets.insert(core.id, number, writer.handle());
         let connection = Rc::new(Self {
             number,
             peer,
+            principal: Principal::anonymous(),
             writer,
             sending: RefCell::default(),
             room: Notify::new(),
@@ -205,27 +208,26 @@ impl Connection {
         connection.task.replace(Some(task.abort_handle()));
     }
 
-    async fn serve(self: &Rc<Self>, core: &Rc<Core>, mut reader: OwnedReadHalf) -> CloseReason {
-        let mut input = Input::default();
+    async fn serve(self: &Rc<Self>, core: &Rc<Core>, mut input: Reader) -> CloseReason {
         let mut part = core.partials.part(self.number);
         let limit = core.config().socket_request_max_bytes;
         loop {
             loop {
-                let frame = match input.next_frame(limit) {
+                let frame = match input.buffered_frame(limit) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
                     Err(reason) => return reason,
                 };
-                part.set(input.buffer.len(), core.now());
-                self.has_more.set(!input.buffer.is_empty());
+                part.set(input.buffered_bytes(), core.now());
+                self.has_more.set(input.buffered_bytes() > 0);
                 if self.is_crowded() {
                     self.wait_for_room().await;
                 }
                 // All other requests are handled one by one, whatever their disks do.
                 if core.in_flight.bytes() >= core.in_flight_max() && is_produce(&frame) {
-                    part.set_whole(frame.len() + input.buffer.len());
+                    part.set_whole(frame.len() + input.buffered_bytes());
                     core.in_flight.below(core.in_flight_max()).await;
-                    part.set(input.buffer.len(), core.now());
+                    part.set(input.buffered_bytes(), core.now());
                 }
                 if let Some(until) = self.muted_until.take() {
                     tokio::select! {
@@ -233,17 +235,17 @@ impl Connection {
                         () = self.end.notified() => return CloseReason::Closed,
                     }
                 }
-                if let Err(reason) = api::handle(core, self, frame).await {
+                if let Err(reason) = core.handle_request(self, frame).await {
                     return reason;
                 }
                 if self.is_closed() {
                     return CloseReason::Closed;
                 }
             }
-            part.set(input.buffer.len(), core.now());
+            part.set(input.buffered_bytes(), core.now());
             let read = async {
                 part.go_on(core.in_flight_max(), || core.now()).await;
-                input.read(&mut reader).await
+                input.fill().await
             };
             tokio::select! {
                 biased;
@@ -258,10 +260,6 @@ impl Connection {
                 () = self.end.notified() => return CloseReason::Closed,
             }
         }
-    }
-
-    fn socket(&self) -> &TcpStream {
-        OwnedWriteHalf::as_ref(&self.writer)
     }
 
     fn is_closed(&self) -> bool {
@@ -289,7 +287,7 @@ impl Connection {
     /// Returns when the peer has sent more than what is being handled, or is gone.
     pub async fn has_sent_more(&self) {
         if !self.has_more.get() {
-            let _ = self.socket().peek(&mut [0]).await;
+            self.writer.peer_is_readable().await;
         }
     }
 
@@ -330,7 +328,7 @@ impl Connection {
             return;
         }
         self.last_active.set(now);
-        match host::send(self.socket(), &mut sending.out) {
+        match self.writer.send(&mut sending.out) {
             Ok(Sent::All) => self.room.notify_waiters(),
             Ok(Sent::Full) => {
                 sending.blocked = true;
@@ -348,18 +346,10 @@ impl Connection {
     async fn send_when_writable(self: Rc<Self>) {
         loop {
             // A connection that is shut is writable, too.
-            let ready = self.socket().writable().await;
+            let ready = self.writer.writable().await;
             self.last_active.set(monotonic());
-            let result = ready.and_then(|()| {
-                let mut sending = self.sending.borrow_mut();
-                let socket = self.socket();
-                socket.try_io(tokio::io::Interest::WRITABLE, || {
-                    match host::send(socket, &mut sending.out)? {
-                        Sent::All => Ok(()),
-                        Sent::Full => Err(std::io::ErrorKind::WouldBlock.into()),
-                    }
-                })
-            });
+            let result =
+                ready.and_then(|()| self.writer.resume(&mut self.sending.borrow_mut().out));
             match result {
                 Ok(()) => {
                     self.sending.borrow_mut().blocked = false;
@@ -407,7 +397,7 @@ impl Connection {
     fn flush_last(&self) {
         let mut sending = self.sending.borrow_mut();
         if !sending.blocked && !sending.closed {
-            let _ = host::send(self.socket(), &mut sending.out);
+            let _ = self.writer.send(&mut sending.out);
         }
     }
 
@@ -479,112 +469,8 @@ impl Connection {
         sending.replies.clear();
         sending.out = OutQueue::default();
         drop(sending);
-        host::shut_down(self.socket());
+        self.writer.shut_down();
         self.room.notify_waiters();
         self.end.notify_one();
-    }
-}
-
-/// Bytes that came in and are not yet a whole frame.
-#[derive(Debug, Default)]
-struct Input {
-    buffer: BytesMut,
-    /// Size of the last frame with its length field: the next ones are likely as large.
-    frame_size: usize,
-}
-
-impl Input {
-    /// Cuts the next frame, without its length field.
-    fn next_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
-        let Some(length) = self.buffer.first_chunk::<4>() else { return Ok(None) };
-        let length = i32::from_be_bytes(*length);
-        let size = usize::try_from(length).map_err(|_| CloseReason::FrameLength(length))?;
-        if size > limit {
-            return Err(CloseReason::FrameLength(length));
-        }
-        if self.buffer.len() < size + 4 {
-            return Ok(None);
-        }
-        self.buffer.advance(4);
-        self.frame_size = size + 4;
-        Ok(Some(self.buffer.split_to(size).freeze()))
-    }
-
-    /// How many bytes the next read should ask for. A peer that claims a large frame makes us hold at most twice what it sent.
-    fn read_size(&self) -> usize {
-        let have = self.buffer.len();
-        let claimed = self.buffer.first_chunk::<4>().map(|length| {
-            usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0).saturating_add(4)
-        });
-        match claimed {
-            Some(size) if size > have => {
-                let missing = size - have;
-                let room = missing.min(READ_BYTES_MIN.max(self.frame_size).max(have));
-                if room == missing && missing < READ_BYTES_MIN && self.frame_size < READ_BYTES_MIN {
-                    READ_BYTES_MIN
-                } else {
-                    room
-                }
-            }
-            _ if self.frame_size >= READ_BYTES_MIN => {
-                // Whole frames: a partial one at the end would have to be copied to the next buffer.
-                (READ_BYTES_LARGE / self.frame_size).max(1) * self.frame_size - have.min(4)
-            }
-            _ => READ_BYTES_MIN,
-        }
-    }
-
-    async fn read(&mut self, reader: &mut OwnedReadHalf) -> std::io::Result<usize> {
-        if self.buffer.is_empty() {
-            // An idle connection holds no buffer.
-            self.buffer = BytesMut::new();
-            reader.readable().await?;
-        }
-        let size = self.read_size();
-        self.buffer.reserve(size);
-        reader.read_buf(&mut (&mut self.buffer).limit(size)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn input(bytes: &[u8]) -> Input {
-        Input { buffer: BytesMut::from(bytes), frame_size: 0 }
-    }
-
-    #[test]
-    fn frames_are_cut_where_their_lengths_say() {
-        let mut input = input(&[0, 0, 0, 2, 7, 8, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(input.next_frame(10).expect("frame").expect("whole"), &[7, 8][..]);
-        assert_eq!(input.next_frame(10).expect("frame").expect("whole"), &[][..]);
-        assert!(input.next_frame(10).expect("no error").is_none());
-    }
-
-    #[test]
-    fn lengths_out_of_bounds_end_the_connection() {
-        assert!(matches!(
-            input(&[255, 255, 255, 255]).next_frame(10),
-            Err(CloseReason::FrameLength(-1))
-        ));
-        assert!(matches!(input(&[0, 0, 0, 11]).next_frame(10), Err(CloseReason::FrameLength(11))));
-        let http = input(b"GET / HTTP/1.1").next_frame(10).expect_err("no frame").to_string();
-        assert_eq!(http, "received HTTP on a plaintext Kafka listener");
-    }
-
-    #[test]
-    fn a_claimed_length_reserves_no_more_than_was_sent() {
-        assert_eq!(input(&[0x7f, 0, 0, 0]).read_size(), READ_BYTES_MIN);
-        let mut half = input(&[0x7f, 0, 0, 0]);
-        half.buffer.resize(1 << 20, 0);
-        assert_eq!(half.read_size(), 1 << 20);
-    }
-
-    #[test]
-    fn equal_frames_are_read_whole() {
-        let mut equal = input(&[]);
-        equal.frame_size = 50_004;
-        assert_eq!(equal.read_size(), 2 * 50_004);
     }
 }

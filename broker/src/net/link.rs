@@ -8,16 +8,17 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::codec;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use crate::runtime::host::{self, OwnedReadHalf, Spawner, TcpStream};
+use super::transport::{self, Reader, Writer};
+use crate::runtime::host::{self, Spawner};
 
 /// Requests that wait for one node.
 const WAITING_MAX: usize = 256;
 /// The largest frame that is taken: a piece of a snapshot, or some batches of the log.
-const FRAME_BYTES_MAX: usize = 72 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 72 << 20;
 
 /// Hears the body of an answer, or that none will come: the connection is broken, was refused, or is silent.
 pub type Then = Box<dyn FnOnce(Option<Bytes>) + Send>;
@@ -105,9 +106,7 @@ async fn run(address: Address, patience: Duration, mut waiting: mpsc::Receiver<C
             (first.then)(None);
             continue;
         };
-        let connected = timeout(patience, TcpStream::connect(&address)).await;
-        let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let ended = match connected {
+        let ended = match transport::connect(&address, patience).await {
             Ok(stream) => {
                 let mut pending = Pending::new();
                 let ended = talk(stream, patience, first, &mut waiting, &mut pending).await;
@@ -130,63 +129,45 @@ async fn run(address: Address, patience: Duration, mut waiting: mpsc::Receiver<C
 }
 
 async fn talk(
-    stream: TcpStream,
+    (mut input, mut output): (Reader, Writer),
     patience: Duration,
     first: Call,
     waiting: &mut mpsc::Receiver<Call>,
     pending: &mut Pending,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    host::set_keepalive(&stream)?;
-    let (input, mut output) = stream.into_split();
-    let (answered, mut answers) = mpsc::channel(1);
-    let reading = host::spawn(read(input, answered));
     let (mut next, mut correlation_id) = (Some(first), 0_i32);
     // Since when an answer is waited for: what is asked meanwhile buys no time.
     let mut since = Instant::now();
-    let ended = async {
-        loop {
-            if let Some(Call { key, version, body, then }) = next.take() {
-                if pending.is_empty() {
-                    since = Instant::now();
-                }
-                correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
-                pending.insert(correlation_id, (key, then));
-                let header = request_header(key, version, correlation_id);
-                output.write_all(&frame(&header, &body)).await?;
+    loop {
+        if let Some(Call { key, version, body, then }) = next.take() {
+            if pending.is_empty() {
+                since = Instant::now();
             }
-            let is_waited_for = !pending.is_empty();
-            tokio::select! {
-                call = waiting.recv() => match call {
-                    Some(call) => next = Some(call),
-                    None => return Ok(()),
-                },
-                answer = answers.recv() => {
-                    let answer = answer.ok_or(io::ErrorKind::UnexpectedEof)?;
-                    let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
-                    // Its answers have no tagged fields in their headers, whatever the version.
-                    let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
-                    let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
-                    if let Some((_, then)) = pending.remove(&to) {
-                        then(Some(body));
-                    }
-                    since = Instant::now();
-                }
-                () = sleep_until(since + patience), if is_waited_for => {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-            }
+            correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
+            pending.insert(correlation_id, (key, then));
+            let header = request_header(key, version, correlation_id);
+            output.write(&frame(&header, &body)).await?;
         }
-    }
-    .await;
-    reading.abort();
-    ended
-}
-
-async fn read(mut input: OwnedReadHalf, answered: mpsc::Sender<Bytes>) {
-    while let Ok(frame) = read_frame(&mut input).await {
-        if answered.send(frame).await.is_err() {
-            return;
+        let is_waited_for = !pending.is_empty();
+        tokio::select! {
+            call = waiting.recv() => match call {
+                Some(call) => next = Some(call),
+                None => return Ok(()),
+            },
+            answer = input.frame(FRAME_BYTES_MAX) => {
+                let answer = answer?;
+                let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
+                // Its answers have no tagged fields in their headers, whatever the version.
+                let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
+                let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
+                if let Some((_, then)) = pending.remove(&to) {
+                    then(Some(body));
+                }
+                since = Instant::now();
+            }
+            () = sleep_until(since + patience), if is_waited_for => {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
         }
     }
 }
@@ -266,7 +247,9 @@ pub async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Byte
 mod tests {
     use std::sync::Mutex;
 
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
+    use tokio::time::timeout;
 
     use super::*;
 

@@ -6,13 +6,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connection::{Connection, Peer};
+use super::connection::Connection;
 use super::limits::{Admission, Admitted};
+use super::transport::{self, unmapped};
 use crate::core::Core;
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{BoundListener, TcpListener, TcpStream};
+
 #[doc(hidden)]
 pub use crate::runtime::bind::{SocketOptions, bind};
-use crate::runtime::clock::monotonic;
-use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 
 /// Pause after `accept` failed, such as for want of descriptors.
 const RETRY: Duration = Duration::from_millis(100);
@@ -91,11 +93,6 @@ async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Opt
     }
 }
 
-/// IPv4 clients of a socket that serves both show as IPv6 addresses.
-fn unmapped(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
-}
-
 fn hand_over(
     core: &Rc<Core>,
     stream: TcpStream,
@@ -103,11 +100,7 @@ fn hand_over(
     admitted: Admitted,
     number: u64,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    host::set_keepalive(&stream)?;
-    let listener = Arc::clone(admitted.listener());
-    let host = format!("/{}", address.ip()).into();
-    let peer = Peer { address, host, local: unmapped(stream.local_addr()?), listener };
+    let peer = transport::accepted(&stream, address, Arc::clone(admitted.listener()))?;
     let target = core.shared.placement.of_connection(number);
     if target == core.id {
         Connection::start(core, stream, peer, admitted);

@@ -10,9 +10,11 @@ pub mod listener;
 pub mod nodes;
 pub mod partial;
 pub(crate) mod pending_produce;
+pub(crate) mod principal;
 pub mod replies;
 mod sockets;
 pub mod software;
+pub(crate) mod transport;
 
 #[doc(hidden)]
 pub use crate::runtime::{log_limiter as quiet, out_queue};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::ids::BrokerId;
 
-use super::addresses;
+use super::{addresses, transport};
 use crate::core::Core;
 use crate::net::link::Link;
 
@@ -29,7 +29,7 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
             let shared = shared.upgrade()?;
             let image = shared.controller.image();
             let address = addresses::between_brokers(&shared.config, image.broker(to)?)?;
-            Some(format!("{}:{}", address.host, address.port))
+            Some(transport::address(&address.host, address.port))
         };
         Link::start(Box::new(address), PATIENCE)
     };

@@ -16,7 +16,6 @@ use super::leaders::name_leaders;
 use super::replies::PlaceId;
 use crate::core::Core;
 use crate::quota::{self, ClientLimits};
-use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
 
 /// What a client needs to take an answer in.
@@ -75,7 +74,8 @@ pub struct PendingProduce {
     pub(crate) place: PlaceId,
     pub(crate) version: i16,
     pub(crate) correlation_id: i32,
-    pub(crate) acks: Acks,
+    /// False with `acks=0`.
+    pub(crate) expects_response: bool,
     pub(crate) began: Instant,
     /// How long after the request before it this one came, while this broker hands over.
     pub(crate) pace: Duration,
@@ -133,7 +133,7 @@ impl PendingProduce {
         }
         let mut response = self.response.borrow_mut();
         self.count(core, &response);
-        if self.acks == Acks::None {
+        if !self.expects_response {
             let failed = response.partitions.iter().find(|p| p.error_code != ErrorCode::None);
             if let Some(partition) = failed {
                 // There is no answer that could tell: the producer sees the connection end and asks for metadata.
@@ -174,7 +174,7 @@ impl PendingProduce {
     pub(crate) fn throttle(&self, limits: &ClientLimits) {
         let now = monotonic();
         let mut wait = limits.produced(now, self.size_bytes);
-        if self.acks != Acks::None {
+        if self.expects_response {
             wait = wait.max(limits.worked(now));
         }
         self.response.borrow_mut().throttle_time_ms = quota::millis(wait);

@@ -75,6 +75,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::runtime::bind", "broker::net::listener"),
     ("broker::runtime::disks", "broker::directories"),
     ("broker::runtime::stats", "broker::metrics"),
+    ("broker::server::controller_listener", "broker::quorum::listener"),
     ("broker::server::discover", "broker::quorum::discover"),
     ("broker::server::http", "broker::admin"),
     ("broker::server::member", "broker::quorum::member"),

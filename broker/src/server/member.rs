@@ -1,7 +1,7 @@
 //! What every node does for the quorum: its listener, its links and its controller; and a node that is nothing but a controller.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
-use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::http::Admin;
 use super::{ServerError, bind_admin, controller_config, controller_http, introduce};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
+use crate::net::transport;
 use crate::runtime::bind::SocketOptions;
-use crate::runtime::host::{self, BoundListener, Controller, TcpStream, bind};
+use crate::runtime::host::{self, BoundListener, Controller, bind};
 use crate::runtime::stats::registry::Metrics;
 
 /// When it is told that the quorum has no leader yet.
@@ -166,8 +166,7 @@ impl Member {
     async fn missing(&self) -> String {
         let mut missing = Vec::new();
         for (id, (host, port)) in &self.known {
-            let connected = timeout(LOOK, TcpStream::connect((&**host, *port))).await;
-            if let Err(error) = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+            if let Err(error) = transport::connect(&transport::address(host, *port), LOOK).await {
                 missing.push(format!("{id}@{host}:{port} ({error})"));
             }
         }
@@ -248,8 +247,7 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     let listener = bind_controller(&config)?;
     let identity: NodeIdentity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
     introduce(&config, &identity);
-    let metrics =
-        Metrics::new(&identity.cluster_id, config.node_id.0).map_err(std::io::Error::other)?;
+    let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
     let member = join(&config, controller.clone(), fs, listener, |_, _| {})?;
     let admin = admin.map(|socket| {
@@ -276,4 +274,28 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         admin.stop();
     }
     Ok(())
+}
+
+impl Links {
+    /// Begins to carry messages between this node and the controllers that it knows. `listener` takes
+    /// theirs, and those of brokers and administrators, where this node is one. Nothing is heard before [`Links::attach`].
+    ///
+    /// # Errors
+    /// The system gives no thread, or no readiness for the socket.
+    pub fn start(
+        speaker: Speaker,
+        others: BTreeMap<BrokerId, Address>,
+        is_fixed: bool,
+        listener: Option<BoundListener>,
+        config: Arc<BrokerConfig>,
+    ) -> io::Result<(Self, LinksThread)> {
+        Self::start_with(
+            speaker,
+            others,
+            is_fixed,
+            listener,
+            config,
+            super::controller_listener::run,
+        )
+    }
 }

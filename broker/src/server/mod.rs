@@ -1,6 +1,7 @@
 //! Starts a broker and stops it: directories, the metadata quorum, cores, listeners, signals.
 
 pub(crate) mod controller_http;
+mod controller_listener;
 pub mod discover;
 pub mod http;
 pub mod member;

@@ -2,6 +2,7 @@
 
 mod admin;
 mod chaos;
+mod pipeline;
 mod replicas;
 mod replication;
 mod voters;

@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
     BrokerId as WireId, ListOffsetsRequest, ListOffsetsResponse, TopicName,
@@ -17,17 +17,16 @@ use protocol_compat::hot::replication::{
 };
 use protocol_compat::ids::{BrokerEpoch, Offset};
 use protocol_compat::{ErrorCode, codec};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Feed;
 use super::round::{Rounds, Taken, are_markers};
 use crate::core::Core;
 use crate::net::addresses;
 use crate::net::link::{frame, open_answer, request_header};
+use crate::net::transport::{self, Reader, Writer};
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
-use crate::runtime::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: (i16, i16) = (2, 9);
@@ -84,21 +83,20 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
     }
 }
 
-async fn connect(core: &Core, feed: &Feed) -> io::Result<TcpStream> {
+async fn connect(core: &Core, feed: &Feed) -> io::Result<(Reader, Writer)> {
     let image = core.image();
     let broker = image.broker(feed.leader);
     let address = broker.and_then(|broker| addresses::between_brokers(core.config(), broker));
     let address = address.ok_or_else(|| io::Error::other("the leader has no address"))?;
-    let stream = timeout(CONNECT, TcpStream::connect((&*address.host, address.port))).await??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+    transport::connect(&transport::address(&address.host, address.port), CONNECT).await
 }
 
 struct Fetcher<'a> {
     core: &'a Rc<Core>,
     feed: &'a Rc<Feed>,
-    output: OwnedWriteHalf,
-    input: Input,
+    output: Writer,
+    input: Reader,
+    frame_bytes_max: usize,
     asked: VecDeque<Asked>,
     /// Since when an answer is waited for.
     since: Instant,
@@ -107,48 +105,16 @@ struct Fetcher<'a> {
     rounds: Rounds,
 }
 
-/// What has come, up to the last whole frame.
-struct Input {
-    half: OwnedReadHalf,
-    buffer: BytesMut,
-    frame_bytes_max: usize,
-}
-
-impl Input {
-    /// The next frame, without its size. Nothing is lost where it is dropped.
-    async fn frame(&mut self) -> io::Result<Bytes> {
-        loop {
-            let mut missing = 1 << 16;
-            if let Some(size) = self.buffer.first_chunk::<4>() {
-                let size = u32::from_be_bytes(*size) as usize;
-                if size > self.frame_bytes_max {
-                    return Err(io::Error::other(format!("invalid response size {size}")));
-                }
-                if self.buffer.len() >= size + 4 {
-                    self.buffer.advance(4);
-                    return Ok(self.buffer.split_to(size).freeze());
-                }
-                missing = size + 4 - self.buffer.len();
-            }
-            // No more than comes in a moment, whatever a leader claims.
-            self.buffer.reserve(missing.clamp(1 << 12, 4 << 20));
-            if self.half.read_buf(&mut self.buffer).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-    }
-}
-
 impl<'a> Fetcher<'a> {
-    fn new(core: &'a Rc<Core>, feed: &'a Rc<Feed>, stream: TcpStream) -> Self {
-        let (half, output) = stream.into_split();
+    fn new(core: &'a Rc<Core>, feed: &'a Rc<Feed>, (input, output): (Reader, Writer)) -> Self {
         let most = usize::try_from(core.config().replica_fetch_response_max_bytes).unwrap_or(0);
         let frame_bytes_max = most.max(core.config().message_max_bytes) + ANSWER_EXTRA_BYTES;
         Self {
             core,
             feed,
             output,
-            input: Input { half, buffer: BytesMut::new(), frame_bytes_max },
+            input,
+            frame_bytes_max,
             asked: VecDeque::new(),
             since: Instant::now(),
             is_late: false,
@@ -174,7 +140,7 @@ impl<'a> Fetcher<'a> {
             let suspect_at = self.since + Duration::from_millis(wait_ms) + LATE;
             let answer = tokio::select! {
                 biased;
-                answer = self.input.frame() => answer?,
+                answer = self.input.frame(self.frame_bytes_max) => answer?,
                 // The leader ends its wait when it sees the next request.
                 () = self.feed.news.notified(), if may_ask => {
                     self.ask().await?;
@@ -218,7 +184,7 @@ impl<'a> Fetcher<'a> {
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
         self.asked.push_back(Asked { correlation_id: self.correlation_id, what });
         let header = request_header(key, version, self.correlation_id);
-        self.output.write_all(&frame(&header, body)).await
+        self.output.write(&frame(&header, body)).await
     }
 
     fn following(&self, (topic, index): Key) -> Option<Rc<Partition>> {
@@ -238,7 +204,7 @@ impl<'a> Fetcher<'a> {
             let Some(partition) = self.following(place) else { continue };
             // A batch comes whole, however large its topic lets it be.
             let whole = partition.topic.config().max_message_bytes + ANSWER_EXTRA_BYTES;
-            self.input.frame_bytes_max = self.input.frame_bytes_max.max(whole);
+            self.frame_bytes_max = self.frame_bytes_max.max(whole);
             let asked = self.rounds.want(place, partition.directory, &partition.replica.borrow());
             match asked {
                 Some(asked) => wanted.push(asked),

@@ -1,0 +1,265 @@
+//! The handler of each row of the API table.
+
+use std::pin::Pin;
+
+use ::controller::decide::{quotas, reassignments};
+use bytes::Bytes;
+use kafka_protocol::messages as m;
+use protocol_compat::api_table::{APIS, Api, ListenerKind};
+use protocol_compat::codec;
+
+use super::controller::{self, ControllerCall, Reply, decide};
+use super::route::BrokerCall;
+use super::{
+    add_to_txn, alter_replica_log_dirs, api_versions, client_quotas, configs, consumer_groups,
+    controlled, delete_records, describe_cluster, describe_log_dirs, describe_producers,
+    describe_topic_partitions, describe_transactions, end_txn, fetch, find_coordinator, groups,
+    init_producer_id, list_config_resources, list_offsets, metadata, offset_delete,
+    offset_for_leader_epoch, offsets, produce, share_fetch, share_groups, share_state,
+    streams_groups, telemetry, topics, write_txn_markers,
+};
+use crate::net::CloseReason;
+
+pub(super) type Handled = Result<(), CloseReason>;
+pub(super) type Handling<'a> = Pin<Box<dyn Future<Output = Handled> + 'a>>;
+type Async = for<'a> fn(&'a BrokerCall<'a>, Bytes) -> Handling<'a>;
+type OnController = for<'a> fn(&'a ControllerCall<'a>, Bytes) -> Reply<'a>;
+
+pub(super) enum OnBroker {
+    /// Returns at once, so that the connection reads on. The handler times its own response.
+    Inline(fn(&BrokerCall<'_>, Bytes) -> Handled),
+    /// The connection waits for the handler. The future is boxed to keep idle connections small.
+    Async(Async),
+}
+
+pub(super) struct Handler {
+    pub(super) broker: Option<OnBroker>,
+    pub(super) controller: Option<OnController>,
+}
+
+impl Handler {
+    /// Adds the handler for controller listeners.
+    const fn and(self, handler: OnController) -> Self {
+        Self { controller: Some(handler), ..self }
+    }
+}
+
+/// A handler for an API that only controller listeners serve.
+const fn only(handler: OnController) -> Handler {
+    Handler { broker: None, controller: Some(handler) }
+}
+
+/// A broker handler that decodes its request and sends its response itself.
+const fn raw(handler: Async) -> Handler {
+    Handler { broker: Some(OnBroker::Async(handler)), controller: None }
+}
+
+/// A broker handler that maps the call and the decoded request to a response.
+macro_rules! on {
+    (|$call:ident, $request:ident| $response:expr) => {
+        raw(|$call, body| {
+            Box::pin(async move {
+                let $request = $call.decode(body)?;
+                $call.respond($response)
+            })
+        })
+    };
+}
+
+pub(super) const fn handler(api: Api) -> Handler {
+    match api {
+        Api::Produce => Handler {
+            broker: Some(OnBroker::Inline(|c, body| {
+                produce::handle(c.core, c.connection, &c.header, body, c.limits)
+            })),
+            controller: None,
+        },
+        Api::Fetch => {
+            raw(|c, body| Box::pin(fetch::handle(c.core, c.connection, &c.header, body, c.limits)))
+        }
+        Api::ListOffsets => raw(|c, body| {
+            Box::pin(async move {
+                if c.version() > 0 {
+                    return c.respond(
+                        list_offsets::handle(c.core, &c.context(), c.decode(body)?).await,
+                    );
+                }
+                let wanted = codec::offsets_wanted(&body);
+                c.respond(list_offsets::handle_before(c.core, c.decode(body)?, &wanted).await)
+            })
+        }),
+        Api::Metadata => on!(|c, r| metadata::handle(c.core, &c.context(), r).await),
+        Api::OffsetCommit => on!(|c, r| offsets::commit(c.core, &c.context(), r).await),
+        Api::OffsetFetch => on!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
+        Api::FindCoordinator => on!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await),
+        Api::JoinGroup => on!(|c, r| groups::join_group(c.core, &c.context(), r).await),
+        Api::Heartbeat => on!(|c, r| groups::heartbeat(c.core, &c.context(), r).await),
+        Api::LeaveGroup => on!(|c, r| groups::leave_group(c.core, &c.context(), r).await),
+        Api::SyncGroup => on!(|c, r| groups::sync_group(c.core, &c.context(), r).await),
+        Api::DescribeGroups => on!(|c, r| groups::describe_groups(c.core, &c.context(), r).await),
+        Api::ListGroups => on!(|c, r| groups::list_groups(c.core, &c.context(), r).await),
+        Api::ApiVersions => raw(|c, body| {
+            Box::pin(async move {
+                let response = api_versions::handle(c.core, c.connection, &c.header, body);
+                let (code, frame) = response.map_err(|error| c.invalid(&error))?;
+                c.count(code.code());
+                c.send(frame);
+                Ok(())
+            })
+        })
+        .and(|c, body| Box::pin(controller::api_versions(c, body))),
+        Api::CreateTopics => on!(|c, r| topics::create(c.core, &c.context(), c.limits, r).await)
+            .and(decide::<m::CreateTopicsRequest>),
+        Api::DeleteTopics => on!(|c, r| topics::delete(c.core, &c.context(), c.limits, r).await)
+            .and(decide::<m::DeleteTopicsRequest>),
+        Api::DeleteRecords => on!(|c, r| delete_records::handle(c.core, &c.context(), r).await),
+        Api::InitProducerId => on!(|c, r| init_producer_id::handle(c.core, c.version(), r).await),
+        Api::OffsetForLeaderEpoch => on!(|c, r| offset_for_leader_epoch::handle(c.core, r).await),
+        Api::AddPartitionsToTxn => on!(|c, r| add_to_txn::handle(c.core, c.version(), r).await),
+        Api::AddOffsetsToTxn => on!(|c, r| add_to_txn::offsets(c.core, c.version(), r).await),
+        Api::EndTxn => on!(|c, r| end_txn::handle(c.core, c.version(), r).await),
+        Api::WriteTxnMarkers => on!(|c, r| write_txn_markers::handle(c.core, r).await),
+        Api::TxnOffsetCommit => {
+            on!(|c, r| offsets::commit_in_transaction(c.core, &c.context(), r).await)
+        }
+        Api::DescribeConfigs => {
+            on!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
+                .and(|c, body| Box::pin(controller::describe_configs(c, body)))
+        }
+        Api::AlterConfigs => on!(|c, r| configs::alter(c.core, &c.context(), r).await)
+            .and(decide::<m::AlterConfigsRequest>),
+        Api::AlterReplicaLogDirs => on!(|c, r| alter_replica_log_dirs::handle(c.core, r).await),
+        Api::DescribeLogDirs => on!(|c, r| describe_log_dirs::handle(c.core, r).await),
+        Api::CreatePartitions => {
+            on!(|c, r| topics::create_partitions(c.core, &c.context(), c.limits, r).await)
+                .and(decide::<m::CreatePartitionsRequest>)
+        }
+        Api::DeleteGroups => on!(|c, r| groups::delete_groups(c.core, &c.context(), r).await),
+        Api::ElectLeaders => on!(|c, r| controlled::elect_leaders(c.core, r).await)
+            .and(decide::<m::ElectLeadersRequest>),
+        Api::IncrementalAlterConfigs => {
+            on!(|c, r| configs::incremental_alter(c.core, &c.context(), r).await)
+                .and(decide::<m::IncrementalAlterConfigsRequest>)
+        }
+        Api::AlterPartitionReassignments => {
+            on!(|c, r| controlled::alter_partition_reassignments(c.core, r).await)
+                .and(decide::<m::AlterPartitionReassignmentsRequest>)
+        }
+        Api::ListPartitionReassignments => {
+            on!(|c, r| reassignments::list(c.core.image().topics(), &r))
+                .and(|c, body| Box::pin(controller::list_reassignments(c, body)))
+        }
+        Api::OffsetDelete => on!(|c, r| offset_delete::handle(c.core, &c.context(), r).await),
+        Api::DescribeClientQuotas => {
+            on!(|c, r| quotas::describe(c.core.image().client_quotas(), &r))
+        }
+        Api::AlterClientQuotas => on!(|c, r| client_quotas::alter(c.core, r).await)
+            .and(decide::<m::AlterClientQuotasRequest>),
+        Api::DescribeQuorum => {
+            on!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
+                .and(decide::<m::DescribeQuorumRequest>)
+        }
+        Api::AlterPartition => only(decide::<m::AlterPartitionRequest>),
+        Api::UpdateFeatures => {
+            on!(|c, r| controlled::update_features(c.core, c.version(), r).await)
+                .and(decide::<m::UpdateFeaturesRequest>)
+        }
+        Api::Envelope => only(|c, body| Box::pin(controller::envelope(c, body))),
+        Api::DescribeCluster => on!(|c, r| describe_cluster::handle(c.core, &c.context(), &r))
+            .and(|c, body| Box::pin(controller::describe_cluster(c, body))),
+        Api::DescribeProducers => on!(|c, r| describe_producers::handle(c.core, r).await),
+        Api::BrokerRegistration => only(decide::<m::BrokerRegistrationRequest>),
+        Api::BrokerHeartbeat => only(decide::<m::BrokerHeartbeatRequest>),
+        Api::UnregisterBroker => on!(|c, r| controlled::unregister_broker(c.core, r).await)
+            .and(decide::<m::UnregisterBrokerRequest>),
+        Api::DescribeTransactions => on!(|c, r| describe_transactions::handle(c.core, r).await),
+        Api::ListTransactions => on!(|c, r| describe_transactions::list(c.core, r).await),
+        Api::AllocateProducerIds => only(decide::<m::AllocateProducerIdsRequest>),
+        Api::ConsumerGroupHeartbeat => {
+            on!(|c, r| consumer_groups::heartbeat(c.core, &c.context(), r).await)
+        }
+        Api::ConsumerGroupDescribe => {
+            on!(|c, r| consumer_groups::describe(c.core, &c.context(), r).await)
+        }
+        Api::ControllerRegistration => only(decide::<m::ControllerRegistrationRequest>),
+        Api::GetTelemetrySubscriptions => {
+            on!(|c, r| telemetry::subscriptions(c.core, c.connection, &c.context(), &r))
+        }
+        Api::PushTelemetry => {
+            on!(|c, r| telemetry::push(c.core, c.connection, &c.context(), r).await)
+        }
+        Api::AssignReplicasToDirs => only(decide::<m::AssignReplicasToDirsRequest>),
+        Api::ListConfigResources => {
+            on!(|c, r| list_config_resources::handle(c.core, &c.context(), &r))
+        }
+        Api::DescribeTopicPartitions => {
+            on!(|c, r| describe_topic_partitions::handle(c.core, &c.context(), &r))
+        }
+        Api::ShareGroupHeartbeat => {
+            on!(|c, r| share_groups::heartbeat(c.core, &c.context(), r).await)
+        }
+        Api::ShareGroupDescribe => {
+            on!(|c, r| share_groups::describe(c.core, &c.context(), r).await)
+        }
+        Api::ShareFetch => raw(|c, body| {
+            Box::pin(share_fetch::handle(c.core, c.connection, &c.header, body, c.limits))
+        }),
+        Api::ShareAcknowledge => raw(|c, body| {
+            Box::pin(async move {
+                let modes = codec::ShareModes::read(c.header.api_key, c.version(), &body);
+                let request = c.decode(body)?;
+                c.respond(share_fetch::acknowledge_only(c.core, c.connection, modes, request).await)
+            })
+        }),
+        Api::AddRaftVoter => {
+            on!(|c, r| c.core.shared.controller.ask::<m::AddRaftVoterRequest>(r).await)
+                .and(decide::<m::AddRaftVoterRequest>)
+        }
+        Api::RemoveRaftVoter => {
+            on!(|c, r| c.core.shared.controller.ask::<m::RemoveRaftVoterRequest>(r).await)
+                .and(decide::<m::RemoveRaftVoterRequest>)
+        }
+        Api::UpdateRaftVoter => only(decide::<m::UpdateRaftVoterRequest>),
+        Api::InitializeShareGroupState => on!(|c, r| share_state::initialize(c.core, r).await),
+        Api::ReadShareGroupState => on!(|c, r| share_state::read(c.core, r).await),
+        Api::WriteShareGroupState => on!(|c, r| share_state::write(c.core, &c.context(), r).await),
+        Api::DeleteShareGroupState => on!(|c, r| share_state::delete(c.core, r).await),
+        Api::ReadShareGroupStateSummary => on!(|c, r| share_state::summary(c.core, r).await),
+        Api::StreamsGroupHeartbeat => {
+            on!(|c, r| streams_groups::heartbeat(c.core, &c.context(), r).await)
+        }
+        Api::StreamsGroupDescribe => {
+            on!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)
+        }
+        Api::DescribeShareGroupOffsets => {
+            on!(|c, r| share_groups::describe_offsets(c.core, &c.context(), r).await)
+        }
+        Api::AlterShareGroupOffsets => {
+            on!(|c, r| share_groups::alter_offsets(c.core, &c.context(), r).await)
+        }
+        Api::DeleteShareGroupOffsets => {
+            on!(|c, r| share_groups::delete_offsets(c.core, &c.context(), r).await)
+        }
+        Api::StreamsGroupTopologyDescriptionUpdate => {
+            on!(|c, r| streams_groups::update_description(r))
+        }
+        Api::UnregisterController => on!(|c, r| controlled::unregister_controller(c.core, r).await)
+            .and(decide::<codec::UnregisterControllerRequest>),
+        Api::QuorumFetch
+        | Api::Vote
+        | Api::BeginQuorumEpoch
+        | Api::EndQuorumEpoch
+        | Api::FetchSnapshot => only(|c, body| Box::pin(controller::raft(c, body))),
+    }
+}
+
+// The build fails unless each API has a handler on exactly the listeners that advertise it.
+const _: () = {
+    let mut at = 0;
+    while at < APIS.len() {
+        let (route, handler) = (APIS[at].route, handler(APIS[at].api));
+        assert!(handler.broker.is_some() == route.includes(ListenerKind::Broker));
+        assert!(handler.controller.is_some() == route.includes(ListenerKind::Controller));
+        at += 1;
+    }
+};

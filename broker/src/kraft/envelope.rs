@@ -1,0 +1,79 @@
+//! Forwards a client's request to the active controller under the client's identity (KIP-590).
+//!
+//! The pipeline sets the origin for the whole handler of a forwarded API. A handler therefore
+//! cannot send the request under the broker's own principal by mistake.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
+use kafka_protocol::protocol::{Request, StrBytes};
+use protocol_compat::{ErrorCode, codec};
+
+use super::active::Forwarded;
+use crate::net::context::RequestContext;
+use crate::net::link::{Link, header_of, open_answer};
+
+#[derive(Clone)]
+struct Origin {
+    api_key: i16,
+    client_id: StrBytes,
+    principal: Bytes,
+    address: IpAddr,
+}
+
+tokio::task_local! {
+    static ORIGIN: Origin;
+}
+
+/// Runs the handler of a forwarded API.
+pub(crate) async fn on_behalf_of<F: Future>(request: &RequestContext<'_>, handler: F) -> F::Output {
+    let origin = Origin {
+        api_key: request.header.api_key,
+        client_id: request.header.client_id.clone().unwrap_or_default(),
+        principal: request.principal.encode(),
+        address: request.peer.address.ip(),
+    };
+    ORIGIN.scope(origin, handler).await
+}
+
+/// Sends a request to a controller: in an Envelope, unless it is the broker's own request.
+pub(super) async fn send<Q: Forwarded>(
+    link: &Link,
+    version: i16,
+    request: &Q,
+) -> Option<Q::Response> {
+    let Some(origin) = ORIGIN.try_with(Origin::clone).ok().filter(|it| it.api_key == Q::KEY) else {
+        return link.ask((Q::KEY, version), request).await;
+    };
+    let body = codec::encode_request(version, request).inspect_err(log_failure).ok()?;
+    let response = forward(link, origin, version, body).await?;
+    codec::decode_answer(Q::KEY, version, response).inspect_err(log_failure).ok()
+}
+
+async fn forward(link: &Link, origin: Origin, version: i16, body: Bytes) -> Option<Bytes> {
+    let header = header_of(&origin.client_id, origin.api_key, version, 0);
+    let address = match origin.address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    let envelope = EnvelopeRequest::default()
+        .with_request_data([header, body].concat().into())
+        .with_request_principal(Some(origin.principal))
+        .with_client_host_address(address.into());
+    let response: EnvelopeResponse = link.ask((EnvelopeRequest::KEY, 0), &envelope).await?;
+    match ErrorCode::from_code(response.error_code).unwrap_or(ErrorCode::UnknownServerError) {
+        ErrorCode::None => {
+            Some(open_answer(response.response_data?).inspect_err(log_failure).ok()?.1)
+        }
+        ErrorCode::NotController => None,
+        code => {
+            log_failure(&code.name());
+            None
+        }
+    }
+}
+
+fn log_failure(error: &impl std::fmt::Display) {
+    tracing::warn!(%error, "failed to forward a request to the active controller");
+}
