@@ -35,9 +35,21 @@ fn read(path: &Path) -> String {
 
 #[test]
 fn crates_depend_downwards_only() {
-    let layers = ["protocol-compat", "storage", "controller", "broker", "integration"];
+    let layers = [
+        "protocol-compat",
+        "storage",
+        "controller",
+        "kelda-exposition",
+        "kelda-coordinator",
+        "kelda-config",
+        "kelda-client",
+        "kelda-tools",
+        "broker",
+        "integration",
+    ];
     for (place, name) in layers.iter().enumerate() {
-        let manifest = read(&repository().join(name).join("Cargo.toml"));
+        let manifest =
+            read(&repository().join(name.replace("kelda-", "broker/")).join("Cargo.toml"));
         let named: BTreeSet<&str> = manifest
             .lines()
             .filter_map(|line| line.split(['.', ' ', '=']).next())
@@ -47,6 +59,77 @@ fn crates_depend_downwards_only() {
             layers[place..].iter().filter(|layer| named.contains(**layer)).collect();
         assert!(above.is_empty(), "{name} depends on {above:?}");
     }
+}
+
+/// The top-level modules of `broker`. A module may import only those after it, and `core`.
+const MODULES: &str = "cli server api metrics cluster share produce coordination fetch replication \
+    partition replica health log_dirs kraft telemetry net quota runtime";
+/// The composition root, the crate roots and the released paths may import any module.
+const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
+
+/// The module path and the code of each file in `broker/src`, without tests and comments.
+fn broker_modules() -> Vec<(Vec<String>, String)> {
+    let root = repository().join("broker/src");
+    let modules = tracked(&["rs"]).into_iter().filter_map(|file| {
+        let path = file.strip_prefix(&root).ok()?.with_extension("");
+        let path: Vec<_> =
+            path.to_str()?.split('/').filter(|it| *it != "mod").map(str::to_owned).collect();
+        let text = read(&file);
+        let lines = text.split("\nmod tests {").next()?.lines();
+        let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+        (!path.iter().any(|part| ["sim", "tests", "testkit"].contains(&&**part)))
+            .then_some((path, code))
+    });
+    modules.collect()
+}
+
+/// The top-level modules that the code of a module at this depth names.
+fn imported(code: &str, depth: usize) -> BTreeSet<String> {
+    let first_word = |text: &str| {
+        text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
+    };
+    let mut found = BTreeSet::new();
+    for rest in code.replace(&"super::".repeat(depth), "crate::").split("crate::").skip(1) {
+        let mut nesting = 0;
+        for part in rest.split_inclusive(['{', ',', '}']) {
+            if nesting <= 1 {
+                found.insert(first_word(part));
+            }
+            nesting += i32::from(part.ends_with('{')) - i32::from(part.ends_with('}'));
+            if nesting == 0 || !rest.starts_with('{') {
+                break;
+            }
+        }
+    }
+    found.remove("");
+    found
+}
+
+#[test]
+fn modules_depend_downwards_only() {
+    let sample =
+        imported("use crate::{a::{x, y}, b}; super::super::c::f(super::z, crate::d::E)", 2);
+    assert_eq!(Vec::from_iter(sample), ["a", "b", "c", "d"]);
+    let mut wrong = Vec::new();
+    for (path, code) in broker_modules().into_iter().filter(|it| !ROOTS.contains(&&*it.0[0])) {
+        let allowed: Vec<_> = MODULES.split(' ').skip_while(|name| *name != path[0]).collect();
+        assert!(!allowed.is_empty(), "{} is missing from MODULES", path[0]);
+        for name in imported(&code, path.len()) {
+            // `sim` exists only in test builds.
+            if !allowed.contains(&&*name) && name != "core" && name != "sim" {
+                wrong.push(format!("{} imports {name}", path.join("::")));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn only_the_transport_opens_and_splits_sockets() {
+    let calls = ["TcpStream::connect", ".into_split()", "host::send("];
+    let users =
+        broker_modules().into_iter().filter(|(_, code)| calls.iter().any(|it| code.contains(it)));
+    assert_eq!(users.map(|(path, _)| path.join("::")).collect::<Vec<_>>(), ["net::transport"]);
 }
 
 #[test]
