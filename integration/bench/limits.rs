@@ -69,10 +69,10 @@ impl Limits {
     pub(crate) fn summary(&self) -> String {
         let stolen = self.stolen_share.map_or_else(String::new, |share| {
             let percent = share * 100.0;
-            format!("; the machine's host took {percent:.1} % of the CPU time that was asked for")
+            format!("; CPU steal {percent:.1}%")
         });
         format!(
-            "{} x {}, {:.0} GB, Linux {}; loopback {:.0} MB/s, {:.0} round trips/s (p99.9 {:.3} ms); disk {:.0} MB/s, append and fdatasync p50 {:.3} ms, p99 {:.3} ms; while it is written, a thread that only reads the clock stands still for {:.1} ms (p99.9 of moments), at most {:.1} ms; a bare epoll server reaches {:.1} k answers of 500 B and {:.0} MB in answers of 64 KiB by sendfile for each of its CPU-seconds{}",
+            "{} x {}, {:.0} GB, Linux {}; loopback {:.0} MB/s, {:.0} round trips/s (p99.9 {:.3} ms); disk {:.0} MB/s, append and fdatasync p50 {:.3} ms, p99 {:.3} ms; scheduling stalls during disk writes p99.9 {:.1} ms, max {:.1} ms; a bare epoll server sends {:.1} k responses of 500 B, or {:.0} MB in 64 KiB sendfile responses, per CPU-second{}",
             self.cpus,
             self.cpu_model,
             self.memory_gb,

@@ -50,20 +50,27 @@ pub(crate) fn ratio(results: &Results, kind: Kind, metric: &Metric) -> Option<f6
 }
 
 fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) -> String {
-    let mut text = String::from("# Kelda and Apache Kafka, side by side\n\n");
+    let mut text = String::from("# Benchmarks: Kelda and Apache Kafka\n\n");
     let _ = writeln!(
         text,
-        "Made by `make bench{}`; {rounds} {}, medians. Each round runs every broker in turn, alone on the machine, on an empty directory, warmed up, through all loads; rounds begin with another broker each. The load generator ([`kelda bench`](../../broker/src/bench/mod.rs)) and Kafka's own tools run beside the broker on the same CPUs. CPU-seconds are the broker process's. Kafka runs with the settings of its own start script; Kelda with `kelda.durability=page-cache`, which is Kafka's own way, and with its default, `fsync`, which answers `acks=all` after an fdatasync. Neither waits before a rebalance for members that may still come.\n",
+        "`make bench{}` generated this page. Values are medians of {rounds} {}. In each round, \
+         every broker runs all workloads alone, starting from an empty directory and after a \
+         warm-up. The order of the brokers rotates. The load generator ([`kelda \
+         bench`](../../broker/tools/src/bench/mod.rs)) and Kafka's Java tools share the CPUs with \
+         the broker. CPU time counts only the broker process.\n\nKafka uses the settings of its \
+         start script and does not sync before it acknowledges. Kelda runs twice: with \
+         `kelda.durability=page-cache`, which matches Kafka, and with its default, `fsync`, where \
+         `acks=all` waits for fdatasync. The initial rebalance delay is disabled on both \
+         brokers.\n",
         if options.is_quick { " BENCH=--quick" } else { "" },
         if rounds == 1 { "round" } else { "rounds" },
     );
     if options.is_quick {
-        text.push_str("**A quick run**: short loads, a quarter of the records in Java's tools and in the restart (CPU seconds scaled back up). Good for a glance, not for a claim.\n\n");
+        text.push_str("**A quick run**: workloads are shorter, and the Java tools and the restart use a quarter of the records (CPU seconds are scaled up). The results are only indicative.\n\n");
     }
-    let _ =
-        writeln!(text, "The machine and its limits, measured in this run: {}.\n", limits.summary());
-    text.push_str("![Ratios to Apache Kafka](ratios.svg)\n\n");
-    text.push_str("| load | number | Apache Kafka 4.4.0 | Kelda, page cache | ratio | Kelda, fsync | ratio | goal |\n");
+    let _ = writeln!(text, "## Machine\n\nMeasured in the same run: {}.\n", limits.summary());
+    text.push_str("## Results\n\n![Ratios to Apache Kafka](ratios.svg)\n\n");
+    text.push_str("| Workload | Measure | Apache Kafka 4.4.0 | Kelda, page cache | Ratio | Kelda, fsync (default) | Ratio | Goal |\n");
     text.push_str("| --- | --- | ---: | ---: | ---: | ---: | ---: | --- |\n");
     for metric in METRICS {
         let value = |kind| median(results, kind, metric.id).map_or_else(|| "-".to_owned(), number);
@@ -84,7 +91,7 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
             goal(results, limits, metric),
         );
     }
-    text.push_str("\nA ratio above 1 is better than Kafka, whichever way the number counts. Goals are for `page-cache`, but for the row with records of 1 KiB, which is for `fsync`. Values of each round: [results.json](results.json).\n");
+    text.push_str("\nA ratio above 1 means that Kelda is better, and below 1 that Kafka is. `2 x 5` means 2 connections with 5 requests in flight each. Goals apply to `page-cache`, except that the goal for 1 KiB records applies to `fsync`. [results.json](results.json) has the values of each round.\n");
     text
 }
 
@@ -104,11 +111,11 @@ fn goal(results: &Results, limits: &Limits, metric: &Metric) -> String {
         "fetch-64k.mb" => limits.bare_64k_mb_per_cpu_s,
         "produce-150.p999" => {
             let (goal, stood) = (number(metric.goal), number(limits.standstill_p999_ms));
-            return format!("{goal}{verdict}; the machine stands still for {stood}");
+            return format!("{goal}{verdict}; scheduling stall {stood}");
         }
         _ => return format!("{}{verdict}", number(metric.goal)),
     };
-    format!("{}{verdict}; a bare server {}", number(metric.goal), number(bound))
+    format!("{}{verdict}; bare epoll server {}", number(metric.goal), number(bound))
 }
 
 /// Three digits that mean something.
