@@ -5,6 +5,7 @@
 
 pub mod chaos;
 pub mod compat;
+pub mod differences;
 pub mod expected;
 pub mod fuzz;
 pub mod harness;
