@@ -69,6 +69,7 @@ pub async fn handle(
         connection.mute(now, wait);
     }
     core.counters.told(FETCH, core.now(), response.error_code, 1);
+    core.counters.mark_fetch(request.replica_id.is_some_and(|id| id.0 >= 0));
     let chunks = encode(version, header.correlation_id, &response)
         .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))?;
     connection.complete(core, place, |out| {

@@ -20,6 +20,7 @@ use crate::fetch::offsets::{
     Asked, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
     find_boxed,
 };
+use crate::fetch::remote_offsets;
 use crate::net::context::Context;
 use crate::partition::Partition;
 use crate::partition::each_partition::{on_partition, on_partition_in};
@@ -56,6 +57,7 @@ pub async fn handle(
         topic.partitions.iter().map(|partition| (topic.name.clone(), partition.partition_index))
     });
     let repeated = repeated(places);
+    let tags = remote_offsets::response_tags(core, &request).await;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -92,7 +94,7 @@ pub async fn handle(
             ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions),
         );
     }
-    ListOffsetsResponse::default().with_topics(topics)
+    ListOffsetsResponse::default().with_topics(topics).with_unknown_tagged_fields(tags)
 }
 
 /// What version 0 asks of a partition.

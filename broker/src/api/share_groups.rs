@@ -23,6 +23,7 @@ use super::groups::request;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
 use crate::coordination::host::ask;
 use crate::core::Core;
+use crate::fetch::remote_offsets;
 use crate::kraft::auto_create::create_own;
 use crate::net::context::Context;
 use crate::share::state::{self, delete, initialize, key};
@@ -211,8 +212,12 @@ async fn offsets_of(
             place.here().map(|partition| partition.replica.borrow().log().high_watermark().0)
         })
         .await;
+    let end = match end {
+        Ok(Some(end)) => Some(end),
+        _ => remote_offsets::high_watermark(core, topic, index).await,
+    };
     let lag = match end {
-        Ok(Some(end)) if done_count >= 0 => (end - start_offset - i64::from(done_count)).max(0),
+        Some(end) if done_count >= 0 => (end - start_offset - i64::from(done_count)).max(0),
         _ => -1,
     };
     o::PartitionOffsets { start_offset, leader_epoch, lag, ..unknown }

@@ -6,4 +6,5 @@ pub mod long_poll;
 pub mod messages;
 pub(crate) mod offsets;
 pub mod read;
+pub(crate) mod remote_offsets;
 pub mod session;

@@ -2,11 +2,10 @@
 //!
 //! Partitions are told by their leader and groups by their coordinator, so that sums over brokers are right.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use kelda_exposition::text::{Kind, Labels, Text};
-use protocol_compat::ids::PartitionIndex;
+use protocol_compat::ids::{Offset, PartitionIndex};
 
 use super::view::{Row, Scrape};
 use crate::core::shared::Shared;
@@ -22,7 +21,7 @@ fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let brokers: Vec<_> = scrape.image.brokers().filter(|broker| broker.is_active()).collect();
     text.gauge("kafka_brokers", "Brokers in the cluster.", brokers.len());
     let mut family = text.family("kafka_broker_info", Kind::Gauge, "The brokers.");
-    for broker in brokers {
+    for broker in &brokers {
         // Every broker tells of itself alone.
         if broker.id != shared.node_id() {
             continue;
@@ -35,7 +34,11 @@ fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     }
     let mut family = text.family("kafka_topic_partitions", Kind::Gauge, "Partitions of the topic.");
     for topic in scrape.image.topics().iter() {
-        family.sample(&Labels::new(&[("topic", topic.name())]), topic.partition_count());
+        // One broker reports each topic, so that a sum over brokers counts it once.
+        let leader = topic.partitions().find_map(|(_, partition)| partition.leader);
+        if leader.or_else(|| brokers.iter().map(|it| it.id).min()) == Some(shared.node_id()) {
+            family.sample(&Labels::new(&[("topic", topic.name())]), topic.partition_count());
+        }
     }
 }
 
@@ -76,10 +79,23 @@ pub struct Lag {
     pub partition: PartitionIndex,
     /// What was committed.
     pub committed: i64,
-    /// Committed records that the group has not read; `None` where this broker does not lead the partition.
+    /// Committed records that the group has not read; `None` if the high watermark is unknown.
     pub records: Option<i64>,
     /// Age of the oldest of them in seconds; 0 without any.
     pub seconds: Option<f64>,
+}
+
+impl Lag {
+    pub(super) fn new(topic: &Arc<str>, partition: PartitionIndex, committed: i64) -> Self {
+        Self { topic: Arc::clone(topic), partition, committed, records: None, seconds: None }
+    }
+
+    /// Sets the lag from the high watermark, less the records that a share group has `completed`.
+    pub(super) fn set_end(&mut self, end: Option<Offset>, completed: i64) {
+        let end = end.filter(|_| self.committed >= 0);
+        self.records = end.map(|end| (end.0 - self.committed).saturating_sub(completed).max(0));
+        self.seconds = (self.records == Some(0)).then_some(0.0);
+    }
 }
 
 /// What groups are behind, by group in order of their names.
@@ -101,31 +117,20 @@ impl Lags {
     /// The lags in records, without their ages.
     #[must_use]
     pub fn of(scrape: &Scrape) -> Self {
-        let ends: HashMap<(&str, PartitionIndex), i64> = scrape
-            .view
-            .partitions
-            .iter()
-            .filter(|partition| partition.led.is_some())
-            .map(|partition| ((&*partition.topic, partition.index), partition.high_watermark.0))
-            .collect();
-        let groups = scrape.view.groups.iter().map(|group| GroupLag {
-            group: Arc::clone(&group.id),
-            members: group.members,
-            partitions: group
-                .offsets
-                .iter()
-                .map(|(topic, partition, committed)| {
-                    let end = ends.get(&(&**topic, *partition));
-                    let records = end.map(|end| (end - committed.0).max(0));
-                    Lag {
-                        topic: Arc::clone(topic),
-                        partition: *partition,
-                        committed: committed.0,
-                        records,
-                        seconds: (records == Some(0)).then_some(0.0),
-                    }
-                })
-                .collect(),
+        let ends = scrape.view.high_watermarks();
+        let groups = scrape.view.groups.iter().map(|group| {
+            // Committing -1 means that the group has no offset.
+            let offsets = group.offsets.iter().filter(|(.., committed)| committed.0 >= 0);
+            let partitions = offsets.map(|(topic, partition, committed)| {
+                let mut lag = Lag::new(topic, *partition, committed.0);
+                lag.set_end(ends.get(&(&**topic, *partition)).copied(), 0);
+                lag
+            });
+            GroupLag {
+                group: Arc::clone(&group.id),
+                members: group.members,
+                partitions: partitions.collect(),
+            }
         });
         Self(groups.collect())
     }
@@ -138,15 +143,14 @@ fn groups(text: &mut Text, lags: &Lags) {
         family.sample(&Labels::new(&[("consumergroup", &group.group)]), group.members);
     }
     // One entry for each topic of a group: its label, then each partition's.
-    let mut topics: Vec<(Labels, i64, Option<i64>)> = Vec::new();
+    let mut topics: Vec<(Labels, &[Lag])> = Vec::new();
     let mut partitions: Vec<(Labels, &Lag)> = Vec::new();
     for group in &lags.0 {
         for same in group.partitions.chunk_by(|a, b| a.topic == b.topic) {
             let Some(first) = same.first() else { continue };
             topics.push((
                 Labels::new(&[("consumergroup", &group.group), ("topic", &first.topic)]),
-                same.iter().map(|lag| lag.committed).sum(),
-                same.iter().filter_map(|lag| lag.records).reduce(|a, b| a + b),
+                same,
             ));
             for lag in same {
                 let partition = lag.partition.to_string();
@@ -159,26 +163,30 @@ fn groups(text: &mut Text, lags: &Lags) {
             }
         }
     }
-    let mut family =
-        text.family("kafka_consumergroup_current_offset", Kind::Gauge, "Committed offset.");
-    partitions.iter().for_each(|(labels, lag)| family.sample(labels, lag.committed));
-    let mut family = text.family(
-        "kafka_consumergroup_current_offset_sum",
-        Kind::Gauge,
-        "Committed offsets of the topic added up.",
+    let committed: fn(&Lag) -> Option<i64> = |lag| (lag.committed >= 0).then_some(lag.committed);
+    for (name, help, value) in [
+        ("kafka_consumergroup_current_offset", "Committed offset of the group", committed),
+        ("kafka_consumergroup_lag", "Lag of the group in records", |lag| lag.records),
+    ] {
+        let each = format!("{help}.");
+        let mut family = text.family(name, Kind::Gauge, &each);
+        let known = partitions.iter().filter_map(|(labels, lag)| Some((labels, value(lag)?)));
+        known.for_each(|(labels, value)| family.sample(labels, value));
+        let (name, help) = (format!("{name}_sum"), format!("{help}, summed over the topic."));
+        let mut family = text.family(&name, Kind::Gauge, &help);
+        for (labels, lags) in &topics {
+            // A partial sum would look like progress. Clients may commit offsets up to `i64::MAX`.
+            let sum: Option<i128> = lags.iter().map(|lag| value(lag).map(i128::from)).sum();
+            if let Some(sum) = sum {
+                family.sample(labels, sum);
+            }
+        }
+    }
+    text.gauge(
+        "kelda_group_lag_unknown_partitions",
+        "Group partitions whose lag is unknown because a leader or share coordinator is unavailable.",
+        partitions.iter().filter(|(_, lag)| lag.records.is_none()).count(),
     );
-    topics.iter().for_each(|(labels, committed, _)| family.sample(labels, committed));
-    let mut family =
-        text.family("kafka_consumergroup_lag", Kind::Gauge, "Records that the group has not read.");
-    let known = partitions.iter().filter_map(|(labels, lag)| Some((labels, lag.records?)));
-    known.for_each(|(labels, records)| family.sample(labels, records));
-    let mut family = text.family(
-        "kafka_consumergroup_lag_sum",
-        Kind::Gauge,
-        "Records of the topic that the group has not read.",
-    );
-    let known = topics.iter().filter_map(|(labels, _, records)| Some((labels, (*records)?)));
-    known.for_each(|(labels, records)| family.sample(labels, records));
     lag_seconds(text, lags);
 }
 

@@ -1,106 +1,195 @@
-//! How old the records are that groups have not read: the time in the batch at the committed offset.
+//! Measures the lag of the groups that this broker coordinates, wherever their partitions are led.
+//!
+//! A scrape takes up to three steps: share group offsets, high watermarks, timestamps. Each step
+//! queries all brokers concurrently and ends after [`STEP_TIMEOUT`] with the results that it has.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
-use protocol_compat::batch::{BatchHeader, TimestampType};
-use protocol_compat::ids::{Offset, PartitionIndex, Timestamp};
-use storage::log::{LogSlice, ReadError};
-use tokio::sync::oneshot;
+use controller::MetadataImage;
+use kelda_client::clock::wall_clock;
+use kelda_coordinator::group::{
+    GroupKind, GroupRequest, GroupRequestBody, GroupResponse, RequestContext,
+};
+use kelda_coordinator::share::ShareRequest;
+use kelda_coordinator::topics::SHARE_STATE_TOPIC;
+use protocol_compat::ids::{BrokerId, Offset, Timestamp};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, timeout_at};
 
-use super::exporter::Lags;
+use super::exporter::{Lag, Lags};
+use super::view::Scrape;
+use crate::coordination::host;
 use crate::core::Core;
 use crate::core::shared::Shared;
-use crate::partition::{Partition, Place};
+use crate::fetch::remote_offsets::{self, POSITIONS_MAX, Position};
+use crate::share::state;
 
-/// Where something is: topic, partition, offset.
-type Position = (Arc<str>, PartitionIndex, Offset);
+/// Three steps stay below Prometheus' default scrape timeout of 10 seconds.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Positions looked up before other tasks of the core run.
-const POSITIONS_A_STEP: usize = 32;
-/// Bytes of a batch's header.
-const HEADER_BYTES: usize = 61;
+/// The index of a group in [`Lags`], and of a partition in that group.
+type Slot = (usize, usize);
 
-/// Fills in the ages of what was not read. Reads one header for each partition of a group that is behind.
-pub async fn fill_ages(shared: &Arc<Shared>, lags: &mut Lags, now: Timestamp) {
-    let behind: BTreeSet<Position> = lags
-        .0
-        .iter()
-        .flat_map(|group| &group.partitions)
-        .filter(|lag| lag.records.is_some_and(|records| records > 0))
-        .map(|lag| (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed)))
+/// The lags in records and seconds. A value that no broker reported in time stays unknown.
+///
+/// `scrape` is borrowed mutably only to keep the future `Send`.
+pub(super) async fn measure(shared: &Arc<Shared>, scrape: &mut Scrape) -> Lags {
+    let mut lags = Lags::of(scrape);
+    if shared.progress.stall().is_some() {
+        return lags;
+    }
+    let completed = add_share_offsets(shared, scrape, &mut lags).await;
+    let mut remote = by_leader(&scrape.image, &lags, |lag| lag.records.is_none());
+    remote.remove(&shared.node_id());
+    let remote =
+        gather(shared, step_deadline(), remote, |core, (leader, positions), results| async move {
+            let _ = results.send(remote_offsets::high_watermarks(&core, leader, &positions).await);
+        })
+        .await;
+    let mut ends = scrape.view.high_watermarks();
+    ends.extend(remote.iter().flatten().map(|(topic, index, end)| ((&**topic, *index), *end)));
+    for (group_index, group) in lags.0.iter_mut().enumerate() {
+        for (index, lag) in group.partitions.iter_mut().enumerate() {
+            let end = ends.get(&(&*lag.topic, lag.partition)).copied();
+            lag.set_end(end, completed.get(&(group_index, index)).copied().unwrap_or(0));
+        }
+        group.partitions.retain(|lag| lag.committed != NOT_STARTED);
+        group.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    }
+    fill_ages(shared, &mut lags, wall_clock()).await;
+    lags
+}
+
+/// The start offset of a share partition that the group has not fetched from, so it has no lag.
+const NOT_STARTED: i64 = -1;
+/// The start offset of a share partition whose share coordinator did not respond.
+const UNAVAILABLE: i64 = -2;
+
+/// Adds the partitions of share groups with their start offsets. Returns the number of records
+/// after each start offset whose delivery is complete.
+async fn add_share_offsets(
+    shared: &Shared,
+    scrape: &mut Scrape,
+    lags: &mut Lags,
+) -> HashMap<Slot, i64> {
+    let deadline = step_deadline();
+    let groups = scrape.view.groups.iter().enumerate();
+    let groups: Vec<_> = groups
+        .filter(|(_, group)| group.kind == GroupKind::Share)
+        .map(|(index, group)| (index, Arc::clone(&group.id)))
         .collect();
-    if behind.is_empty() {
-        return;
-    }
-    let behind: Arc<[Position]> = behind.into_iter().collect();
-    let mut times = HashMap::new();
-    for core in shared.placement.cores() {
-        let (sender, receiver) = oneshot::channel();
-        let behind = Arc::clone(&behind);
-        shared.mailbox(core).answer(move |core| {
-            let core = Rc::clone(core);
-            tokio::task::spawn_local(async move { sender.send(slices(&core, &behind).await) });
-        });
-        let Ok(slices) = receiver.await else { continue };
-        let read = shared.pool.call_long(move || slices.into_iter().filter_map(time_of).collect());
-        let found: Vec<(Position, Timestamp)> = read.await.unwrap_or_default();
-        times.extend(found);
-    }
-    for lag in lags.0.iter_mut().flat_map(|group| &mut group.partitions) {
-        let position = (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed));
-        if let Some(time) = times.get(&position) {
-            lag.seconds = Some((now.0 - time.0).max(0) as f64 / 1e3);
-        }
-    }
-}
-
-/// The slices that begin with these positions, of those that this core owns.
-async fn slices(core: &Rc<Core>, positions: &[Position]) -> Vec<(Position, LogSlice)> {
-    let mut slices = Vec::new();
-    for (at, position) in positions.iter().enumerate() {
-        if at % POSITIONS_A_STEP == POSITIONS_A_STEP - 1 {
-            tokio::task::yield_now().await;
-        }
-        let (topic, index, offset) = position;
-        let Some(topic) = core.partitions.topic_by_name(topic) else { continue };
-        let Place::Online(partition) = topic.place(*index) else { continue };
-        if let Some(slice) = slice(core, &partition, *offset).await {
-            slices.push((position.clone(), slice));
-        }
-    }
-    slices
-}
-
-async fn slice(core: &Core, partition: &Partition, offset: Offset) -> Option<LogSlice> {
-    loop {
-        let read = {
-            let mut replica = partition.replica.borrow_mut();
-            let log = replica.log_mut();
-            // What retention took away before it was read is as old as what is left, at least.
-            let offset = offset.max(log.log_start_offset());
-            let end = log.high_watermark();
-            log.read(offset, 1, end, true)
-        };
-        match read {
-            Ok(slice) => return (slice.len as usize >= HEADER_BYTES).then_some(slice),
-            Err(ReadError::Cold(cold)) => {
-                core.shared.pool.call_long(move || cold.warm()).await.ok()?.ok()?;
+    // A shard that cannot commit delays its response; leave time for the groups of other shards.
+    let groups = gather(
+        shared,
+        deadline - STEP_TIMEOUT / 2,
+        groups,
+        |core, (index, id), results| async move {
+            let context =
+                RequestContext { api_version: 0, client_id: "".into(), client_host: "".into() };
+            let body = GroupRequestBody::ShareGroupPartitions(Arc::clone(&id));
+            let response = host::ask(&core, &id, GroupRequest { context, body }).await;
+            if let GroupResponse::ShareGroupPartitions(Ok(partitions)) = response {
+                let _ = results.send((index, partitions));
             }
-            Err(_) => return None,
+        },
+    )
+    .await;
+    let shards = scrape.image.topics().by_name(SHARE_STATE_TOPIC);
+    let shards = shards.and_then(|it| i32::try_from(it.partition_count()).ok()).unwrap_or(1);
+    let mut keys: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (index, kept) in groups {
+        let group = &mut lags.0[index];
+        for (topic, (name, partitions)) in &kept.topics {
+            for partition in partitions {
+                let key = state::key(&group.group, *topic, partition.0);
+                let slot = (index, group.partitions.len());
+                keys.entry(key.shard(shards)).or_default().push((slot, key));
+                group.partitions.push(Lag::new(name, *partition, UNAVAILABLE));
+            }
         }
+    }
+    let states = gather(shared, deadline, keys, |core, (_, keys), results| async move {
+        for (slot, key) in keys {
+            if let Ok(state) = state::ask(&core, &key, ShareRequest::Look(key.clone())).await {
+                let _ = results.send((slot, state.map(|it| (it.start_offset, it.done_count))));
+            }
+        }
+    })
+    .await;
+    let mut completed = HashMap::new();
+    for ((group, index), state) in states {
+        let (start_offset, count) = state.unwrap_or((NOT_STARTED, 0));
+        lags.0[group].partitions[index].committed = start_offset;
+        completed.insert((group, index), i64::from(count.max(0)));
+    }
+    completed
+}
+
+/// Fills in the age of the first unconsumed batch of each partition in which a group lags.
+pub async fn fill_ages(shared: &Arc<Shared>, lags: &mut Lags, now: Timestamp) {
+    let lagging = by_leader(&shared.controller.image(), lags, |lag| lag.records > Some(0));
+    let times =
+        gather(shared, step_deadline(), lagging, |core, (leader, positions), results| async move {
+            for chunk in positions.chunks(POSITIONS_MAX) {
+                let _ = results.send(remote_offsets::timestamps(&core, leader, chunk).await);
+            }
+        })
+        .await;
+    let times: HashMap<Position, i64> = times.into_iter().flatten().collect();
+    let all = lags.0.iter_mut().flat_map(|group| &mut group.partitions);
+    for lag in all.filter(|lag| lag.records > Some(0)) {
+        lag.seconds = times.get(&position(lag)).map(|time| (now.0 - time).max(0) as f64 / 1e3);
     }
 }
 
-/// The time of the first record in the batch at the front of a slice. Blocks.
-fn time_of((position, slice): (Position, LogSlice)) -> Option<(Position, Timestamp)> {
-    let mut bytes = [0; HEADER_BYTES];
-    let read = slice.file.read_at(&mut bytes, slice.pos).ok()?;
-    let header = BatchHeader::parse(bytes.get(..read)?).ok()?;
-    // Where the broker stamped the records, or compaction took the place of the first time for a note of its own.
-    let is_elsewhere = header.attributes.timestamp_type() == TimestampType::LogAppendTime
-        || header.attributes.has_delete_horizon();
-    let time = if is_elsewhere { header.max_timestamp } else { header.base_timestamp };
-    Some((position, time)).filter(|(_, time)| time.0 >= 0)
+fn position(lag: &Lag) -> Position {
+    (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed))
+}
+
+/// The distinct positions of the selected lags, sorted, for each leader.
+fn by_leader(
+    image: &MetadataImage,
+    lags: &Lags,
+    select: fn(&&Lag) -> bool,
+) -> BTreeMap<BrokerId, Vec<Position>> {
+    let selected = lags.0.iter().flat_map(|group| &group.partitions).filter(select);
+    let mut leaders: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for position in selected.map(position).collect::<BTreeSet<_>>() {
+        let topic = image.topics().by_name(&position.0);
+        if let Some(leader) = topic.and_then(|topic| topic.partition(position.1)?.leader) {
+            leaders.entry(leader).or_default().push(position);
+        }
+    }
+    leaders
+}
+
+fn step_deadline() -> Instant {
+    Instant::now() + STEP_TIMEOUT
+}
+
+/// Runs the jobs concurrently on the first core and returns what they send before the deadline.
+async fn gather<J: Send + 'static, T: Send + 'static, F: Future<Output = ()> + 'static>(
+    shared: &Shared,
+    deadline: Instant,
+    jobs: impl IntoIterator<Item = J> + Send + 'static,
+    run: fn(Rc<Core>, J, UnboundedSender<T>) -> F,
+) -> Vec<T> {
+    let mut results = Vec::new();
+    let Some(first) = shared.placement.cores().next() else { return results };
+    let (sender, mut receiver) = unbounded_channel();
+    shared.mailbox(first).answer(move |core| {
+        for job in jobs {
+            tokio::task::spawn_local(timeout_at(
+                deadline,
+                run(Rc::clone(core), job, sender.clone()),
+            ));
+        }
+    });
+    while let Ok(Some(result)) = timeout_at(deadline, receiver.recv()).await {
+        results.push(result);
+    }
+    results
 }

@@ -25,19 +25,14 @@ pub use kelda_exposition::{beans, dialect, meters, text};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kelda_client::clock::wall_clock;
 use kelda_exposition::meters::Meters;
 use kelda_exposition::text::Text;
 
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
-use exporter::Lags;
 
 pub use crate::runtime::stats::counters::{Counters, Flow, Traffic};
 pub use crate::runtime::stats::registry::Metrics;
-
-/// How long a scrape looks for the ages of what groups have not read.
-const AGES_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long a scrape waits for a core that does not run at all.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
@@ -65,17 +60,14 @@ pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
 /// The families that need the state of every core.
 async fn of_cores(
     shared: &Arc<Shared>,
-    scrape: view::Scrape,
+    mut scrape: view::Scrape,
     meters: &mut Meters,
     began: Instant,
 ) -> Text {
-    let mut lags = Lags::of(&scrape);
-    if shared.progress.stall().is_none() {
-        // Of what could not be read in time the age is left out.
-        let ages = lag::fill_ages(shared, &mut lags, wall_clock());
-        let _ = tokio::time::timeout(AGES_WITHIN, ages).await;
-    }
     let dialects = shared.config.metrics_dialects;
+    // Other brokers take over, and report, the partitions and groups of an isolated broker.
+    let is_exported = dialects.exporter && !shared.is_cut_off();
+    let lags = if is_exported { Some(lag::measure(shared, &mut scrape).await) } else { None };
     let mut rows = scrape.view.rows();
     let mut text = Text::default();
     if dialects.needs_jmx() {
@@ -83,7 +75,7 @@ async fn of_cores(
         text = text.map(|page| dialects.translate(page, meters, began));
     }
     rows.retain(|(_, partition)| partition.led.is_some());
-    if dialects.exporter {
+    if let Some(lags) = lags {
         exporter::write(&mut text, shared, &scrape, &rows, &lags);
     }
     own::write(&mut text, shared, &scrape);

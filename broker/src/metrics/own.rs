@@ -6,6 +6,7 @@ use protocol_compat::api_table;
 
 use super::view::Scrape;
 use crate::core::shared::Shared;
+use crate::runtime::stats::counters::FOLLOWER_FETCH;
 use crate::runtime::stats::latency::BOUNDS_US;
 #[doc(hidden)]
 pub use crate::runtime::stats::registry::Metrics;
@@ -80,18 +81,22 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
         "From a request's arrival to its answer.",
     );
     for (key, api) in &view.apis {
-        let Some(row) = api_table::lookup(*key) else { continue };
+        let name = match api_table::lookup(*key) {
+            Some(row) => row.name,
+            None if *key == FOLLOWER_FETCH => "FetchFollower",
+            None => continue,
+        };
         let mut below = 0;
         for (bound, count) in BOUNDS_US.iter().zip(api.total.counts) {
             below += count;
             let bound = (*bound as f64 / 1e6).to_string();
-            let labels = Labels::new(&[("request", row.name), ("le", &bound)]);
+            let labels = Labels::new(&[("request", name), ("le", &bound)]);
             family.suffixed("_bucket", &labels, below);
         }
         let count = api.total.count();
-        let labels = Labels::new(&[("request", row.name), ("le", "+Inf")]);
+        let labels = Labels::new(&[("request", name), ("le", "+Inf")]);
         family.suffixed("_bucket", &labels, count);
-        let labels = Labels::new(&[("request", row.name)]);
+        let labels = Labels::new(&[("request", name)]);
         family.suffixed("_sum", &labels, api.total.sum_us as f64 / 1e6);
         family.suffixed("_count", &labels, count);
     }

@@ -1,6 +1,6 @@
 //! What a scrape sees: each core tells of what it owns, and the parts are put together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,6 +206,12 @@ impl View {
             (Labels::new(&[("topic", &partition.topic), ("partition", &index)]), partition)
         });
         rows.collect()
+    }
+
+    /// The high watermarks of the partitions that this broker leads.
+    pub(super) fn high_watermarks(&self) -> HashMap<(&str, PartitionIndex), Offset> {
+        let led = self.partitions.iter().filter(|partition| partition.led.is_some());
+        led.map(|it| ((&*it.topic, it.index), it.high_watermark)).collect()
     }
 
     fn add(&mut self, other: Self) {

@@ -6,7 +6,7 @@ use protocol_compat::api_table;
 use super::times;
 use crate::metrics::view::Scrape;
 use crate::net::context::{FETCH, PRODUCE};
-use crate::runtime::stats::counters::ApiView;
+use crate::runtime::stats::counters::{ApiView, FOLLOWER_FETCH};
 use crate::runtime::stats::latency::LatencyView;
 
 /// The part of a request's time that a family shows; `None` for parts that do not exist here.
@@ -32,12 +32,14 @@ pub(super) fn write(text: &mut Text, scrape: &Scrape) {
     let nothing = ApiView::default();
     let asked = &scrape.view.apis;
     let of = |key| asked.get(&key).unwrap_or(&nothing);
-    // Dashboards ask for these from the start on. There are no followers.
+    let mut fetch = of(FETCH).clone();
+    fetch.add(of(FOLLOWER_FETCH));
+    // Dashboards query these before the first request.
     let mut apis = vec![
         ("Produce", of(PRODUCE)),
-        ("Fetch", of(FETCH)),
+        ("Fetch", &fetch),
         (FETCH_CONSUMER, of(FETCH)),
-        ("FetchFollower", &nothing),
+        ("FetchFollower", of(FOLLOWER_FETCH)),
     ];
     let others = asked.iter().filter(|(key, _)| ![PRODUCE, FETCH].contains(*key));
     apis.extend(others.filter_map(|(key, api)| Some((api_table::lookup(*key)?.name, api))));

@@ -6,10 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kafka_protocol::messages::ApiKey;
 use protocol_compat::ErrorCode;
 
 use super::latency::{Latency, LatencyView};
 use super::recent::Recent;
+
+/// The key under which Fetch requests of followers are timed. No API has this key.
+pub(crate) const FOLLOWER_FETCH: i16 = 255;
 
 /// What passes through a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,6 +131,7 @@ pub struct Counters {
     pub idle: Cell<f64>,
     /// All the time in which it had nothing to do.
     pub idle_time: Cell<Duration>,
+    is_follower_fetch: Cell<bool>,
     /// By API key.
     apis: RefCell<Vec<Option<Rc<Api>>>>,
     /// By listener.
@@ -182,9 +187,16 @@ impl Counters {
         Rc::clone(api)
     }
 
+    /// Records who sent the Fetch that [`Self::answered`] counts next. The handler must not await
+    /// between this call and its return.
+    pub(crate) fn mark_fetch(&self, is_follower: bool) {
+        self.is_follower_fetch.set(is_follower);
+    }
+
     /// A request of a served API was answered.
     pub fn answered(&self, key: i16, version: i16, now: Instant, local: Duration, total: Duration) {
-        let api = self.api(key, now);
+        let is_follower = key == ApiKey::Fetch as i16 && self.is_follower_fetch.take();
+        let api = self.api(if is_follower { FOLLOWER_FETCH } else { key }, now);
         let at = usize::try_from(version).unwrap_or_default();
         let mut versions = api.versions.borrow_mut();
         if versions.len() <= at {

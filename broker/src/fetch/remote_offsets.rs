@@ -1,0 +1,195 @@
+//! Looks up end offsets and record timestamps of partitions that any broker may lead.
+//!
+//! Kafka's protocol returns the timestamp at an offset only by fetching the whole batch. Kelda
+//! brokers therefore add a tagged field to ListOffsets, which other brokers ignore: each partition
+//! of the request lists offsets, and the response lists one timestamp for each, in the same order.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
+use kafka_protocol::protocol::Request;
+use kelda_client::client::text;
+use protocol_compat::batch::{BatchHeader, TimestampType};
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
+use storage::log::{LogSlice, ReadError};
+
+use super::offsets::LATEST;
+use crate::core::Core;
+use crate::net::nodes;
+use crate::partition::Partition;
+
+/// A topic, a partition and an offset.
+pub(crate) type Position = (Arc<str>, PartitionIndex, Offset);
+
+/// The most positions that one request may look up.
+pub(crate) const POSITIONS_MAX: usize = 4096;
+/// Far above the tags that Kafka assigns, which start at 0.
+const TIMESTAMPS_TAG: i32 = 10_000;
+/// The first ListOffsets version with tagged fields.
+const VERSION: i16 = 6;
+/// Positions looked up before other tasks of the core run.
+const POSITIONS_A_STEP: usize = 32;
+/// Bytes of a batch's header.
+const HEADER_BYTES: usize = 61;
+
+/// The high watermarks that another broker reports for the partitions of the sorted `positions`.
+pub(crate) async fn high_watermarks(
+    core: &Rc<Core>,
+    leader: BrokerId,
+    positions: &[Position],
+) -> Vec<Position> {
+    let mut found = Vec::new();
+    for topic in list_offsets(core, leader, positions, false).await.topics {
+        let name: Arc<str> = topic.name.as_str().into();
+        for it in topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0) {
+            found.push((Arc::clone(&name), PartitionIndex(it.partition_index), Offset(it.offset)));
+        }
+    }
+    found
+}
+
+/// The high watermark of one partition, from its leader.
+pub(crate) async fn high_watermark(
+    core: &Rc<Core>,
+    topic: TopicId,
+    index: PartitionIndex,
+) -> Option<i64> {
+    let image = core.image();
+    let topic = image.topics().by_id(topic)?;
+    let position = (Arc::clone(topic.name()), index, Offset(0));
+    Some(high_watermarks(core, topic.partition(index)?.leader?, &[position]).await.first()?.2.0)
+}
+
+/// The timestamps of the batches at the sorted `positions`, from a local replica or the leader.
+pub(crate) async fn timestamps(
+    core: &Rc<Core>,
+    leader: BrokerId,
+    positions: &[Position],
+) -> Vec<(Position, i64)> {
+    let local = positions.iter().cloned().zip(local_timestamps(core, positions.into()).await);
+    let (mut found, missing): (Vec<_>, Vec<_>) = local.partition(|(_, time)| *time >= 0);
+    if !missing.is_empty() && leader != core.shared.node_id() {
+        let missing: Vec<_> = missing.into_iter().map(|(position, _)| position).collect();
+        let response = list_offsets(core, leader, &missing, true).await;
+        let remote = missing.into_iter().zip(read_tag(&response.unknown_tagged_fields));
+        found.extend(remote.filter(|(_, time)| *time >= 0));
+    }
+    found
+}
+
+/// The tagged fields of the response to `request`: none, unless [`timestamps`] sent it.
+pub(crate) async fn response_tags(
+    core: &Rc<Core>,
+    request: &ListOffsetsRequest,
+) -> BTreeMap<i32, Bytes> {
+    let positions = request.topics.iter().flat_map(|topic| {
+        let name: Arc<str> = topic.name.as_str().into();
+        let offsets = topic.partitions.iter().flat_map(|it| {
+            read_tag(&it.unknown_tagged_fields).map(|offset| (it.partition_index, Offset(offset)))
+        });
+        offsets.map(move |(index, offset)| (Arc::clone(&name), PartitionIndex(index), offset))
+    });
+    let positions: Arc<[Position]> = positions.take(POSITIONS_MAX).collect();
+    if positions.is_empty() {
+        return BTreeMap::new();
+    }
+    write_tag(local_timestamps(core, positions).await)
+}
+
+fn read_tag(tags: &BTreeMap<i32, Bytes>) -> impl Iterator<Item = i64> {
+    let numbers = tags.get(&TIMESTAMPS_TAG).into_iter().flat_map(|bytes| bytes.as_chunks().0);
+    numbers.copied().map(i64::from_be_bytes)
+}
+
+fn write_tag(numbers: impl IntoIterator<Item = i64>) -> BTreeMap<i32, Bytes> {
+    BTreeMap::from([(TIMESTAMPS_TAG, numbers.into_iter().flat_map(i64::to_be_bytes).collect())])
+}
+
+/// The response is empty if the request fails.
+async fn list_offsets(
+    core: &Rc<Core>,
+    leader: BrokerId,
+    positions: &[Position],
+    with_timestamps: bool,
+) -> ListOffsetsResponse {
+    let topics = positions.chunk_by(|a, b| a.0 == b.0).map(|topic| {
+        let partitions = topic.chunk_by(|a, b| a.1 == b.1).map(|partition| {
+            let tags = with_timestamps.then(|| write_tag(partition.iter().map(|it| it.2.0)));
+            ListOffsetsPartition::default()
+                .with_partition_index(partition[0].1.0)
+                .with_timestamp(LATEST)
+                .with_unknown_tagged_fields(tags.unwrap_or_default())
+        });
+        ListOffsetsTopic::default()
+            .with_name(TopicName(text(&topic[0].0)))
+            .with_partitions(partitions.collect())
+    });
+    let request =
+        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics.collect());
+    nodes::ask(core, leader, (ListOffsetsRequest::KEY, VERSION), &request).await.unwrap_or_default()
+}
+
+/// One timestamp for each position; -1 if this broker has no committed batch there.
+async fn local_timestamps(core: &Rc<Core>, positions: Arc<[Position]>) -> Vec<i64> {
+    let mut times = vec![-1; positions.len()];
+    for owner in core.shared.placement.cores() {
+        let positions = Arc::clone(&positions);
+        let found = core.on_core_async(owner, |core| owned_timestamps(core, positions)).await;
+        for (index, time) in found.unwrap_or_default() {
+            times[index] = time;
+        }
+    }
+    times
+}
+
+/// The timestamps at the positions that this core owns, by index into `positions`.
+async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(usize, i64)> {
+    let mut slices = Vec::new();
+    for (index, (topic, partition, offset)) in positions.iter().enumerate() {
+        if index % POSITIONS_A_STEP == POSITIONS_A_STEP - 1 {
+            tokio::task::yield_now().await;
+        }
+        let Some(topic) = core.partitions.topic_by_name(topic) else { continue };
+        let place = topic.place(*partition);
+        let Some(partition) = place.here() else { continue };
+        slices.extend(slice(&core, partition, *offset).await.map(|slice| (index, slice)));
+    }
+    let read = core.shared.pool.call_long(move || slices.into_iter().filter_map(time_of).collect());
+    read.await.unwrap_or_default()
+}
+
+async fn slice(core: &Core, partition: &Partition, offset: Offset) -> Option<LogSlice> {
+    loop {
+        let read = {
+            let mut replica = partition.replica.borrow_mut();
+            let log = replica.log_mut();
+            // What retention took away before it was read is as old as what is left, at least.
+            let offset = offset.max(log.log_start_offset());
+            let end = log.high_watermark();
+            log.read(offset, 1, end, true)
+        };
+        match read {
+            Ok(slice) => return (slice.len as usize >= HEADER_BYTES).then_some(slice),
+            Err(ReadError::Cold(cold)) => {
+                core.shared.pool.call_long(move || cold.warm()).await.ok()?.ok()?;
+            }
+            Err(_) => return None,
+        }
+    }
+}
+
+/// The time of the first record in the batch at the front of a slice. Blocks.
+fn time_of((index, slice): (usize, LogSlice)) -> Option<(usize, i64)> {
+    let mut bytes = [0; HEADER_BYTES];
+    let read = slice.file.read_at(&mut bytes, slice.pos).ok()?;
+    let header = BatchHeader::parse(bytes.get(..read)?).ok()?;
+    // Where the broker stamped the records, or compaction took the place of the first time for a note of its own.
+    let is_elsewhere = header.attributes.timestamp_type() == TimestampType::LogAppendTime
+        || header.attributes.has_delete_horizon();
+    let time = if is_elsewhere { header.max_timestamp } else { header.base_timestamp };
+    Some((index, time.0))
+}
