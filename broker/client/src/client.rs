@@ -14,6 +14,8 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, Str
 use protocol_compat::ErrorCode;
 use protocol_compat::frame::other_protocol;
 
+use crate::escape;
+
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The name that a client gives itself.
@@ -89,8 +91,7 @@ impl Client {
     /// None can be reached, or the one does not speak Kafka's protocol.
     pub fn connect(bootstrap: &str, timeout: Duration) -> Result<Self, ClientError> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT");
-        for address in bootstrap.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-            let address = with_port(address);
+        for address in bootstrap_servers(bootstrap) {
             match connect_one(&address, timeout) {
                 Ok(stream) => {
                     let mut client = Self {
@@ -284,13 +285,22 @@ pub fn frame<R: Request>(
     Ok(frame)
 }
 
-/// `HOST:PORT` of what may be a host alone; an IPv6 address stands in brackets.
-pub fn with_port(address: &str) -> String {
+/// `HOST:PORT` of `[SCHEME://]HOST[:PORT][/]`. Like Kafka's clients, this ignores the scheme, which
+/// may be any listener name. An IPv6 address needs brackets.
+#[must_use]
+pub fn host_and_port(address: &str, default_port: u16) -> String {
+    let address = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let address = address.trim().trim_end_matches('/');
     if address.ends_with(']') || !address.contains(':') {
-        format!("{address}:9092")
+        format!("{address}:{default_port}")
     } else {
         address.to_owned()
     }
+}
+
+/// `HOST:PORT` of each entry of a comma-separated list of brokers.
+pub fn bootstrap_servers(list: &str) -> impl Iterator<Item = String> {
+    list.split(',').filter(|it| !it.trim().is_empty()).map(|it| host_and_port(it, 9092))
 }
 
 /// Connects to the first address of `HOST:PORT` that answers; reads and writes have the same limit of time.
@@ -332,12 +342,15 @@ pub fn refusal(code: i16, reason: Option<&str>) -> String {
         ),
         _ => reason.filter(|reason| !reason.is_empty()),
     };
-    reason.map_or_else(|| name_of(code), |reason| format!("{}: {reason}", name_of(code)))
+    reason.map_or_else(
+        || name_of(code),
+        |reason| format!("{}: {}", name_of(code), escape::line(reason)),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::with_port;
+    use super::host_and_port;
 
     #[test]
     fn a_host_alone_has_the_usual_port() {
@@ -346,8 +359,10 @@ mod tests {
             ("[::1]", "[::1]:9092"),
             ("localhost:1", "localhost:1"),
             ("[::1]:1", "[::1]:1"),
+            ("PLAINTEXT://[::1]", "[::1]:9092"),
+            (" INTERNAL://host:1/ ", "host:1"),
         ] {
-            assert_eq!(with_port(given), due);
+            assert_eq!(host_and_port(given, 9092), due);
         }
     }
 }

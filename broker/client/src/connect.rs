@@ -13,6 +13,7 @@ use protocol_compat::ErrorCode;
 
 use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
 use crate::error::CliError;
+use crate::escape;
 
 /// Pause before something is tried again.
 pub const RETRY: Duration = Duration::from_millis(100);
@@ -165,7 +166,7 @@ pub fn retry<T>(
             return Err(CliError::TimedOut(format!("{reason}; gave up after {timeout:?}")));
         }
         if waited >= SILENCE && !is_told {
-            eprintln!("kelda: {reason}; trying again");
+            eprintln!("kelda: {}; trying again", escape::line(&reason));
             is_told = true;
         }
         std::thread::sleep(RETRY);
@@ -325,7 +326,7 @@ pub fn not_found(client: &mut Client, wanted: &str) -> CliError {
 pub fn missing<'a>(kind: &str, wanted: &str, there: impl Iterator<Item = &'a str>) -> CliError {
     let near = nearest(wanted, there).map_or_else(
         || format!("`kelda {kind} list` shows those that are there"),
-        |near| format!("nearest: {near}"),
+        |near| format!("nearest: {}", escape::line(near)),
     );
-    CliError::NotFound(format!("{kind} {wanted} not found; {near}"))
+    CliError::NotFound(format!("{kind} {} not found; {near}", escape::line(wanted)))
 }

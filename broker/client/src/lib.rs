@@ -5,6 +5,8 @@ pub mod clock;
 pub mod connect;
 pub mod consumer;
 pub mod error;
+pub mod escape;
+pub mod lines;
 pub mod membership;
 pub mod producer;
 

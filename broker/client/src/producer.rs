@@ -1,7 +1,7 @@
 //! Records on their way to a topic: collected, batched by partition and sent, each once where the broker can tell.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use protocol_compat::ids::{ProducerEpoch, ProducerId, Timestamp};
 use super::client::text;
 use super::connect::{Connect, Failure, Leaders, empty};
 use crate::error::CliError;
+use crate::lines::Lines;
 
 /// A batch is sent when it is at least this large, or when there is nothing more to read at the moment.
 const BATCH_BYTES: usize = 256 << 10;
@@ -115,31 +116,21 @@ impl Sender {
     /// Sends what `parse` makes of each line. What comes before a line that is none is sent, too.
     pub fn send_lines(
         &mut self,
-        input: impl Read,
+        mut input: Lines<impl Read>,
         mut parse: impl FnMut(&[u8]) -> Result<Line, CliError>,
     ) -> Result<(), CliError> {
-        let mut input = BufReader::with_capacity(64 << 10, input);
-        let mut line = Vec::new();
-        loop {
-            line.clear();
-            let read = input
-                .read_until(b'\n', &mut line)
-                .map_err(|error| CliError::Failed(format!("standard input: {error}")))?;
-            if read == 0 {
-                return self.flush();
-            }
-            if line.last() == Some(&b'\n') {
-                line.pop();
-            }
-            match parse(&line) {
+        while let Some(line) = input.next() {
+            let line = line.map_err(|error| CliError::Failed(format!("standard input: {error}")));
+            match line.and_then(|line| parse(&line)) {
                 Ok(record) => self.take(record)?,
                 Err(error) => return self.flush().and(Err(error)),
             }
-            if self.options.one_by_one || input.buffer().is_empty() {
+            if self.options.one_by_one || input.is_drained() {
                 // Whoever types, or follows a file, sees each record arrive.
                 self.flush()?;
             }
         }
+        self.flush()
     }
 
     /// Takes a record, and sends those that wait when they are many.

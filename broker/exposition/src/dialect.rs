@@ -88,10 +88,7 @@ impl Dialects {
             for alias in aliases {
                 let samples = other.family(&alias.name, alias.kind, family.help);
                 for (labels, value) in family.samples() {
-                    let labels =
-                        alias.labels.iter().fold(Cow::from(labels), |labels, (ours, theirs)| {
-                            labels.replacen(ours, theirs, 1).into()
-                        });
+                    let labels = rename_labels(labels, alias.labels);
                     let _ = writeln!(samples, "{}{labels} {value}", alias.name);
                 }
             }
@@ -104,6 +101,25 @@ impl Dialects {
     }
 }
 
+/// Renames labels, given as `name=`, without touching their values.
+fn rename_labels<'a>(labels: &'a str, names: &[(&str, &str)]) -> Cow<'a, str> {
+    if names.is_empty() {
+        return labels.into();
+    }
+    let mut is_escaped = false;
+    let is_quote = |char| {
+        let is_quote = char == '"' && !is_escaped;
+        is_escaped = char == '\\' && !is_escaped;
+        is_quote
+    };
+    // Names and values alternate between unescaped quotes.
+    let parts = labels.split_inclusive(is_quote).enumerate().map(|(index, part)| {
+        let renamed = names.iter().find(|(ours, _)| index % 2 == 0 && part.contains(ours));
+        renamed.map_or(Cow::Borrowed(part), |(ours, theirs)| part.replace(ours, theirs).into())
+    });
+    parts.collect::<String>().into()
+}
+
 /// One family of a page: its head of two lines, and its samples.
 struct Family<'a> {
     name: &'a str,
@@ -113,7 +129,8 @@ struct Family<'a> {
 }
 
 fn families(page: &str) -> impl Iterator<Item = Family<'_>> {
-    page.split("# HELP ").filter_map(|family| {
+    // Only at the start of a line: a label value may contain the same text.
+    page.trim_start_matches("# HELP ").split("\n# HELP ").filter_map(|family| {
         let (help, rest) = family.split_once('\n')?;
         let (kind, samples) = rest.split_once('\n')?;
         let (name, help) = help.split_once(' ')?;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use kelda_client::escape;
 #[doc(hidden)]
 pub use kelda_client::{CliError, Client, ClientError, client};
 use kelda_tools::{Tool, say, stock};
@@ -49,7 +50,7 @@ pub fn main() -> ExitCode {
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);
-            say!("{}", String::from_utf8_lossy(&script).trim_end());
+            String::from_utf8_lossy(&script).trim_end().lines().for_each(|line| say!("{line}"));
             Ok(())
         }
         Command::Version => {
@@ -65,7 +66,7 @@ fn exit(program: &str, result: Result<(), CliError>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if !matches!(error, CliError::Said) {
-                eprintln!("{program}: {error}");
+                eprintln!("{program}: {}", escape::lines(&error.to_string()));
             }
             ExitCode::from(error.code())
         }

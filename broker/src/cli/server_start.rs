@@ -36,7 +36,9 @@ pub(super) fn run(mut words: Vec<OsString>) -> Result<(), CliError> {
         return tool.serve.run();
     }
     // The variable and the file are those of Kafka's script.
-    let folder = std::env::var_os("LOG_DIR").map_or_else(|| PathBuf::from("logs"), PathBuf::from);
+    let folder = std::env::var_os("LOG_DIR")
+        .filter(|path| !path.is_empty())
+        .map_or_else(|| PathBuf::from("logs"), PathBuf::from);
     let log = folder.join("kafkaServer.out");
     let process = start(&words, &folder, &log)
         .map_err(|error| CliError::Failed(format!("{}: {error}", log.display())))?;

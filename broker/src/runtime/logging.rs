@@ -5,7 +5,13 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use kelda_client::escape;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt, reload};
 
@@ -41,6 +47,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "share",
             "telemetry",
             "timers",
+            "transactions",
         ],
     ),
     ("controller", &["decide", "driver", "raft"]),
@@ -75,6 +82,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::runtime::bind", "broker::net::listener"),
     ("broker::runtime::disks", "broker::directories"),
     ("broker::runtime::stats", "broker::metrics"),
+    ("broker::runtime::stats::registry", "broker::metrics::own"),
     ("broker::server::controller_listener", "broker::quorum::listener"),
     ("broker::server::discover", "broker::quorum::discover"),
     ("broker::server::http", "broker::admin"),
@@ -82,6 +90,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::server::timers", "broker::timers"),
     ("broker::share::acquire", "broker::share::take"),
     ("broker::share::dead_letter_queue", "broker::share::letters"),
+    ("controller::raft::lane", "controller::raft::storage_log"),
+    ("controller::raft::recovery", "controller::raft::storage_log"),
     ("kelda_coordinator", "broker::coordinator"),
     ("kelda_tools", "broker::cli"),
 ];
@@ -126,16 +136,63 @@ pub fn start(format: &str) -> Result<(), String> {
     let registry = tracing_subscriber::registry().with(filter);
     // A second start, such as in a test, keeps the first.
     let started = if format == "json" {
-        registry.with(fmt::layer().json().flatten_event(true)).try_init()
+        registry.with(fmt::layer().json().flatten_event(true).map_event_format(JsonLine)).try_init()
     } else {
         // Tools wait for texts in the log: no colours where no terminal is.
         let colours = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-        registry.with(fmt::layer().with_ansi(colours).with_target(false)).try_init()
+        registry
+            .with(fmt::layer().with_ansi(colours).with_target(false).fmt_fields(EscapedFields))
+            .try_init()
     };
     if started.is_ok() {
         levels.apply = Some(Box::new(move |filter| drop(handle.reload(filter))));
     }
     Ok(())
+}
+
+/// Escapes the message and all fields, so that text from a client cannot forge a log line.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        out.write_str(&escape::line(&text))
+    }
+}
+
+/// Sets `target` to the logger name, and escapes the control characters that JSON permits.
+struct JsonLine<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for JsonLine<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let mut json = String::new();
+        self.0.format_event(context, Writer::new(&mut json), event)?;
+        let module = event.metadata().target();
+        // Quotes inside JSON strings are escaped, so only the field itself can match.
+        let field = |target: &str| format!(r#""target":"{target}""#);
+        let json = json.replace(&field(module), &field(&logger_of(module)));
+        writeln!(out, "{}", escape::line(json.trim_end()))
+    }
+}
+
+/// The logger name of a module, by the longest matching row of [`RENAMED`].
+fn logger_of(module: &str) -> String {
+    let rows =
+        RENAMED.iter().filter_map(|(path, logger)| Some((logger, module.strip_prefix(path)?)));
+    rows.filter(|(_, rest)| rest.is_empty() || rest.starts_with("::"))
+        .min_by_key(|(_, rest)| rest.len())
+        .map_or_else(|| module.to_owned(), |(logger, rest)| format!("{logger}{rest}"))
 }
 
 /// Reads levels such as `debug` or `info,storage=debug`.
@@ -249,7 +306,59 @@ pub fn set(changes: impl IntoIterator<Item = (String, Option<&'static str>)>) {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    /// Adds the modules below `path`, and whether each has a log statement.
+    fn find_modules(path: &Path, parent: &str, found: &mut BTreeMap<String, bool>) {
+        for entry in std::fs::read_dir(path).expect("a directory") {
+            let path = entry.expect("an entry").path();
+            let module = match &*path.file_stem().expect("a name").to_string_lossy() {
+                "sim" | "tests" => continue,
+                "lib" | "mod" => parent.to_owned(),
+                name => format!("{parent}::{name}"),
+            };
+            if path.is_dir() {
+                find_modules(&path, &module, found);
+            } else if path.extension().is_some_and(|it| it == "rs") {
+                let source = std::fs::read_to_string(&path).expect("a source file");
+                found.insert(
+                    module,
+                    LEVELS.iter().any(|it| source.contains(&format!("{}!(", it.1))),
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn moved_modules_keep_their_released_logger_names() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let mut modules = BTreeMap::new();
+        for (name, _) in MODULES {
+            find_modules(&root.join(name).join("src"), name, &mut modules);
+        }
+        for entry in std::fs::read_dir(root.join("broker")).expect("a directory").flatten() {
+            if entry.path().join("Cargo.toml").exists() {
+                let name = format!("kelda_{}", entry.file_name().display());
+                find_modules(&entry.path().join("src"), &name, &mut modules);
+            }
+        }
+        let stale = RENAMED.iter().filter(|(module, _)| !modules.contains_key(*module));
+        let mut errors: Vec<_> = stale.map(|it| format!("{} does not exist", it.0)).collect();
+        let targets: Vec<_> = modules.iter().filter(|it| *it.1).map(|it| logger_of(it.0)).collect();
+        let released = root.join("integration/tests/data/released/log-targets.txt");
+        let released = std::fs::read_to_string(released).expect("the released targets");
+        let lost = released.lines().filter(|name| targets.iter().all(|it| it != name));
+        errors.extend(lost.map(|name| format!("no module logs as {name}")));
+        for target in targets.iter().filter(|it| released.lines().all(|name| name != *it)) {
+            let depth = if target.starts_with("broker::") { 2 } else { 1 };
+            if !is_logger(&target.split("::").take(depth).collect::<Vec<_>>().join("::")) {
+                errors.push(format!("{target} belongs to no logger"));
+            }
+        }
+        assert!(errors.is_empty(), "update RENAMED: {errors:#?}");
+    }
 
     #[test]
     fn loggers_are_the_modules_that_there_are() {

@@ -16,6 +16,7 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use kelda_client::escape;
 use kelda_exposition::meters::Meters;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, oneshot};
@@ -192,10 +193,12 @@ async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> im
             .answer(move |core| drop(sender.send(core.coordinators.timeline(&wanted))));
         if let Ok(Some(told)) = receiver.await {
             let text = serde_json::to_string(&told).unwrap_or_default();
-            return (StatusCode::OK, json, text + "\n");
+            return (StatusCode::OK, json, format!("{}\n", escape::line(&text)));
         }
     }
-    let text = match host::coordinator(&shared.controller.image(), &group) {
+    let coordinator = host::coordinator(&shared.controller.image(), &group);
+    let group = escape::line(&group);
+    let text = match coordinator {
         Some(broker) if broker != shared.node_id() => {
             format!(
                 "group {group} is coordinated by broker {broker}: query that broker's admin \

@@ -3,15 +3,18 @@
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
-use kelda_client::client::connect_one;
+use kelda_client::client::{connect_one, host_and_port};
 use kelda_client::error::CliError;
 
+/// The default port of `kelda.admin.listener`.
+pub(super) const DEFAULT_PORT: u16 = 9404;
 const WITHIN: Duration = Duration::from_secs(5);
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
 /// The status and body of an answer.
 pub(super) fn get(admin: &str, path: &str) -> Result<(u16, String), CliError> {
+    let admin = &host_and_port(admin, DEFAULT_PORT);
     let asked = ask(admin, path).map_err(|error| {
         CliError::Unhealthy(match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => {

@@ -6,6 +6,8 @@ use kelda_client::error::CliError;
 use protocol_compat::batch::Record;
 use serde_json::{Value, json};
 
+use crate::output::payload;
+
 /// A part of a format text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Piece {
@@ -89,7 +91,7 @@ impl Format {
     ) -> io::Result<()> {
         match self {
             Self::Json => {
-                serde_json::to_writer(&mut *out, &object(topic, partition, record))?;
+                out.write_all(&payload(&serde_json::to_vec(&object(topic, partition, record))?))?;
                 out.write_all(b"\n")
             }
             Self::Text(FormatText(pieces)) => {
@@ -137,18 +139,18 @@ impl Piece {
             Self::Partition => write!(out, "{partition}"),
             Self::Offset => write!(out, "{}", record.offset),
             Self::Timestamp => write!(out, "{}", record.timestamp.0),
-            Self::Key => out.write_all(record.key.as_deref().unwrap_or_default()),
+            Self::Key => out.write_all(&payload(record.key.as_deref().unwrap_or_default())),
             Self::KeySize => write!(out, "{}", size(record.key.as_ref())),
-            Self::Value => out.write_all(record.value.as_deref().unwrap_or_default()),
+            Self::Value => out.write_all(&payload(record.value.as_deref().unwrap_or_default())),
             Self::ValueSize => write!(out, "{}", size(record.value.as_ref())),
             Self::Headers => {
                 for (at, header) in record.headers.iter().enumerate() {
                     if at > 0 {
                         out.write_all(b",")?;
                     }
-                    out.write_all(&header.key)?;
+                    out.write_all(&payload(&header.key))?;
                     out.write_all(b"=")?;
-                    out.write_all(header.value.as_deref().unwrap_or(b"NULL"))?;
+                    out.write_all(&payload(header.value.as_deref().unwrap_or(b"NULL")))?;
                 }
                 Ok(())
             }

@@ -49,7 +49,7 @@ impl Health {
 
 fn say((status, body): (u16, String)) -> Result<(), CliError> {
     match status {
-        200 => super::say!("{}", body.trim()),
+        200 => body.lines().for_each(|line| super::say!("{line}")),
         204 => super::say!("ready"),
         _ => return Err(CliError::Unhealthy(body.trim().to_owned())),
     }

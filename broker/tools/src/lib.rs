@@ -11,6 +11,7 @@ mod health;
 mod log;
 mod new_node;
 pub mod node_config;
+pub mod output;
 mod produce;
 mod releases;
 mod scram;
@@ -18,8 +19,6 @@ pub mod stock;
 mod time;
 mod topic;
 mod txn;
-
-use std::io::Write;
 
 use clap::Subcommand;
 use kelda_client::CliError;
@@ -67,21 +66,6 @@ impl Tool {
             Self::Bench(bench) => bench.run(),
             Self::Health(health) => health.run(),
         }
-    }
-}
-
-/// Prints a line; ends the process where nobody reads any more, such as behind `| head`, and that is no failure.
-#[macro_export]
-macro_rules! say {
-    ($($words:tt)*) => {
-        $crate::print_line(&format!($($words)*))
-    };
-}
-
-#[doc(hidden)]
-pub fn print_line(line: &str) {
-    if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(0);
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
+use kelda_client::lines::Lines;
 use kelda_client::producer::{ALL, Header, Line, Options, Sender};
 use protocol_compat::compression::Codec;
 
@@ -21,9 +22,12 @@ pub(super) struct Produce {
     /// The key of every record.
     #[arg(long, short, conflicts_with = "key_delimiter")]
     key: Option<String>,
-    /// What stands between key and value in a line.
+    /// Delimiter between key and value in a line. Accepts \t, \r, \n and \xNN, as kcat does.
     #[arg(long, short = 'K', value_name = "TEXT")]
-    key_delimiter: Option<String>,
+    key_delimiter: Option<Delimiter>,
+    /// Keep the bytes of standard input: do not remove CR or a byte order mark, or convert UTF-16.
+    #[arg(long)]
+    raw: bool,
     /// A header of every record. May be given several times.
     #[arg(long, short = 'H', value_name = "NAME=VALUE")]
     header: Vec<String>,
@@ -42,6 +46,30 @@ pub(super) struct Produce {
     /// Do not say how many were sent.
     #[arg(long, short)]
     quiet: bool,
+}
+
+/// A delimiter with its escapes resolved. Any other backslash is literal.
+#[derive(Clone, Debug)]
+struct Delimiter(Vec<u8>);
+
+impl From<&str> for Delimiter {
+    fn from(text: &str) -> Self {
+        let mut parts = text.split('\\');
+        let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+        for part in parts {
+            let hex = |end| Some((u8::from_str_radix(part.get(1..end)?, 16).ok()?, end));
+            let (byte, length) = match part.as_bytes() {
+                [b't', ..] => (b'\t', 1),
+                [b'r', ..] => (b'\r', 1),
+                [b'n', ..] => (b'\n', 1),
+                [b'x', ..] => hex(3).or_else(|| hex(2)).unwrap_or((b'\\', 0)),
+                _ => (b'\\', 0),
+            };
+            bytes.push(byte);
+            bytes.extend(&part.as_bytes()[length..]);
+        }
+        Self(bytes)
+    }
 }
 
 fn codec(name: &str) -> Result<Codec, String> {
@@ -77,7 +105,9 @@ impl Produce {
 
     fn send(&self, sender: &mut Sender, headers: &[Header]) -> Result<(), CliError> {
         if self.files.is_empty() {
-            return sender.send_lines(std::io::stdin().lock(), |line| Ok(self.line(line, headers)));
+            let lines = if self.raw { Lines::raw } else { Lines::text };
+            return sender
+                .send_lines(lines(std::io::stdin().lock()), |line| Ok(self.line(line, headers)));
         }
         for path in &self.files {
             let value = std::fs::read(path)
@@ -109,7 +139,7 @@ impl Produce {
 
     /// A line as a record: a key before the delimiter, where there is one.
     fn line(&self, line: &[u8], headers: &[Header]) -> Line {
-        let delimiter = self.key_delimiter.as_deref().unwrap_or_default().as_bytes();
+        let delimiter = self.key_delimiter.as_ref().map(|it| &*it.0).unwrap_or_default();
         let (key, value) = match split_once(line, delimiter) {
             Some((key, value)) => (Some(key.to_vec()), value),
             None => (None, line),

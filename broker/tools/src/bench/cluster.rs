@@ -9,7 +9,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest, TopicName};
-use kelda_client::client::{Client, name_of, text};
+use kelda_client::client::{Client, bootstrap_servers, name_of, text};
 use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
 
@@ -31,9 +31,8 @@ pub(super) struct Topic {
 
 /// The first address of a bootstrap list that can be resolved.
 pub(super) fn first_address(bootstrap: &str) -> Result<SocketAddr, CliError> {
-    bootstrap
-        .split(',')
-        .find_map(|item| item.trim().to_socket_addrs().ok()?.next())
+    bootstrap_servers(bootstrap)
+        .find_map(|item| item.to_socket_addrs().ok()?.next())
         .ok_or_else(|| CliError::Usage(format!("{bootstrap}: expected HOST:PORT")))
 }
 

@@ -22,6 +22,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use kelda_client::client::{Client, ClientError, name_of, refusal, text};
 use kelda_client::connect::{Connect, Failure, missing, name, retry, topics};
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::ErrorCode;
 
 /// Topic and partition.
@@ -137,7 +138,7 @@ impl Cluster {
             }
             let (code, value) = attempt(self)?;
             if ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable) {
-                return Err(Failure::Passing(format!("{what}: {}", name_of(code))));
+                return Err(Failure::Passing(format!("{}: {}", escape::line(what), name_of(code))));
             }
             Ok((code, value))
         })
@@ -511,7 +512,7 @@ pub(crate) fn is_there<T>(id: &str, code: i16, groups: Vec<T>) -> Result<Option<
 
 /// A request about a group was refused, perhaps with the broker's reason.
 pub(crate) fn failed(group: &str, code: i16, reason: Option<&str>) -> CliError {
-    CliError::Failed(format!("group {group}: {}", refusal(code, reason)))
+    CliError::Failed(format!("group {}: {}", escape::line(group), refusal(code, reason)))
 }
 
 fn take<'a>(bytes: &mut &'a [u8], size: usize) -> Option<&'a [u8]> {

@@ -15,6 +15,7 @@ use kelda_client::client::name_of;
 use kelda_client::connect::Connect;
 use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::ErrorCode;
 
 use crate::{counted, say};
@@ -210,10 +211,10 @@ fn is_live(group: &Group, what: &str) -> CliError {
     let who: Vec<String> = who.into_iter().take(5).collect();
     CliError::Failed(format!(
         "group {} is {} with {} ({}): {what} only without members; stop them first",
-        group.id,
+        escape::line(&group.id),
         group.state,
         counted(group.members.len(), "member"),
-        who.join(", ")
+        escape::line(&who.join(", "))
     ))
 }
 

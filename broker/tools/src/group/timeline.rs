@@ -1,15 +1,12 @@
 //! `kelda group timeline`: asks the admin port of the broker that coordinates the group.
 
 use clap::Args;
-use kelda_client::client::with_port;
+use kelda_client::client::bootstrap_servers;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
 use serde_json::Value;
 
 use crate::{admin, say, time};
-
-/// Where a broker's admin listener is that is not configured.
-const ADMIN_PORT: u16 = 9404;
 
 #[derive(Debug, Args)]
 pub(super) struct Timeline {
@@ -25,9 +22,9 @@ pub(super) struct Timeline {
 
 /// The admin listener on the host of the first of these brokers.
 fn beside(brokers: &str) -> String {
-    let broker = with_port(brokers.split(',').next().unwrap_or_default().trim());
+    let broker = bootstrap_servers(brokers).next().unwrap_or_default();
     let host = broker.rsplit_once(':').map_or("", |(host, _)| host);
-    format!("{host}:{ADMIN_PORT}")
+    format!("{host}:{}", admin::DEFAULT_PORT)
 }
 
 impl Timeline {

@@ -15,6 +15,7 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, Record, Timestam
 use protocol_compat::compression::Codec;
 use storage::format::{marker, offset_index, producer_snapshot, time_index, txn_index};
 
+use crate::output::{payload, print_raw};
 use crate::say;
 
 /// The largest batch that is read, and the most that it may decompress to.
@@ -143,7 +144,7 @@ impl DumpOptions {
             if self.prints_data() && !header.attributes.is_control() {
                 line += &self.contents(&record).unwrap_or_else(|error| format!(" error: {error}"));
             }
-            say!("|{line}");
+            print_raw(&payload(format!("|{line}").as_bytes()));
         }
         Ok(())
     }

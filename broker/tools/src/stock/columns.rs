@@ -1,5 +1,7 @@
 //! Tables as Kafka's tools print them.
 
+use kelda_client::escape;
+
 use crate::say;
 
 /// A column with its heading.
@@ -29,12 +31,16 @@ impl Column {
 /// Prints a heading and rows.
 pub(super) fn print(columns: &[Column], rows: &[Vec<String>]) {
     let width = |at: usize, column: &Column| {
-        let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count());
+        let cells = rows
+            .iter()
+            .filter_map(|row| row.get(at))
+            .map(|cell| escape::line(cell).chars().count());
         column.width.map_or(0, |width| cells.chain([width]).max().unwrap_or(0) + column.room)
     };
     let widths: Vec<_> = columns.iter().enumerate().map(|(at, column)| width(at, column)).collect();
     let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let cells = cells.zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        let cells =
+            cells.map(escape::line).zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
         say!("{}", cells.collect::<Vec<_>>().join(" "));
     };
     line(&mut columns.iter().map(|column| column.head));

@@ -133,8 +133,9 @@ impl ConsoleProducer {
         let mut lines = Lines::new(&Properties::read(self.reader_config.as_deref(), &given)?);
         let connect = client.connect(&self.bootstrap_server, "console-producer")?;
         let connect = Connect { patience: Some(DELIVERY), ..connect };
+        let input = kelda_client::lines::Lines::text(std::io::stdin().lock());
         match Sender::open(&connect, &self.topic, options) {
-            Ok(mut sender) => sender.send_lines(std::io::stdin().lock(), |line| lines.parse(line)),
+            Ok(mut sender) => sender.send_lines(input, |line| lines.parse(line)),
             Err(error) => (options.refused)(error),
         }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use kelda_coordinator::group::consumer::regex;
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::java_string_hash;
@@ -147,8 +148,9 @@ impl ConsumerGroups {
             Ok(()) => Ok(()),
             Err(Refusal::Failed(error)) => Err(error),
             Err(Refusal::Told(class, why)) => {
-                say!("\nError: Executing consumer group command failed due to {why}");
-                eprintln!("{class}: {why}");
+                say!("");
+                say!("Error: Executing consumer group command failed due to {why}");
+                eprintln!("{class}: {}", escape::line(&why));
                 Ok(())
             }
         }
@@ -205,7 +207,7 @@ impl ConsumerGroups {
         }
         for (id, group) in found {
             if group.members.is_empty() {
-                eprintln!("\nConsumer group '{id}' has no active members.");
+                eprintln!("\nConsumer group '{}' has no active members.", escape::line(&id));
             }
             if self.state.is_some() {
                 self.describe_state(cluster, &group)?;
@@ -339,9 +341,11 @@ impl ConsumerGroups {
         let places: BTreeSet<_> = named.places.into_keys().collect();
         let (code, codes) = cluster.forget(group, places.clone())?;
         if code != 0 {
-            say!("\nError: {}", message(code));
+            say!("");
+            say!("Error: {}", message(code));
         } else if codes.values().any(|code| *code != 0) {
-            say!("\nError: Encountered some partition-level error, see the follow-up details.");
+            say!("");
+            say!("Error: Encountered some partition-level error, see the follow-up details.");
         } else {
             say!("Request succeeded for deleting offsets from group {group}.");
         }
@@ -430,12 +434,14 @@ fn delete(cluster: &mut Cluster, mut groups: Vec<String>) -> Result<(), Refusal>
         say!("Deletion of requested consumer groups ({deleted}) was successful.");
         return Ok(());
     }
-    say!("\nError: Deletion of some consumer groups failed:");
+    say!("");
+    say!("Error: Deletion of some consumer groups failed:");
     for (id, code) in kept {
         say!("* Group '{id}' could not be deleted due to: {}", refused(code, None));
     }
     if !deleted.is_empty() {
-        say!("\nThese consumer groups were deleted successfully: {deleted}");
+        say!("");
+        say!("These consumer groups were deleted successfully: {deleted}");
     }
     Ok(())
 }

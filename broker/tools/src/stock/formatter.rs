@@ -7,6 +7,7 @@ use kelda_client::error::CliError;
 use protocol_compat::batch::TimestampType;
 
 use super::properties::Properties;
+use crate::output::payload;
 
 /// What bytes are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,7 +91,7 @@ impl Formatter {
         }
         if self.headers {
             let header = |key: &[u8], value: Option<&[u8]>| {
-                [key, b":", value.unwrap_or(&self.null)].concat()
+                [&*payload(key), b":", &self.text(Kind::Text, value)].concat()
             };
             let all = record.headers.iter().map(|one| header(&one.key, one.value.as_deref()));
             let all = all.collect::<Vec<_>>().join(&*self.headers_separator);
@@ -105,7 +106,7 @@ impl Formatter {
     fn text(&self, kind: Kind, bytes: Option<&[u8]>) -> Vec<u8> {
         match (kind, bytes) {
             (_, None) => self.null.clone(),
-            (Kind::Text, Some(bytes)) => bytes.to_vec(),
+            (Kind::Text, Some(bytes)) => payload(bytes).into_owned(),
             (Kind::Number, Some(bytes)) => {
                 let sign = bytes.first().map_or(0, |first| -i64::from(first >> 7));
                 let number = bytes.iter().fold(sign, |sum, byte| sum << 8 | i64::from(*byte));

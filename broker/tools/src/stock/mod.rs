@@ -13,6 +13,7 @@ mod pattern;
 mod properties;
 mod quotas;
 mod reset_offsets;
+mod reset_plan;
 mod storage;
 mod subscription;
 mod topics;
@@ -27,6 +28,7 @@ use kelda_client::client::{Client, name_of};
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::brokers;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::{ErrorCode, api_table};
 
 use self::cluster::{ClusterTool, MetadataQuorum};
@@ -39,6 +41,7 @@ use self::properties::Properties;
 use self::storage::Storage;
 use self::topics::KafkaTopics;
 use super::log::dump::DumpLog;
+use crate::output::print_raw;
 use crate::{say, time};
 
 /// What a Java `HashMap` has room for at first.
@@ -90,7 +93,7 @@ pub fn run(
     // Theirs know no other code, and do not say who they are.
     Some(result.map_err(|error| {
         if !matches!(error, CliError::Said) {
-            eprintln!("{error}");
+            eprintln!("{}", escape::lines(&error.to_string()));
         }
         CliError::Said
     }))
@@ -133,7 +136,8 @@ impl ApiVersions {
                     format!("\t{name}({key}): {min} to {max} [usable: {max}]")
                 })
                 .collect();
-            say!("{}\n)", lines.join(",\n"));
+            print_raw(lines.join(",\n").as_bytes());
+            say!(")");
         }
         Ok(())
     }
@@ -180,11 +184,13 @@ fn failed(what: impl Into<String>) -> CliError {
 
 /// Prints a line on standard error as Kafka's tools log.
 fn log(line: &str) {
-    eprintln!("[{}] {line}", time::format(wall_clock().0).replace('.', ","));
+    eprintln!("[{}] {}", time::format(wall_clock().0).replace('.', ","), escape::lines(line));
 }
 
 /// A refusal as Java's client names it: the class of its exception, and the broker's reason.
 fn refused(code: i16, reason: Option<&str>) -> String {
+    let reason = reason.map(escape::line);
+    let reason = reason.as_deref();
     let (class, text) = match ErrorCode::from_code(code) {
         Some(ErrorCode::GroupIdNotFound) => ("GroupIdNotFound", "The group id does not exist."),
         Some(ErrorCode::NonEmptyGroup) => ("GroupNotEmpty", "The group is not empty."),

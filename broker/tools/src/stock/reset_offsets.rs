@@ -11,6 +11,7 @@ use super::columns::{Column, print};
 use super::consumer_groups::{Named, Refusal, consumers, message};
 use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log};
 use crate::group::{Cluster, Committer, Group, Place, Way, ago, moves};
+use crate::output::{payload, print_raw};
 use crate::{say, time};
 
 /// What Java throws at a partition that is not there.
@@ -93,8 +94,9 @@ impl Reset {
         in_hash_order(&mut groups, HASH_MAP_CAPACITY, |group| java_string_hash(group));
         for id in groups {
             if let Some(group) = consumers(cluster, &id)?.filter(Group::is_live) {
+                say!("");
                 say!(
-                    "\nError: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
+                    "Error: Assignments can only be reset if the group '{id}' is inactive, but the current state is {}.",
                     group.state
                 );
                 continue;
@@ -118,7 +120,8 @@ impl Reset {
         if self.export {
             for row in rows {
                 let cells = row.iter().skip(usize::from(is_one)).map(|cell| quoted(cell));
-                say!("{}", cells.collect::<Vec<_>>().join(","));
+                // `--from-file` reads this back, so group ids stay exact in a file.
+                print_raw(&payload(cells.collect::<Vec<_>>().join(",").as_bytes()));
             }
             return Ok(());
         }
@@ -165,9 +168,12 @@ impl Reset {
                     ))
                     .into());
                 }
-                Way::Time(_) if !step.is_found => say!(
-                    "\nWarn: Partition {index} from topic {topic} is empty. Falling back to latest known offset."
-                ),
+                Way::Time(_) if !step.is_found => {
+                    say!("");
+                    say!(
+                        "Warn: Partition {index} from topic {topic} is empty. Falling back to latest known offset."
+                    );
+                }
                 Way::Offset(offset) if offset != step.to => {
                     log(&format!(
                         "WARN {topic}-{index} has no offset {offset}: {} is taken",
@@ -212,23 +218,8 @@ impl Reset {
         is_one: bool,
     ) -> Result<BTreeMap<Place, i64>, Refusal> {
         let Some(path) = &self.from_file else { return Ok(BTreeMap::new()) };
-        let wrong = |why: String| failed(format!("{}: {why}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-        let mut offsets = BTreeMap::new();
-        for line in text.lines().filter(|line| !line.is_empty()) {
-            let fields: Vec<_> =
-                line.split(',').map(|field| field.trim_matches([' ', '"'])).collect();
-            let unclear = || wrong(format!("{line}: expected TOPIC,PARTITION,OFFSET"));
-            let (topic, index, offset) = match *fields {
-                [topic, index, offset] if is_one => (topic, index, offset),
-                [id, topic, index, offset] if id == group => (topic, index, offset),
-                [_, _, _, _] => continue,
-                _ => return Err(unclear().into()),
-            };
-            let place = (topic.to_owned(), index.parse().map_err(|_| unclear())?);
-            let offset = offset.parse().map_err(|_| unclear())?;
-            offsets.insert(place, offset);
-        }
+        let offsets = super::reset_plan::read(path, group, is_one)
+            .map_err(|error| failed(format!("{}: {error}", path.display())))?;
         let there = cluster.places(&offsets.keys().map(|(topic, _)| topic.clone()).collect())?;
         let places: BTreeSet<_> = offsets.keys().cloned().collect();
         none_missing(places.difference(&there))?;

@@ -95,7 +95,8 @@ fn info(directories: &[PathBuf]) -> Result<(), CliError> {
         let all: BTreeMap<_, _> =
             properties.into_iter().map(|property| (property.name, property.value)).collect();
         let all = all.iter().map(|(name, value)| format!("{name}={value}"));
-        say!("Found metadata: {{{}}}\n", all.collect::<Vec<_>>().join(", "));
+        say!("Found metadata: {{{}}}", all.collect::<Vec<_>>().join(", "));
+        say!("");
     }
     print("problem", "problems", &problems);
     if problems.is_empty() { Ok(()) } else { Err(CliError::Said) }

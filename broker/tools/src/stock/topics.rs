@@ -17,12 +17,14 @@ use kafka_protocol::messages::{BrokerId, CreatePartitionsRequest, MetadataReques
 use kelda_client::client::{Client, name_of, text};
 use kelda_client::connect::{name, topics};
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::java_string_hash;
 use protocol_compat::ids::{from_base64, to_base64};
 
 use super::properties::Properties;
 use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, log, pattern};
+use crate::output::print_raw;
 use crate::say;
 use crate::topic::{configs, create_topic, delete_topics, describe_configs};
 
@@ -133,7 +135,8 @@ impl KafkaTopics {
             }
         }
         if self.list {
-            say!("{}", found.iter().map(name).collect::<Vec<_>>().join("\n"));
+            let names: Vec<_> = found.iter().map(name).map(escape::line).collect();
+            print_raw(names.join("\n").as_bytes());
             Ok(())
         } else if found.is_empty() {
             Ok(())
