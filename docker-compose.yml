@@ -1,7 +1,8 @@
-# One broker: `docker compose up`. Clients on this machine use localhost:9092, those in other containers kelda:19092.
-# With `--profile cluster` a cluster of three beside it, in three racks: localhost:9192, :9292 and :9392, kelda-1:19092 and so on.
-# With `--profile compat` the compatibility suite beside it: every client a service, whose log is what it says (integration/compat), one
-# after another: they measure out their patience in seconds.
+# `docker compose up` starts one broker: localhost:9092 from the host, kelda:19092 from containers.
+# `--profile cluster` adds three nodes in three racks: localhost:9192, :9292 and :9392 from the
+# host, kelda-1:19092 to kelda-3:19092 from containers.
+# `--profile compat` adds the compatibility suite (integration/compat). Each client is a service
+# that logs its results. The clients run one at a time because their timeouts are short.
 x-cluster: &cluster
   KAFKA_PROCESS_ROLES: broker,controller
   KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kelda-1:9093,2@kelda-2:9093,3@kelda-3:9093
@@ -20,7 +21,7 @@ services:
   kelda:
     build: .
     image: kelda
-    # Without these a client is told the container's own host name, which only other containers can reach.
+    # Separate listeners, because only other containers can resolve the container's host name.
     environment:
       KAFKA_LISTENERS: PLAINTEXT://:9092,INTERNAL://:19092
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9092,INTERNAL://kelda:19092

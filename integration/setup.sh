@@ -18,11 +18,31 @@ install_missing() {
   [ "$EUID" -eq 0 ] || apt=(sudo "${apt[@]}")
   if command -v apt-get > /dev/null && command -v "${apt[0]}" > /dev/null; then
     echo "setup.sh: installing ${missing[*]}" >&2
-    if "${apt[@]}" update && "${apt[@]}" install -y "${missing[@]}" > /dev/null; then return; fi
+    if "${apt[@]}" update && "${apt[@]}" install -y "$@" "${missing[@]}" > /dev/null; then return; fi
   fi
   echo "setup.sh: cannot install system packages. Run this as root (or install your" >&2
   echo "distribution's equivalents), then retry: apt-get install ${missing[*]}" >&2
   exit 1
+}
+
+# The programs that load the shipped samples. Their recommended packages would start daemons.
+install_sample_tools() {
+  local missing=() root=(env)
+  need prometheus prometheus
+  need systemd-analyze systemd
+  need script bsdutils
+  docker compose version &> /dev/null || need docker-compose docker-compose
+  install_missing --no-install-recommends
+  # The package starts a service. The tests run their own server.
+  if [ "${missing[0]:-}" = prometheus ]; then
+    [ "$EUID" -eq 0 ] || root=(sudo)
+    "${root[@]}" update-rc.d prometheus disable
+    "${root[@]}" invoke-rc.d prometheus stop
+  fi
+  # Newer distributions package promtool separately.
+  missing=()
+  need promtool promtool
+  install_missing --no-install-recommends
 }
 
 # Sequential, because Maven's local repository does not support concurrent writers.
@@ -72,6 +92,7 @@ for group in "$@"; do
       need npm npm
       need g++ g++
       python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+      install_sample_tools
       ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;

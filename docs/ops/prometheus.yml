@@ -1,4 +1,4 @@
-# A scrape of one broker; the dashboard is grafana-dashboard.json, the alerts are alerts.yml.
+# Scrapes Kelda. List the admin listener (kelda.admin.listener) of every node under `targets`.
 global:
   scrape_interval: 15s
 rule_files:

@@ -12,7 +12,6 @@ pub mod harness;
 pub mod history;
 pub mod load;
 pub mod many_partitions;
-pub mod promql;
 pub mod scrape;
 pub mod wire;
 

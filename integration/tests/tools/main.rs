@@ -2,8 +2,12 @@
 
 #[cfg(feature = "kafka")]
 mod cli;
+mod escaping;
 mod image;
+mod input;
 #[cfg(feature = "kafka")]
 mod kafka_tools;
 mod metrics;
+mod monitoring;
 mod released;
+mod samples;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use integration::expected::Expected;
 use integration::harness::http::get;
-use integration::harness::{Broker, Kind, free_port_pair, repository, wait_for};
+use integration::harness::{Broker, Kind, free_port_pair, wait_for};
 use integration::load::{self, commit};
-use integration::promql::selectors;
 use integration::scrape::Scrape;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{fetch_request, text, topic_name};
@@ -277,43 +276,6 @@ fn health_checks_follow_the_broker() {
     assert_eq!(get(&observed.admin, "/nothing").expect("an answer").status, 404);
     observed.broker.stop();
     assert!(get(&observed.admin, "/livez").is_err());
-}
-
-#[test]
-fn every_query_of_our_dashboard_and_alerts_has_series() {
-    let observed = Observed::start();
-    let mut client = observed.broker.connect();
-    load::touch(&mut client);
-    client.finish().expect("closed");
-    let _open = observed.broker.connect();
-    let scrape = wait_for(LIMIT, || {
-        let scrape = observed.scrape();
-        let is_there = scrape.of("kelda_connections_closed_total").next().is_some();
-        is_there.then_some(scrape)
-    });
-    let scrape = scrape.expect("a connection was closed");
-    let ops = repository().join("docs/ops");
-    let board = std::fs::read_to_string(ops.join("grafana-dashboard.json")).expect("a dashboard");
-    let board: serde_json::Value = serde_json::from_str(&board).expect("JSON");
-    let panels = board["panels"].as_array().expect("panels");
-    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let queries: Vec<&str> = targets.filter_map(|target| target["expr"].as_str()).collect();
-    assert!(queries.len() > 30, "{queries:?}");
-    for query in queries {
-        for selector in selectors(query) {
-            assert!(selector.selects(&scrape), "{selector:?} in {query}");
-        }
-    }
-    let alerts = std::fs::read_to_string(ops.join("alerts.yml")).expect("alerts");
-    let alerts: Vec<&str> =
-        alerts.lines().filter_map(|line| line.trim().strip_prefix("expr: ")).collect();
-    assert!(alerts.len() >= 10, "{alerts:?}");
-    for query in alerts {
-        // Prometheus itself says whether a target is up.
-        for selector in selectors(query).into_iter().filter(|selector| selector.name != "up") {
-            assert!(selector.could_select(&scrape), "{selector:?} in {query}");
-        }
-    }
 }
 
 #[test]

@@ -1,0 +1,258 @@
+# For `promtool test rules`: a firing and a quiet case for every alert.
+rule_files: [../../../docs/ops/alerts.yml]
+tests:
+  - name: KafkaBrokerDown fires
+    interval: 1m
+    input_series: [{series: 'up{instance="a",job="kafka"}', values: 0x5}]
+    alert_rule_test:
+      - alertname: KafkaBrokerDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, job: kafka, severity: critical}
+            exp_annotations:
+              summary: "Prometheus cannot scrape a"
+              description: "Check that the process is running, and read the end of its log."
+  - name: KafkaBrokerDown is quiet
+    interval: 1m
+    input_series: [{series: 'up{instance="a",job="kafka"}', values: 1 1 1 1 1 0}]
+    alert_rule_test: [{alertname: KafkaBrokerDown, eval_time: 5m, exp_alerts: []}]
+
+  - name: KafkaNoController fires
+    interval: 1m
+    input_series: [{series: 'kafka_controller_kafkacontroller_activecontrollercount{instance="a"}', values: 0x5}]
+    alert_rule_test:
+      - alertname: KafkaNoController
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "The cluster has 0 active controllers, expected 1"
+              description: "Check that a majority of voters is running and that the voters can reach each other."
+  - name: KafkaNoController is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_controller_kafkacontroller_activecontrollercount{instance="a"}', values: 1x5}]
+    alert_rule_test: [{alertname: KafkaNoController, eval_time: 5m, exp_alerts: []}]
+
+  - name: KafkaOfflinePartitions fires
+    interval: 1m
+    input_series: [{series: 'kafka_controller_kafkacontroller_offlinepartitionscount{instance="a"}', values: 2x5}]
+    alert_rule_test:
+      - alertname: KafkaOfflinePartitions
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "2 partitions have no leader"
+              description: "No in-sync replica is available. `kelda topic describe` lists the replicas."
+  - name: KafkaOfflinePartitions is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_controller_kafkacontroller_offlinepartitionscount{instance="a"}', values: 0x5}]
+    alert_rule_test: [{alertname: KafkaOfflinePartitions, eval_time: 5m, exp_alerts: []}]
+
+  - name: KafkaUnderReplicatedPartitions fires
+    interval: 1m
+    input_series: [{series: 'kafka_server_replicamanager_underreplicatedpartitions{instance="a"}', values: 2x6}]
+    alert_rule_test:
+      - alertname: KafkaUnderReplicatedPartitions
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "2 partitions led by a are under-replicated"
+              description: "A follower is down or cannot keep up with the leader."
+  - name: KafkaUnderReplicatedPartitions is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_server_replicamanager_underreplicatedpartitions{instance="a"}', values: 0x3 2x2}]
+    alert_rule_test: [{alertname: KafkaUnderReplicatedPartitions, eval_time: 6m, exp_alerts: []}]
+
+  - name: KafkaOfflineReplicas fires
+    interval: 1m
+    input_series: [{series: 'kafka_server_replicamanager_offlinereplicacount{instance="a"}', values: 2x5}]
+    alert_rule_test:
+      - alertname: KafkaOfflineReplicas
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "2 replicas on a are offline"
+              description: "The broker's /healthz names each replica and the cause. See docs/runbook.md."
+  - name: KafkaOfflineReplicas is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_server_replicamanager_offlinereplicacount{instance="a"}', values: 0x5}]
+    alert_rule_test: [{alertname: KafkaOfflineReplicas, eval_time: 5m, exp_alerts: []}]
+
+  - name: KeldaStalled fires
+    interval: 1m
+    input_series: [{series: 'kelda_stalled{instance="a"}', values: 0 1}]
+    alert_rule_test:
+      - alertname: KeldaStalled
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "A core or disk of a is stalled"
+              description: "The broker's /readyz names the core or log directory. Check the kernel log."
+  - name: KeldaStalled is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_stalled{instance="a"}', values: 1 0}]
+    alert_rule_test: [{alertname: KeldaStalled, eval_time: 1m, exp_alerts: []}]
+
+  - name: KeldaDamagedReplicas fires
+    interval: 1m
+    input_series: [{series: 'kelda_damaged_replicas{instance="a"}', values: 2x5}]
+    alert_rule_test:
+      - alertname: KeldaDamagedReplicas
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "2 damaged replicas on a have no leader to repair from"
+              description: "The broker's /healthz names the file and the repair command."
+  - name: KeldaDamagedReplicas is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_damaged_replicas{instance="a"}', values: 2 0x4}]
+    alert_rule_test: [{alertname: KeldaDamagedReplicas, eval_time: 5m, exp_alerts: []}]
+
+  - name: KeldaReplicaRepaired fires
+    interval: 1m
+    input_series: [{series: 'kelda_replica_repairs_total{instance="a"}', values: 0x30 1x40}]
+    alert_rule_test:
+      - alertname: KeldaReplicaRepaired
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a repaired a damaged log from its leader"
+              description: "Check the disk, then remove the -stray directory that the broker's log names."
+  - name: KeldaReplicaRepaired is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_replica_repairs_total{instance="a"}', values: 0 1x70}]
+    alert_rule_test: [{alertname: KeldaReplicaRepaired, eval_time: 70m, exp_alerts: []}]
+
+  - name: KeldaCommittedRecordsTruncated fires
+    interval: 1m
+    input_series: [{series: 'kelda_committed_truncations_total{instance="a"}', values: _x30 1x40}]
+    alert_rule_test:
+      - alertname: KeldaCommittedRecordsTruncated
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "a truncated a log below its high watermark"
+              description: "The leader lacks committed records. The broker's log names the -stray directory that holds them."
+  - name: KeldaCommittedRecordsTruncated is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_committed_truncations_total{instance="a"}', values: 0 1x70}]
+    alert_rule_test: [{alertname: KeldaCommittedRecordsTruncated, eval_time: 70m, exp_alerts: []}]
+
+  - name: KafkaLogDirectoryOffline fires
+    interval: 1m
+    input_series: [{series: 'kafka_log_logmanager_offlinelogdirectorycount{instance="a"}', values: 0 2}]
+    alert_rule_test:
+      - alertname: KafkaLogDirectoryOffline
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "2 log directories of a are offline"
+              description: "A write or fsync failed. The broker's log names the directory and the error. Repair the disk and restart the broker."
+  - name: KafkaLogDirectoryOffline is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_log_logmanager_offlinelogdirectorycount{instance="a"}', values: 0 0}]
+    alert_rule_test: [{alertname: KafkaLogDirectoryOffline, eval_time: 1m, exp_alerts: []}]
+
+  - name: KeldaLowSpace fires
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_low_space{instance="a",logDirectory="/data"}', values: 1x5}]
+    alert_rule_test:
+      - alertname: KeldaLowSpace
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, logDirectory: /data, severity: critical}
+            exp_annotations:
+              summary: "/data on a is nearly full and rejects writes"
+              description: "Free disk space or reduce retention. The broker then accepts writes again without a restart."
+  - name: KeldaLowSpace is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_low_space{instance="a",logDirectory="/data"}', values: 0x5}]
+    alert_rule_test: [{alertname: KeldaLowSpace, eval_time: 5m, exp_alerts: []}]
+
+  - name: KeldaSpaceForecast fires
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_usable_bytes{instance="a",logDirectory="/data"}', values: 1000-1x40}]
+    alert_rule_test:
+      - alertname: KeldaSpaceForecast
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {instance: a, logDirectory: /data, severity: warning}
+            exp_annotations:
+              summary: "/data on a will be full within a day"
+              description: "kafka_log_log_size shows the size of each partition."
+  - name: KeldaSpaceForecast is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_usable_bytes{instance="a",logDirectory="/data"}', values: 2000-1x40}]
+    alert_rule_test: [{alertname: KeldaSpaceForecast, eval_time: 40m, exp_alerts: []}]
+
+  - name: KafkaConsumerLag fires
+    interval: 1m
+    input_series: [{series: 'kafka_consumergroup_group_max_lag_seconds{instance="a",group="g"}', values: 900x11}]
+    alert_rule_test:
+      - alertname: KafkaConsumerLag
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {group: g, severity: warning}
+            exp_annotations:
+              summary: "Group g lags by 15m 0s"
+              description: "The consumers are down, stuck, or slower than the producers."
+  - name: KafkaConsumerLag is quiet
+    interval: 1m
+    input_series: [{series: 'kafka_consumergroup_group_max_lag_seconds{instance="a",group="g"}', values: 600x11}]
+    alert_rule_test: [{alertname: KafkaConsumerLag, eval_time: 11m, exp_alerts: []}]
+
+  - name: KeldaConsumerLagUnknown fires
+    interval: 1m
+    input_series: [{series: 'kelda_group_lag_unknown_partitions{instance="a"}', values: 2x11}]
+    alert_rule_test:
+      - alertname: KeldaConsumerLagUnknown
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot measure the lag of 2 group partitions"
+              description: "A partition leader or share coordinator is unavailable. KafkaConsumerLag does not cover these partitions."
+  - name: KeldaConsumerLagUnknown is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_group_lag_unknown_partitions{instance="a"}', values: 2x5 0x5}]
+    alert_rule_test: [{alertname: KeldaConsumerLagUnknown, eval_time: 11m, exp_alerts: []}]
+
+  - name: KeldaCoreStalls fires
+    interval: 1m
+    input_series: [{series: 'kelda_core_stalls_total{instance="a"}', values: 0+2x20}]
+    alert_rule_test:
+      - alertname: KeldaCoreStalls
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "The cores of a stalled 20 times in 10 minutes"
+              description: "Disk writes block, or the process is starved of CPU."
+  - name: KeldaCoreStalls is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_core_stalls_total{instance="a"}', values: 50x15 55x5}]
+    alert_rule_test: [{alertname: KeldaCoreStalls, eval_time: 20m, exp_alerts: []}]
+
+  - name: KeldaPlainEngine fires
+    interval: 1m
+    input_series: [{series: 'kelda_disk_engine_info{instance="a",engine="plain",reason="seccomp"}', values: 1x61}]
+    alert_rule_test:
+      - alertname: KeldaPlainEngine
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {instance: a, engine: plain, reason: seccomp, severity: info}
+            exp_annotations:
+              summary: "a runs without io_uring: seccomp"
+              description: "Only performance is affected. Check the seccomp profile and kernel.io_uring_disabled."
+  - name: KeldaPlainEngine is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_disk_engine_info{instance="a",engine="plain",reason=""}', values: 1x61}]
+    alert_rule_test: [{alertname: KeldaPlainEngine, eval_time: 61m, exp_alerts: []}]

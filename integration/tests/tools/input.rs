@@ -1,0 +1,133 @@
+//! Commands read files and addresses as people save and type them.
+
+use std::io::{Seek, Write};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use integration::harness::{Broker, Kind, build_kelda, free_port_pair};
+use integration::load::{commit, committed};
+use integration::wire::{Client, create_topic, unique};
+
+/// Runs a command line, split at spaces, and returns its standard output.
+pub(crate) fn run(line: &str, input: &[u8]) -> Result<Vec<u8>> {
+    let mut stdin = tempfile::tempfile()?;
+    stdin.write_all(input)?;
+    stdin.rewind()?;
+    let words: Vec<_> = line.split(' ').collect();
+    let output =
+        Command::new(build_kelda()).arg0(words[0]).args(&words[1..]).stdin(stdin).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+/// The text with each line ending, in each encoding.
+fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+    let endings = [text.to_owned(), text.replace('\n', "\r\n"), text.trim_end_matches('\n').into()];
+    let forms = endings.map(|text| {
+        let marked = format!("\u{feff}{text}");
+        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        [text.into_bytes(), marked.into_bytes(), little, big]
+    });
+    forms.concat()
+}
+
+/// Runs `kelda produce` for each input and returns the records as `KEY=VALUE(SIZE)`.
+fn produce(options: &str, inputs: &[impl AsRef<[u8]>]) -> Result<Vec<u8>> {
+    let broker = Broker::shared();
+    let topic = create_topic(&mut Client::connect(broker)?, "input", 1);
+    for input in inputs {
+        run(&format!("kelda produce {topic} -b {broker} {options}"), input.as_ref())?;
+    }
+    run(&format!("kelda consume {topic} -b {broker} -e -f %k=%s(%S)"), b"")
+}
+
+#[test]
+fn saved_text_gives_the_same_records() -> Result<()> {
+    // In UTF-16, U+010A and U+0A05 contain the byte of a line feed.
+    let forms = saved_forms("\u{10a}\u{a05}\u{100}\t😀\ngone\t\nk\ta\rb\n");
+    let expected = "\u{10a}\u{a05}\u{100}=😀(4)gone=(-1)k=a\rb(3)".repeat(forms.len());
+    assert_eq!(String::from_utf8(produce(r"-Z -K \t", &forms)?)?, expected);
+    assert_eq!(produce("-q", &[&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xe9\n"])?, b"=\xe9(1)");
+    for invalid in [&b"\xff\xfea\0\n\0b"[..], b"\xff\xfea\0\n\0\0\xd8"] {
+        let error = produce("-q", &[invalid]).expect_err("invalid UTF-16");
+        assert!(error.to_string().contains("line 2 is not valid UTF-16"), "{error}");
+    }
+    Ok(())
+}
+
+#[test]
+fn raw_input_and_whole_files_keep_their_bytes() -> Result<()> {
+    assert_eq!(produce("--raw", &[b"\xff\xfea\r\n"])?, b"=\xff\xfea\r(4)");
+    assert_eq!(produce("/dev/stdin", &[b"\xff\xfea\r\n"])?, b"=\xff\xfea\r\n(5)");
+    Ok(())
+}
+
+#[test]
+fn key_delimiters_have_the_escapes_of_kcat() -> Result<()> {
+    for (flag, delimiter) in
+        [(r"\x1f", "\x1f"), (r":\t:", ":\t:"), (r"\\", r"\\"), (r"\xé", r"\xé")]
+    {
+        assert_eq!(
+            produce(&format!("-K {flag}"), &[format!("k{delimiter}v")])?,
+            b"k=v(1)",
+            "{flag}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_reset_plan_may_come_from_a_spreadsheet() -> Result<()> {
+    let broker = Broker::shared();
+    let mut client = Client::connect(broker)?;
+    let (topic, group) = (create_topic(&mut client, "plan", 1), unique("a,b;c"));
+    run(&format!("kelda produce {topic} -b {broker}"), b"a\nb\nc\n")?;
+    let reset = format!(
+        "kafka-consumer-groups --bootstrap-server {broker} --group {group} --reset-offsets \
+         --execute --from-file /dev/stdin"
+    );
+    let layouts = [
+        format!("sep=;\nTopic;Partition;Offset\n{topic};0;2;\n;;\n"),
+        format!("{topic}\t0\t2\r"),
+        format!("\n {topic} , \"0\", 2 \n \t\n"),
+    ];
+    let saved = saved_forms(&format!("\"{group}\",{topic},0,2\nother,{topic},0,1\n"));
+    for plan in saved.into_iter().chain(layouts.map(String::into_bytes)) {
+        commit(&mut client, &group, &topic, 0);
+        run(&reset, &plan)?;
+        assert_eq!(committed(&mut client, &group, &topic), 2, "{}", plan.escape_ascii());
+    }
+    let error = run(&reset, format!("{topic},0,\"1,234\"").as_bytes()).expect_err("ambiguous");
+    assert!(error.to_string().contains("line 1: expected TOPIC,PARTITION,OFFSET"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn addresses_may_have_a_scheme() -> Result<()> {
+    let admin = format!("127.0.0.1:{}", free_port_pair());
+    let broker = Broker::start_kind(Kind::Kelda, &[("kelda.admin.listener", &admin)]);
+    for command in [
+        "kelda topic create t",
+        "kelda produce t",
+        "kelda consume t -e",
+        "kelda group list",
+        "kelda txn list",
+        "kelda bench requests -d 0.1 -w 0",
+        "kelda bench connections -n 1 -d 0.1",
+        "kafka-topics --list",
+        "kafka-broker-api-versions",
+        "kafka-cluster cluster-id",
+        "kafka-get-offsets",
+        "cub kafka-ready 1 60",
+    ] {
+        let address = broker.address();
+        run(
+            &format!("{command} --bootstrap-server PLAINTEXT://{address},MY_NET://{address}"),
+            b"",
+        )?;
+    }
+    assert_eq!(run(&format!("kelda health --watch --admin http://{admin}/"), b"")?, b"ready\n");
+    Ok(())
+}
