@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   defaults (data/*.tsv) < server.properties < environment < --override
-//!        │ definition.rs        │ properties.rs    │ environment.rs
+//!        │ definition.rs        │ properties       │ environment.rs
 //!        └──────────────► settings.rs: merged by figment, each value checked against its definition
 //!                              │
 //!                              ▼
@@ -26,7 +26,6 @@ pub mod environment;
 pub mod error;
 pub mod listener;
 pub mod nearest;
-pub mod properties;
 pub mod reference;
 pub mod settings;
 mod share_groups;
@@ -39,4 +38,5 @@ pub use broker_config::{BrokerConfig, EngineSetting};
 pub use error::ConfigError;
 pub use listener::{Listener, SecurityProtocol};
 pub use settings::Settings;
+pub use storage::format::properties;
 pub use topic::TopicConfig;

@@ -14,6 +14,7 @@ pub mod offset_checkpoint;
 pub mod offset_index;
 pub mod partition_metadata;
 pub mod producer_snapshot;
+pub mod properties;
 pub mod time_index;
 pub mod txn_index;
 
