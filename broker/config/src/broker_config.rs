@@ -184,7 +184,7 @@ impl BrokerConfig {
     /// The file cannot be read, or values are wrong: then all of them are named.
     pub fn load(file: Option<&Path>, overrides: &[String]) -> Result<Self, ConfigError> {
         let environment = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
+            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
         });
         Self::of(Settings::load(file, environment, overrides)?)
     }

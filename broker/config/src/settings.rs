@@ -1,11 +1,13 @@
 //! The values of a node, merged from their layers, each with its origin.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
+use storage::format::names::META_PROPERTIES;
 
 use super::definition::{self, Definition};
 use super::error::{ConfigError, Origin, Problem};
@@ -227,6 +229,9 @@ fn refusal(name: &str, value: &str) -> Option<String> {
         );
     }
     let known: &Definition = definition::find_prefixed(name)?;
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Some("the value is not valid Unicode".to_owned());
+    }
     if known.refused_when_set && !value.trim().is_empty() {
         return Some(
             "a plug-in of the JVM, which cannot be loaded here: remove the line only if the cluster may run without it"
@@ -245,9 +250,30 @@ fn refusal(name: &str, value: &str) -> Option<String> {
     })
 }
 
+/// The formatted log directories that a setting names.
+fn formatted_dirs<'a>(name: &str, value: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_dirs = matches!(name, "log.dirs" | "log.dir" | "metadata.log.dir");
+    valid::items(value).filter(move |dir| is_dirs && Path::new(dir).join(META_PROPERTIES).exists())
+}
+
 fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
     let bytes = std::fs::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let unreadable = |reason: String| ConfigError::Read {
+        path: path.to_owned(),
+        source: io::Error::new(io::ErrorKind::InvalidData, reason),
+    };
+    // A shell's `>>` can append UTF-16 to an 8-bit file, or 8-bit text to a UTF-16 file. The latter
+    // decodes to a last line that is unterminated and has no ASCII character.
+    let is_garbled = |line: &str| {
+        line.contains('\0') || (line.trim().len() > 3 && !line.contains(|c: char| c.is_ascii()))
+    };
+    if let Some(index) = properties::decode(&bytes).split_inclusive('\n').position(is_garbled) {
+        return Err(unreadable(format!(
+            "line {} is binary or in another encoding: save the file as UTF-8",
+            index + 1
+        )));
+    }
     let path: Arc<PathBuf> = Arc::new(path.to_owned());
     let entries = properties::parse(&bytes).map_err(|bad| {
         ConfigError::Invalid(vec![Problem {
@@ -258,9 +284,17 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
         }])
     })?;
     let mut layer = Layer { name: "file", ..Layer::default() };
-    for entry in entries {
+    for mut entry in entries {
         let origin = Origin::File { path: Arc::clone(&path), line: entry.line };
         let name = shown(&entry.name).to_owned();
+        // Kafka and earlier releases read UTF-8 as ISO-8859-1, and named their directories so.
+        let latin1: String = entry.value.bytes().map(char::from).collect();
+        if let Some(dir) = formatted_dirs(&name, &latin1).find(|dir| !dir.is_ascii()) {
+            layer
+                .warnings
+                .push(format!("{origin}: {name} is read as ISO-8859-1 because {dir} holds data"));
+            entry.value.clone_from(&latin1);
+        }
         let setting = Setting { value: entry.value, origin: origin.clone() };
         if let Some(before) = layer.values.insert(entry.name, setting) {
             let before = before.origin;
@@ -309,7 +343,7 @@ mod tests {
     use super::*;
 
     fn load(
-        file: &str,
+        file: impl AsRef<[u8]>,
         environment: &[(&str, &str)],
         overrides: &[&str],
     ) -> Result<Settings, ConfigError> {
@@ -398,9 +432,9 @@ mod tests {
     #[test]
     fn messages_stay_short_whatever_was_written() {
         let long = "ä".repeat(100_000);
-        let settings = load(&format!("{long}=1"), &[], &[]).expect("unknown");
+        let settings = load(format!("{long}=1"), &[], &[]).expect("unknown");
         assert!(settings.warnings()[0].len() < 1000);
-        let error = load(&format!("num.partitions={long}"), &[], &[]).expect_err("wrong");
+        let error = load(format!("num.partitions={long}"), &[], &[]).expect_err("wrong");
         assert!(error.to_string().len() < 1000);
     }
 
@@ -437,5 +471,28 @@ mod tests {
         for name in ["ssl.keystore.password", "listener.name.x.ssl.key.password", "unknown"] {
             assert!(!settings.problem(name, "").to_string().contains("geheim"));
         }
+    }
+
+    #[test]
+    fn a_file_with_two_encodings_is_rejected() {
+        let utf16: Vec<_> = "node.id=2\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for parts in [[b"log.dirs=/d\n", &utf16[..]], [&utf16, b"log.dirs=/d\n"]] {
+            let error = load(parts.concat(), &[], &[]).expect_err("mixed").to_string();
+            assert!(error.contains("line 2 is binary or in another encoding"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_directory_named_by_the_latin_1_reading_stays_in_use() {
+        let root = tempfile::tempdir().expect("a directory");
+        let [intended, old] = ["données", "donnÃ©es"].map(|name| root.path().join(name));
+        let used = || {
+            let settings = load(format!("log.dirs={}", intended.display()), &[], &[]);
+            PathBuf::from(settings.expect("valid").text("log.dirs"))
+        };
+        assert_eq!(used(), intended);
+        std::fs::create_dir(&old).expect("created");
+        std::fs::write(old.join(META_PROPERTIES), "").expect("written");
+        assert_eq!(used(), old);
     }
 }

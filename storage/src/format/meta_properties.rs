@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol_compat::ids::{BrokerId, DirectoryId};
 
-use super::FormatError;
+use super::{FormatError, properties};
 
 /// Identity of a log directory, version 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,13 +34,13 @@ impl MetaProperties {
     /// # Errors
     /// Version 0 (of the ZooKeeper era) or another, or a field that is absent or malformed.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
-        let text = std::str::from_utf8(bytes).map_err(|_| FormatError::new("not UTF-8"))?;
-        let properties = properties(text);
+        let entries = properties::parse(bytes).map_err(|bad| {
+            FormatError::new(format!("malformed \\u escape on line {}", bad.line))
+        })?;
+        let properties: BTreeMap<_, _> =
+            entries.iter().map(|entry| (&*entry.name, entry.value.trim())).collect();
         let get = |name: &str| {
-            properties
-                .get(name)
-                .map(String::as_str)
-                .ok_or_else(|| FormatError::new(format!("no `{name}`")))
+            properties.get(name).copied().ok_or_else(|| FormatError::new(format!("no `{name}`")))
         };
         match get("version")? {
             "1" => {}
@@ -64,18 +64,12 @@ impl MetaProperties {
             None => None,
         };
         let cluster_id = get("cluster.id")?.to_owned();
+        // Any byte is valid ISO-8859-1, so damage would otherwise read as another cluster's id.
+        if !cluster_id.is_ascii() && str::from_utf8(bytes).is_err() {
+            return Err(FormatError::new("cluster.id is not UTF-8"));
+        }
         Ok(Self { cluster_id, node_id: BrokerId(node_id), directory_id })
     }
-}
-
-/// A Java properties text, without line continuations: these files have none.
-fn properties(text: &str) -> BTreeMap<String, String> {
-    text.lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', '!']))
-        .filter_map(|line| line.split_once(['=', ':']))
-        .map(|(name, value)| (name.trim().to_owned(), unescape(value.trim())))
-        .collect()
 }
 
 fn escape(value: &str) -> String {
@@ -85,15 +79,6 @@ fn escape(value: &str) -> String {
             out.push('\\');
         }
         out.push(c);
-    }
-    out
-}
-
-fn unescape(value: &str) -> String {
-    let mut out = String::with_capacity(value.len());
-    let mut chars = value.chars();
-    while let Some(c) = chars.next() {
-        out.extend(if c == '\\' { chars.next() } else { Some(c) });
     }
     out
 }
@@ -135,5 +120,16 @@ mod tests {
             let error = MetaProperties::parse(text.as_bytes()).expect_err(text);
             assert!(error.0.contains(named), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_saved_by_an_editor_is_read() {
+        let text = "\u{feff}version = 1 \r\nnode.id 7\r\ncluster.id=x\r\n";
+        let utf16: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for file in [text.as_bytes(), &utf16, b"#M\xe4rz\nversion=1\nnode.id=7\ncluster.id=x"] {
+            let meta = MetaProperties::parse(file).expect("valid");
+            assert_eq!((meta.node_id, &*meta.cluster_id), (BrokerId(7), "x"));
+        }
+        assert!(MetaProperties::parse(b"version=1\nnode.id=7\ncluster.id=\xf8\xf9").is_err());
     }
 }

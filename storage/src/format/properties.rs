@@ -1,8 +1,9 @@
 //! Java's properties files, as `java.util.Properties` reads them, with the line of each entry.
 //!
-//! Bytes are ISO-8859-1, `\uXXXX` gives other characters; `#` and `!` begin comments; `=`, `:` or blanks end a name; a
-//! backslash at the end of a line continues it, without the blanks that the next line begins with; the last of a repeated
-//! name wins.
+//! `#` and `!` begin comments. `=`, `:` or whitespace ends a name. A backslash at the end of a line
+//! continues it. Java reads every file as ISO-8859-1; [`decode`] also detects UTF-8 and UTF-16.
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// One entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,18 +41,39 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Property>, BadEscape> {
         .collect()
 }
 
+/// Decodes a text file and removes its byte order mark. UTF-16 is detected by that mark or by an
+/// ASCII first character. Other files are UTF-8, with invalid bytes read as ISO-8859-1.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> String {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd) = bytes.as_chunks();
+        let units = pairs.iter().copied().map(unit).chain(odd.iter().map(|_| 0xfffd));
+        String::from_utf16_lossy(&units.collect::<Vec<_>>())
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
+        _ => bytes
+            .utf8_chunks()
+            .flat_map(|it| it.valid().chars().chain(it.invalid().iter().copied().map(char::from)))
+            .collect(),
+    };
+    text.trim_start_matches(BYTE_ORDER_MARK).to_owned()
+}
+
 fn is_blank(c: char) -> bool {
-    matches!(c, ' ' | '\t' | '\u{c}')
+    // Text copied from a web page may be indented with no-break spaces.
+    matches!(c, ' ' | '\t' | '\u{c}' | '\u{a0}')
 }
 
 /// Lines with continuations joined, comments and empty ones left out, escapes still in.
 fn logical_lines(bytes: &[u8]) -> Vec<(usize, String)> {
-    let text: String = bytes.iter().map(|&byte| char::from(byte)).collect();
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = decode(bytes).replace("\r\n", "\n").replace('\r', "\n");
     let mut found = Vec::new();
     let mut open: Option<(usize, String)> = None;
     for (at, natural) in text.split('\n').enumerate() {
-        let part = natural.trim_start_matches(is_blank);
+        // Concatenated files have a byte order mark at the start of each part.
+        let part = natural.trim_start_matches(BYTE_ORDER_MARK).trim_start_matches(is_blank);
         let (line, mut whole) = match open.take() {
             Some(open) => open,
             None if part.is_empty() || part.starts_with(['#', '!']) => continue,
@@ -163,9 +185,21 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_latin_1() {
-        let found = parse(b"a=\xe4").expect("fine");
-        assert_eq!(found[0].value, "ä");
+    fn encodings_and_line_endings_give_the_same_entries() {
+        let plain = "a=ä\n# é\nb=1,\\\n  2\n";
+        assert_eq!(pairs(plain), [("a".into(), "ä".into(), 1), ("b".into(), "1,2".into(), 3)]);
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = plain.replace('\n', ending);
+            let mut files: Vec<Vec<u8>> = vec![text.chars().map(|c| c as u8).collect()];
+            for text in [format!("\u{feff}{text}"), text.replace('b', "\u{feff}\u{a0}b"), text] {
+                files.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
+                files.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
+                files.push(text.into_bytes());
+            }
+            for file in files {
+                assert_eq!(parse(&file), parse(plain.as_bytes()), "{file:?}");
+            }
+        }
     }
 
     #[test]
