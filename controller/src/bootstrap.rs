@@ -11,7 +11,7 @@ use protocol_compat::batch::crc32c;
 use protocol_compat::ids::{BrokerId, DirectoryId, TopicId, Uuid, to_base64};
 use storage::disk::{DirEntry, FileSystem};
 use storage::format::meta_properties::MetaProperties;
-use storage::format::names::{self, LOCK, META_PROPERTIES};
+use storage::format::names::{self, META_PROPERTIES};
 use storage::format::partition_metadata;
 
 use crate::controller::QuorumConfig;
@@ -350,14 +350,15 @@ fn new_cluster_id(config: &BootstrapConfig) -> String {
 
 /// What is left over by the file system, by the lock, or by a format that a crash cut short.
 fn may_stand_in_an_empty_dir(entry: &DirEntry) -> bool {
-    matches!(entry.name.as_str(), LOCK | IDENTITY_COPY | "lost+found" | "meta.properties.tmp")
+    names::is_allowed_in_empty_dir(&entry.name)
+        || entry.name == IDENTITY_COPY
         || (entry.is_dir && entry.name == METADATA_DIR)
         || is_hidden_state(entry)
 }
 
 /// The broker's own files that `rm -r DIR/*` leaves behind. A format removes them.
 fn is_hidden_state(entry: &DirEntry) -> bool {
-    !entry.is_dir && (entry.name == names::CLEAN_SHUTDOWN || entry.name.starts_with(".kelda_"))
+    !entry.is_dir && names::is_hidden_state(&entry.name)
 }
 
 /// Returns whether a node that has run before has lost its metadata log and can fetch it again.

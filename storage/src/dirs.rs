@@ -182,13 +182,7 @@ impl LogDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(failed("listing of", path, cause).into()),
         };
-        // A file system's own directory, or what an interrupted formatting left, is as good as empty.
-        let known = |name: &str| {
-            name == "lost+found"
-                || name == names::LOCK
-                || name.strip_suffix(names::TMP_SUFFIX) == Some(names::META_PROPERTIES)
-        };
-        match entries.into_iter().find(|entry| !known(&entry.name)) {
+        match entries.into_iter().find(|entry| !names::is_allowed_in_empty_dir(&entry.name)) {
             None => Ok(None),
             Some(entry) => Err(DirError::NotEmpty { path: path.to_owned(), found: entry.name }),
         }

@@ -122,6 +122,35 @@ impl PartitionDirName {
     }
 }
 
+/// Whether a directory with this entry still counts as empty: the entry comes from a file system, a
+/// desktop, version control, or an interrupted format.
+#[must_use]
+pub fn is_allowed_in_empty_dir(name: &str) -> bool {
+    const VISIBLE: [&str; 12] = [
+        "#recycle",
+        "$RECYCLE.BIN",
+        "@eaDir",
+        "CACHEDIR.TAG",
+        "README",
+        "README.md",
+        "README.txt",
+        "System Volume Information",
+        "Thumbs.db",
+        "desktop.ini",
+        "lost+found",
+        "meta.properties.tmp",
+    ];
+    // A topic name may begin with a dot.
+    let is_data = is_hidden_state(name) || PartitionDirName::parse(name).is_some();
+    (name.starts_with('.') && !is_data) || VISIBLE.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// Whether this is one of the broker's state files that `rm -r DIR/*` leaves behind.
+#[must_use]
+pub fn is_hidden_state(name: &str) -> bool {
+    name == CLEAN_SHUTDOWN || name.starts_with(".kelda_")
+}
+
 /// `TOPIC-PARTITION`.
 #[must_use]
 pub fn partition_dir(topic: &str, partition: PartitionIndex) -> String {
