@@ -3,7 +3,7 @@
 //! `KAFKA_` and a name as Kafka's container image spells it: `_` is a dot, `__` an underscore, `___` a dash. `KAFKA_CFG_` is
 //! another image's spelling of the same. `KELDA_` does the same and wins; `KELDA_DURABILITY` is `kelda.durability`.
 
-use super::definition;
+use super::{definition, providers};
 
 /// Variables of Kafka's scripts and images, and of `kelda`'s other commands, that are no configs.
 const NOT_CONFIGS: &[&str] = &[
@@ -27,12 +27,17 @@ const NOT_CONFIGS: &[&str] = &[
     "VERSION",
 ];
 
+/// Variables whose feature can be turned off only by an empty value.
+const MAY_BE_EMPTY: [&str; 2] =
+    ["KELDA_ADMIN_LISTENER", "ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX"];
+
 /// The config that a variable sets, with how strong it is: of two that set one config, the stronger wins.
 #[must_use]
 pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
     // Compose files write `X=${X:-}`: an empty variable is one that was not set. Kubernetes gives every pod beside a Service
     // called `kafka` variables such as KAFKA_PORT=tcp://10.0.0.1:9092.
-    if value.is_empty() || value.starts_with("tcp://") {
+    let is_unset = value.trim().is_empty() && !MAY_BE_EMPTY.iter().any(|it| variable.ends_with(it));
+    if is_unset || value.starts_with("tcp://") {
         return None;
     }
     match variable {
@@ -46,7 +51,9 @@ pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
         let own = format!("kelda.{name}");
         let name = if definition::find(&own).is_some() { own } else { name };
         // KELDA_LOG and such are the process's own; only known names count.
-        return definition::find_prefixed(&name).map(|_| (name, Strength::Kelda));
+        let is_known =
+            definition::find_prefixed(&name).is_some() || name.starts_with(providers::PREFIX);
+        return is_known.then_some((name, Strength::Kelda));
     }
     let rest = variable.strip_prefix("KAFKA_")?;
     let rest = rest.strip_prefix("CFG_").unwrap_or(rest);
@@ -106,12 +113,15 @@ mod tests {
         assert_eq!(name("KELDA_DURABILITY", "fsync").as_deref(), Some("kelda.durability"));
         assert_eq!(name("KELDA_NUM_PARTITIONS", "3").as_deref(), Some("num.partitions"));
         assert_eq!(name("CLUSTER_ID", "x").as_deref(), Some("kelda.cluster.id"));
+        assert_eq!(name("KELDA_ADMIN_LISTENER", "").as_deref(), Some("kelda.admin.listener"));
         for (variable, value) in [
             ("KAFKA_HEAP_OPTS", "-Xmx1G"),
             ("KAFKA_BOOTSTRAP_SERVERS", "localhost:9092"),
             ("KAFKA_PORT", "tcp://10.0.0.1:9092"),
             ("KAFKA_SERVICE_HOST", "10.0.0.1"),
             ("KAFKA_NUM_PARTITIONS", ""),
+            ("KAFKA_LOG_DIRS", " \r"),
+            ("CLUSTER_ID", ""),
             ("KELDA_CACHE", "/tmp"),
             ("PATH", "/bin"),
         ] {

@@ -26,6 +26,7 @@ pub mod environment;
 pub mod error;
 pub mod listener;
 pub mod nearest;
+mod providers;
 pub mod reference;
 pub mod settings;
 mod share_groups;

@@ -1,9 +1,9 @@
 //! The values of a node, merged from their layers, each with its origin.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
@@ -11,6 +11,7 @@ use storage::format::names::META_PROPERTIES;
 
 use super::definition::{self, Definition};
 use super::error::{ConfigError, Origin, Problem};
+use super::providers::{self, Providers};
 use super::valid::{self, ConfigType};
 use super::{environment, properties};
 
@@ -24,10 +25,19 @@ pub struct Setting {
 }
 
 /// What a node was told, and the defaults behind it. Immutable.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Settings {
     explicit: BTreeMap<String, Setting>,
+    /// The original text of values that a config provider expanded. Errors show this text.
+    unexpanded: BTreeMap<String, String>,
     warnings: Vec<String>,
+}
+
+/// Omits the values, because some are secrets.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter().map(|(name, setting)| (name, &setting.origin))).finish()
+    }
 }
 
 /// One source of values.
@@ -65,14 +75,13 @@ impl Settings {
         environment: impl IntoIterator<Item = (String, String)>,
         overrides: &[String],
     ) -> Result<Self, ConfigError> {
+        let environment: BTreeMap<_, _> = environment.into_iter().collect();
         let layers = [
             file.map(file_layer).transpose()?.unwrap_or_default(),
-            environment_layer(environment),
+            environment_layer(environment.clone()),
             override_layer(overrides)?,
         ];
-        let settings = Self::merge(&layers)?;
-        settings.check()?;
-        Ok(settings)
+        Self::merge(&layers)?.expand_and_check(&environment)
     }
 
     fn merge(layers: &[Layer]) -> Result<Self, ConfigError> {
@@ -107,6 +116,7 @@ impl Settings {
             match known {
                 Some(known) if known.without_effect.is_some() => idle.push(name),
                 Some(_) => {}
+                None if providers::reads(name) => {}
                 None => warnings.push(match definition::nearest(name) {
                     Some(near) => {
                         format!("{origin}: {name} is not a known config; did you mean {near}?")
@@ -121,14 +131,29 @@ impl Settings {
         warnings
     }
 
-    fn check(&self) -> Result<(), ConfigError> {
-        let mut problems = Vec::new();
-        for (name, setting) in &self.explicit {
-            if let Some(valid) = refusal(name, &setting.value) {
-                problems.push(self.problem(name, valid));
-            }
+    fn expand_and_check(
+        &self,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Self, ConfigError> {
+        let providers = Providers { settings: self, environment };
+        let (mut expanded, mut problems) = (self.clone(), Vec::new());
+        for (name, Setting { value, .. }) in &mut expanded.explicit {
+            let error = match providers.expand(name, value) {
+                Err(error) => Some(error),
+                Ok(new) if new == *value => refusal(name, value),
+                // Earlier releases took a reference for the directory's name.
+                Ok(_) if formatted_dirs(name, value).any(|dir| dir.contains("${")) => Some(
+                    "a directory of this literal name holds data: move it to the resolved path"
+                        .to_owned(),
+                ),
+                Ok(new) => {
+                    expanded.unexpanded.insert(name.clone(), std::mem::replace(value, new));
+                    refusal(name, value)
+                }
+            };
+            problems.extend(error.map(|error| self.problem(name, error)));
         }
-        if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
+        if problems.is_empty() { Ok(expanded) } else { Err(ConfigError::Invalid(problems)) }
     }
 
     /// What to tell of a value that cannot be used.
@@ -137,13 +162,19 @@ impl Settings {
         let origin = self.explicit.get(name).map_or(Origin::Default, |set| set.origin.clone());
         let is_secret =
             definition::find_prefixed(name).is_none_or(|known| known.kind == ConfigType::Password);
-        let value = if is_secret { "[hidden]" } else { self.get(name).unwrap_or_default() };
-        Problem {
-            origin,
-            name: shown(name).to_owned(),
-            value: shown(value).to_owned(),
-            valid: valid.into(),
+        let (mut value, mut valid) = (self.get(name).unwrap_or_default(), valid.into());
+        if let Some(unexpanded) = self.unexpanded.get(name) {
+            // A message that quotes a list item begins with it.
+            let rests = valid::items(value).filter_map(|item| valid.strip_prefix(item));
+            if let Some(rest) =
+                rests.filter(|rest| rest.starts_with([' ', ':'])).min_by_key(|rest| rest.len())
+            {
+                valid = format!("[hidden]{rest}");
+            }
+            value = unexpanded;
         }
+        let value = if is_secret { "[hidden]" } else { value };
+        Problem { origin, name: shown(name).to_owned(), value: shown(value).to_owned(), valid }
     }
 
     /// What was set, name to value.

@@ -1,0 +1,211 @@
+//! Kafka's env, file and directory config providers (KIP-421), for static settings only.
+//!
+//! A reference is `${NAME:KEY}` or `${NAME:PATH:KEY}`. Resolved text is not expanded again, and no
+//! error contains it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use fancy_regex::Regex;
+
+use crate::valid::ConfigType;
+use crate::{Settings, definition, properties};
+
+/// The start of the names that configure a provider.
+pub(crate) const PREFIX: &str = "config.providers.";
+const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Whether a provider reads this setting. A misspelled allowlist must cause a warning.
+pub(crate) fn reads(name: &str) -> bool {
+    let options = [".class", ".param.allowlist.pattern", ".param.allowed.paths"];
+    name.starts_with(PREFIX) && options.iter().any(|option| name.ends_with(option))
+}
+
+/// The providers that unexpanded settings declare.
+pub(crate) struct Providers<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) environment: &'a BTreeMap<String, String>,
+}
+
+impl Providers<'_> {
+    /// Replaces the references in a setting's value.
+    pub(crate) fn expand(&self, name: &str, mut value: &str) -> Result<String, String> {
+        let known = definition::find_prefixed(name);
+        let mut expanded = String::new();
+        while let Some((before, rest)) = value.split_once("${")
+            && let Some((reference, after)) = rest.split_once('}')
+        {
+            expanded.push_str(before);
+            match (reference.split_once(':'), known) {
+                (Some((provider, target)), _)
+                    if self.settings.list("config.providers").any(|it| it == provider) =>
+                {
+                    let (path, key) = target.split_once(':').unwrap_or(("", target));
+                    expanded.push_str(&self.resolve(provider, path, key)?);
+                }
+                (Some(_), Some(_)) => {
+                    return Err("the provider is not listed in config.providers".to_owned());
+                }
+                (None, Some(known))
+                    if known.kind != ConfigType::Password && known.without_effect.is_none() =>
+                {
+                    return Err("a reference needs a provider, as in ${env:NAME}".to_owned());
+                }
+                // Passwords and the settings of other programs may contain such text.
+                _ => expanded.extend(["${", reference, "}"]),
+            }
+            value = after;
+        }
+        Ok(expanded + value)
+    }
+
+    fn resolve(&self, provider: &str, path: &str, key: &str) -> Result<String, String> {
+        let class = format!("{PREFIX}{provider}.class");
+        match self.settings.text(&class).strip_prefix(PACKAGE) {
+            Some("EnvVarConfigProvider") if path.is_empty() => self.variable(provider, key),
+            Some("EnvVarConfigProvider") => Err(format!("expected ${{{provider}:VARIABLE}}")),
+            Some("FileConfigProvider" | "DirectoryConfigProvider") if path.is_empty() => {
+                Err(format!("expected ${{{provider}:PATH:KEY}}"))
+            }
+            Some("FileConfigProvider") => {
+                let entries = properties::parse(&self.read(provider, Path::new(path))?)
+                    .map_err(|bad| format!("{path}:{}: malformed \\u escape", bad.line))?;
+                let entry = entries.into_iter().rfind(|entry| entry.name == key);
+                entry.map(|entry| entry.value).ok_or_else(|| format!("{path} has no key {key}"))
+            }
+            Some("DirectoryConfigProvider") if key.contains('/') => {
+                Err(format!("{key} is not a file name"))
+            }
+            Some("DirectoryConfigProvider") => {
+                let text = properties::decode(&self.read(provider, &Path::new(path).join(key))?);
+                Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+            }
+            _ => Err(format!(
+                "{class} must be {PACKAGE}EnvVarConfigProvider, FileConfigProvider or \
+                 DirectoryConfigProvider"
+            )),
+        }
+    }
+
+    fn variable(&self, provider: &str, key: &str) -> Result<String, String> {
+        let allowlist = format!("{PREFIX}{provider}.param.allowlist.pattern");
+        if let Some(pattern) = self.settings.explicit_value(&allowlist) {
+            let matches = Regex::new(&format!("^(?:{})$", pattern.trim()))
+                .map_err(|error| format!("{allowlist} is invalid: {error}"))?
+                .is_match(key);
+            if !matches.unwrap_or(false) {
+                return Err(format!("{key} does not match {allowlist}"));
+            }
+        }
+        let value = self.environment.get(key).cloned();
+        value.ok_or_else(|| format!("environment variable {key} is not set"))
+    }
+
+    fn read(&self, provider: &str, path: &Path) -> Result<Vec<u8>, String> {
+        let shown = path.display();
+        let failed = |error: io::Error| format!("cannot read {shown}: {error}");
+        let real = path.canonicalize().map_err(failed)?;
+        let allowlist = format!("{PREFIX}{provider}.param.allowed.paths");
+        let mut allowed = self.settings.list(&allowlist).flat_map(fs::canonicalize);
+        if !self.settings.text(&allowlist).is_empty() && !allowed.any(|it| real.starts_with(it)) {
+            return Err(format!("{shown} is outside {allowlist}"));
+        }
+        let mut bytes = Vec::new();
+        let mut file = File::open(real).map_err(failed)?.take(FILE_BYTES_MAX + 1);
+        file.read_to_end(&mut bytes).map_err(failed)?;
+        if file.limit() == 0 {
+            return Err(format!("{shown} is larger than {FILE_BYTES_MAX} bytes"));
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::BrokerConfig;
+
+    /// Loads one setting, in which `~` is a directory of fixtures.
+    fn load(setting: &str) -> Result<BrokerConfig, String> {
+        let root = tempfile::tempdir().expect("a directory");
+        let large = "x".repeat(2 << 20);
+        for (name, text) in [
+            ("in/p", "\u{feff}k=café\r\na\\:b=colon\r\nr=${env:A}\r\n"),
+            ("in/f", "hunter2\n"),
+            ("in/large", &large),
+            ("in2/f", "hunter2"),
+            ("${env:A}/meta.properties", ""),
+        ] {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            fs::write(path, text).expect("written");
+        }
+        std::os::unix::fs::symlink("../in2/f", root.path().join("in/link")).expect("linked");
+        let settings = [
+            "config.providers=env,file,dir,vault",
+            &format!("{PREFIX}env.class={PACKAGE}EnvVarConfigProvider"),
+            &format!("{PREFIX}file.class={PACKAGE}FileConfigProvider"),
+            &format!("{PREFIX}dir.class={PACKAGE}DirectoryConfigProvider"),
+            "config.providers.vault.class=com.example.Vault",
+            "config.providers.file.param.allowed.paths=~/in/p",
+            "config.providers.dir.param.allowed.paths=~/absent,~/in",
+            setting,
+        ]
+        .map(|text| text.replace('~', &root.path().to_string_lossy()));
+        let allowlist = ("KELDA_CONFIG_PROVIDERS_ENV_PARAM_ALLOWLIST_PATTERN", "A|NONE");
+        let environment = [("A", "1"), ("AB", "hunter2"), allowlist]
+            .map(|(name, value)| (name.into(), value.into()));
+        Settings::load(None, environment, &settings)
+            .and_then(BrokerConfig::of)
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn references_resolve_as_in_kafka() {
+        for (value, expected) in [
+            ("x${env:A}y${env::A}", "x1y1"),
+            ("${file:~/in/p:k}", "café"),
+            ("${file:~/in/p:a:b}", "colon"),
+            ("${file:~/in/p:r}", "${env:A}"),
+            ("${dir:~/in:f}", "hunter2"),
+            ("$a${b}${c", "$a${b}${c"),
+        ] {
+            let config = load(&format!("ssl.key.password={value}")).expect(value);
+            assert_eq!(config.settings.text("ssl.key.password"), expected);
+            assert!(!format!("{config:?}").contains("hunter2"));
+        }
+        assert!(load("node.id=${env:A}").expect("valid").settings.warnings().is_empty());
+        assert!(load("log4j.pattern=${sys:x}").is_ok());
+    }
+
+    #[test]
+    fn errors_name_the_cause_and_hide_resolved_values() {
+        for (setting, cause) in [
+            ("log.dirs=${env:NONE}", "NONE is not set"),
+            ("log.dirs=${env:AB}", "AB does not match"),
+            ("log.dirs=${env:p:A}", "expected ${env:VARIABLE}"),
+            ("log.dirs=${A}", "needs a provider"),
+            ("log.dirs=${other:A}", "not listed in config.providers"),
+            ("log.dirs=${vault:a:b}", "config.providers.vault.class must be"),
+            ("log.dirs=${file:~/in/p}", "expected ${file:PATH:KEY}"),
+            ("log.dirs=${file:~/in/p:x}", "has no key x"),
+            ("log.dirs=${file:~/in/f:x}", "is outside"),
+            ("log.dirs=${dir:~/in:none}", "cannot read"),
+            ("log.dirs=${dir:~/in:large}", "is larger than"),
+            ("log.dirs=${dir:~/in:link}", "is outside"),
+            ("log.dirs=${dir:~/in/../in2:f}", "is outside"),
+            ("log.dirs=${dir:~/in:../in2/f}", "is not a file name"),
+            ("log.dirs=~/${env:A}", "holds data"),
+            ("node.id=${dir:~/in:f}", "/in:f}: expected"),
+            ("listeners=${dir:~/in:f}", "[hidden] is not NAME://HOST:PORT"),
+            ("controller.quorum.voters=${dir:~/in:f}", "[hidden] is not ID@HOST:PORT"),
+            ("ssl.key.password=${hunter2:x}", "not listed in config.providers"),
+        ] {
+            let error = load(setting).expect_err(setting);
+            assert!(error.contains(cause) && !error.contains("hunter2"), "{setting}: {error}");
+        }
+    }
+}
