@@ -216,7 +216,7 @@ impl BrokerConfig {
         let log_dirs =
             if settings.explicit_value("log.dirs").is_some() { "log.dirs" } else { "log.dir" };
         let optional_path =
-            |name| settings.get(name).filter(|text| !text.is_empty()).map(PathBuf::from);
+            |name| Some(settings.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from);
         let optional_count =
             |name| settings.optional_int(name).and_then(|n| usize::try_from(n).ok());
         let topic_defaults = TopicConfig::of_settings(&settings);
@@ -277,7 +277,9 @@ impl BrokerConfig {
             socket_listen_backlog_size: read.int("socket.listen.backlog.size"),
             connections_max_idle: u64::try_from(settings.int("connections.max.idle.ms"))
                 .map_or(Duration::MAX, Duration::from_millis),
-            queued_max_bytes: optional_count("queued.max.request.bytes").unwrap_or(256 << 20),
+            queued_max_bytes: optional_count("queued.max.request.bytes")
+                .filter(|bytes| *bytes > 0)
+                .unwrap_or(256 << 20),
             fetch_max_bytes: u32::try_from(settings.int("fetch.max.bytes")).unwrap_or(u32::MAX),
             max_request_partition_size_limit: read.size("max.request.partition.size.limit"),
             max_incremental_fetch_session_cache_slots: read

@@ -13,7 +13,7 @@ use protocol_compat::ids::BrokerId;
 use super::definition::{self, Definition, Dynamic, Visibility};
 use super::settings::Settings;
 use super::topic::dynamic_of;
-use super::valid;
+use super::{BrokerConfig, valid};
 
 /// Kafka changes these at run time, Kelda at its start only.
 const AT_START_ONLY: &[&str] = &["listeners", "listener.security.protocol.map"];
@@ -115,6 +115,15 @@ fn check_limits(
 #[must_use]
 pub fn effective(settings: &Settings, configs: &ConfigsImage, node: BrokerId) -> Settings {
     overlaid(settings, dynamic_of(configs, node))
+}
+
+/// The current value of `transaction.partition.verification.enable`.
+#[must_use]
+pub fn verifies_transactions(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
+    let mut layers = dynamic_of(configs, broker.node_id).into_iter().flatten();
+    layers
+        .find_map(|layer| valid::boolean(layer.get("transaction.partition.verification.enable")?))
+        .unwrap_or(broker.transactions.is_verified)
 }
 
 fn overlaid(settings: &Settings, [own, all]: [Option<&ConfigMap>; 2]) -> Settings {

@@ -82,7 +82,7 @@ pub(super) fn default_value<'a>(
             .or_else(|| settings.explicit_value(synonym.name));
         let Some(value) = set else { continue };
         if synonym.factor == 1 {
-            return Some(Cow::Borrowed(value));
+            return Some(Cow::Borrowed(value.trim()));
         }
         // Hours of -1 are "without end" in any unit.
         let scaled = match value.trim().parse::<i64>() {
@@ -103,7 +103,7 @@ impl<'a> Sources<'a> {
             // The controller checked it; a value of another release is as if it were not there.
             && valid::check(known.kind, &known.valid, value).is_ok()
         {
-            return Cow::Borrowed(value);
+            return Cow::Borrowed(value.trim());
         }
         default_value(known, [self.broker, self.broker_default], self.settings).unwrap_or_default()
     }
@@ -125,7 +125,7 @@ impl<'a> Sources<'a> {
         let has = |wanted| valid::items(&policy).any(|item| item == wanted);
         let limit = |number: i64| (number != i64::MAX).then_some(number);
         let segment_bytes = match self.topic.and_then(|map| map.get("internal.segment.bytes")) {
-            Some(bytes) => bytes.parse().unwrap_or_else(|_| self.size("segment.bytes")),
+            Some(bytes) => bytes.trim().parse().unwrap_or_else(|_| self.size("segment.bytes")),
             None => self.size("segment.bytes"),
         };
         let log = LogConfig {
@@ -180,7 +180,7 @@ impl<'a> Sources<'a> {
         [self.broker, self.broker_default]
             .into_iter()
             .flatten()
-            .find_map(|map| map.get(name)?.parse().ok())
+            .find_map(|map| map.get(name)?.trim().parse().ok())
             .unwrap_or_else(|| self.settings.int(name))
     }
 

@@ -214,7 +214,7 @@ impl Core {
     /// Bytes of Produce requests at which connections wait with the next.
     #[must_use]
     pub fn in_flight_max(&self) -> usize {
-        self.config().queued_max_bytes / self.shared.placement.count()
+        self.config().queued_max_bytes.div_ceil(self.shared.placement.count())
     }
 
     /// The metadata that this core has applied.

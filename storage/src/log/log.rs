@@ -535,13 +535,7 @@ impl Log {
     pub(super) fn new_segment(&self, base: Offset, now: Timestamp) -> Segment {
         let files =
             SegmentFiles::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone());
-        let mut segment = Segment::new(files, now);
-        // Spreads the rolls of partitions that began together; the same on every replica and every run.
-        if self.config.segment_jitter_ms > 0 {
-            let seed = base.0.wrapping_add(now.0).wrapping_mul(0x5851_f42d_4c95_7f2d) >> 17;
-            segment.jitter_ms = seed.rem_euclid(self.config.segment_jitter_ms);
-        }
-        segment
+        Segment::new(files, now)
     }
 
     /// Number of the segment with this base.

@@ -231,8 +231,6 @@ pub(super) struct Segment {
     pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     /// The wall clock when it was made or opened.
     pub(super) born: Timestamp,
-    /// Taken off `segment.ms`.
-    pub(super) jitter_ms: i64,
     /// Bytes since the last index entry.
     pub(super) since_index: u64,
     /// Up to where space was taken ahead.
@@ -257,13 +255,18 @@ impl Segment {
             first_timestamp: None,
             max_timestamp: None,
             born,
-            jitter_ms: 0,
             since_index: 0,
             reserved: 0,
             zeroed: 0,
             overallocated: false,
             files,
         }
+    }
+
+    /// A number below `max` that differs between partitions and survives a restart.
+    fn jitter_ms(&self, max: i64) -> i64 {
+        let hasher = siphasher::sip::SipHasher13::new_with_keys(self.base.0.cast_unsigned(), 0);
+        hasher.hash(self.files.dir.as_os_str().as_encoded_bytes()).cast_signed().rem_euclid(max)
     }
 
     /// The indexes of a segment that is appended to or was just rolled.
@@ -317,7 +320,10 @@ impl Segment {
             Some(first) if first.0 >= 0 => header.max_timestamp.0.saturating_sub(first.0),
             _ => now.0.saturating_sub(self.born.0),
         };
-        if age > config.segment_span_ms().saturating_sub(self.jitter_ms) {
+        let span_ms = config.segment_span_ms();
+        let (left_ms, jitter_max) =
+            (span_ms.saturating_sub(age), config.segment_jitter_ms.min(span_ms));
+        if left_ms < 0 || (left_ms < jitter_max && left_ms < self.jitter_ms(jitter_max)) {
             return true;
         }
         if last_offset.0 - self.base.0 > i64::from(i32::MAX) {

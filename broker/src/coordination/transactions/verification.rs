@@ -151,9 +151,12 @@ pub fn enter(
     let is_first = entrance.as_ref().is_none_or(|entrance| {
         !entrance.waiting.iter().any(|waiting| Rc::ptr_eq(&waiting.partition, partition))
     });
-    let is_trusted = entry == Entry::Verify && !core.config().transactions.is_verified;
+    let is_trusted = || {
+        entry == Entry::Verify
+            && !kelda_config::dynamic::verifies_transactions(core.config(), core.image().configs())
+    };
     let is_open = || partition.replica.borrow().log().is_in_transaction(who.producer_id, who.epoch);
-    if is_trusted || is_first && is_open() {
+    if is_first && is_open() || is_trusted() {
         drop(all);
         then(core, Ok(Admission::OPEN));
         return;
