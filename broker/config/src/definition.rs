@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use controller::config_defs::{self, ConfigDef};
+
 use super::valid::{ConfigType, Valid};
 
 /// How a broker config may change while the broker runs.
@@ -78,7 +80,6 @@ pub struct Synonym {
 
 const BROKER: &str = include_str!("data/broker.tsv");
 const KELDA: &str = include_str!("data/kelda.tsv");
-const RESOURCE: &str = include_str!("data/resource.tsv");
 const WITHOUT_EFFECT: &str = include_str!("data/without_effect.tsv");
 
 /// Where Kelda's default is not Kafka's: one command starts a node, without a file.
@@ -98,10 +99,10 @@ static DEFINITIONS: LazyLock<BTreeMap<&'static str, Definition>> = LazyLock::new
     lines(BROKER).chain(lines(KELDA)).map(definition).map(|found| (found.name, found)).collect()
 });
 
-static TOPIC: LazyLock<Vec<ResourceDefinition>> = LazyLock::new(|| resources("topic"));
-static GROUP: LazyLock<Vec<ResourceDefinition>> = LazyLock::new(|| resources("group"));
+static TOPIC: LazyLock<Vec<ResourceDefinition>> = LazyLock::new(|| resources(config_defs::TOPIC));
+static GROUP: LazyLock<Vec<ResourceDefinition>> = LazyLock::new(|| resources(config_defs::GROUP));
 static CLIENT_METRICS: LazyLock<Vec<ResourceDefinition>> =
-    LazyLock::new(|| resources("client-metrics"));
+    LazyLock::new(|| resources(config_defs::CLIENT_METRICS));
 
 /// The broker config with this name.
 #[must_use]
@@ -213,32 +214,23 @@ fn reason_without_effect(name: &str) -> Option<&'static str> {
     found.next().map(|columns| column(&columns, 1))
 }
 
-fn resources(scope: &str) -> Vec<ResourceDefinition> {
-    let mut all: Vec<_> =
-        lines(RESOURCE).filter(|columns| column(columns, 0) == scope).map(resource).collect();
+fn resources(table: &[ConfigDef]) -> Vec<ResourceDefinition> {
+    let mut all: Vec<_> = table.iter().map(resource).collect();
     all.sort_by_key(|definition| definition.name);
     all
 }
 
-fn resource(columns: Vec<&'static str>) -> ResourceDefinition {
-    let synonyms = column(&columns, 5);
-    let of_broker = synonyms.split([' ', '*']).next().unwrap_or_default();
-    let name = column(&columns, 1);
+fn resource(def: &ConfigDef) -> ResourceDefinition {
+    let broker = def.synonyms.first().and_then(|(name, _)| find(name));
     ResourceDefinition {
-        without_effect: reason_without_effect(name).or_else(|| reason_without_effect(of_broker)),
-        name,
-        kind: ConfigType::from_name(column(&columns, 2)).unwrap_or(ConfigType::String),
-        default: default_of(column(&columns, 3)),
-        valid: Valid::parse(column(&columns, 4)),
-        is_internal: synonyms == "internal",
-        synonyms: synonyms
-            .split(' ')
-            .filter(|word| !word.is_empty() && *word != "internal")
-            .map(|word| match word.split_once('*') {
-                Some((name, factor)) => Synonym { name, factor: factor.parse().unwrap_or(1) },
-                None => Synonym { name: word, factor: 1 },
-            })
-            .collect(),
+        name: def.name,
+        kind: def.kind.into(),
+        default: def.default.or_else(|| broker?.default),
+        valid: def.valid.into(),
+        synonyms: def.synonyms.iter().map(|&(name, factor)| Synonym { name, factor }).collect(),
+        // CreateTopics responses omit Kelda's own configs, but DescribeConfigs lists them.
+        is_internal: def.internal && !def.name.starts_with("kelda."),
+        without_effect: reason_without_effect(def.name).or_else(|| broker?.without_effect),
     }
 }
 

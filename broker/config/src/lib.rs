@@ -33,9 +33,9 @@ mod share_groups;
 mod streams_groups;
 pub mod throttled;
 pub mod topic;
-pub mod valid;
 
 pub use broker_config::{BrokerConfig, EngineSetting};
+pub use controller::config_defs::value as valid;
 pub use error::ConfigError;
 pub use listener::{Listener, SecurityProtocol};
 pub use settings::Settings;

@@ -8,31 +8,13 @@ const CHARS_MAX: usize = 256;
 pub fn nearest<'a>(wanted: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // Of a short name something must be left.
     let limit = (1 + wanted.len() / 6).min(wanted.len().saturating_sub(1));
+    let folded = |name: &str| name.chars().take(CHARS_MAX).collect::<String>().to_ascii_lowercase();
     known
-        .filter(|known| *known != wanted)
-        .map(|known| (distance(known, wanted, limit), known))
+        .filter(|known| *known != wanted && known.len().abs_diff(wanted.len()) <= limit)
+        .map(|known| (strsim::levenshtein(&folded(known), &folded(wanted)), known))
         .filter(|(distance, _)| *distance <= limit)
         .min()
         .map(|(_, known)| known)
-}
-
-/// Levenshtein distance, in any case; anything above `limit` may come out as `limit + 1`.
-fn distance(a: &str, b: &str, limit: usize) -> usize {
-    if a.len().abs_diff(b.len()) > limit {
-        return limit + 1;
-    }
-    let b: Vec<char> = b.chars().take(CHARS_MAX).collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().take(CHARS_MAX).enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let changed = diagonal + usize::from(!x.eq_ignore_ascii_case(y));
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

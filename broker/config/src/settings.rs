@@ -432,10 +432,10 @@ mod tests {
         )
         .expect_err("wrong")
         .to_string();
-        assert!(error.contains("server.properties:2: num.partitions=none: expected a whole number of 32 bits of at least 1 (default 1)"), "{error}");
+        assert!(error.contains("server.properties:2: num.partitions=none: expected a 32-bit integer of at least 1 (default 1)"), "{error}");
         assert!(error.contains("environment variable KAFKA_COMPRESSION_TYPE: compression.type=rar: expected one of: uncompressed, zstd, lz4, snappy, gzip, producer (default producer)"), "{error}");
         assert!(
-            error.contains("--override: log.segment.bytes=x: expected a whole number"),
+            error.contains("--override: log.segment.bytes=x: expected a 32-bit integer"),
             "{error}"
         );
     }

@@ -137,11 +137,8 @@ impl<'a> Sources<'a> {
             retention_ms: Some(self.number("retention.ms")).filter(|ms| *ms >= 0),
             retention_bytes: u64::try_from(self.number("retention.bytes")).ok(),
             cleanup_policy: CleanupPolicy { delete: has("delete"), compact: has("compact") },
-            min_cleanable_dirty_ratio: self
-                .value("min.cleanable.dirty.ratio")
-                .trim()
-                .parse()
-                .unwrap_or_else(|_| LogConfig::default().min_cleanable_dirty_ratio),
+            min_cleanable_dirty_ratio: valid::double(&self.value("min.cleanable.dirty.ratio"))
+                .unwrap_or_else(|| LogConfig::default().min_cleanable_dirty_ratio),
             min_compaction_lag_ms: self.number("min.compaction.lag.ms"),
             max_compaction_lag_ms: self.number("max.compaction.lag.ms"),
             delete_retention_ms: self.number("delete.retention.ms"),

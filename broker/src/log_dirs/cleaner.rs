@@ -51,7 +51,7 @@ impl CleanerConfig {
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         let size = |name| usize::try_from(settings.int(name)).unwrap_or(0);
-        let number = |name| settings.text(name).trim().parse::<f64>().unwrap_or(f64::MAX);
+        let number = |name| kelda_config::valid::double(settings.text(name)).unwrap_or(f64::MAX);
         Self {
             enable: settings.flag("log.cleaner.enable"),
             threads: size("log.cleaner.threads").max(1),

@@ -7,6 +7,7 @@ mod client_metrics_table;
 mod group_table;
 mod rules;
 mod topic_table;
+pub mod value;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +20,7 @@ pub use topic_table::TOPIC;
 
 use protocol_compat::ids::BrokerId;
 
+use self::value::{ConfigType, Value};
 use crate::image::{ConfigResource, ConfigsImage};
 
 /// Type of a config's value.
@@ -38,7 +40,20 @@ pub enum Kind {
     List,
 }
 
-/// Which values of its type a config takes.
+impl From<Kind> for ConfigType {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Boolean => Self::Boolean,
+            Kind::Int => Self::Int,
+            Kind::Long => Self::Long,
+            Kind::Double => Self::Double,
+            Kind::String => Self::String,
+            Kind::List => Self::List,
+        }
+    }
+}
+
+/// The notation of [`value::Valid`] in constant tables.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Valid {
     /// All.
@@ -55,6 +70,18 @@ pub enum Valid {
     ThrottledReplicas,
     /// `earliest`, `latest` or `by_duration:` with an ISO 8601 duration.
     OffsetReset,
+}
+
+impl From<Valid> for value::Valid {
+    fn from(valid: Valid) -> Self {
+        match valid {
+            Valid::AtLeast(min) => Self::Range { min: min as f64, max: f64::INFINITY, or: None },
+            Valid::Between(min, max) => Self::Range { min: min as f64, max: max as f64, or: None },
+            Valid::GzipLevel => Self::Range { min: 1.0, max: 9.0, or: Some(-1.0) },
+            Valid::OneOf(words) => Self::OneOf(words.to_vec()),
+            Valid::Any | Valid::ThrottledReplicas | Valid::OffsetReset => Self::Any,
+        }
+    }
 }
 
 /// One config.
@@ -215,134 +242,23 @@ impl fmt::Debug for BrokerConfigRules {
     }
 }
 
-/// A value of the right type.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Value {
-    /// Boolean.
-    Boolean,
-    /// Int or long.
-    Number(i64),
-    /// Double.
-    Double(f64),
-    /// String.
-    Text(String),
-    /// List.
-    List(Vec<String>),
-}
-
 /// Reads a value by its type and checks it by its rule.
 pub(crate) fn parse(def: &ConfigDef, text: &str) -> Result<Value, Refusal> {
-    let trimmed = text.trim();
-    let not = |kind: &str| Refusal::value(def, text, format_args!("Not a number of type {kind}"));
-    let value = match def.kind {
-        Kind::Boolean
-            if trimmed.eq_ignore_ascii_case("true") || trimmed.eq_ignore_ascii_case("false") =>
-        {
-            Value::Boolean
-        }
-        Kind::Boolean => {
-            return Err(Refusal::value(def, text, "Expected value to be either true or false"));
-        }
-        Kind::Int => Value::Number(i64::from(trimmed.parse::<i32>().map_err(|_| not("INT"))?)),
-        Kind::Long => Value::Number(trimmed.parse().map_err(|_| not("LONG"))?),
-        Kind::Double => Value::Double(java_double(trimmed).ok_or_else(|| not("DOUBLE"))?),
-        Kind::String => Value::Text(trimmed.to_owned()),
-        Kind::List if trimmed.is_empty() => Value::List(Vec::new()),
-        Kind::List => Value::List(trimmed.split(',').map(|part| part.trim().to_owned()).collect()),
-    };
-    check(def, &value)?;
-    Ok(value)
-}
-
-/// Java's spelling of doubles: an optional `d` or `f` behind, `NaN` and `Infinity` by name.
-fn java_double(text: &str) -> Option<f64> {
-    match text.trim_start_matches(['+', '-']) {
-        "NaN" => return Some(f64::NAN),
-        "Infinity" => {
-            return Some(if text.starts_with('-') { f64::NEG_INFINITY } else { f64::INFINITY });
-        }
+    let has_empty_item = !text.trim().is_empty() && text.split(',').any(|it| it.trim().is_empty());
+    if has_empty_item && matches!((def.kind, def.valid), (Kind::List, Valid::OneOf(_))) {
+        return Err(Refusal::config(format!(
+            "Configuration '{}' values must not be empty.",
+            def.name
+        )));
+    }
+    let value = value::parse(def.kind.into(), &def.valid.into(), text)
+        .map_err(|(shown, reason)| Refusal::value(def, shown, reason))?;
+    match (def.valid, &value) {
+        (Valid::ThrottledReplicas, Value::List(parts)) => throttled_replicas(def, parts)?,
+        (Valid::OffsetReset, Value::Text(text)) => offset_reset(def, text)?,
         _ => {}
     }
-    let digits = text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text);
-    // Rust also reads words such as `inf`, which Java refuses.
-    if !digits.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
-        return None;
-    }
-    digits.parse().ok()
-}
-
-/// A double as Java prints it, as far as configs need it.
-fn java_text(value: f64) -> String {
-    if value.fract() == 0.0 && value.abs() < 1e7 {
-        format!("{value:.1}")
-    } else {
-        value.to_string()
-    }
-}
-
-fn check(def: &ConfigDef, value: &Value) -> Result<(), Refusal> {
-    match (def.valid, value) {
-        (Valid::AtLeast(min), Value::Number(number)) => at_least(def, *number, min),
-        (Valid::Between(min, max), Value::Number(number)) => {
-            at_least(def, *number, min)?;
-            if *number > max {
-                return Err(Refusal::value(
-                    def,
-                    number,
-                    format_args!("Value must be no more than {max}"),
-                ));
-            }
-            Ok(())
-        }
-        #[expect(clippy::cast_precision_loss, reason = "bounds are small")]
-        (Valid::Between(min, max), Value::Double(number)) => {
-            if *number < min as f64 {
-                return Err(Refusal::value(
-                    def,
-                    java_text(*number),
-                    format_args!("Value must be at least {min}"),
-                ));
-            }
-            if *number > max as f64 {
-                return Err(Refusal::value(
-                    def,
-                    java_text(*number),
-                    format_args!("Value must be no more than {max}"),
-                ));
-            }
-            Ok(())
-        }
-        (Valid::OneOf(words), Value::Text(text)) => one_of(def, words, text),
-        (Valid::OneOf(words), Value::List(parts)) => {
-            if parts.iter().any(String::is_empty) {
-                return Err(Refusal::config(format!(
-                    "Configuration '{}' values must not be empty.",
-                    def.name
-                )));
-            }
-            parts.iter().try_for_each(|part| one_of(def, words, part))
-        }
-        (Valid::GzipLevel, Value::Number(level)) if *level != -1 && !(1..=9).contains(level) => {
-            Err(Refusal::value(def, level, "Value must be between 1 and 9 or equal to -1"))
-        }
-        (Valid::ThrottledReplicas, Value::List(parts)) => throttled_replicas(def, parts),
-        (Valid::OffsetReset, Value::Text(text)) => offset_reset(def, text),
-        _ => Ok(()),
-    }
-}
-
-fn at_least(def: &ConfigDef, number: i64, min: i64) -> Result<(), Refusal> {
-    if number < min {
-        return Err(Refusal::value(def, number, format_args!("Value must be at least {min}")));
-    }
-    Ok(())
-}
-
-fn one_of(def: &ConfigDef, words: &[&str], text: &str) -> Result<(), Refusal> {
-    if words.contains(&text) {
-        return Ok(());
-    }
-    Err(Refusal::value(def, text, format_args!("String must be one of: {}", words.join(", "))))
+    Ok(value)
 }
 
 fn throttled_replicas(def: &ConfigDef, parts: &[String]) -> Result<(), Refusal> {

@@ -62,12 +62,12 @@ impl ConfigType {
     fn expects(self) -> &'static str {
         match self {
             Self::Boolean => "true or false",
-            Self::String | Self::Class | Self::Password => "a text",
-            Self::Int => "a whole number of 32 bits",
-            Self::Short => "a whole number of 16 bits",
-            Self::Long => "a whole number of 64 bits",
+            Self::String | Self::Class | Self::Password => "a string",
+            Self::Int => "a 32-bit integer",
+            Self::Short => "a 16-bit integer",
+            Self::Long => "a 64-bit integer",
             Self::Double => "a number",
-            Self::List => "a list with commas",
+            Self::List => "a comma-separated list",
         }
     }
 }
@@ -128,24 +128,32 @@ impl Valid {
         Self::OneOf(inner.split(", ").collect())
     }
 
-    fn check_number(&self, number: f64) -> bool {
-        match self {
-            Self::Range { min, max, or } => {
-                (number >= *min && number <= *max) || *or == Some(number)
+    fn check_number(&self, number: f64) -> Result<(), String> {
+        Err(match *self {
+            Self::Range { or, .. } if or == Some(number) => return Ok(()),
+            Self::Range { min, max, or: Some(or) } if number < min || number > max => {
+                format!("Value must be between {min} and {max} or equal to {or}")
             }
-            _ => true,
-        }
+            Self::Range { min, .. } if number < min => format!("Value must be at least {min}"),
+            Self::Range { max, .. } if number > max => format!("Value must be no more than {max}"),
+            _ => return Ok(()),
+        })
     }
 
-    fn check_text(&self, text: &str) -> bool {
-        match self {
-            Self::OneOf(items) => items.contains(&text),
-            Self::OneOfIgnoringCase(items) => {
-                items.iter().any(|item| item.eq_ignore_ascii_case(text))
+    fn check_text(&self, text: &str) -> Result<(), Rejection> {
+        let reason = match self {
+            Self::OneOf(words) if !words.contains(&text) => {
+                format!("String must be one of: {}", words.join(", "))
             }
-            Self::NonEmpty => !text.is_empty(),
-            Self::Any | Self::Range { .. } => true,
-        }
+            Self::OneOfIgnoringCase(words)
+                if !words.iter().any(|it| it.eq_ignore_ascii_case(text)) =>
+            {
+                format!("String must be one of (case insensitive): {}", words.join(", "))
+            }
+            Self::NonEmpty if text.is_empty() => "String must be non-empty".to_owned(),
+            _ => return Ok(()),
+        };
+        Err((text.to_owned(), reason))
     }
 }
 
@@ -190,27 +198,7 @@ pub fn boolean(value: &str) -> Option<bool> {
 /// # Errors
 /// The value has another type, or breaks the rule.
 pub fn check(kind: ConfigType, valid: &Valid, value: &str) -> Result<(), String> {
-    let trimmed = value.trim();
-    let whole = |min: i64, max: i64| {
-        // Java's parseInt takes a leading plus, as Rust's does.
-        trimmed.parse::<i64>().ok().filter(|number| (min..=max).contains(number))
-    };
-    #[allow(clippy::cast_precision_loss, reason = "bounds of ranges are small or open")]
-    let fine = match kind {
-        ConfigType::Boolean => boolean(trimmed).is_some(),
-        ConfigType::Short => whole(i16::MIN.into(), i16::MAX.into())
-            .is_some_and(|number| valid.check_number(number as f64)),
-        ConfigType::Int => whole(i32::MIN.into(), i32::MAX.into())
-            .is_some_and(|number| valid.check_number(number as f64)),
-        ConfigType::Long => {
-            whole(i64::MIN, i64::MAX).is_some_and(|number| valid.check_number(number as f64))
-        }
-        ConfigType::Double => trimmed.parse::<f64>().is_ok_and(|number| valid.check_number(number)),
-        ConfigType::List => items(value).all(|item| valid.check_text(item)),
-        ConfigType::String | ConfigType::Class => valid.check_text(trimmed),
-        ConfigType::Password => true,
-    };
-    if fine {
+    if parse(kind, valid, value).is_ok() {
         return Ok(());
     }
     let expected = match (valid, kind) {
@@ -224,32 +212,87 @@ pub fn check(kind: ConfigType, valid: &Valid, value: &str) -> Result<(), String>
 /// Why Kafka refuses a value, in its words; `None` is a good one.
 #[must_use]
 pub fn kafka_refusal(kind: ConfigType, valid: &Valid, value: &str) -> Option<String> {
-    check(kind, valid, value).err()?;
-    let not_a_number = |kind: &str| format!("Not a number of type {kind}");
-    let number = value.trim().parse::<f64>().ok();
-    let is_whole = |bits: u32| {
-        let number = value.trim().parse::<i64>().ok();
-        number.is_some_and(|number| number >> (bits - 1) == 0 || number >> (bits - 1) == -1)
+    parse(kind, valid, value).err().map(|(_, reason)| reason)
+}
+
+/// A value of the right type.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Value {
+    /// Boolean.
+    Boolean,
+    /// Int or long.
+    Number(i64),
+    /// Double.
+    Double(f64),
+    /// String.
+    Text(String),
+    /// List.
+    List(Vec<String>),
+}
+
+/// The rejected value as Kafka prints it, and Kafka's reason.
+type Rejection = (String, String);
+
+/// Parses and validates the value of any broker, topic, group or client metrics config.
+pub(super) fn parse(kind: ConfigType, valid: &Valid, text: &str) -> Result<Value, Rejection> {
+    let trimmed = text.trim();
+    let not_a = |name: &str| (text.to_owned(), format!("Not a number of type {name}"));
+    let integer = |number: Option<i64>, name| {
+        let number = number.ok_or_else(|| not_a(name))?;
+        valid.check_number(number as f64).map_err(|reason| (number.to_string(), reason))?;
+        Ok(Value::Number(number))
     };
-    Some(match kind {
-        ConfigType::Boolean => "Expected value to be either true or false".to_owned(),
-        ConfigType::Short if !is_whole(16) => not_a_number("SHORT"),
-        ConfigType::Int if !is_whole(32) => not_a_number("INT"),
-        ConfigType::Long if !is_whole(64) => not_a_number("LONG"),
-        ConfigType::Double if number.is_none() => not_a_number("DOUBLE"),
-        _ => match valid {
-            Valid::Range { min, max, .. } => match number {
-                Some(number) if number > *max => format!("Value must be no more than {max}"),
-                _ => format!("Value must be at least {min}"),
-            },
-            Valid::OneOf(words) => format!("String must be one of: {}", words.join(", ")),
-            Valid::OneOfIgnoringCase(words) => {
-                format!("String must be one of (case insensitive): {}", words.join(", "))
-            }
-            Valid::NonEmpty => "String must be non-empty".to_owned(),
-            Valid::Any => "it is not of its type".to_owned(),
-        },
-    })
+    match kind {
+        ConfigType::Boolean if boolean(text).is_some() => Ok(Value::Boolean),
+        ConfigType::Boolean => {
+            Err((text.to_owned(), "Expected value to be either true or false".to_owned()))
+        }
+        ConfigType::Short => integer(trimmed.parse::<i16>().ok().map(i64::from), "SHORT"),
+        ConfigType::Int => integer(trimmed.parse::<i32>().ok().map(i64::from), "INT"),
+        ConfigType::Long => integer(trimmed.parse().ok(), "LONG"),
+        ConfigType::Double => {
+            let number = double(text).ok_or_else(|| not_a("DOUBLE"))?;
+            valid.check_number(number).map_err(|reason| (java_text(number), reason))?;
+            Ok(Value::Double(number))
+        }
+        ConfigType::List if trimmed.is_empty() => Ok(Value::List(Vec::new())),
+        ConfigType::List => {
+            items(text).try_for_each(|item| valid.check_text(item))?;
+            Ok(Value::List(text.split(',').map(|item| item.trim().to_owned()).collect()))
+        }
+        ConfigType::String | ConfigType::Class => {
+            valid.check_text(trimmed).map(|()| Value::Text(trimmed.to_owned()))
+        }
+        ConfigType::Password => Ok(Value::Text(trimmed.to_owned())),
+    }
+}
+
+/// Java's spelling of doubles: an optional `d` or `f` behind, `NaN` and `Infinity` by name.
+#[must_use]
+pub fn double(text: &str) -> Option<f64> {
+    let text = text.trim();
+    match text.trim_start_matches(['+', '-']) {
+        "NaN" => return Some(f64::NAN),
+        "Infinity" => {
+            return Some(if text.starts_with('-') { f64::NEG_INFINITY } else { f64::INFINITY });
+        }
+        _ => {}
+    }
+    let digits = text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text);
+    // Rust also reads words such as `inf`, which Java refuses.
+    if !digits.ends_with(|c: char| c.is_ascii_digit() || c == '.') {
+        return None;
+    }
+    digits.parse().ok()
+}
+
+/// A double as Java prints it, as far as configs need it.
+fn java_text(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1e7 {
+        format!("{value:.1}")
+    } else {
+        value.to_string()
+    }
 }
 
 #[cfg(test)]
