@@ -24,7 +24,8 @@ pub(super) fn read<const N: usize>(settings: &Settings, names: [Names; N]) -> [B
 pub(super) fn wrong(settings: &Settings, names: &[Names]) -> Vec<(&'static str, String)> {
     let outside = |&[value, min, max]: &Names| {
         let range = settings.int(min)..=settings.int(max);
-        let due = format!("expected {min}, {}, to {max}, {}", range.start(), range.end());
+        let due =
+            format!("expected a value from {min} ({}) to {max} ({})", range.start(), range.end());
         (!range.contains(&settings.int(value))).then_some((value, due))
     };
     names.iter().filter_map(outside).collect()
@@ -38,5 +39,5 @@ pub(super) fn late_heartbeat(
 ) -> Option<(&'static str, String)> {
     let due = settings.int(session);
     (settings.int(heartbeat) >= due)
-        .then(|| (heartbeat, format!("expected less than {session}, {due}")))
+        .then(|| (heartbeat, format!("expected less than {session} ({due})")))
 }

@@ -410,7 +410,7 @@ impl Reader<'_> {
             (Some(new), Some(old)) if new != old => {
                 self.refuse(
                     "broker.id",
-                    format!("node.id is {new}: leave broker.id out, or give both one value"),
+                    format!("node.id is {new}: remove broker.id, or set both to the same value"),
                 );
             }
             (None, Some(old)) if old < 0 => {
@@ -426,7 +426,10 @@ impl Reader<'_> {
         let id = self.settings.get("kelda.cluster.id")?.trim().to_owned();
         // Kafka's own are 22 characters; it takes any text for one, and test tools give it `test-cluster`.
         if id.is_empty() || id.chars().any(char::is_control) {
-            self.refuse("kelda.cluster.id", "expected a text of one line");
+            self.refuse(
+                "kelda.cluster.id",
+                "expected a non-empty string without control characters",
+            );
         }
         Some(id)
     }
@@ -442,7 +445,10 @@ impl Reader<'_> {
             Some((host.to_owned(), port.parse().ok()?))
         });
         if address.is_none() {
-            self.refuse(NAME, "expected HOST:PORT, such as 0.0.0.0:9404, or nothing for none");
+            self.refuse(
+                NAME,
+                "expected HOST:PORT, such as 0.0.0.0:9404, or an empty value to disable it",
+            );
         }
         address
     }
@@ -457,7 +463,7 @@ impl Reader<'_> {
             _ => {
                 self.refuse(
                     NAME,
-                    "expected org.apache.kafka.common.replica.RackAwareReplicaSelector, or nothing for leaders",
+                    "expected org.apache.kafka.common.replica.RackAwareReplicaSelector, or an empty value",
                 );
                 false
             }
@@ -478,12 +484,12 @@ impl Reader<'_> {
             if self.settings.explicit_value(name).is_some()
                 && self.settings.list(name).next().is_none()
             {
-                self.refuse(name, "expected a directory, or several with commas between");
+                self.refuse(name, "expected a directory or a comma-separated list of directories");
             }
         }
         let (min, max) = ("group.min.session.timeout.ms", "group.max.session.timeout.ms");
         if self.settings.int(min) > self.settings.int(max) {
-            self.refuse(min, format!("expected at most {max}, {}", self.settings.int(max)));
+            self.refuse(min, format!("expected at most {max} ({})", self.settings.int(max)));
         }
         let wrong = consumer_groups::wrong(self.settings).into_iter();
         let wrong = wrong.chain(share_groups::wrong(self.settings));
@@ -526,13 +532,13 @@ impl Reader<'_> {
                 other.port == one.port && (other.host == one.host || one.host.is_empty())
             };
             if one.port != 0 && listeners[at + 1..].iter().any(same) {
-                self.refuse("listeners", format!("port {} stands there twice", one.port));
+                self.refuse("listeners", format!("port {} is used twice", one.port));
             }
             if one.security_protocol != SecurityProtocol::Plaintext {
                 self.refuse(
                     "listeners",
                     format!(
-                        "{} would speak {}: this release serves PLAINTEXT only",
+                        "listener {} uses {}, but Kelda supports PLAINTEXT only",
                         one.name,
                         one.security_protocol.name()
                     ),
@@ -545,13 +551,13 @@ impl Reader<'_> {
             let name = controller_names.first().map_or("CONTROLLER", String::as_str);
             self.refuse(
                 "listeners",
-                format!("other nodes must reach this controller: add {name}://:9093"),
+                format!("a controller listener is required: add {name}://:9093"),
             );
         }
         if roles.broker && listeners.iter().all(is_controller) {
             self.refuse(
                 "listeners",
-                "all are named in controller.listener.names: clients need one more",
+                "a broker needs a listener that is not in controller.listener.names",
             );
         }
         let advertised = self.advertised(&listeners, &map);
@@ -574,7 +580,7 @@ impl Reader<'_> {
         {
             self.refuse(
                 "inter.broker.listener.name",
-                "no such name in advertised.listeners or listeners",
+                "no such listener in advertised.listeners or listeners",
             );
         }
         Network { listeners, advertised, is_advertised, controller_names, controllers }
@@ -606,12 +612,18 @@ impl Reader<'_> {
             Ok(advertised) => {
                 for one in &advertised {
                     if !listeners.iter().any(|listener| listener.name == one.name) {
-                        self.refuse(NAME, format!("listeners has no {}", one.name));
+                        self.refuse(
+                            NAME,
+                            format!("listener {} is not defined in listeners", one.name),
+                        );
                     }
                     if !one.host.is_empty() && is_any(&one.host) {
                         self.refuse(
                             NAME,
-                            format!("clients cannot connect to {}: name this machine", one.host),
+                            format!(
+                                "clients cannot connect to {}: use a routable address",
+                                one.host
+                            ),
                         );
                     }
                 }
@@ -726,28 +738,31 @@ mod tests {
             (&["node.id=1", "broker.id=2"][..], "broker.id=2: node.id is 1"),
             (&["process.roles="], "broker, controller, or both"),
             (&["process.roles=broker"], "expected the controllers"),
-            (&["process.roles=broker", "controller.quorum.voters=1@h:1"], "is no controller"),
+            (
+                &["process.roles=broker", "controller.quorum.voters=1@h:1"],
+                "lacks the controller role",
+            ),
             (&["controller.quorum.voters=2@h:1"], "must be among the voters"),
             (&["controller.quorum.voters=1@h:1,2@h:2"], "add CONTROLLER://:9093"),
             (&["controller.quorum.voters=h:1"], "ID@HOST:PORT"),
             (&["listeners=SSL://:9092"], "PLAINTEXT only"),
             (&["listeners=A://:9092"], "A:PLAINTEXT"),
-            (&["listeners=CONTROLLER://:9093"], "clients need one more"),
+            (&["listeners=CONTROLLER://:9093"], "a broker needs a listener"),
             (&["listeners=PLAINTEXT://:9092,CONTROLLER://:9092"], "twice"),
             (
                 &[
                     "advertised.listeners=OTHER://h:1",
                     "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OTHER:PLAINTEXT",
                 ],
-                "has no OTHER",
+                "OTHER is not defined",
             ),
-            (&["advertised.listeners=PLAINTEXT://0.0.0.0:1"], "name this machine"),
-            (&["inter.broker.listener.name=X"], "no such name"),
-            (&["kelda.cluster.id=a\nb"], "text of one line"),
+            (&["advertised.listeners=PLAINTEXT://0.0.0.0:1"], "use a routable address"),
+            (&["inter.broker.listener.name=X"], "no such listener"),
+            (&["kelda.cluster.id=a\nb"], "without control characters"),
             (&["log.dirs="], "expected a directory"),
             (
                 &["group.min.session.timeout.ms=2000000"],
-                "at most group.max.session.timeout.ms, 1800000",
+                "at most group.max.session.timeout.ms (1800000)",
             ),
             (&["kelda.durability=none"], "fsync, page-cache"),
             (&["kelda.admin.listener=9404"], "HOST:PORT"),

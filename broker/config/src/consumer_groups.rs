@@ -57,7 +57,10 @@ pub(super) fn wrong(settings: &Settings) -> Vec<(&'static str, String)> {
     wrong.extend(bounded::late_heartbeat(settings, BOUNDED[0], BOUNDED[1]));
     let mut assignors = settings.list(ASSIGNORS).peekable();
     if assignors.peek().is_none() || assignors.any(|name| Assignor::named(name).is_none()) {
-        wrong.push((ASSIGNORS, "expected uniform, range or both; others are JVM plug-ins".into()));
+        wrong.push((
+            ASSIGNORS,
+            "expected uniform, range or both: Kelda cannot load JVM plug-ins".into(),
+        ));
     }
     wrong
 }

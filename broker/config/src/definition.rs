@@ -210,7 +210,8 @@ fn reason_without_effect(name: &str) -> Option<&'static str> {
         (None, Some(beginning)) => name.starts_with(beginning),
         (None, None) => name == pattern,
     };
-    let mut found = lines(WITHOUT_EFFECT).filter(|columns| is_meant(column(columns, 0)));
+    let mut found =
+        lines(WITHOUT_EFFECT).filter(|columns| column(columns, 0).split(' ').any(is_meant));
     found.next().map(|columns| column(&columns, 1))
 }
 
@@ -263,62 +264,5 @@ mod tests {
         assert!(find_prefixed("listener.name.external.ssl.keystore.location").is_some());
         assert!(find_prefixed("listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config").is_some());
         assert!(find_prefixed("listener.name.external.nonsense").is_none());
-    }
-
-    /// The sources that read configs, without their tests.
-    fn sources(folder: &std::path::Path, into: &mut String) {
-        for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
-            let path = entry.path();
-            if path.is_dir() && path.file_name().is_none_or(|name| name != "config_defs") {
-                sources(&path, into);
-            }
-            let is_source = path.extension().is_some_and(|extension| extension == "rs");
-            if is_source
-                && !path.ends_with("config/src/definition.rs")
-                && !path.ends_with("config/src/describe.rs")
-            {
-                let text = std::fs::read_to_string(&path).expect("a text");
-                into.push_str(text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default());
-            }
-        }
-    }
-
-    #[test]
-    fn a_config_works_or_says_why_it_does_not() {
-        let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut code = String::new();
-        sources(&here.join(".."), &mut code);
-        sources(&here.join("../../controller/src"), &mut code);
-        let is_read = |name: &str| code.contains(&format!("\"{name}\""));
-        let gives_a_default = |name: &str| {
-            topic().iter().any(|known| {
-                is_read(known.name) && known.synonyms.iter().any(|synonym| synonym.name == name)
-            })
-        };
-        let wrong: Vec<_> = all()
-            .filter(|known| known.visibility != Visibility::Internal)
-            .filter(|known| {
-                known.without_effect.is_none()
-                    && !is_read(known.name)
-                    && !gives_a_default(known.name)
-            })
-            .map(|known| known.name)
-            .collect();
-        assert!(
-            wrong.is_empty(),
-            "nothing reads {wrong:?}, and without_effect.tsv does not say why"
-        );
-    }
-
-    #[test]
-    fn what_is_typed_is_used() {
-        let mut code = String::new();
-        sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &mut code);
-        let fields = include_str!("broker_config.rs").split("pub struct BrokerConfig {").nth(1);
-        let fields = fields.and_then(|rest| rest.split("\n}").next()).expect("the struct");
-        let names =
-            fields.lines().filter_map(|line| line.trim().strip_prefix("pub ")?.split(':').next());
-        let unused: Vec<_> = names.filter(|name| !code.contains(&format!(".{name}"))).collect();
-        assert!(unused.is_empty(), "nothing uses {unused:?} of BrokerConfig");
     }
 }

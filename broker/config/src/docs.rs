@@ -1,4 +1,4 @@
-//! What configs are for: a sentence each, in our own words.
+//! Descriptions of settings, for DescribeConfigs and `docs/config.md`.
 
 use std::borrow::Cow;
 
@@ -6,30 +6,44 @@ use super::definition;
 
 const TEXTS: &str = include_str!("data/docs.tsv");
 
-/// What a config is for; of one without a text of its own, what the table knows of it.
+/// The description of a broker, topic, group or client metrics config.
 #[must_use]
 pub fn of(name: &str) -> Cow<'static, str> {
-    let text = TEXTS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'));
-    if let Some(text) = text {
-        return Cow::Borrowed(text);
+    let broker = definition::find_prefixed(name);
+    let name = broker.map_or(name, |known| known.name);
+    let resource = definition::topic().iter().chain(definition::group()).find(|it| it.name == name);
+    if let Some(reason) =
+        broker.and_then(|it| it.without_effect).or_else(|| resource?.without_effect)
+    {
+        return format!("No effect. {reason}").into();
     }
-    let known =
-        definition::find_prefixed(name).map(|known| (known.kind, known.default, &known.valid));
-    let topic =
-        definition::topic().iter().chain(definition::group()).chain(definition::client_metrics());
-    let known = known.or_else(|| {
-        let mut all = topic;
-        all.find(|known| known.name == name).map(|known| (known.kind, known.default, &known.valid))
-    });
-    match known {
-        Some((kind, default, valid)) => Cow::Owned(format!(
-            "As in Apache Kafka. Type {kind:?}{valid}; default {}.",
-            match default {
-                Some("") => "empty",
-                Some(default) => default,
-                None => "none",
-            }
-        )),
-        None => Cow::Borrowed("Not a config of Kafka or Kelda."),
+    let text = written(name).map(Cow::Borrowed).or_else(|| derived(name).map(Cow::Owned));
+    text.unwrap_or(Cow::Borrowed(UNDOCUMENTED))
+}
+
+pub(crate) const UNDOCUMENTED: &str = "An internal or unknown setting.";
+
+fn written(name: &str) -> Option<&'static str> {
+    TEXTS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
+}
+
+/// Describes a broker setting that is the default or a bound of a topic or group config.
+fn derived(name: &str) -> Option<String> {
+    for topic in definition::topic() {
+        if let Some(rank) = topic.synonyms.iter().position(|synonym| synonym.name == name) {
+            let stronger = topic.synonyms[..rank].last();
+            let unless =
+                stronger.map(|it| format!(", unless `{}` is set", it.name)).unwrap_or_default();
+            let (config, text) = (topic.name, written(topic.name)?);
+            return Some(format!("{text} Default of the topic config `{config}`{unless}."));
+        }
     }
+    let config = name.strip_prefix("group.")?;
+    if let Some(text) = written(config) {
+        return Some(format!("{text} Default of the group config `{config}`."));
+    }
+    [(".min.", "minimum"), (".max.", "maximum")].into_iter().find_map(|(infix, bound)| {
+        let config = config.replacen(infix, ".", 1);
+        written(&config).map(|_| format!("The {bound} of the group config `{config}`."))
+    })
 }

@@ -16,7 +16,7 @@ use super::topic::dynamic_of;
 use super::{BrokerConfig, valid};
 
 /// Kafka changes these at run time, Kelda at its start only.
-const AT_START_ONLY: &[&str] = &["listeners", "listener.security.protocol.map"];
+pub(crate) const AT_START_ONLY: &[&str] = &["listeners", "listener.security.protocol.map"];
 
 fn refuse(message: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal { code: ErrorCode::InvalidRequest, message: message.into() })
@@ -60,7 +60,7 @@ pub fn check(
         ));
     }
     if let Some(names) = names(|known| AT_START_ONLY.contains(&known.name)) {
-        return refuse(format!("Kelda takes these configs at its start only: [{names}]"));
+        return refuse(format!("Kelda cannot update these configs without a restart: [{names}]"));
     }
     for (_, value, known) in &known {
         if let Some(why) = valid::kafka_refusal(known.kind, &known.valid, value) {

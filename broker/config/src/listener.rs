@@ -72,7 +72,9 @@ pub fn parse_map(text: &str) -> Result<BTreeMap<String, SecurityProtocol>, Strin
             let (name, protocol) =
                 item.split_once(':').ok_or_else(|| format!("{item} is not NAME:PROTOCOL"))?;
             let protocol = SecurityProtocol::from_name(protocol.trim()).ok_or_else(|| {
-                format!("{item}: the protocol is one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL")
+                format!(
+                    "{item}: the protocol must be one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"
+                )
             })?;
             Ok((name.trim().to_ascii_uppercase(), protocol))
         })
@@ -92,7 +94,7 @@ pub fn parse_list(
         let listener = parse_one(item, map)?;
         // Kafka allows one name twice where one address is IPv4 and the other IPv6; here one of them must go.
         if found.iter().any(|other| other.name == listener.name) {
-            return Err(format!("the name {} stands there twice", listener.name));
+            return Err(format!("listener name {} is used twice", listener.name));
         }
         found.push(listener);
     }
@@ -106,11 +108,11 @@ fn parse_one(item: &str, map: &BTreeMap<String, SecurityProtocol>) -> Result<Lis
     let malformed = || format!("{item} is not NAME://HOST:PORT, such as PLAINTEXT://:9092");
     let (name, address) = item.split_once("://").ok_or_else(malformed)?;
     let (host, port) = address.rsplit_once(':').ok_or_else(malformed)?;
-    let port = port.parse().map_err(|_| format!("{item}: the port is 0 to 65535"))?;
+    let port = port.parse().map_err(|_| format!("{item}: the port must be 0 to 65535"))?;
     let host = match host.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']').ok_or_else(malformed)?,
         None if host.contains(':') => {
-            return Err(format!("{item}: an IPv6 address stands in brackets, such as [::1]"));
+            return Err(format!("{item}: an IPv6 address must be in brackets, such as [::1]"));
         }
         None => host,
     };
@@ -119,7 +121,7 @@ fn parse_one(item: &str, map: &BTreeMap<String, SecurityProtocol>) -> Result<Lis
         return Err(malformed());
     }
     let security_protocol = *map.get(&name).ok_or_else(|| {
-        format!("{name} has no protocol: add it to listener.security.protocol.map, such as {name}:PLAINTEXT")
+        format!("listener {name} has no security protocol: add it to listener.security.protocol.map, such as {name}:PLAINTEXT")
     })?;
     Ok(Listener { name, host: host.to_owned(), port, security_protocol })
 }

@@ -2,54 +2,55 @@
 
 use std::fmt::Write;
 
-use super::definition::{self, Definition, Dynamic, Visibility};
-use super::docs;
-use super::valid::ConfigType;
+use super::definition::{self, Definition, Dynamic, ResourceDefinition, Visibility};
+use super::valid::{ConfigType, Valid};
+use super::{docs, dynamic};
 
 /// The page.
 #[must_use]
 pub fn page() -> String {
-    let mut text = String::from(
-        "# Configuration\n\n\
-         Names, types, defaults and rules are those of Apache Kafka 4.4.0; `kelda.*` are Kelda's own. Values come from, weakest first: \
-         the defaults here; the file given to `kelda serve` (Java's properties syntax); the environment, where `KAFKA_LOG_DIRS` or \
-         `KELDA_LOG_DIRS` is `log.dirs` (`__` is `_`, `___` is `-`, and `KELDA_DURABILITY` is `kelda.durability`); `--override name=value`. \
-         Any config of a listener may stand behind `listener.name.NAME.`. A wrong value stops the start; an unknown name is a warning.\n\n",
-    );
-    text.push_str("## Kelda's own\n\n");
-    table(&mut text, definition::all().filter(|known| known.name.starts_with("kelda.")));
-    text.push_str("\n## Of the broker, as in Kafka\n\n");
-    text.push_str("Which of them change while Kafka runs is told by *changes*: restart, broker (each broker for itself) or cluster.\n\n");
-    table(
-        &mut text,
-        definition::all().filter(|known| {
-            !known.name.starts_with("kelda.")
-                && known.without_effect.is_none()
-                && known.visibility != Visibility::Internal
-        }),
-    );
-    text.push_str("\n## Accepted without effect\n\n");
-    text.push_str("They are accepted so that a file of Kafka works, and named in one warning. Those marked *refused* stop the start when they are set, since a cluster without them would not be what its operator meant.\n\n");
-    without_effect(&mut text);
-    text.push_str("\n## Of a topic\n\n| name | type | default | valid | default is set by | what it is for |\n| --- | --- | --- | --- | --- | --- |\n");
-    for known in definition::topic().iter().filter(|known| !known.is_internal) {
-        let synonyms: Vec<_> =
-            known.synonyms.iter().map(|synonym| format!("`{}`", synonym.name)).collect();
-        let _ = writeln!(
-            text,
-            "| `{}` | {} | {} | {} | {} | {} |",
-            known.name,
-            kind(known.kind),
-            value(known.default),
-            known.valid.to_string().trim_start_matches([' ', ':', ',']),
-            synonyms.join(", "),
-            known
-                .without_effect
-                .map_or_else(|| purpose(known.name), |why| format!("Without effect. {why}")),
-        );
+    let mut text = include_str!("data/introduction.txt").to_owned();
+    let (own, kafka): (Vec<_>, _) = working().partition(|it| it.name.starts_with("kelda."));
+    for (title, settings) in [("### Kelda's settings", own), ("### Kafka's settings", kafka)] {
+        heading(&mut text, title, "update");
+        for it in settings {
+            let update = if is_dynamic(it) { "dynamic" } else { "restart" };
+            text += &row(it.name, it.kind, it.default, &it.valid, update);
+        }
     }
-    text.push_str("\nThis page is written by a test, from the tables that the broker reads: `UPDATE_GOLDEN=1 cargo test -p broker config::reference`.\n");
-    text
+    text += "\n### Accepted without effect\n\n\
+        Kelda accepts these settings so that Kafka's files load, and lists them in one warning. A\n\
+        setting marked *rejected* stops the start, because ignoring it would be unsafe.\n\n";
+    without_effect(&mut text);
+    for (title, configs) in
+        [("## Topic configs", definition::topic()), ("## Group configs", definition::group())]
+    {
+        heading(&mut text, title, "broker default");
+        for it in configs.iter().filter(|it| !it.is_internal) {
+            text += &row(it.name, it.kind, it.default, &it.valid, &broker_defaults(it));
+        }
+    }
+    text + "\nThis page is generated: `UPDATE_GOLDEN=1 cargo test -p kelda-config reference`.\n"
+}
+
+/// The broker settings that the page describes as working.
+pub fn working() -> impl Iterator<Item = &'static Definition> {
+    definition::all()
+        .filter(|it| it.without_effect.is_none() && it.visibility != Visibility::Internal)
+}
+
+/// Whether a change of this setting takes effect without a restart.
+#[must_use]
+pub fn is_dynamic(setting: &Definition) -> bool {
+    setting.dynamic != Dynamic::ReadOnly
+        && !dynamic::AT_START_ONLY.contains(&setting.name)
+        && setting.name != "config.providers"
+}
+
+fn broker_defaults(config: &ResourceDefinition) -> String {
+    let of_group = definition::find(&format!("group.{}", config.name)).map(|it| it.name);
+    let names = config.synonyms.iter().map(|it| it.name).chain(of_group);
+    names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
 /// By reason, in the order of their first names.
@@ -57,55 +58,37 @@ fn without_effect(text: &mut String) {
     let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
     for known in definition::all().filter(|known| known.visibility != Visibility::Internal) {
         let Some(reason) = known.without_effect else { continue };
-        let refused = if known.refused_when_set { " (refused)" } else { "" };
+        let refused = if known.refused_when_set { " (rejected)" } else { "" };
         let name = format!("`{}`{refused}", known.name);
         match reasons.iter_mut().find(|(other, _)| *other == reason) {
             Some((_, names)) => names.push(name),
             None => reasons.push((reason, vec![name])),
         }
     }
-    text.push_str("| why | names |\n| --- | --- |\n");
+    text.push_str("| reason | settings |\n| --- | --- |\n");
     for (reason, names) in reasons {
         let _ = writeln!(text, "| {reason} | {} |", names.join(", "));
     }
 }
 
-fn table<'a>(text: &mut String, known: impl Iterator<Item = &'a Definition>) {
-    text.push_str("| name | type | default | valid | changes | what it is for |\n| --- | --- | --- | --- | --- | --- |\n");
-    for known in known {
-        let changes = match known.dynamic {
-            Dynamic::ReadOnly => "restart",
-            Dynamic::PerBroker => "broker",
-            Dynamic::ClusterWide => "cluster",
-        };
-        let _ = writeln!(
-            text,
-            "| `{}` | {} | {} | {} | {changes} | {} |",
-            known.name,
-            kind(known.kind),
-            value(known.default),
-            known.valid.to_string().trim_start_matches([' ', ':', ',']),
-            purpose(known.name),
-        );
-    }
+fn heading(text: &mut String, title: &str, column: &str) {
+    let _ = writeln!(
+        text,
+        "\n{title}\n\n| name | type | default | valid values | {column} | description |"
+    );
+    text.push_str("| --- | --- | --- | --- | --- | --- |\n");
 }
 
-fn kind(kind: ConfigType) -> String {
-    format!("{kind:?}").to_lowercase()
-}
-
-fn value(default: Option<&str>) -> String {
-    match default {
+fn row(name: &str, kind: ConfigType, default: Option<&str>, valid: &Valid, column: &str) -> String {
+    let kind = format!("{kind:?}").to_lowercase();
+    let default = match default {
         None => "none".to_owned(),
         Some("") => "empty".to_owned(),
         Some(default) => format!("`{default}`"),
-    }
-}
-
-/// A text of our own, where there is one.
-fn purpose(name: &str) -> String {
-    let text = docs::of(name);
-    if text.starts_with("As in Apache Kafka.") { String::new() } else { text.into_owned() }
+    };
+    let valid = valid.to_string();
+    let valid = valid.trim_start_matches(" of").trim_start_matches([' ', ':', ',']);
+    format!("| `{name}` | {kind} | {default} | {valid} | {column} | {} |\n", docs::of(name))
 }
 
 #[cfg(test)]
@@ -130,5 +113,10 @@ mod tests {
     fn the_examples_of_variables_hold() {
         let config = environment::config_of("KELDA_DURABILITY", "fsync").map(|(name, _)| name);
         assert_eq!(config.as_deref(), Some("kelda.durability"));
+    }
+
+    #[test]
+    fn every_setting_has_a_description() {
+        assert_eq!(page().lines().find(|line| line.contains(docs::UNDOCUMENTED)), None);
     }
 }

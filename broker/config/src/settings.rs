@@ -15,6 +15,9 @@ use super::providers::{self, Providers};
 use super::valid::{self, ConfigType};
 use super::{environment, properties};
 
+/// The settings that take effect with the prefix `listener.name.NAME.`.
+const PER_LISTENER: [&str; 2] = ["max.connections", "max.connection.creation.rate"];
+
 /// A value that someone set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Setting {
@@ -115,6 +118,9 @@ impl Settings {
             let name = shown(name);
             match known {
                 Some(known) if known.without_effect.is_some() => idle.push(name),
+                Some(known) if known.name != name && !PER_LISTENER.contains(&known.name) => {
+                    idle.push(name)
+                }
                 Some(_) => {}
                 None if providers::reads(name) => {}
                 None => warnings.push(match definition::nearest(name) {
@@ -126,7 +132,7 @@ impl Settings {
             }
         }
         if !idle.is_empty() {
-            warnings.push(format!("set, and without effect in Kelda: {}", idle.join(", ")));
+            warnings.push(format!("these settings have no effect in Kelda: {}", idle.join(", ")));
         }
         warnings
     }
@@ -255,7 +261,7 @@ fn shown(text: &str) -> &str {
 fn refusal(name: &str, value: &str) -> Option<String> {
     if name.starts_with("zookeeper.") {
         return Some(
-            "ZooKeeper is gone since Kafka 4.0: remove this line; a cluster that still uses ZooKeeper is first moved to KRaft"
+            "ZooKeeper is not supported: migrate the cluster to KRaft and remove this setting"
                 .to_owned(),
         );
     }
@@ -265,12 +271,12 @@ fn refusal(name: &str, value: &str) -> Option<String> {
     }
     if known.refused_when_set && !value.trim().is_empty() {
         return Some(
-            "a plug-in of the JVM, which cannot be loaded here: remove the line only if the cluster may run without it"
+            "Kelda cannot load JVM plug-ins: remove this setting if the cluster can run without it"
                 .to_owned(),
         );
     }
     if name == "remote.log.storage.system.enable" && valid::boolean(value) == Some(true) {
-        return Some("tiered storage is not served yet; valid: false".to_owned());
+        return Some("tiered storage is not supported: expected false".to_owned());
     }
     let expected = valid::check(known.kind, &known.valid, value).err()?;
     Some(match known.default {
@@ -329,9 +335,7 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
         let setting = Setting { value: entry.value, origin: origin.clone() };
         if let Some(before) = layer.values.insert(entry.name, setting) {
             let before = before.origin;
-            layer
-                .warnings
-                .push(format!("{origin}: {name} is set again: {before} is without effect"));
+            layer.warnings.push(format!("{origin}: {name} is set again: {before} is ignored"));
         }
     }
     Ok(layer)
@@ -448,7 +452,7 @@ mod tests {
         let warnings = settings.warnings();
         assert!(warnings[0].ends_with("server.properties:1: log.retention.hour is not a known config; did you mean log.retention.hours?"), "{warnings:?}");
         assert!(warnings[1].ends_with(":2: my.own is not a known config"), "{warnings:?}");
-        assert_eq!(warnings[2], "set, and without effect in Kelda: num.io.threads");
+        assert_eq!(warnings[2], "these settings have no effect in Kelda: num.io.threads");
     }
 
     #[test]
@@ -457,7 +461,7 @@ mod tests {
         let [warning] = settings.warnings() else { panic!("{:?}", settings.warnings()) };
         let (again, before) = warning.split_once(" is set again: ").expect("both");
         assert!(again.ends_with("server.properties:3: node.id"), "{warning}");
-        assert!(before.ends_with("server.properties:1 is without effect"), "{warning}");
+        assert!(before.ends_with("server.properties:1 is ignored"), "{warning}");
     }
 
     #[test]

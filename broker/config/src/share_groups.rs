@@ -74,7 +74,7 @@ pub(super) fn read(settings: &Settings, node: BrokerId) -> ShareConfig {
 pub(super) fn wrong(settings: &Settings) -> Vec<(&'static str, String)> {
     let mut wrong = bounded::wrong(settings, &BOUNDED);
     if settings.list(ASSIGNORS).collect::<Vec<_>>() != ["simple"] {
-        wrong.push((ASSIGNORS, "expected simple; others are JVM plug-ins".into()));
+        wrong.push((ASSIGNORS, "expected simple: Kelda cannot load JVM plug-ins".into()));
     }
     wrong
 }

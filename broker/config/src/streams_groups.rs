@@ -66,10 +66,10 @@ pub(super) fn wrong(settings: &Settings) -> Vec<(&'static str, String)> {
     wrong.extend(bounded::late_heartbeat(settings, BOUNDED[0], BOUNDED[1]));
     let [replicas, max] = STANDBY;
     if settings.int(replicas) > settings.int(max) {
-        wrong.push((replicas, format!("expected at most {max}, {}", settings.int(max))));
+        wrong.push((replicas, format!("expected at most {max} ({})", settings.int(max))));
     }
     if !settings.list(ASSIGNORS).eq(["sticky"]) {
-        wrong.push((ASSIGNORS, "expected sticky; others are JVM plug-ins".into()));
+        wrong.push((ASSIGNORS, "expected sticky: Kelda cannot load JVM plug-ins".into()));
     }
     wrong
 }

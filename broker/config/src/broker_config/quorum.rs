@@ -35,7 +35,7 @@ impl Reader<'_> {
         let voters = self.parsed(NAME, voter, "ID@HOST:PORT");
         if voters.is_empty() {
             if !roles.controller && !can_ask {
-                self.refuse(NAME, "expected the controllers, such as 1@controller-1:9093, here or without their ids in controller.quorum.bootstrap.servers");
+                self.refuse(NAME, "expected the controllers, such as 1@controller-1:9093, unless controller.quorum.bootstrap.servers is set");
             }
             return QuorumConfig::Dynamic;
         }
@@ -43,10 +43,13 @@ impl Reader<'_> {
         if roles.controller && !is_voter {
             self.refuse(
                 NAME,
-                format!("a controller must be among the voters: this is node.id {node_id}"),
+                format!("node {node_id} is a controller and must be among the voters"),
             );
         } else if !roles.controller && is_voter {
-            self.refuse(NAME, format!("node.id {node_id} is no controller: process.roles says so"));
+            self.refuse(
+                NAME,
+                format!("node {node_id} is a voter, but process.roles lacks the controller role"),
+            );
         }
         QuorumConfig::Static(voters)
     }
