@@ -82,16 +82,19 @@ fn setting(name: &str, value: &str) -> CreatableTopicConfig {
     CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
 }
 
-/// Replicas of a topic of the brokers' own. Kafka's default of 3 would leave a single node without groups.
+/// A replica count of an internal topic. A sole voter limits it to the brokers that have joined,
+/// because Kafka's default of 3 would leave a single node without coordinators.
 fn own_replicas(core: &Core, setting: &str) -> i16 {
     let wanted = i16::try_from(core.config().settings.int(setting)).unwrap_or(i16::MAX);
-    if core.config().is_alone { 1 } else { wanted }
+    if !core.config().is_alone {
+        return wanted;
+    }
+    let brokers = core.image().brokers().filter(|broker| broker.is_active()).count();
+    wanted.min(i16::try_from(brokers.max(1)).unwrap_or(i16::MAX))
 }
 
-/// How many of them must be in sync.
 fn own_min_isr(core: &Core, setting: &str) -> String {
-    let wanted = core.config().settings.int(setting);
-    if core.config().is_alone { 1 } else { wanted }.to_string()
+    own_replicas(core, setting).to_string()
 }
 
 /// Not compacted: each record of it says what has changed since the one before.
