@@ -206,7 +206,17 @@ fn own_tools_say(transcript: &str) {
     say_the_same(&Broker::start(&[]), transcript, Some(own_tools().path()));
 }
 
+/// Runs Kafka's metadata shell on a copy of a snapshot, after removing the copy's footer batch.
+/// The shell ignores the footer, but learns the high watermark only from the last batch, and hangs
+/// if its loader thread has applied all records before that.
 fn shell(path: &str, snapshot: &Path) -> anyhow::Result<String> {
+    let bytes = fs::read(snapshot)?;
+    let (mut footer, mut next) = (0, 0);
+    while let Some(length) = bytes.get(next + 8..next + 12) {
+        footer = next;
+        next += 12 + usize::try_from(u32::from_be_bytes(length.try_into()?))?;
+    }
+    fs::write(snapshot, &bytes[..footer])?;
     let mut command = kafka_script();
     command.args(["tool", "org.apache.kafka.shell.MetadataShell", "--snapshot"]);
     run(command.arg(snapshot).args(["cat", path]), LIMIT)
