@@ -23,4 +23,4 @@ fi
 cd "$OLDPWD"
 # Spark starts with no smaller heap.
 exec java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 "-Dorg.slf4j.simpleLogger.defaultLogLevel=${LOG_LEVEL:-warn}" \
-  -cp "$libs:$libs/*" "$class" "$@"
+  -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote -XX:-UsePerfData -cp "$libs:$libs/*" "$class" "$@"

@@ -8,6 +8,7 @@
 #   kafka.sh stop DIR                            stop it cleanly (SIGTERM) and wait
 #   kafka.sh kill DIR                            SIGKILL it and wait
 #   kafka.sh agent                               fetch jmx_exporter's agent once, print its jar
+#   kafka.sh classes                             build the class-data sharing archive that KAFKA_QUICK uses, once
 #   kafka.sh tool CLASS [ARGUMENTS...]           run one of Kafka's command line tools by class name
 #
 # The controller listens on PORT + 1. DIR/broker.log holds the log, DIR/broker.pid the process id.
@@ -49,25 +50,29 @@ fetch() {
 
 quick="-XX:+UseSerialGC -XX:TieredStopAtLevel=1"
 
-# Has a broker leave its classes as the JVM maps them, once for the jars of pom.xml; prints their file, if there is one.
+# The class-data sharing archive for these jars and this JVM.
+archive() { echo "$(fetch)-$(stat -Lc %s-%Y "$(command -v "$java")").jsa"; }
+
+# Archives the classes that a broker and the tools load. This halves the start-up time of a tool.
 classes() {
-  local file; file=$(fetch).jsa
-  if [ ! -f "$file" ] && [ -z "${KAFKA_LIBS:-}" ] && [ "$version" = "$own" ]; then
-    exec 8>"$cache/.kafka.lock"; flock 8
-    if [ ! -f "$file" ]; then
-      local dir; dir=$(mktemp -d)
-      (
-        exec 8>&-
-        unset KAFKA_QUICK
-        export KAFKA_JVM_PERFORMANCE_OPTS="$quick -XX:ArchiveClassesAtExit=$dir/classes"
-        start "$dir" $((20000 + RANDOM % 10000)) && end TERM "$dir"
-      ) > /dev/null 2>&1 || true
-      if [ -f "$dir/classes" ]; then mv "$dir/classes" "$file"; else : > "$file"; fi
-      rm -rf "$dir"
-    fi
-    exec 8>&-
-  fi
-  [ ! -s "$file" ] || echo "$file"
+  local file dir port=$((20000 + RANDOM % 1000))
+  file=$(archive)
+  [ ! -f "$file" ] && [ -z "${KAFKA_LIBS:-}" ] || return 0
+  dir=$(mktemp -d)
+  printf '$ kafka-%s --bootstrap-server ADDRESS %s\n' topics '--create --topic t' console-producer '--topic t < x' \
+    console-consumer '--topic t --group g --from-beginning --max-messages 1 --timeout-ms 30000' \
+    consumer-groups '--describe --group g' > "$dir/commands"
+  export KAFKA_QUICK=1
+  local list=-XX:DumpLoadedClassList=$dir
+  KAFKA_OPTS=$list/format.list configure "$dir" "$port" offsets.topic.num.partitions=1 group.initial.rebalance.delay.ms=0
+  KAFKA_OPTS=$list/broker.list start "$dir"
+  KAFKA_OPTS=$list/tools.list tool "$here/Tools.java" "127.0.0.1:$port" "$dir/data" "$dir/commands" || true
+  end TERM "$dir"
+  # Newer JVMs number the classes, and the numbers of different lists conflict.
+  awk '!/ source: / { sub(/ id: .*/, ""); if (!seen[$0]++) print }' "$dir"/*.list > "$dir/classes"
+  "$java" -Xmx512m -Xshare:dump "-XX:SharedClassListFile=$dir/classes" "-XX:SharedArchiveFile=$file.$$" -cp "$(fetch)/*"
+  mv -f "$file.$$" "$file"
+  rm -rf "$dir"
 }
 
 agent() {
@@ -86,12 +91,19 @@ agent() {
 jvm() {
   local heap=$1 libs; shift
   libs=$(fetch)
+  if [ -n "${KAFKA_QUICK:-}" ]; then
+    local file; file=$(archive)
+    set -- -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote -XX:-UsePerfData "$@"
+    [ ! -f "$file" ] || set -- "-XX:SharedArchiveFile=$file" -Xlog:disable "$@"
+  fi
   # shellcheck disable=SC2086  # the options are lists of words
   exec "$java" $heap ${KAFKA_OPTS:-} "-Dlog4j2.configurationFile=${KAFKA_LOG4J:-$here/log4j2.yaml}" \
     "-Dlog4j.configuration=file:$here/log4j.properties" -cp "$libs/*" "$@"
 }
 
-tool() { (KAFKA_LOG4J="$here/log4j2-tools.yaml" jvm "-Xmx256m $quick" "$@"); }
+# Becomes the JVM, so that a caller's timeout kills the tool and not only this script.
+exec_tool() { KAFKA_LOG4J="$here/log4j2-tools.yaml" jvm "-Xmx256m $quick" "$@"; }
+tool() { (exec_tool "$@"); }
 
 configure() {
   local dir=$1 port=$2; shift 2
@@ -125,10 +137,7 @@ PROPERTIES
 run() {
   local dir=$1
   local performance=${KAFKA_JVM_PERFORMANCE_OPTS:--server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent -Djava.awt.headless=true}
-  if [ -n "${KAFKA_QUICK:-}" ]; then
-    local classes; classes=$(classes)
-    performance="$quick ${classes:+-XX:SharedArchiveFile=$classes}"
-  fi
+  [ -z "${KAFKA_QUICK:-}" ] || performance=$quick
   jvm "${KAFKA_HEAP_OPTS:--Xmx1G -Xms1G} $performance" kafka.Kafka "$dir/server.properties"
 }
 
@@ -160,16 +169,17 @@ end() {
   kill -9 "$pid"; fail "the broker did not stop in 120 s and was killed"
 }
 
-[ $# -gt 0 ] || { sed -n '2,16s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
+[ $# -gt 0 ] || { sed -n '2,18s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
 command=$1; shift
 case $command in
   fetch) fetch ;;
   agent) agent ;;
+  classes) classes > /dev/null ;;
   configure) configure "$@" ;;
   run) run "$@" ;;
   start) start "$@" ;;
   stop) end TERM "$@" ;;
   kill) end KILL "$@" ;;
-  tool) tool "$@" ;;
+  tool) exec_tool "$@" ;;
   *) fail "unknown command $command" ;;
 esac

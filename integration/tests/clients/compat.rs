@@ -2,15 +2,10 @@
 //!
 //! `UPDATE_GOLDEN=1` records it, for the broker that `KELDA_TEST_BROKER` names, and writes `docs/compat.md`.
 
-use std::sync::{Mutex, PoisonError};
-
 use integration::compat::{Results, Said, clients, page};
 use integration::harness::{Broker, Kind, repository};
 
 fn client(name: &str) {
-    // One at a time: they measure out their patience in seconds, and two cores are soon busy.
-    static ONE: Mutex<()> = Mutex::new(());
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let results =
         Results::of_run(name, Broker::shared()).unwrap_or_else(|error| panic!("{error:#}"));
     let failed: Vec<_> =

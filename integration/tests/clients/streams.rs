@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use integration::harness::{Broker, Program, kafka_script, run, wait_for};
 use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::list_offsets_request;
 use integration::wire::{await_leaders, create_named};
 use tempfile::TempDir;
 
@@ -181,8 +182,18 @@ impl Application {
         let due = due(&self.lines, &self.replies);
         let count = |results: &Results| results.values().map(Vec::len).sum::<usize>();
         let mut results = Results::new();
+        let mut read_at = None;
         wait_for(LIMIT, || {
-            results = self.results();
+            // Reading all results is expensive, and only a new last stable offset changes them.
+            let mut client = self.broker.connect();
+            let stable = (0..PARTITIONS).map(|partition| {
+                let request = list_offsets_request(RESULTS, partition, -1).with_isolation_level(1);
+                client.call(7, &request).topics[0].partitions[0].offset
+            });
+            let stable = stable.sum::<i64>();
+            if read_at.replace(stable) != Some(stable) {
+                results = self.results();
+            }
             (count(&results) >= count(&due)).then_some(())
         });
         for (key, due) in &due {

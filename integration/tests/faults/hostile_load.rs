@@ -4,7 +4,8 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -24,26 +25,29 @@ use protocol_compat::compression::{Codec, compress};
 use rustix::net::sockopt;
 
 const LIMIT: Duration = Duration::from_secs(60);
+/// The interval between the round trips of a good client, which would otherwise occupy a CPU.
+const PACE: Duration = Duration::from_millis(10);
 /// Row 21 of the fault matrix.
 const GROWTH_MAX: u64 = 64 << 20;
 
 /// Two clients that write and read; they end with the number of round trips, or with what they noticed.
 struct Good {
-    stop: Arc<AtomicBool>,
+    stop: Vec<Sender<()>>,
     trips: Arc<AtomicU64>,
     threads: Vec<JoinHandle<Result<(), String>>>,
 }
 
 impl Good {
     fn start(address: &str, topic: &str) -> Self {
-        let (stop, trips) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
-        let client = |partition: i32| {
-            let (stop, trips) = (Arc::clone(&stop), Arc::clone(&trips));
+        let (mut stop, trips) = (Vec::new(), Arc::<AtomicU64>::default());
+        let mut client = |partition: i32| {
+            let ((sender, stopped), trips) = (channel(), Arc::clone(&trips));
+            stop.push(sender);
             let (address, topic) = (address.to_owned(), topic.to_owned());
             std::thread::spawn(move || {
                 let mut client = Client::connect(&address).map_err(|error| error.to_string())?;
                 let mut due = 0;
-                while !stop.load(Ordering::Relaxed) {
+                while stopped.recv_timeout(PACE) == Err(RecvTimeoutError::Timeout) {
                     let batch = Batch::value("good").bytes();
                     let sent = client
                         .try_produce(9, &topic, partition, -1, batch)
@@ -76,7 +80,7 @@ impl Good {
     }
 
     fn end(self) {
-        self.stop.store(true, Ordering::Relaxed);
+        drop(self.stop);
         for thread in self.threads {
             thread.join().expect("no panic").unwrap_or_else(|noticed| panic!("{noticed}"));
         }

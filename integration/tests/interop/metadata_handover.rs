@@ -4,7 +4,6 @@
 //! `cargo test -p integration --features live,kafka --test interop metadata_handover`
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use controller::bootstrap::{BootstrapConfig, METADATA_DIR, prepare};
 use controller::image::Endpoint;
 use controller::{Controller, ControllerConfig, QuorumConfig};
-use integration::harness::kafka_script;
+use integration::harness::{free_port_pair, kafka_script};
 use integration::wire::requests::broker_registration;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{
@@ -33,7 +32,7 @@ struct Node {
 
 impl Node {
     fn new(dynamic: bool) -> Result<Self> {
-        let node = Self { home: tempfile::tempdir()?, port: free_ports()?, dynamic };
+        let node = Self { home: tempfile::tempdir()?, port: free_port_pair(), dynamic };
         let (port, controller) = (node.port, node.port + 1);
         let quorum = if dynamic {
             format!("controller.quorum.bootstrap.servers=127.0.0.1:{controller}")
@@ -196,23 +195,25 @@ impl Node {
     /// Kafka's own tool reads every file of the metadata log.
     fn dump(&self) -> Result<()> {
         let dir = self.data().join(METADATA_DIR);
+        let mut files = Vec::new();
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             let wanted = ["log", "index", "timeindex", "checkpoint"];
             if !path.extension().is_some_and(|e| wanted.iter().any(|known| e == *known)) {
                 continue;
             }
-            let file = path.to_string_lossy();
-            let dumped = kafka(&[
-                "tool",
-                "org.apache.kafka.tools.DumpLogSegments",
-                "--cluster-metadata-decoder",
-                "--files",
-                &file,
-            ])?;
-            for complaint in ["isvalid: false", "Could not", "Mismatches", "corrupt", "Found "] {
-                ensure!(!dumped.contains(complaint), "{file}: {dumped}");
-            }
+            files.push(path.display().to_string());
+        }
+        let dumped = kafka(&[
+            "tool",
+            "org.apache.kafka.tools.DumpLogSegments",
+            "--cluster-metadata-decoder",
+            "--files",
+            &files.join(","),
+        ])?;
+        ensure!(files.iter().all(|file| dumped.contains(file)), "{files:?}: {dumped}");
+        for complaint in ["isvalid: false", "Could not", "Mismatches", "corrupt", "Found "] {
+            ensure!(!dumped.contains(complaint), "{dumped}");
         }
         Ok(())
     }
@@ -243,17 +244,6 @@ fn kafka(arguments: &[&str]) -> Result<String> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(text)
-}
-
-/// The first of two ports in a row that are free.
-fn free_ports() -> Result<u16> {
-    loop {
-        let first = TcpListener::bind("127.0.0.1:0")?;
-        let port = first.local_addr()?.port();
-        if port < u16::MAX && TcpListener::bind(("127.0.0.1", port + 1)).is_ok() {
-            return Ok(port);
-        }
-    }
 }
 
 const FROM_KAFKA: &str = "from-kafka 3 retention.ms=77";
