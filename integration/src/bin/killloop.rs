@@ -4,6 +4,7 @@
 //! `cluster-transactions` while Kafka's own clients have transactions there. With `transactions` each round is a history of transactions with
 //! faults of all kinds, which is checked; with `stock-transactions` Kafka's own clients take part.
 //! With `compound` each round injects several faults at once into three multi-core brokers.
+//! With `upgrade` each round upgrades a cluster from the binary that `KELDA_BEFORE` names, and back.
 
 use std::process::ExitCode;
 
@@ -23,6 +24,7 @@ fn main() -> ExitCode {
         Some("clean") => return clean(rounds, seed),
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),
+        Some("upgrade") => return upgrade(rounds, seed),
         Some("compound") => return compound(rounds, seed),
         Some("transactions") => return transactions(rounds, seed, Clients::Raw),
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
@@ -90,6 +92,23 @@ fn cluster(rounds: u32, seed: u64) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn upgrade(rounds: u32, seed: u64) -> ExitCode {
+    let Some(released) = std::env::var_os("KELDA_BEFORE") else {
+        println!("KELDA_BEFORE must name the binary to upgrade from");
+        return ExitCode::FAILURE;
+    };
+    for round in 0..u64::from(rounds) {
+        match integration::chaos::killcluster::upgrade::run(released.as_ref(), seed + round) {
+            Ok(summary) => println!("{summary}, 0 anomalies"),
+            Err(error) => {
+                println!("{error:#}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 fn compound(rounds: u32, seed: u64) -> ExitCode {

@@ -3,6 +3,7 @@
 
 pub mod compound;
 pub mod faults;
+pub mod upgrade;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
