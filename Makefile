@@ -11,7 +11,7 @@ EPISODES ?= compound
 UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure launch run) \
   integration/compat/kcat/run integration/compat/tools/run integration/kafka/kafka.sh
 
-.PHONY: run build test compat compat-kafka compat-docs verify fix bench bench-compaction sim kill-loop clean-loop power-loop fuzz commit-loop transaction-loop cluster-loop failover
+.PHONY: run build test test-unit compat compat-kafka compat-docs verify fix bench bench-compaction sim kill-loop clean-loop power-loop fuzz commit-loop transaction-loop cluster-loop failover
 .PHONY: setup setup-faults setup-clients recreate-loop damage-matrix
 
 run:
@@ -23,6 +23,10 @@ build:
 # Everything: the crates' own tests and the tests across crates, with stock clients, against the kelda binary.
 test:
 	integration/test.sh
+
+# The tests that need no Java and no broker process.
+test-unit:
+	integration/test.sh --unit
 
 # The tests with real processes and stock clients alone, against kelda or against Apache Kafka.
 compat:
@@ -39,7 +43,7 @@ compat-docs:
 
 # Installs everything in advance. Each target also installs what it needs.
 setup:
-	integration/setup.sh lint faults clients downloads
+	integration/setup.sh lint runner faults clients downloads
 
 setup-faults setup-clients:
 	integration/setup.sh $(@:setup-%=%)
@@ -52,6 +56,7 @@ verify:
 	git grep -lzE --untracked '^#!/.*\b(ba)?sh$$' -- $(UNLINTED:%=':!%') | xargs -0 shellcheck
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features integration/live,integration/kafka --locked -- -D warnings
+	PATH=$$PATH:$${KELDA_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/kelda}/cargo-deny/bin; \
 	if command -v cargo-deny > /dev/null; then $(CARGO) deny check bans licenses sources; else echo "cargo-deny is not installed: skipped"; fi
 
 fix:
@@ -105,6 +110,24 @@ commit-loop:
 cluster-loop:
 	$(CARGO) build --release --locked -p broker --bin kelda
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) $(SEED) $(EPISODES)
+
+# Upgrades three nodes one by one under load, and back. The old binary is KELDA_BEFORE, or else
+# is built once from the commit RELEASE. `--test tidy` shares the build with `make test`.
+RELEASE ?= fb66e2a
+BUILD_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
+BEFORE = $(or $(KELDA_BEFORE),$(BUILD_DIR)/released/$(RELEASE)/kelda)
+.PHONY: upgrade-test
+upgrade-test: ROUNDS = 1
+upgrade-test: setup-faults setup-clients $(BEFORE)
+	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin killloop --test tidy
+	KELDA_BEFORE=$(BEFORE) KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/killloop $(ROUNDS) $(SEED) upgrade
+
+$(BUILD_DIR)/released/%/kelda:
+	mkdir -p $(@D)/source
+	git archive $* | tar -x -C $(@D)/source
+	cd $(@D)/source && CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 $(CARGO) build --locked -p broker --bin kelda --target-dir target
+	mv $(@D)/source/target/debug/kelda $@
+	rm -rf $(@D)/source
 
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000

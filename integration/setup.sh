@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what the make targets need, unless it is already installed: setup.sh GROUP...
 #
-#   lint       system packages for `make verify`
+#   lint       system packages and cargo-deny for `make verify`
+#   runner     system packages for test.sh
 #   faults     system packages to start brokers and to inject disk and network faults
-#   clients    system packages for the stock clients, Apache Kafka and the test runner
+#   clients    system packages for the stock clients and Apache Kafka
 #   downloads  the stock clients and jars, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -50,6 +51,7 @@ download_jars() {
   local version folder
   kafka/kafka.sh fetch
   kafka/kafka.sh agent
+  kafka/kafka.sh classes || echo "setup.sh: no class archive, so Kafka will start slowly" >&2
   for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
   for folder in java tools; do compat/compat.sh --installed "$folder"; done
   for folder in */pom.xml; do
@@ -68,10 +70,20 @@ download() {
   return "$status"
 }
 
+# conda-forge has a binary. Building from source takes minutes, so only CI falls back to that.
+install_cargo_deny() {
+  local root=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/cargo-deny version=0.19.0
+  if command -v cargo-deny > /dev/null || [ -x "$root/bin/cargo-deny" ]; then return; fi
+  if command -v micromamba > /dev/null \
+    && micromamba create -qy -p "$root" -c conda-forge "cargo-deny=$version"; then return; fi
+  [ -z "${CI:-}" ] || cargo install --locked --debug --root "$root" "cargo-deny@$version"
+}
+
 downloads=false
 for group in "$@"; do
   case $group in
-    lint) need shellcheck shellcheck ;;
+    lint) need shellcheck shellcheck; install_cargo_deny ;;
+    runner) need jq jq ;;
     faults)
       need setpriv util-linux
       # Only root can use these; the tests that need them are skipped for other users.
@@ -83,7 +95,6 @@ for group in "$@"; do
       fi
       ;;
     clients)
-      need jq jq
       need kcat kcat
       need javac default-jdk-headless
       need mvn maven

@@ -1,30 +1,97 @@
 #!/usr/bin/env bash
-# Runs the tests: test.sh [ARGUMENTS of cargo test]. Without arguments it runs the whole workspace,
-# two test binaries at a time; `test.sh --workspace` runs the same tests one binary at a time.
+# Runs the tests.
+#
+#   test.sh                 all tests, as concurrent jobs (see README.md)
+#   test.sh --unit          the tests that need no Java and no broker process
+#   test.sh ARGUMENTS...    `cargo test ARGUMENTS...`, one binary at a time
+#
+# KELDA_TEST_JOBS is a regular expression that selects jobs by name, such as '^protocol/'.
 # Ends with the line "N passed, N failed, N skipped", and fails if a test failed or none ran.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # The features of the whole workspace, so that nothing is built twice.
 flags=(--locked --features "integration/live,integration/kafka")
-# Single-node tests whose deadlines are far longer than their steps, so they can share the CPUs.
-tolerant=" tools "
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+# A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
+# These jobs keep the CPUs busy. The other integration jobs mostly wait.
+busy='^(clients/|interop/|tools/(kafka_tools|cli)$|faults/hostile_load$)'
+# These jobs need a minimum throughput or have sub-second sessions. No busy job runs beside them.
+sensitive='^(cluster/replication|protocol/(classic|quotas))$'
+# These jobs start first, so that the run does not end with one long job.
+long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|cluster/chaos)$'
+# These tests run a second time, on brokers with three cores.
+three_cores='^(protocol/|faults/kill_loop::|tools/metrics::'
+three_cores+='|clients/compat::(java_4_4|confluent_kafka|franz_go)$)'
+only_three_cores='^faults/kill_loop::kafkas_own_clients'
 
-# Runs the test binaries of a queue that no other worker has claimed: worker QUEUE NICENESS
+work=$(mktemp -d -t kelda-tests.XXXXXX)
+mkdir "$work/tmp"
+touch "$work"/{failed,cargo.log,unit,busy,waiting,sensitive}
+# Failure messages name files in this directory.
+trap '[ -s "$work/failed" ] || rm -rf --one-file-system "$work"' EXIT
+
+# enqueue QUEUE NAME CORES MANIFEST BINARY TEST...
+enqueue() {
+  local rank=2
+  [[ $# -gt 5 && $2 =~ ${KELDA_TEST_JOBS:-.} ]] || return 0
+  if [[ $2 =~ $long ]]; then rank=1; fi
+  (IFS=$'\t'; echo "$rank$IFS${*:2}") >> "$work/$1"
+}
+
+# Splits a test binary into jobs: plan KIND NAME MANIFEST BINARY
+plan() {
+  local kind=$1 name=$2 all module test tests again queue
+  shift 2
+  "$2" --list > "$work/list"
+  mapfile -t all < <(sed -n 's/: test$//p' "$work/list")
+  if [[ $kind != test || $name = tidy || $1 != */integration/Cargo.toml ]]; then
+    enqueue unit "$name" 1 "$@" "${all[@]}"
+    return
+  fi
+  for module in $(printf '%s\n' "${all[@]%%::*}" | sort -u); do
+    tests=() again=() queue=waiting
+    for test in "${all[@]}"; do
+      [ "${test%%::*}" = "$module" ] || continue
+      [[ $name/$test =~ $only_three_cores ]] || tests+=("$test")
+      if [[ $name/$test =~ $three_cores ]]; then again+=("$test"); fi
+    done
+    if [[ $name/$module =~ $busy ]]; then queue=busy; fi
+    if [[ $name/$module =~ $sensitive ]]; then queue=sensitive; fi
+    enqueue "$queue" "$name/$module" "${KELDA_TEST_CORES:-1}" "$@" "${tests[@]}"
+    enqueue "$queue" "$name/$module@3" 3 "$@" "${again[@]}"
+  done
+}
+
+# Builds test binaries and fills the queues: plan_all TARGET-OPTIONS...
+plan_all() {
+  local target
+  cargo test "${flags[@]}" --workspace "$@" --no-run --message-format=json-render-diagnostics \
+    | jq -r 'select(.executable and .profile.test)
+        | [.target.kind[0], .target.name, .manifest_path, .executable] | @tsv' > "$work/binaries"
+  while IFS=$'\t' read -ra target; do plan "${target[@]}"; done < "$work/binaries"
+}
+
+# run_job NAME CORES MANIFEST BINARY TEST...
+run_job() (
+  cd "${3%/*}"
+  # libtest accepts --report-time only with RUSTC_BOOTSTRAP.
+  CARGO_MANIFEST_DIR=$PWD KELDA_TEST_CORES=$2 TMPDIR=$work/tmp RUSTC_BOOTSTRAP=1 \
+    "$4" -Zunstable-options --report-time --exact "${@:5}" < /dev/null
+)
+
+# Runs the jobs that no other worker has claimed: worker QUEUE...
 worker() {
-  local name manifest binary job start
-  while IFS=$'\t' read -r name manifest binary; do
-    job=$work/${binary##*/}
-    mkdir "$job" 2> /dev/null || continue
-    start=$SECONDS
-    echo "     Running $name"
-    (cd "${manifest%/*}" && CARGO_MANIFEST_DIR=$PWD nice -n "$2" "$binary") \
-      < /dev/null > "$job.log" 2>&1 || echo "$name" >> "$work/failed"
-    echo "    Finished $name in $((SECONDS - start)) s" >> "$job.log"
-    flock "$work" cat "$job.log"
-  done < "$work/$1"
+  local queue job name claim
+  for queue in "$@"; do
+    while IFS=$'\t' read -ra job; do
+      name=${job[1]} claim=$work/${job[1]##*/}-${job[4]##*/}
+      mkdir "$claim" 2> /dev/null || continue
+      echo "     Running $name"
+      TIMEFORMAT="    Finished $name in %0R s, %P%% CPU"
+      { time { run_job "${job[@]:1}" || echo "$name" >> "$work/failed"; }; } > "$claim.log" 2>&1
+      flock "$work" cat "$claim.log"
+    done < <(sort "$work/$queue")
+  done >&3
 }
 
 run_cargo() {
@@ -32,53 +99,69 @@ run_cargo() {
     || echo "cargo test $*" >> "$work/failed"
 }
 
-run_workspace() {
-  local kind name rest queue
-  cargo test "${flags[@]}" --workspace --no-run --message-format=json-render-diagnostics \
-    | jq -r 'select(.executable and .profile.test)
-        | [.target.kind[0], .target.name, .manifest_path, .executable] | @tsv' \
-    | sort -r > "$work/binaries"
-  wait "$downloads" || echo "test.sh: a download failed; the tests that need it will retry" >&2
-  while IFS=$'\t' read -r kind name rest; do
-    if [ "$kind" != test ]; then
-      queue=unit
-    elif [[ $tolerant == *" $name "* ]]; then
-      queue=tolerant
-    else
-      queue=exclusive
-    fi
-    printf '%s\t%s\n' "$name" "$rest" >> "$work/$queue"
-  done < "$work/binaries"
-  # Pipelines instead of `&`, so that Ctrl-C reaches both workers. Unit tests use the CPU time
-  # that the tests with real timeouts leave idle.
-  { worker unit 10 >&3 | worker exclusive 0; } 3>&1
-  { worker tolerant 0 >&3 | worker tolerant 0; } 3>&1
-  run_cargo --workspace --doc
-  export KELDA_TEST_CORES=3
-  run_cargo --workspace --test protocol
-  run_cargo --workspace --test faults --test tools --test clients -- kill_loop:: metrics:: \
-    compat::java_4_4 compat::confluent_kafka compat::franz_go
+build_kelda() {
+  if [ -z "${KELDA_BIN:-}" ]; then
+    # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
+    # every crate once for this binary and again for the tests.
+    KELDA_BIN=$(cargo build "${flags[@]}" --workspace --bin kelda --test tidy \
+      --message-format=json-render-diagnostics \
+      | jq -r 'select(.target.name == "kelda") | .executable // empty')
+  fi
+  KELDA_BIN=$(realpath "$KELDA_BIN")
+  export KELDA_BIN
 }
 
-integration/setup.sh faults clients
-if [ $# -eq 0 ]; then
-  integration/setup.sh downloads &
-  downloads=$!
-fi
-if [ -z "${KELDA_BIN:-}" ]; then
-  # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
-  # every crate once for this binary and again for the tests.
-  KELDA_BIN=$(cargo build "${flags[@]}" --workspace --bin kelda --test tidy \
-    --message-format=json-render-diagnostics \
-    | jq -r 'select(.target.name == "kelda") | .executable // empty')
-fi
-KELDA_BIN=$(realpath "$KELDA_BIN")
-export KELDA_BIN
-if [ $# -eq 0 ]; then run_workspace; else run_cargo "$@"; fi
+# Prints the largest of the lines "SECONDS TEXT" on standard input: top TITLE
+top() {
+  echo "$1:"
+  sort -rn | awk 'NR <= 20 { seconds = $1; $1 = ""; printf "%6.0f s %s\n", seconds, $0 }'
+}
+
+print_times() {
+  sed -n 's/^test \([^ ]*\) .*<\([0-9.]*\)s>$/\2 \1/p' "$work"/*.log | top "Slowest tests"
+  sed -n 's/^    Finished \([^ ]*\) in \([0-9]*\) s, /\2 \1 /p' "$work"/*.log > "$work/times"
+  top "Slowest jobs" < "$work/times"
+  awk '{ sub("/.*", "", $2); sum[$2] += $1 } END { for (name in sum) print sum[name], name }' \
+    "$work/times" | top "Job time per binary"
+  echo "Total: $SECONDS s"
+}
+
+# The workers form pipelines instead of running with `&`, so that Ctrl-C reaches all of them.
+case ${1:-} in
+  --unit)
+    integration/setup.sh runner
+    plan_all --lib --test tidy --test released_api
+    { worker unit | worker unit; } 3>&1
+    print_times
+    ;;
+  "")
+    integration/setup.sh runner faults clients
+    integration/setup.sh downloads &
+    downloads=$!
+    build_kelda
+    plan_all
+    wait "$downloads" || echo "test.sh: a download failed; the tests that need it will retry" >&2
+    { worker sensitive | worker sensitive; } 3>&1
+    # One busy job uses the CPU time that two waiting jobs leave idle.
+    { worker busy unit | worker waiting busy unit | worker waiting unit; } 3>&1
+    [ -n "${KELDA_TEST_JOBS:-}" ] || run_cargo --workspace --doc
+    print_times
+    ;;
+  *)
+    integration/setup.sh runner faults clients
+    build_kelda
+    run_cargo "$@"
+    ;;
+esac
 
 # libtest counts a test that returns early as passed; such a test prints one SKIPPED line.
-touch "$work/failed"
+if [ -n "${CI:-}" ]; then
+  sed -n -e '/^SKIPPED /p' -e 's/^test \(.*\) \.\.\. ignored.*/SKIPPED \1: ignored/p' "$work"/*.log \
+    | grep -vEf <(grep '^[^#]' .ci/allowed-skips) \
+    | sed 's|^SKIPPED|skip not in .ci/allowed-skips:|' >> "$work/failed" || true
+fi
 sed 's/^/FAILED /' "$work/failed"
+[ ! -s "$work/failed" ] || echo "The logs are in $work"
 awk -v broken="$(wc -l < "$work/failed")" '
   /^test result: / { passed += $4; failed += $6; ignored += $8 }
   /^SKIPPED / { skipped++; print }
