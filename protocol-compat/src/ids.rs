@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+use base64::{Engine, alphabet};
 pub use uuid::Uuid;
 
 macro_rules! number {
@@ -132,19 +134,15 @@ impl fmt::Display for TopicPartition {
 #[error("`{0}` is not a Kafka id: 22 characters of A-Z a-z 0-9 - _ are expected")]
 pub struct BadUuid(String);
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// Ignores the four unused bits of the last character, as Java's decoder does. Cluster ids in
+/// published Docker examples depend on that.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
 /// Prints an id as Kafka does: base64url of its 16 bytes, no padding.
 #[must_use]
 pub fn to_base64(id: Uuid) -> String {
-    let value = id.as_u128();
-    // 128 bits are 21 groups of six and two bits left, which stand in the high bits of the last.
-    (0..22)
-        .map(|group| {
-            let six = if group < 21 { value >> (122 - 6 * group) } else { value << 4 };
-            char::from(ALPHABET[usize::try_from(six & 63).expect("six bits")])
-        })
-        .collect()
+    BASE64.encode(id)
 }
 
 /// Reads an id in Kafka's spelling.
@@ -156,12 +154,8 @@ pub fn from_base64(text: &str) -> Result<Uuid, BadUuid> {
     if text.len() != 22 {
         return Err(bad());
     }
-    let mut value = 0u128;
-    for (group, byte) in text.bytes().enumerate() {
-        let six = ALPHABET.iter().position(|&c| c == byte).ok_or_else(bad)? as u128;
-        value = if group < 21 { (value << 6) | six } else { (value << 2) | (six >> 4) };
-    }
-    Ok(Uuid::from_u128(value))
+    let bytes = BASE64.decode(text).map_err(|_| bad())?;
+    Uuid::from_slice(&bytes).map_err(|_| bad())
 }
 
 #[cfg(test)]
@@ -174,6 +168,8 @@ mod tests {
         assert_eq!(to_base64(Uuid::from_u128(1)), "AAAAAAAAAAAAAAAAAAAAAQ");
         let id = from_base64("5L6g3nShT-eMCtK--X86sw").expect("a cluster id of Kafka's image");
         assert_eq!(to_base64(id), "5L6g3nShT-eMCtK--X86sw");
+        let unused_bits = from_base64("MkU3OEVBNTcwNTJENDM2Qk").map(to_base64);
+        assert_eq!(unused_bits.as_deref(), Ok("MkU3OEVBNTcwNTJENDM2Qg"));
         assert_eq!(from_base64("short"), Err(BadUuid("short".into())));
         assert!(from_base64("5L6g3nShT-eMCtK--X86s=").is_err());
     }
