@@ -4,11 +4,10 @@
 
 use bytes::Bytes;
 use protocol_compat::batch::{
-    Attributes, BATCH_OVERHEAD_BYTES, BatchHeader, BatchIter, CRC_OFFSET, CRC_START,
-    LENGTH_PREFIX_BYTES, crc32c,
+    BATCH_OVERHEAD_BYTES, BatchBuilder, BatchHeader, BatchIter, BatchOptions, NewRecord, RecordRef,
 };
 use protocol_compat::compression::Codec;
-use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::error::ControllerError;
 use crate::records::MetadataRecord;
@@ -72,61 +71,13 @@ fn build(
     control: bool,
     records: &[(Option<Vec<u8>>, Vec<u8>)],
 ) -> Bytes {
-    let mut bytes = vec![0; BATCH_OVERHEAD_BYTES];
-    let mut body = Vec::new();
-    for (delta, (key, value)) in (0_i64..).zip(records) {
-        body.clear();
-        body.push(0);
-        varint(&mut body, 0);
-        varint(&mut body, delta);
-        match key {
-            None => varint(&mut body, -1),
-            Some(key) => {
-                varint(&mut body, length(key.len()));
-                body.extend_from_slice(key);
-            }
-        }
-        varint(&mut body, length(value.len()));
-        body.extend_from_slice(value);
-        varint(&mut body, 0);
-        varint(&mut bytes, length(body.len()));
-        bytes.extend_from_slice(&body);
-    }
-    let count = i32::try_from(records.len()).expect("a batch has far fewer records");
-    let mut header = BatchHeader {
-        base_offset,
-        batch_length: i32::try_from(bytes.len() - LENGTH_PREFIX_BYTES)
-            .expect("a batch is far smaller"),
-        partition_leader_epoch: epoch,
-        crc: 0,
-        attributes: Attributes(0).with_control(control),
-        last_offset_delta: count - 1,
-        base_timestamp: Timestamp(timestamp_ms),
-        max_timestamp: Timestamp(timestamp_ms),
-        producer_id: ProducerId(-1),
-        producer_epoch: ProducerEpoch(-1),
-        base_sequence: -1,
-        records_count: count,
-    };
-    bytes[..BATCH_OVERHEAD_BYTES].copy_from_slice(&header.to_bytes());
-    header.crc = crc32c(&bytes[CRC_START..]);
-    bytes[CRC_OFFSET..CRC_START].copy_from_slice(&header.crc.to_be_bytes());
-    bytes.into()
-}
-
-fn length(bytes: usize) -> i64 {
-    i64::try_from(bytes).expect("lengths fit")
-}
-
-/// A zig-zag varint.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "seven bits at a time")]
-fn varint(out: &mut Vec<u8>, value: i64) {
-    let mut bits = ((value << 1) ^ (value >> 63)) as u64;
-    while bits >= 0x80 {
-        out.push((bits & 0x7f) as u8 | 0x80);
-        bits >>= 7;
-    }
-    out.push(bits as u8);
+    let options = BatchOptions { base_offset, leader_epoch: epoch, control, ..Default::default() };
+    let mut builder = BatchBuilder::new(options);
+    let timestamp = Timestamp(timestamp_ms);
+    let pushed = records.iter().try_for_each(|(key, value)| {
+        builder.push(NewRecord { timestamp, key: key.as_deref(), value: Some(value), headers: &[] })
+    });
+    pushed.and_then(|()| builder.build()).expect("a metadata batch is far smaller than 2 GiB")
 }
 
 /// All whole batches of a buffer, checksums verified. Bytes behind the last whole batch are an error.
@@ -165,14 +116,16 @@ pub(crate) fn decode(header: &BatchHeader, bytes: &[u8]) -> Result<Batch, Contro
     if header.attributes.codec() != Some(Codec::None) {
         return Err(corrupt("it is compressed"));
     }
-    let mut reader = VarReader { rest: &bytes[BATCH_OVERHEAD_BYTES..] };
+    let mut body = &bytes[BATCH_OVERHEAD_BYTES..];
     let is_control = header.attributes.is_control();
     let mut control = Vec::new();
     let mut data = Vec::new();
     for _ in 0..header.records_count {
-        let cut = || corrupt("a record is cut off");
-        let (delta, key, value) = reader.record().ok_or_else(cut)?;
-        let offset = base.checked_add(delta).ok_or_else(|| corrupt("an offset is too large"))?;
+        let RecordRef { offset_delta, key, value, .. } =
+            RecordRef::take(&mut body).map_err(|error| corrupt(&error.message))?;
+        let offset = base
+            .checked_add(offset_delta.into())
+            .ok_or_else(|| corrupt("an offset is too large"))?;
         let value = value.unwrap_or_default();
         let unknown = |error: crate::records::RecordError| match error {
             crate::records::RecordError::Short | crate::records::RecordError::Malformed(_) => {
@@ -187,7 +140,7 @@ pub(crate) fn decode(header: &BatchHeader, bytes: &[u8]) -> Result<Batch, Contro
             data.push((offset, MetadataRecord::decode(value).map_err(unknown)?));
         }
     }
-    if !reader.rest.is_empty() {
+    if !body.is_empty() {
         return Err(corrupt("bytes are left behind its records"));
     }
     Ok(Batch {
@@ -197,53 +150,6 @@ pub(crate) fn decode(header: &BatchHeader, bytes: &[u8]) -> Result<Batch, Contro
         timestamp_ms: header.max_timestamp.0,
         content: if is_control { Content::Control(control) } else { Content::Data(data) },
     })
-}
-
-/// Reads records of a batch; every length is bounded by the bytes that are left.
-struct VarReader<'a> {
-    rest: &'a [u8],
-}
-
-/// Offset delta, key, value.
-type RawRecord<'a> = (i64, Option<&'a [u8]>, Option<&'a [u8]>);
-
-impl<'a> VarReader<'a> {
-    fn varint(&mut self) -> Option<i64> {
-        let mut bits = 0_u64;
-        for shift in (0..70).step_by(7) {
-            let (&byte, rest) = self.rest.split_first()?;
-            self.rest = rest;
-            bits |= u64::from(byte & 0x7f).checked_shl(shift)?;
-            if byte & 0x80 == 0 {
-                return Some((bits >> 1).cast_signed() ^ -(bits & 1).cast_signed());
-            }
-        }
-        None
-    }
-
-    fn bytes(&mut self) -> Option<Option<&'a [u8]>> {
-        let length = self.varint()?;
-        if length < 0 {
-            return Some(None);
-        }
-        let (taken, rest) = self.rest.split_at_checked(usize::try_from(length).ok()?)?;
-        self.rest = rest;
-        Some(Some(taken))
-    }
-
-    fn record(&mut self) -> Option<RawRecord<'a>> {
-        let body = self.bytes()??;
-        let mut body = VarReader { rest: body.get(1..)? };
-        let _timestamp = body.varint()?;
-        let delta = body.varint()?;
-        let key = body.bytes()?;
-        let value = body.bytes()?;
-        for _ in 0..body.varint()? {
-            body.bytes()?;
-            body.bytes()?;
-        }
-        body.rest.is_empty().then_some((delta, key, value))
-    }
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub use header::{
     MAGIC_OFFSET, MAGIC_V2, PREFIX_BYTES, ProducerStamp, TimestampType,
 };
 pub use iter::{BatchIter, BatchRef};
-pub use record::{Record, RecordHeader, Records, records};
+pub use record::{Record, RecordHeader, RecordRef, Records, records};
 pub use restamp::rewrite_log_append_time;
 pub use retain::{KeyedRecord, KeyedRecords, RecordPlace, retain, retain_nothing};
 

@@ -118,6 +118,37 @@ impl Iterator for Records {
     }
 }
 
+/// A record without its headers, borrowed from an uncompressed batch.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordRef<'a> {
+    /// The offset relative to the batch's base offset.
+    pub offset_delta: i32,
+    /// The timestamp relative to the batch's base timestamp.
+    pub timestamp_delta: i64,
+    /// The key.
+    pub key: Option<&'a [u8]>,
+    /// The value.
+    pub value: Option<&'a [u8]>,
+}
+
+impl<'a> RecordRef<'a> {
+    /// Parses the first record of `body` and advances `body` past it.
+    ///
+    /// # Errors
+    /// The record is truncated or malformed.
+    pub fn take(body: &mut &'a [u8]) -> Result<Self, BatchError> {
+        let bytes = *body;
+        let (raw, end) = RawRecord::parse(bytes, 0)?;
+        *body = &bytes[end..];
+        Ok(Self {
+            offset_delta: raw.offset_delta,
+            timestamp_delta: raw.timestamp_delta,
+            key: raw.key.map(|range| &bytes[range]),
+            value: raw.value.map(|range| &bytes[range]),
+        })
+    }
+}
+
 /// Where the fields of a record are in the body of its batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RawRecord {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use protocol_compat::batch::{
     BATCH_OVERHEAD_BYTES, BatchBuilder, BatchHeader, BatchOptions, NewRecord, ProducerStamp,
+    RecordRef,
 };
 use protocol_compat::ids::{ProducerEpoch, ProducerId, Timestamp};
 
@@ -57,41 +58,17 @@ pub fn parse(header: &BatchHeader, batch: &[u8]) -> Result<Option<EndTxnMarker>,
         .ok_or_else(|| FormatError::new("malformed control record"))
 }
 
-fn parse_body(header: &BatchHeader, body: &[u8]) -> Option<Option<EndTxnMarker>> {
-    let mut at = 0;
-    let _length = varint(body, &mut at)?;
-    at += 1;
-    let timestamp_delta = varint(body, &mut at)?;
-    let _offset_delta = varint(body, &mut at)?;
-    let key_length = usize::try_from(varint(body, &mut at)?).ok()?;
-    let kind = i16::from_be_bytes(array(body, at + 2)?);
-    at = at.checked_add(key_length)?;
+fn parse_body(header: &BatchHeader, mut body: &[u8]) -> Option<Option<EndTxnMarker>> {
+    let record = RecordRef::take(&mut body).ok()?;
+    let kind = i16::from_be_bytes(array(record.key?, 2)?);
     if kind != ABORT && kind != COMMIT {
         return Some(None);
     }
-    let value_length = varint(body, &mut at)?;
-    if key_length < 4 || value_length < 6 {
-        return None;
-    }
     Some(Some(EndTxnMarker {
         aborted: kind == ABORT,
-        coordinator_epoch: i32::from_be_bytes(array(body, at + 2)?),
-        timestamp: Timestamp(header.base_timestamp.0.checked_add(timestamp_delta)?),
+        coordinator_epoch: i32::from_be_bytes(array(record.value?, 2)?),
+        timestamp: Timestamp(header.base_timestamp.0.checked_add(record.timestamp_delta)?),
     }))
-}
-
-/// A zig-zag number of at most 64 bits.
-fn varint(bytes: &[u8], at: &mut usize) -> Option<i64> {
-    let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some((value >> 1).cast_signed() ^ -((value & 1).cast_signed()));
-        }
-    }
-    None
 }
 
 #[cfg(test)]
