@@ -15,6 +15,7 @@ use kafka_protocol::protocol::{Decodable, Encodable};
 
 use crate::api_table::{self, API_VERSIONS, ApiRow};
 use crate::guard::{self, GuardError};
+use crate::wire::{Reader, length_prefixed};
 
 pub use newer::{
     DeleteGroupsResponse, DescribeLogDirsResponse, UnregisterControllerRequest,
@@ -105,8 +106,7 @@ fn not_rewritten() -> CodecError {
 /// ApiVersions v5 without what it adds, [`ExpectedNode`], which stands between the last field of v4 and the tags. The body
 /// has passed the guard.
 fn without_expected_node(body: &Bytes) -> Bytes {
-    let end = compact_text(body, 0).and_then(|(_, end)| compact_text(body, end));
-    let end = end.map_or(body.len(), |(_, end)| end);
+    let end = after_client_software(body).map_or(body.len(), |reader| reader.position());
     let mut cut = BytesMut::with_capacity(end + 1);
     cut.extend_from_slice(&body[..end]);
     cut.put_u8(0);
@@ -126,32 +126,20 @@ impl ExpectedNode {
     /// Reads it from the body of a request of ApiVersions v5; `None` when the body is none.
     #[must_use]
     pub fn read(body: &Bytes) -> Option<Self> {
-        let (_, name) = compact_text(body, 0)?;
-        let (_, version) = compact_text(body, name)?;
-        let (cluster, end) = compact_text(body, version)?;
-        let node_id = body.get(end..)?.first_chunk::<4>().copied().map(i32::from_be_bytes)?;
-        Some(Self { cluster_id: cluster.map(|range| body.slice(range)), node_id })
+        let mut reader = after_client_software(body)?;
+        Some(Self {
+            cluster_id: reader.get("ClusterId").ok()?,
+            node_id: reader.get("NodeId").ok()?,
+        })
     }
 }
 
-/// A compact string at `start`: where its bytes are (`None` is null), and where it ends.
-fn compact_text(body: &[u8], start: usize) -> Option<(Option<std::ops::Range<usize>>, usize)> {
-    let (mut at, mut size, mut shift) = (start, 0_usize, 0);
-    loop {
-        let byte = *body.get(at)?;
-        at += 1;
-        size |= usize::from(byte & 0x7f) << shift;
-        shift += 7;
-        if byte & 0x80 == 0 {
-            break;
-        }
-        if shift > 28 {
-            return None;
-        }
-    }
-    let Some(size) = size.checked_sub(1) else { return Some((None, at)) };
-    let end = at.checked_add(size).filter(|end| *end <= body.len())?;
-    Some((Some(at..end), end))
+/// A reader of an ApiVersions v5 request, positioned after the fields of version 4.
+fn after_client_software(body: &Bytes) -> Option<Reader<'_>> {
+    let mut reader = Reader::shared(body, 5, true);
+    reader.nullable_bytes("ClientSoftwareName").ok()?;
+    reader.nullable_bytes("ClientSoftwareVersion").ok()?;
+    Some(reader)
 }
 
 /// Appends the frame of an answer to `out`: length, header, body. On errors `out` is as it was.
@@ -166,26 +154,13 @@ pub fn encode_response<T: Encodable>(
     out: &mut BytesMut,
 ) -> Result<(), CodecError> {
     let row = served(api_key, version)?;
-    let start = out.len();
-    out.put_i32(0);
-    out.put_i32(correlation_id);
-    if row.is_flexible(version) && api_key != API_VERSIONS {
-        out.put_u8(0);
-    }
-    let encoded = encode_body(row, version, response, out).and_then(|()| {
-        let size = out.len() - start - 4;
-        i32::try_from(size).map_err(|_| CodecError::TooLarge(size))
-    });
-    match encoded {
-        Ok(size) => {
-            out[start..start + 4].copy_from_slice(&size.to_be_bytes());
-            Ok(())
+    length_prefixed(out, CodecError::TooLarge, |out| {
+        out.put_i32(correlation_id);
+        if row.is_flexible(version) && api_key != API_VERSIONS {
+            out.put_u8(0);
         }
-        Err(error) => {
-            out.truncate(start);
-            Err(error)
-        }
-    }
+        encode_body(row, version, response, out)
+    })
 }
 
 fn encode_body<T: Encodable>(

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;
 
 use crate::api_table;
-use crate::hot::WireError;
+use crate::wire::{Reader, WireError};
 
 /// The header of a request, in its versions 1 and 2.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,11 +26,9 @@ pub struct RequestHeader {
 /// # Errors
 /// A frame that ends too soon, or a client id that is no text.
 pub fn read_header(frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
-    let (header, mut body) = read_fields(frame)?;
-    if api_table::find(header.api_key).is_some_and(|row| row.is_flexible(header.api_version)) {
-        skip_tags(&mut body)?;
-    }
-    Ok((header, body))
+    split_header(frame, |key, version| {
+        api_table::find(key).is_some_and(|row| row.is_flexible(version))
+    })
 }
 
 /// As [`read_header`], of a message that has compact fields whatever its API is.
@@ -38,26 +36,23 @@ pub fn read_header(frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
 /// # Errors
 /// As for [`read_header`].
 pub fn read_flexible_header(frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
-    let (header, mut body) = read_fields(frame)?;
-    skip_tags(&mut body)?;
-    Ok((header, body))
+    split_header(frame, |_, _| true)
 }
 
-fn read_fields(mut frame: Bytes) -> Result<(RequestHeader, Bytes), WireError> {
-    const FIXED: usize = 2 + 2 + 4 + 2;
-    if frame.len() < FIXED {
-        return Err(short("header", FIXED, frame.len()));
-    }
-    let api_key = frame.get_i16();
-    let api_version = frame.get_i16();
-    let correlation_id = frame.get_i32();
-    let client_id = match usize::try_from(frame.get_i16()) {
-        Err(_) => None,
-        Ok(size) if size > frame.len() => return Err(short("client_id", size, frame.len())),
-        Ok(size) => Some(StrBytes::from_utf8(frame.split_to(size)).map_err(|_| {
-            WireError::Invalid { field: "client_id", what: "a text that is not UTF-8" }
-        })?),
-    };
+fn split_header(
+    mut frame: Bytes,
+    is_flexible: impl FnOnce(i16, i16) -> bool,
+) -> Result<(RequestHeader, Bytes), WireError> {
+    let mut reader = Reader::shared(&frame, 0, false);
+    let api_key = reader.i16("api_key")?;
+    let api_version = reader.i16("api_version")?;
+    let correlation_id = reader.i32("correlation_id")?;
+    // The client id has a 16-bit length in every version, and any negative length is null.
+    let size = usize::try_from(reader.i16("client_id")?).ok();
+    let client_id = size.map(|size| reader.take_string("client_id", size)).transpose()?;
+    reader.flexible = is_flexible(api_key, api_version);
+    reader.no_tags("header tags")?;
+    frame.advance(reader.position());
     Ok((RequestHeader { api_key, api_version, correlation_id, client_id }, frame))
 }
 
@@ -77,41 +72,6 @@ pub fn other_protocol(first: [u8; 4]) -> Option<&'static str> {
         [0x15 | 0x16, 3, ..] => Some("TLS"),
         _ => None,
     }
-}
-
-fn short(field: &'static str, needed: usize, left: usize) -> WireError {
-    WireError::Short { field, needed, left }
-}
-
-/// Tagged fields of the header: none is known.
-fn skip_tags(frame: &mut Bytes) -> Result<(), WireError> {
-    for _ in 0..uvarint(frame)? {
-        let _tag = uvarint(frame)?;
-        let size = usize::try_from(uvarint(frame)?).unwrap_or(usize::MAX);
-        if size > frame.len() {
-            return Err(short("header tags", size, frame.len()));
-        }
-        frame.advance(size);
-    }
-    Ok(())
-}
-
-fn uvarint(frame: &mut Bytes) -> Result<u32, WireError> {
-    let mut value = 0;
-    for shift in [0, 7, 14, 21, 28] {
-        if frame.is_empty() {
-            return Err(short("header tags", 1, 0));
-        }
-        let byte = frame.get_u8();
-        if shift == 28 && byte > 0x0f {
-            break;
-        }
-        value |= u32::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(WireError::Invalid { field: "header tags", what: "a varint of over 32 bits" })
 }
 
 #[cfg(test)]

@@ -15,5 +15,6 @@ pub mod mentions;
 mod schema;
 #[cfg(test)]
 mod testdata;
+pub mod wire;
 
 pub use error_code::ErrorCode;

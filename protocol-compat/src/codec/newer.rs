@@ -3,12 +3,13 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as m;
-use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+use kafka_protocol::protocol::buf::ByteBufMut;
+use kafka_protocol::protocol::{Encodable, StrBytes};
 
-use super::fields::{Field, Format, uvarint};
+use super::fields::body;
 use crate::guard;
 use crate::ids::Uuid;
+use crate::wire::{Field, Reader, Writer, structures};
 
 /// AddRaftVoter v1 without the switch that it adds, whether the answer waits for the new voter set (KIP-1186).
 pub(super) fn without_ack_when_committed(api_key: i16, version: i16, body: Bytes) -> Bytes {
@@ -39,11 +40,7 @@ impl Encodable for DeleteGroupsResponse {
             return self.response.encode(out, version);
         }
         out.put_i32(self.response.throttle_time_ms);
-        put_size(out, Some(self.response.results.len()))?;
-        for (at, result) in self.response.results.iter().enumerate() {
-            let message = self.messages.get(at).and_then(Option::as_ref);
-            with_field(out, result, 2, |out| put_text(out, message))?;
-        }
+        put_extended(out, &self.response.results, 2, &self.messages)?;
         out.put_u8(0);
         Ok(())
     }
@@ -69,14 +66,7 @@ impl Encodable for DescribeLogDirsResponse {
         }
         out.put_i32(self.response.throttle_time_ms);
         out.put_i16(self.response.error_code);
-        put_size(out, Some(self.response.results.len()))?;
-        for (at, result) in self.response.results.iter().enumerate() {
-            let cordoned = self.cordoned.get(at).copied().unwrap_or_default();
-            with_field(out, result, 4, |out| {
-                out.put_u8(u8::from(cordoned));
-                Ok(())
-            })?;
-        }
+        put_extended(out, &self.response.results, 4, &self.cordoned)?;
         out.put_u8(0);
         Ok(())
     }
@@ -89,103 +79,46 @@ impl Encodable for DescribeLogDirsResponse {
 /// The directories that a BrokerHeartbeat says take no new partitions, from version 2 on (KIP-1066); `None` where it does not say.
 #[must_use]
 pub fn cordoned_log_dirs(request: &m::BrokerHeartbeatRequest) -> Option<Vec<Uuid>> {
-    let mut field = request.unknown_tagged_fields.get(&1)?.clone();
-    let count = usize::try_from(uvarint(&mut field).ok()?.checked_sub(1)?).ok()?;
-    let (ids, rest) = field.as_chunks::<16>();
-    (ids.len() == count && rest.is_empty())
-        .then(|| ids.iter().map(|id| Uuid::from_bytes(*id)).collect())
+    let mut reader = Reader::new(request.unknown_tagged_fields.get(&1)?, 0, true);
+    reader.get("CordonedLogDirs").ok().filter(|_| reader.end().is_ok())
 }
 
-/// UnregisterController (KIP-1174), version 0: one number.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct UnregisterControllerRequest {
-    /// Which controller.
-    pub controller_id: i32,
-}
-
-impl Decodable for UnregisterControllerRequest {
-    fn decode<B: ByteBuf>(body: &mut B, _version: i16) -> Outcome<Self> {
-        // The guard has seen that only tagged fields follow, none of which is known.
-        Ok(Self { controller_id: body.try_get_i32()? })
+structures! {
+    /// UnregisterController (KIP-1174), version 0.
+    pub struct UnregisterControllerRequest {
+        controller_id: i32,
+    }
+    /// The response to an [`UnregisterControllerRequest`].
+    pub struct UnregisterControllerResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        error_message: Option<StrBytes>,
     }
 }
 
-impl Encodable for UnregisterControllerRequest {
-    fn encode<B: ByteBufMut>(&self, out: &mut B, _version: i16) -> Outcome<()> {
-        out.put_i32(self.controller_id);
-        out.put_u8(0);
-        Ok(())
-    }
+body!(94 UnregisterControllerRequest);
+body!(94 UnregisterControllerResponse);
 
-    fn compute_size(&self, version: i16) -> Outcome<usize> {
-        size_of(self, version)
-    }
-}
-
-/// The answer to an [`UnregisterControllerRequest`].
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct UnregisterControllerResponse {
-    /// How long the client is throttled.
-    pub throttle_time_ms: i32,
-    /// How it went.
-    pub error_code: i16,
-    /// What went wrong.
-    pub error_message: Option<StrBytes>,
-}
-
-impl Decodable for UnregisterControllerResponse {
-    fn decode<B: ByteBuf>(body: &mut B, _version: i16) -> Outcome<Self> {
-        // As for the request.
-        let (throttle_time_ms, error_code) = (body.try_get_i32()?, body.try_get_i16()?);
-        let error_message = Field::read(body, Format::of(94, 0))?;
-        Ok(Self { throttle_time_ms, error_code, error_message })
-    }
-}
-
-impl Encodable for UnregisterControllerResponse {
-    fn encode<B: ByteBufMut>(&self, out: &mut B, _version: i16) -> Outcome<()> {
-        out.put_i32(self.throttle_time_ms);
-        out.put_i16(self.error_code);
-        put_text(out, self.error_message.as_ref())?;
-        out.put_u8(0);
-        Ok(())
-    }
-
-    fn compute_size(&self, version: i16) -> Outcome<usize> {
-        size_of(self, version)
-    }
-}
-
-pub(super) fn put_text<B: ByteBufMut>(out: &mut B, text: Option<&StrBytes>) -> Outcome<()> {
-    put_size(out, text.map(|text| text.len()))?;
-    out.put_slice(text.map_or(&[], |text| text.as_bytes()));
-    Ok(())
-}
-
-/// The size of a compact array or text, or null.
-pub(super) fn put_size<B: ByteBufMut>(out: &mut B, size: Option<usize>) -> Outcome<()> {
-    let mut rest = size.map_or(Ok(0), |size| u32::try_from(size + 1))?;
-    while rest >= 0x80 {
-        out.put_u8((rest & 0x7f) as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.put_u8((rest & 0x7f) as u8);
-    Ok(())
-}
-
-/// A structure in the crate's newest version with one field more, which stands before the tagged fields; there are none.
-pub(super) fn with_field<B: ByteBufMut, T: Encodable>(
-    out: &mut B,
-    structure: &T,
+/// Writes an array of structures in the crate's newest `version`, each extended by its element of
+/// `added`, or by the default if `added` is shorter.
+fn put_extended<T: Field + Default>(
+    out: &mut impl ByteBufMut,
+    structures: &[impl Encodable],
     version: i16,
-    field: impl FnOnce(&mut B) -> Outcome<()>,
+    added: &[T],
 ) -> Outcome<()> {
-    let mut known = BytesMut::new();
-    structure.encode(&mut known, version)?;
-    anyhow::ensure!(known.last() == Some(&0), "tagged fields in a structure that has none");
-    out.put_slice(&known[..known.len() - 1]);
-    field(out)?;
-    out.put_u8(0);
+    let (mut bytes, default) = (BytesMut::new(), T::default());
+    let mut writer = Writer::new(&mut bytes, true);
+    writer.count(Some(structures.len()))?;
+    for (at, structure) in structures.iter().enumerate() {
+        structure.encode(writer.out, version)?;
+        // The added field goes before the count of tagged fields.
+        anyhow::ensure!(writer.out.last() == Some(&0), "unexpected tagged fields");
+        writer.out.truncate(writer.out.len() - 1);
+        writer.put(added.get(at).unwrap_or(&default))?;
+        writer.tag_count(0);
+    }
+    out.put_slice(&bytes);
     Ok(())
 }
 

@@ -1,18 +1,15 @@
 //! OffsetCommit (8), OffsetFetch (9) and TxnOffsetCommit (28) in all their versions. The newest name topics by id (KIP-848,
 //! KIP-1319). Names are Kafka's.
 
-use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{
-    Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange,
-};
+use kafka_protocol::protocol::StrBytes;
 
-use super::fields::{Field, Format, body, messages, structures, uvarint};
-use super::newer::{Outcome, size_of};
+use super::fields::messages;
 use crate::ids::Uuid;
+use crate::wire::{Decoded, Encoded, Field, Reader, Writer, structures};
 
 structures! {
     /// A request of key 8.
-    OffsetCommitRequest {
+    pub struct OffsetCommitRequest {
         group_id: StrBytes,
         [(1..)] generation_id_or_member_epoch: i32 = -1,
         [(1..)] member_id: StrBytes,
@@ -21,13 +18,13 @@ structures! {
         topics: Vec<OffsetCommitRequestTopic>,
     }
     /// Offsets of a topic.
-    OffsetCommitRequestTopic {
+    pub struct OffsetCommitRequestTopic {
         [(..=9)] name: StrBytes,
         [(10..)] topic_id: Uuid,
         partitions: Vec<OffsetCommitRequestPartition>,
     }
     /// The offset of a partition.
-    OffsetCommitRequestPartition {
+    pub struct OffsetCommitRequestPartition {
         partition_index: i32,
         committed_offset: i64,
         [(6..)] committed_leader_epoch: i32 = -1,
@@ -35,23 +32,23 @@ structures! {
         committed_metadata: Option<StrBytes>,
     }
     /// The answer to an [`OffsetCommitRequest`].
-    OffsetCommitResponse {
+    pub struct OffsetCommitResponse {
         [(3..)] throttle_time_ms: i32,
         topics: Vec<OffsetCommitResponseTopic>,
     }
     /// What became of the offsets of a topic.
-    OffsetCommitResponseTopic {
+    pub struct OffsetCommitResponseTopic {
         [(..=9)] name: StrBytes,
         [(10..)] topic_id: Uuid,
         partitions: Vec<OffsetCommitResponsePartition>,
     }
     /// What became of the offset of a partition.
-    OffsetCommitResponsePartition {
+    pub struct OffsetCommitResponsePartition {
         partition_index: i32,
         error_code: i16,
     }
     /// A request of key 28: these offsets count once the transaction of a producer commits.
-    TxnOffsetCommitRequest {
+    pub struct TxnOffsetCommitRequest {
         transactional_id: StrBytes,
         group_id: StrBytes,
         producer_id: i64,
@@ -62,51 +59,51 @@ structures! {
         topics: InTransaction<OffsetCommitRequestTopic>,
     }
     /// The answer to a [`TxnOffsetCommitRequest`].
-    TxnOffsetCommitResponse {
+    pub struct TxnOffsetCommitResponse {
         throttle_time_ms: i32,
         topics: InTransaction<OffsetCommitResponseTopic>,
     }
     /// A request of key 9: up to version 7 about one group, later about several.
-    OffsetFetchRequest {
+    pub struct OffsetFetchRequest {
         [(..=7)] group_id: StrBytes,
         [(..=7)] topics: Option<Vec<OffsetFetchRequestTopic>>,
         [(8..)] groups: Vec<OffsetFetchRequestGroup>,
         [(7..)] require_stable: bool,
     }
     /// A group, and which of its offsets; null for all.
-    OffsetFetchRequestGroup {
+    pub struct OffsetFetchRequestGroup {
         group_id: StrBytes,
         [(9..)] member_id: Option<StrBytes>,
         [(9..)] member_epoch: i32 = -1,
         topics: Option<Vec<OffsetFetchRequestTopic>>,
     }
     /// Partitions of a topic.
-    OffsetFetchRequestTopic {
+    pub struct OffsetFetchRequestTopic {
         [(..=9)] name: StrBytes,
         [(10..)] topic_id: Uuid,
         partition_indexes: Vec<i32>,
     }
     /// The answer to an [`OffsetFetchRequest`].
-    OffsetFetchResponse {
+    pub struct OffsetFetchResponse {
         [(3..)] throttle_time_ms: i32,
         [(..=7)] topics: Vec<OffsetFetchResponseTopic>,
         [(2..=7)] error_code: i16,
         [(8..)] groups: Vec<OffsetFetchResponseGroup>,
     }
     /// The offsets of a group.
-    OffsetFetchResponseGroup {
+    pub struct OffsetFetchResponseGroup {
         group_id: StrBytes,
         topics: Vec<OffsetFetchResponseTopic>,
         error_code: i16,
     }
     /// The offsets of a topic.
-    OffsetFetchResponseTopic {
+    pub struct OffsetFetchResponseTopic {
         [(..=9)] name: StrBytes,
         [(10..)] topic_id: Uuid,
         partitions: Vec<OffsetFetchResponsePartition>,
     }
     /// The offset of a partition, -1 for none.
-    OffsetFetchResponsePartition {
+    pub struct OffsetFetchResponsePartition {
         partition_index: i32,
         committed_offset: i64,
         [(5..)] committed_leader_epoch: i32 = -1,
@@ -126,21 +123,25 @@ messages! {
 pub struct InTransaction<T>(pub Vec<T>);
 
 /// The version of OffsetCommit that has the same fields of topics.
-fn as_offset_commit(format: Format) -> Format {
-    let version = match format.version {
+fn as_offset_commit(version: i16) -> i16 {
+    match version {
         ..=1 => 2,
         2..=5 => 6,
         6.. => 10,
-    };
-    Format { version, ..format }
+    }
 }
 
 impl<T: Field> Field for InTransaction<T> {
-    fn read<B: ByteBuf>(body: &mut B, format: Format) -> Outcome<Self> {
-        Vec::read(body, as_offset_commit(format)).map(Self)
+    fn read(reader: &mut Reader<'_>, field: &'static str) -> Decoded<Self> {
+        let version = reader.version;
+        reader.version = as_offset_commit(version);
+        let topics = reader.get(field);
+        reader.version = version;
+        topics.map(Self)
     }
 
-    fn write<B: ByteBufMut>(&self, out: &mut B, format: Format) -> Outcome<()> {
-        self.0.write(out, as_offset_commit(format))
+    fn write(&self, writer: &mut Writer<'_>) -> Encoded {
+        let version = as_offset_commit(writer.version);
+        Writer { out: writer.out, version, flexible: writer.flexible }.put(&self.0)
     }
 }

@@ -5,8 +5,9 @@ use kafka_protocol::messages as m;
 use kafka_protocol::protocol::Encodable;
 use kafka_protocol::protocol::buf::ByteBufMut;
 
-use super::newer::{Outcome, put_text, size_of};
+use super::newer::{Outcome, size_of};
 use crate::guard;
+use crate::wire::Writer;
 
 /// The keys of ShareFetch and ShareAcknowledge.
 const KEYS: [i16; 2] = [78, 79];
@@ -76,7 +77,7 @@ impl Encodable for ShareAcknowledgeResponse {
         let mut front = BytesMut::new();
         front.put_i32(self.response.throttle_time_ms);
         front.put_i16(self.response.error_code);
-        put_text(&mut front, self.response.error_message.as_ref())?;
+        Writer::new(&mut front, true).put(&self.response.error_message)?;
         out.put_slice(&front);
         out.put_i32(self.lock_timeout_ms);
         out.put_slice(&known[front.len()..]);

@@ -1,27 +1,24 @@
 //! WriteShareGroupState (85) and ReadShareGroupStateSummary (87) with the counts of version 1 (KIP-1226). Names are Kafka's.
 
-use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{
-    Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange,
-};
+use kafka_protocol::protocol::StrBytes;
 
-use super::fields::{Field, body, messages, structures, uvarint};
-use super::newer::{Outcome, size_of};
+use super::fields::messages;
 use crate::ids::Uuid;
+use crate::wire::structures;
 
 structures! {
     /// A request of key 85.
-    WriteShareGroupStateRequest {
+    pub struct WriteShareGroupStateRequest {
         group_id: StrBytes,
         topics: Vec<WriteState>,
     }
     /// Partitions of a topic.
-    WriteState {
+    pub struct WriteState {
         topic_id: Uuid,
         partitions: Vec<WritePartition>,
     }
     /// What has changed in a partition. Before version 1 the count is not told, which is not 0 but unknown.
-    WritePartition {
+    pub struct WritePartition {
         partition: i32,
         state_epoch: i32,
         leader_epoch: i32,
@@ -30,53 +27,53 @@ structures! {
         state_batches: Vec<StateBatch>,
     }
     /// Records in one state.
-    StateBatch {
+    pub struct StateBatch {
         first_offset: i64,
         last_offset: i64,
         delivery_state: i8,
         delivery_count: i16,
     }
     /// The answer to a [`WriteShareGroupStateRequest`].
-    WriteShareGroupStateResponse {
+    pub struct WriteShareGroupStateResponse {
         results: Vec<WriteResult>,
     }
     /// Partitions of a topic.
-    WriteResult {
+    pub struct WriteResult {
         topic_id: Uuid,
         partitions: Vec<WritePartitionResult>,
     }
     /// How it went.
-    WritePartitionResult {
+    pub struct WritePartitionResult {
         partition: i32,
         error_code: i16,
         error_message: Option<StrBytes>,
     }
     /// A request of key 87.
-    ReadShareGroupStateSummaryRequest {
+    pub struct ReadShareGroupStateSummaryRequest {
         group_id: StrBytes,
         topics: Vec<ReadSummary>,
     }
     /// Partitions of a topic.
-    ReadSummary {
+    pub struct ReadSummary {
         topic_id: Uuid,
         partitions: Vec<ReadSummaryPartition>,
     }
     /// A partition, and in which epoch the asker leads it.
-    ReadSummaryPartition {
+    pub struct ReadSummaryPartition {
         partition: i32,
         leader_epoch: i32,
     }
     /// The answer to a [`ReadShareGroupStateSummaryRequest`].
-    ReadShareGroupStateSummaryResponse {
+    pub struct ReadShareGroupStateSummaryResponse {
         results: Vec<SummaryResult>,
     }
     /// Partitions of a topic.
-    SummaryResult {
+    pub struct SummaryResult {
         topic_id: Uuid,
         partitions: Vec<Summary>,
     }
     /// Where the group starts in a partition, and how many records behind that are done.
-    Summary {
+    pub struct Summary {
         partition: i32,
         error_code: i16,
         error_message: Option<StrBytes>,

@@ -1,17 +1,14 @@
 //! Streams groups (KIP-1071): StreamsGroupHeartbeat (88), StreamsGroupDescribe (89) and StreamsGroupTopologyDescriptionUpdate (93).
 //! Names are Kafka's.
 
-use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{
-    Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange,
-};
+use kafka_protocol::protocol::StrBytes;
 
-use super::fields::{Field, body, messages, structures, uvarint};
-use super::newer::{Outcome, size_of};
+use super::fields::{body, messages};
+use crate::wire::structures;
 
 structures! {
     /// A request of key 88: a member says what it runs and has.
-    StreamsGroupHeartbeatRequest {
+    pub struct StreamsGroupHeartbeatRequest {
         group_id: StrBytes,
         member_id: StrBytes,
         member_epoch: i32,
@@ -31,12 +28,12 @@ structures! {
         shutdown_application: bool,
     }
     /// What an application does, in parts that are linked by topics.
-    Topology {
+    pub struct Topology {
         epoch: i32,
         subtopologies: Vec<Subtopology>,
     }
     /// A part of a topology: a task of it for each partition of its sources.
-    Subtopology {
+    pub struct Subtopology {
         subtopology_id: StrBytes,
         source_topics: Vec<StrBytes>,
         source_topic_regex: Vec<StrBytes>,
@@ -46,41 +43,41 @@ structures! {
         copartition_groups: Vec<CopartitionGroup>,
     }
     /// Sources, by their places in the lists of the subtopology, that must have the same number of partitions.
-    CopartitionGroup {
+    pub struct CopartitionGroup {
         source_topics: Vec<i16>,
         source_topic_regex: Vec<i16>,
         repartition_source_topics: Vec<i16>,
     }
     /// A topic that belongs to the application.
-    TopicInfo {
+    pub struct TopicInfo {
         name: StrBytes,
         partitions: i32,
         replication_factor: i16,
         topic_configs: Vec<KeyValue>,
     }
     /// A tag or a setting.
-    KeyValue {
+    pub struct KeyValue {
         key: StrBytes,
         value: StrBytes,
     }
     /// Tasks of one subtopology.
-    TaskIds {
+    pub struct TaskIds {
         subtopology_id: StrBytes,
         partitions: Vec<i32>,
     }
     /// How far the state of a task is.
-    TaskOffset {
+    pub struct TaskOffset {
         subtopology_id: StrBytes,
         partition: i32,
         offset: i64,
     }
     /// Where a process answers questions about its state.
-    Endpoint {
+    pub struct Endpoint {
         host: StrBytes,
         port: u16,
     }
     /// The answer to a [`StreamsGroupHeartbeatRequest`].
-    StreamsGroupHeartbeatResponse {
+    pub struct StreamsGroupHeartbeatResponse {
         throttle_time_ms: i32,
         error_code: i16,
         error_message: Option<StrBytes>,
@@ -99,34 +96,34 @@ structures! {
         partitions_by_user_endpoint: Option<Vec<EndpointToPartitions>>,
     }
     /// Why tasks are not there yet, or what else a member should know.
-    Status {
+    pub struct Status {
         status_code: i8,
         status_detail: StrBytes,
     }
     /// Whose state a process has.
-    EndpointToPartitions {
+    pub struct EndpointToPartitions {
         user_endpoint: Endpoint,
         active_partitions: Vec<TopicPartition>,
         standby_partitions: Vec<TopicPartition>,
     }
     /// Partitions of a topic.
-    TopicPartition {
+    pub struct TopicPartition {
         topic: StrBytes,
         partitions: Vec<i32>,
     }
     /// A request of key 89.
-    StreamsGroupDescribeRequest {
+    pub struct StreamsGroupDescribeRequest {
         group_ids: Vec<StrBytes>,
         include_authorized_operations: bool,
         [(1..)] include_topology_description: bool,
     }
     /// The answer to a [`StreamsGroupDescribeRequest`].
-    StreamsGroupDescribeResponse {
+    pub struct StreamsGroupDescribeResponse {
         throttle_time_ms: i32,
         groups: Vec<DescribedGroup>,
     }
     /// A group.
-    DescribedGroup {
+    pub struct DescribedGroup {
         error_code: i16,
         error_message: Option<StrBytes>,
         group_id: StrBytes,
@@ -141,12 +138,12 @@ structures! {
         [(1..)] assignor_name: Option<StrBytes>,
     }
     /// What the group's application does.
-    DescribedTopology {
+    pub struct DescribedTopology {
         epoch: i32,
         subtopologies: Option<Vec<DescribedSubtopology>>,
     }
     /// A part of a topology.
-    DescribedSubtopology {
+    pub struct DescribedSubtopology {
         subtopology_id: StrBytes,
         source_topics: Vec<StrBytes>,
         repartition_sink_topics: Vec<StrBytes>,
@@ -154,7 +151,7 @@ structures! {
         repartition_source_topics: Vec<TopicInfo>,
     }
     /// A member.
-    DescribedMember {
+    pub struct DescribedMember {
         member_id: StrBytes,
         member_epoch: i32,
         instance_id: Option<StrBytes>,
@@ -172,36 +169,36 @@ structures! {
         is_classic: bool,
     }
     /// Tasks of a member.
-    Assignment {
+    pub struct Assignment {
         active_tasks: Vec<TaskIds>,
         standby_tasks: Vec<TaskIds>,
         warmup_tasks: Vec<TaskIds>,
     }
     /// What a plug-in of Apache Kafka keeps of a topology.
-    TopologyDescription {
+    pub struct TopologyDescription {
         subtopologies: Vec<TopologyDescriptionSubtopology>,
         global_stores: Vec<TopologyDescriptionGlobalStore>,
     }
     /// A part of it.
-    TopologyDescriptionSubtopology {
+    pub struct TopologyDescriptionSubtopology {
         subtopology_id: StrBytes,
         nodes: Vec<TopologyDescriptionNode>,
     }
     /// A request of key 93 (KIP-1331): a member describes its topology for a plug-in.
-    StreamsGroupTopologyDescriptionUpdateRequest {
+    pub struct StreamsGroupTopologyDescriptionUpdateRequest {
         group_id: StrBytes,
         member_id: StrBytes,
         topology_epoch: i32,
         topology_description: TopologyDescription,
     }
     /// The answer to a [`StreamsGroupTopologyDescriptionUpdateRequest`].
-    StreamsGroupTopologyDescriptionUpdateResponse {
+    pub struct StreamsGroupTopologyDescriptionUpdateResponse {
         throttle_time_ms: i32,
         error_code: i16,
         error_message: Option<StrBytes>,
     }
     /// A step of a part.
-    TopologyDescriptionNode {
+    pub struct TopologyDescriptionNode {
         name: StrBytes,
         node_type: i8,
         source_topics: Vec<StrBytes>,
@@ -210,7 +207,7 @@ structures! {
         successors: Vec<StrBytes>,
     }
     /// A store that every instance has in full.
-    TopologyDescriptionGlobalStore {
+    pub struct TopologyDescriptionGlobalStore {
         source: TopologyDescriptionNode,
         processor: TopologyDescriptionNode,
     }

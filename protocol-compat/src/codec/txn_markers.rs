@@ -1,20 +1,17 @@
 //! WriteTxnMarkers (27) with the `transaction.version` of version 2 (KIP-1228). Names are Kafka's.
 
-use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
-use kafka_protocol::protocol::{
-    Decodable, Encodable, HeaderVersion, Message, Request, StrBytes, VersionRange,
-};
+use kafka_protocol::protocol::StrBytes;
 
-use super::fields::{Field, body, messages, structures, uvarint};
-use super::newer::{Outcome, size_of};
+use super::fields::messages;
+use crate::wire::structures;
 
 structures! {
     /// A request of key 27.
-    WriteTxnMarkersRequest {
+    pub struct WriteTxnMarkersRequest {
         markers: Vec<WritableTxnMarker>,
     }
     /// How a producer's transaction ended, and where to write it.
-    WritableTxnMarker {
+    pub struct WritableTxnMarker {
         producer_id: i64,
         producer_epoch: i16,
         transaction_result: bool,
@@ -23,26 +20,26 @@ structures! {
         [(2..)] transaction_version: i8,
     }
     /// Partitions of a topic.
-    WritableTxnMarkerTopic {
+    pub struct WritableTxnMarkerTopic {
         name: StrBytes,
         partition_indexes: Vec<i32>,
     }
     /// The answer to a [`WriteTxnMarkersRequest`].
-    WriteTxnMarkersResponse {
+    pub struct WriteTxnMarkersResponse {
         markers: Vec<WritableTxnMarkerResult>,
     }
     /// What became of a marker.
-    WritableTxnMarkerResult {
+    pub struct WritableTxnMarkerResult {
         producer_id: i64,
         topics: Vec<WritableTxnMarkerTopicResult>,
     }
     /// In a topic.
-    WritableTxnMarkerTopicResult {
+    pub struct WritableTxnMarkerTopicResult {
         name: StrBytes,
         partitions: Vec<WritableTxnMarkerPartitionResult>,
     }
     /// In a partition.
-    WritableTxnMarkerPartitionResult {
+    pub struct WritableTxnMarkerPartitionResult {
         partition_index: i32,
         error_code: i16,
     }

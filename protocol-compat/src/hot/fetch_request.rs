@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use crate::hot::wire::Reader;
 use crate::hot::{TopicRef, TopicSpan, WireError};
 use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId,
 };
+use crate::wire::Reader;
 
 /// The oldest version read.
 pub const MIN_VERSION: i16 = 0;
@@ -89,7 +89,7 @@ impl FetchRequest {
         if !(MIN_VERSION..=MAX_VERSION).contains(&version) {
             return Err(WireError::Version(version));
         }
-        let mut reader = Reader::new(body, version >= FLEXIBLE_SINCE);
+        let mut reader = Reader::shared(&body, version, version >= FLEXIBLE_SINCE).untrusted();
         let mut replica_id =
             if version < REPLICA_STATE_SINCE { some_id(reader.i32("replica_id")?) } else { None };
         let max_wait_ms = reader.i32("max_wait_ms")?;
@@ -153,7 +153,7 @@ fn some_epoch(epoch: i32) -> Option<LeaderEpoch> {
     (epoch >= 0).then_some(LeaderEpoch(epoch))
 }
 
-fn read_topic(reader: &mut Reader, version: i16) -> Result<TopicRef, WireError> {
+fn read_topic(reader: &mut Reader<'_>, version: i16) -> Result<TopicRef, WireError> {
     if version >= TOPIC_IDS_SINCE {
         Ok(TopicRef::Id(TopicId(reader.uuid("topic_id")?)))
     } else {
@@ -162,7 +162,7 @@ fn read_topic(reader: &mut Reader, version: i16) -> Result<TopicRef, WireError> 
 }
 
 fn read_topics(
-    reader: &mut Reader,
+    reader: &mut Reader<'_>,
     version: i16,
 ) -> Result<(Vec<TopicSpan>, Vec<FetchPartition>), WireError> {
     let topic_count = reader.count("topics", 4)?;
@@ -182,7 +182,7 @@ fn read_topics(
     Ok((topics, partitions))
 }
 
-fn read_partition(reader: &mut Reader, version: i16) -> Result<FetchPartition, WireError> {
+fn read_partition(reader: &mut Reader<'_>, version: i16) -> Result<FetchPartition, WireError> {
     let partition = PartitionIndex(reader.i32("partition")?);
     let current_leader_epoch =
         if version >= 9 { some_epoch(reader.i32("current_leader_epoch")?) } else { None };
@@ -218,7 +218,7 @@ fn read_partition(reader: &mut Reader, version: i16) -> Result<FetchPartition, W
     })
 }
 
-fn read_forgotten(reader: &mut Reader, version: i16) -> Result<Vec<ForgottenTopic>, WireError> {
+fn read_forgotten(reader: &mut Reader<'_>, version: i16) -> Result<Vec<ForgottenTopic>, WireError> {
     let count = reader.count("forgotten_topics_data", 4)?;
     let mut forgotten = Vec::with_capacity(count);
     for _ in 0..count {

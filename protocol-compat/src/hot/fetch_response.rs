@@ -4,9 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error_code::ErrorCode;
 use crate::hot::fetch_request::{MAX_VERSION, MIN_VERSION};
-use crate::hot::wire::Writer;
 use crate::hot::{CurrentLeader, EncodeError, NodeEndpoint, TopicSpan};
 use crate::ids::{LeaderEpoch, Offset, PartitionIndex};
+use crate::wire::Writer;
 
 const FLEXIBLE_SINCE: i16 = 12;
 const TOPIC_IDS_SINCE: i16 = 13;
@@ -98,7 +98,7 @@ pub fn encode(
     }
     let mut frame = Frame::new(correlation_id, 64 + 80 * response.partitions.len());
     let flexible = version >= FLEXIBLE_SINCE;
-    let mut writer = Writer { out: &mut frame.out, flexible };
+    let mut writer = Writer::new(&mut frame.out, flexible);
     writer.tag_count(0);
     if version >= 1 {
         writer.out.put_i32(response.throttle_time_ms);
@@ -109,16 +109,16 @@ pub fn encode(
     }
     writer.count(Some(response.topics.len()))?;
     for span in &response.topics {
-        let mut writer = Writer { out: &mut frame.out, flexible };
+        let mut writer = Writer::new(&mut frame.out, flexible);
         span.topic.write(version, version >= TOPIC_IDS_SINCE, &mut writer)?;
         let partitions = response.partitions.get(span.partitions.clone()).unwrap_or_default();
         writer.count(Some(partitions.len()))?;
         for (at, partition) in span.partitions.clone().zip(partitions) {
             frame.partition(version, at, partition)?;
         }
-        Writer { out: &mut frame.out, flexible }.tag_count(0);
+        Writer::new(&mut frame.out, flexible).tag_count(0);
     }
-    let mut writer = Writer { out: &mut frame.out, flexible };
+    let mut writer = Writer::new(&mut frame.out, flexible);
     if version >= ENDPOINTS_SINCE {
         NodeEndpoint::write_all(&response.node_endpoints, &mut writer)?;
     } else {
@@ -153,7 +153,7 @@ impl Frame {
         at: usize,
     ) -> Result<(), EncodeError> {
         let size = size.map(|size| size as usize);
-        Writer { out: &mut self.out, flexible }.count(size)?;
+        Writer::new(&mut self.out, flexible).count(size)?;
         let size = size.unwrap_or(0);
         if size > 0 {
             self.records_bytes += size;
@@ -169,7 +169,7 @@ impl Frame {
         at: usize,
         partition: &FetchPartitionResponse,
     ) -> Result<(), EncodeError> {
-        let mut writer = Writer { out: &mut self.out, flexible: version >= FLEXIBLE_SINCE };
+        let mut writer = Writer::new(&mut self.out, version >= FLEXIBLE_SINCE);
         writer.out.put_i32(partition.partition.0);
         writer.out.put_i16(partition.error_code as i16);
         writer.out.put_i64(partition.high_watermark);
@@ -195,7 +195,7 @@ impl Frame {
     }
 
     fn partition_tags(&mut self, version: i16, partition: &FetchPartitionResponse) {
-        let mut writer = Writer { out: &mut self.out, flexible: version >= FLEXIBLE_SINCE };
+        let mut writer = Writer::new(&mut self.out, version >= FLEXIBLE_SINCE);
         if !writer.flexible {
             return;
         }

@@ -14,13 +14,13 @@ pub mod replication;
 pub mod share_fetch;
 #[cfg(test)]
 mod testkit;
-mod wire;
 
 use std::ops::Range;
 
 use kafka_protocol::protocol::StrBytes;
 
 use crate::ids::{BrokerId, LeaderEpoch, TopicId};
+use crate::wire::Writer;
 
 /// A topic as a request names it: by name in older versions, by id in newer ones.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -63,7 +63,7 @@ pub struct NodeEndpoint {
 }
 
 impl NodeEndpoint {
-    fn write(&self, writer: &mut wire::Writer<'_>) -> Result<(), EncodeError> {
+    fn write(&self, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
         writer.out.extend_from_slice(&self.node_id.0.to_be_bytes());
         writer.string(Some(&self.host))?;
         writer.out.extend_from_slice(&self.port.to_be_bytes());
@@ -73,33 +73,22 @@ impl NodeEndpoint {
     }
 
     /// The tagged field 0 of a flexible answer; nothing where there are none.
-    fn write_all(list: &[Self], writer: &mut wire::Writer<'_>) -> Result<(), EncodeError> {
+    fn write_all(list: &[Self], writer: &mut Writer<'_>) -> Result<(), EncodeError> {
         if list.is_empty() {
             writer.tag_count(0);
             return Ok(());
         }
-        let mut value = bytes::BytesMut::new();
-        let mut inner = wire::Writer { out: &mut value, flexible: true };
-        inner.count(Some(list.len()))?;
-        for endpoint in list {
-            endpoint.write(&mut inner)?;
-        }
-        let size = u32::try_from(value.len()).map_err(|_| EncodeError::TooLarge(value.len()))?;
         writer.tag_count(1);
-        writer.tag(0, size);
-        writer.out.extend_from_slice(&value);
-        Ok(())
+        writer.tagged(0, |writer| {
+            writer.count(Some(list.len()))?;
+            list.iter().try_for_each(|endpoint| endpoint.write(writer))
+        })
     }
 }
 
 impl TopicRef {
     /// Writes the topic as a version names it.
-    fn write(
-        &self,
-        version: i16,
-        by_id: bool,
-        writer: &mut wire::Writer<'_>,
-    ) -> Result<(), EncodeError> {
+    fn write(&self, version: i16, by_id: bool, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
         match (self, by_id) {
             (Self::Name(name), false) => writer.string(Some(name)),
             (Self::Id(id), true) => {

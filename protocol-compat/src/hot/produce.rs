@@ -7,9 +7,9 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::batch::RecordError;
 use crate::error_code::ErrorCode;
-use crate::hot::wire::{Reader, Writer};
 use crate::hot::{CurrentLeader, EncodeError, NodeEndpoint, TopicRef, TopicSpan, WireError};
 use crate::ids::{PartitionIndex, TopicId};
+use crate::wire::{Reader, Writer, length_prefixed};
 
 /// The oldest version read.
 pub const MIN_VERSION: i16 = 0;
@@ -54,7 +54,7 @@ impl ProduceRequestView {
             return Err(WireError::Version(version));
         }
         let flexible = version >= FLEXIBLE_SINCE;
-        let mut reader = Reader::new(body, flexible);
+        let mut reader = Reader::shared(&body, version, flexible).untrusted();
         let transactional_id = if version >= TRANSACTIONS_SINCE {
             reader.nullable_string("transactional_id")?
         } else {
@@ -76,7 +76,7 @@ impl ProduceRequestView {
             partitions.reserve(count);
             for _ in 0..count {
                 let index = PartitionIndex(reader.i32("index")?);
-                let records = reader.records("records")?;
+                let records = reader.nullable_bytes("records")?;
                 reader.no_tags("partition_data")?;
                 partitions.push(ProducePartition { index, records });
             }
@@ -133,21 +133,10 @@ pub fn encode_response(
     response: &ProduceResponse,
     out: &mut BytesMut,
 ) -> Result<(), EncodeError> {
-    let start = out.len();
-    let result = encode_into(version, correlation_id, response, out).and_then(|()| {
-        let size = out.len() - start - 4;
-        i32::try_from(size).map_err(|_| EncodeError::TooLarge(size))
-    });
-    match result {
-        Ok(size) => {
-            out[start..start + 4].copy_from_slice(&size.to_be_bytes());
-            Ok(())
-        }
-        Err(error) => {
-            out.truncate(start);
-            Err(error)
-        }
-    }
+    out.reserve(64 + 64 * response.partitions.len());
+    length_prefixed(out, EncodeError::TooLarge, |out| {
+        encode_into(version, correlation_id, response, out)
+    })
 }
 
 fn encode_into(
@@ -159,10 +148,8 @@ fn encode_into(
     if !(MIN_VERSION..=MAX_VERSION).contains(&version) {
         return Err(EncodeError::Version(version));
     }
-    out.reserve(64 + 64 * response.partitions.len());
-    out.put_i32(0);
     out.put_i32(correlation_id);
-    let mut writer = Writer { out, flexible: version >= FLEXIBLE_SINCE };
+    let mut writer = Writer::new(out, version >= FLEXIBLE_SINCE);
     writer.tag_count(0);
     writer.count(Some(response.topics.len()))?;
     for span in &response.topics {

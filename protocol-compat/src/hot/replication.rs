@@ -4,11 +4,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error_code::ErrorCode;
 use crate::hot::fetch_response::EpochAndOffset;
-use crate::hot::wire::{Reader, Writer};
 use crate::hot::{EncodeError, WireError};
 use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId,
 };
+use crate::wire::{Reader, Writer};
 
 /// The version that followers speak: every release of Apache Kafka 4 serves it.
 pub const VERSION: i16 = 17;
@@ -70,7 +70,7 @@ impl FollowerFetch {
     /// More partitions than a request can name.
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
         let mut out = BytesMut::with_capacity(64 + 72 * self.wanted.len());
-        let mut writer = Writer { out: &mut out, flexible: true };
+        let mut writer = Writer::new(&mut out, true);
         for number in [self.max_wait_ms, self.min_bytes, self.max_bytes] {
             writer.out.put_i32(number);
         }
@@ -156,7 +156,7 @@ impl FollowerAnswer {
     /// # Errors
     /// A body that is not exactly one message of this version.
     pub fn parse(body: Bytes) -> Result<Self, WireError> {
-        let mut reader = Reader::new(body, true);
+        let mut reader = Reader::shared(&body, VERSION, true).untrusted();
         reader.i32("throttle_time_ms")?;
         let error_code = code(reader.i16("error_code")?);
         let session_id = reader.i32("session_id")?;
@@ -177,19 +177,19 @@ impl FollowerAnswer {
     }
 }
 
-fn read_partition(reader: &mut Reader, topic: TopicId) -> Result<Fetched, WireError> {
+fn read_partition(reader: &mut Reader<'_>, topic: TopicId) -> Result<Fetched, WireError> {
     let place = (topic, PartitionIndex(reader.i32("partition_index")?));
     let error_code = code(reader.i16("partitions.error_code")?);
     let high_watermark = Offset(reader.i64("high_watermark")?);
     reader.i64("last_stable_offset")?;
     let log_start_offset = Offset(reader.i64("log_start_offset")?);
-    for _ in 0..reader.nullable_count("aborted_transactions", 17)? {
+    for _ in 0..reader.nullable_count("aborted_transactions", 17)?.unwrap_or(0) {
         reader.i64("aborted_transactions.producer_id")?;
         reader.i64("aborted_transactions.first_offset")?;
         reader.no_tags("aborted_transactions")?;
     }
     reader.i32("preferred_read_replica")?;
-    let records = reader.records("records")?.unwrap_or_default();
+    let records = reader.nullable_bytes("records")?.unwrap_or_default();
     let mut diverging_epoch = None;
     reader.tags("partitions", |reader, tag| {
         if tag != 0 {

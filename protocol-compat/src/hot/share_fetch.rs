@@ -4,10 +4,10 @@ use bytes::BufMut;
 use kafka_protocol::protocol::StrBytes;
 
 use super::fetch_response::{Chunk, Frame};
-use super::wire::Writer;
 use super::{CurrentLeader, EncodeError, NodeEndpoint};
 use crate::error_code::ErrorCode;
 use crate::ids::{PartitionIndex, TopicId};
+use crate::wire::Writer;
 
 /// Records that the consumer has now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,21 +67,21 @@ pub fn encode(
     frame.out.put_u8(0);
     frame.out.put_i32(response.throttle_time_ms);
     frame.out.put_i16(response.error_code as i16);
-    let mut writer = Writer { out: &mut frame.out, flexible: true };
+    let mut writer = Writer::new(&mut frame.out, true);
     writer.string(None)?;
     writer.out.put_i32(response.lock_timeout_ms);
     writer.count(Some(response.topics.len()))?;
     let mut at = 0;
     for (topic, partitions) in &response.topics {
         frame.out.extend_from_slice(topic.0.as_bytes());
-        Writer { out: &mut frame.out, flexible: true }.count(Some(partitions.len()))?;
+        Writer::new(&mut frame.out, true).count(Some(partitions.len()))?;
         for partition in partitions {
             put_partition(&mut frame, at, partition)?;
             at += 1;
         }
         frame.out.put_u8(0);
     }
-    let mut writer = Writer { out: &mut frame.out, flexible: true };
+    let mut writer = Writer::new(&mut frame.out, true);
     writer.count(Some(response.node_endpoints.len()))?;
     for endpoint in &response.node_endpoints {
         endpoint.write(&mut writer)?;
@@ -97,7 +97,7 @@ fn put_partition(
 ) -> Result<(), EncodeError> {
     frame.out.put_i32(partition.partition.0);
     frame.out.put_i16(partition.error_code as i16);
-    let mut writer = Writer { out: &mut frame.out, flexible: true };
+    let mut writer = Writer::new(&mut frame.out, true);
     writer.string(None)?;
     writer.out.put_i16(partition.acknowledge_error_code as i16);
     writer.string(partition.acknowledge_error_message.as_deref())?;
@@ -106,7 +106,7 @@ fn put_partition(
     writer.out.put_i32(leader.map_or(0, |leader| leader.leader_epoch.0));
     writer.tag_count(0);
     frame.records(true, Some(partition.records_size_bytes), at)?;
-    let mut writer = Writer { out: &mut frame.out, flexible: true };
+    let mut writer = Writer::new(&mut frame.out, true);
     writer.count(Some(partition.acquired.len()))?;
     for acquired in &partition.acquired {
         writer.out.put_i64(acquired.first_offset);
