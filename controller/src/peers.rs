@@ -1,5 +1,6 @@
 //! How the nodes of a quorum reach each other: whoever starts a controller carries their messages.
 
+mod schema;
 pub mod wire;
 
 use std::fmt::Debug;

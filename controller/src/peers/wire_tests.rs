@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable};
+use protocol_compat::ids::{DirectoryId, Uuid};
 
 use super::*;
 

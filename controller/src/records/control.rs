@@ -1,8 +1,9 @@
 //! Records of control batches: the quorum's own, and the first and last of a snapshot.
 
-use protocol_compat::ids::{BrokerId, DirectoryId};
+use protocol_compat::ids::{BrokerId, DirectoryId, Uuid};
+use protocol_compat::wire::{self, Reader, layout, structures};
 
-use super::codec::{Reader, RecordError, Tags, Writer};
+use super::{RecordError, check_complete};
 
 /// One control record of the metadata log or of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +31,22 @@ pub(crate) struct Voter {
     pub(crate) kraft_versions: (i16, i16),
 }
 
+layout! {
+    Voter {
+        id: BrokerId,
+        directory: DirectoryId,
+        endpoints: Vec<(String, String, u16)>,
+        kraft_versions: (i16, i16),
+    }
+}
+
+structures! {
+    struct LeaderChangeVoter {
+        id: BrokerId,
+        [(1..)] directory: Uuid,
+    }
+}
+
 const LEADER_CHANGE: i16 = 2;
 const SNAPSHOT_HEADER: i16 = 3;
 const SNAPSHOT_FOOTER: i16 = 4;
@@ -39,101 +56,62 @@ const VOTERS: i16 = 6;
 impl ControlRecord {
     /// Key and value.
     pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
-        let mut value = Writer::default();
-        value.int16(0);
         let kind = match self {
-            Self::LeaderChange { leader, voters, granted } => {
-                value.int32(leader.0);
-                for list in [voters, granted] {
-                    value.array(list, |w, id| {
-                        w.int32(id.0);
-                        w.tags(Tags::default());
-                    });
-                }
-                LEADER_CHANGE
-            }
-            Self::SnapshotHeader { last_contained_log_timestamp_ms } => {
-                value.int64(*last_contained_log_timestamp_ms);
-                SNAPSHOT_HEADER
-            }
+            Self::LeaderChange { .. } => LEADER_CHANGE,
+            Self::SnapshotHeader { .. } => SNAPSHOT_HEADER,
             Self::SnapshotFooter => SNAPSHOT_FOOTER,
-            Self::KRaftVersion(level) => {
-                value.int16(*level);
-                KRAFT_VERSION
-            }
-            Self::Voters(voters) => {
-                value.array(voters, |w, voter| {
-                    w.int32(voter.id.0);
-                    w.uuid(voter.directory.0);
-                    w.array(&voter.endpoints, |w, (name, host, port)| {
-                        w.string(name);
-                        w.string(host);
-                        w.uint16(*port);
-                        w.tags(Tags::default());
-                    });
-                    w.int16(voter.kraft_versions.0);
-                    w.int16(voter.kraft_versions.1);
-                    w.tags(Tags::default());
-                    w.tags(Tags::default());
-                });
-                VOTERS
-            }
+            Self::KRaftVersion(_) => KRAFT_VERSION,
+            Self::Voters(_) => VOTERS,
         };
-        value.tags(Tags::default());
-        let mut key = Writer::default();
-        key.int16(0);
-        key.int16(kind);
-        (key.finish(), value.finish())
+        let version = 0_i16;
+        let value = wire::encode(version, true, |writer| {
+            writer.put(&version)?;
+            match self {
+                Self::LeaderChange { leader, voters, granted } => {
+                    writer.put(leader)?;
+                    let voter = |&id| LeaderChangeVoter { id, directory: Uuid::nil() };
+                    for ids in [voters, granted] {
+                        writer.put(&ids.iter().map(voter).collect::<Vec<_>>())?;
+                    }
+                }
+                Self::SnapshotHeader { last_contained_log_timestamp_ms: ms } => writer.put(ms)?,
+                Self::SnapshotFooter => {}
+                Self::KRaftVersion(level) => writer.put(level)?,
+                Self::Voters(voters) => writer.put(voters)?,
+            }
+            writer.tag_count(0);
+            Ok(())
+        });
+        ([version.to_be_bytes(), kind.to_be_bytes()].concat(), value.into())
     }
 
     /// Reads key and value.
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self, RecordError> {
-        let mut key = Reader::new(key);
-        let _version = key.int16()?;
-        let kind = key.int16()?;
-        let mut r = Reader::new(value);
-        let version = r.int16()?;
+        let (_version, kind): (i16, i16) = Reader::new(key, 0, false).get("key")?;
+        let mut reader = Reader::new(value, 0, true);
+        let version = reader.get("version")?;
         let newest = if kind == LEADER_CHANGE { 1 } else { 0 };
         if !(0..=newest).contains(&version) {
             return Err(RecordError::UnknownVersion { api_key: kind, version });
         }
+        reader.version = version;
+        let ids = |voters: Vec<LeaderChangeVoter>| voters.iter().map(|voter| voter.id).collect();
         let record = match kind {
-            LEADER_CHANGE => {
-                let leader = BrokerId(r.int32()?);
-                let voters = |r: &mut Reader<'_>| {
-                    r.array(|r| {
-                        let id = BrokerId(r.int32()?);
-                        if version >= 1 {
-                            let _directory = r.uuid()?;
-                        }
-                        r.tags(|_, _| Ok(false))?;
-                        Ok(id)
-                    })
-                };
-                Self::LeaderChange { leader, voters: voters(&mut r)?, granted: voters(&mut r)? }
+            LEADER_CHANGE => Self::LeaderChange {
+                leader: reader.get("leader")?,
+                voters: ids(reader.get("voters")?),
+                granted: ids(reader.get("granting voters")?),
+            },
+            SNAPSHOT_HEADER => {
+                Self::SnapshotHeader { last_contained_log_timestamp_ms: reader.get("timestamp")? }
             }
-            SNAPSHOT_HEADER => Self::SnapshotHeader { last_contained_log_timestamp_ms: r.int64()? },
             SNAPSHOT_FOOTER => Self::SnapshotFooter,
-            KRAFT_VERSION => Self::KRaftVersion(r.int16()?),
-            VOTERS => Self::Voters(r.array(|r| {
-                let id = BrokerId(r.int32()?);
-                let directory = DirectoryId(r.uuid()?);
-                let endpoints = r.array(|r| {
-                    let endpoint = (r.string()?, r.string()?, r.uint16()?);
-                    r.tags(|_, _| Ok(false))?;
-                    Ok(endpoint)
-                })?;
-                let kraft_versions = (r.int16()?, r.int16()?);
-                r.tags(|_, _| Ok(false))?;
-                r.tags(|_, _| Ok(false))?;
-                Ok(Voter { id, directory, endpoints, kraft_versions })
-            })?),
+            KRAFT_VERSION => Self::KRaftVersion(reader.get("kraft.version")?),
+            VOTERS => Self::Voters(reader.get("voters")?),
             other => return Err(RecordError::UnknownType(other)),
         };
-        r.tags(|_, _| Ok(false))?;
-        if !r.is_empty() {
-            return Err(RecordError::Malformed("bytes are left behind the control record"));
-        }
+        reader.no_tags("control record")?;
+        check_complete(&reader)?;
         Ok(record)
     }
 }
@@ -186,6 +164,16 @@ mod tests {
         ] {
             assert_eq!(record.encode(), (hex(key), hex(value)), "{record:?}");
             assert_eq!(ControlRecord::decode(&hex(key), &hex(value)), Ok(record));
+            let tagged = hex(&format!("{} 01 09 00", &value[..value.len() - 2]));
+            assert_eq!(ControlRecord::decode(&hex(key), &tagged), Err(RecordError::UnknownTag(9)));
         }
+    }
+
+    #[test]
+    fn leader_change_version_1_has_directory_ids() {
+        let value = hex("0001 00000001 02 00000002 4d989b1b80b644718e707e89ae021ed8 00 01 00");
+        let (leader, voters) = (BrokerId(1), vec![BrokerId(2)]);
+        let expected = ControlRecord::LeaderChange { leader, voters, granted: Vec::new() };
+        assert_eq!(ControlRecord::decode(&hex("00000002"), &value), Ok(expected));
     }
 }

@@ -1,17 +1,24 @@
 //! Records of the metadata log and of the quorum: their bytes, and which version a cluster writes.
 
-pub(crate) mod codec;
 pub(crate) mod control;
-#[path = "generated/metadata.rs"]
+mod error;
 pub mod metadata;
 
-use codec::{Reader, Writer};
+use protocol_compat::wire::{self, Reader};
 
-pub use codec::RecordError;
+pub use error::RecordError;
 pub use metadata::MetadataRecord;
 
 /// Version of the frame around every metadata record.
 const FRAME_VERSION: u32 = 1;
+
+/// Rejects a record with content that was not decoded, because the next snapshot would lose it.
+fn check_complete(reader: &Reader<'_>) -> Result<(), RecordError> {
+    match reader.unknown_tag() {
+        Some(tag) => Err(RecordError::UnknownTag(tag)),
+        None => Ok(reader.end()?),
+    }
+}
 
 impl MetadataRecord {
     /// Reads the value of a record in the metadata log.
@@ -19,24 +26,23 @@ impl MetadataRecord {
     /// # Errors
     /// No record, or one that this release does not know.
     pub fn decode(value: &[u8]) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(value);
-        if reader.uvarint()? != FRAME_VERSION {
+        let mut reader = Reader::new(value, 0, true);
+        if reader.uvarint("frame version")? != FRAME_VERSION {
             return Err(RecordError::Malformed("unknown frame version"));
         }
         let number = |value: u32| {
             i16::try_from(value)
                 .map_err(|_| RecordError::Malformed("a type or version is too large"))
         };
-        let api_key = number(reader.uvarint()?)?;
-        let version = number(reader.uvarint()?)?;
+        let api_key = number(reader.uvarint("type")?)?;
+        let version = number(reader.uvarint("version")?)?;
         let newest = Self::newest_version(api_key).ok_or(RecordError::UnknownType(api_key))?;
         if version > newest {
             return Err(RecordError::UnknownVersion { api_key, version });
         }
-        let record = Self::read_body(api_key, version, &mut reader)?;
-        if !reader.is_empty() {
-            return Err(RecordError::Malformed("bytes are left behind the record"));
-        }
+        reader.version = version;
+        let record = Self::read_body(api_key, &mut reader)?;
+        check_complete(&reader)?;
         Ok(record)
     }
 
@@ -44,12 +50,13 @@ impl MetadataRecord {
     #[must_use]
     pub fn encode(&self, metadata_version: i16) -> Vec<u8> {
         let version = self.version(metadata_version);
-        let mut writer = Writer::default();
-        writer.uvarint(FRAME_VERSION);
-        writer.uvarint(u32::from(self.api_key().unsigned_abs()));
-        writer.uvarint(u32::from(version.unsigned_abs()));
-        self.write_body(&mut writer, version);
-        writer.finish()
+        let value = wire::encode(version, true, |writer| {
+            writer.uvarint(FRAME_VERSION);
+            writer.uvarint(u32::from(self.api_key().unsigned_abs()));
+            writer.uvarint(u32::from(version.unsigned_abs()));
+            self.write_body(writer)
+        });
+        value.into()
     }
 
     /// The version that a cluster with this `metadata.version` writes.
@@ -98,16 +105,20 @@ mod tests {
             let body: Vec<u8> = (0..fields[2].len() / 2)
                 .map(|at| u8::from_str_radix(&fields[2][2 * at..2 * at + 2], 16).expect("hex"))
                 .collect();
-            let mut reader = Reader::new(&body);
-            let record = MetadataRecord::read_body(api_key, version, &mut reader).expect(line);
-            assert!(reader.is_empty(), "{line}");
-            let mut writer = Writer::default();
-            record.write_body(&mut writer, version);
-            assert_eq!(writer.finish(), body, "{line}\n{record:?}");
+            let frame = [1, api_key.to_be_bytes()[1], version.to_be_bytes()[1]];
+            let decode = |body: &[u8]| MetadataRecord::decode(&[&frame, body].concat());
+            let record = decode(&body).expect(line);
+            let written = wire::encode(version, true, |writer| record.write_body(writer));
+            assert_eq!(written, body, "{line}\n{record:?}");
+            // The first row of each version is minimal and ends with an empty list of tags.
+            if !seen.contains(&(api_key, version)) {
+                let tagged = [&body[..body.len() - 1], &[1, 99, 1, 7]].concat();
+                assert_eq!(decode(&tagged), Err(RecordError::UnknownTag(99)), "{line}");
+            }
             seen.insert((api_key, version));
             // Cut off anywhere, it is an error and nothing worse.
             for cut in 0..body.len() {
-                let _ = MetadataRecord::read_body(api_key, version, &mut Reader::new(&body[..cut]));
+                assert_eq!(decode(&body[..cut]), Err(RecordError::Short), "{line}");
             }
         }
         for api_key in 0..40 {
