@@ -12,6 +12,7 @@
 
 pub mod group;
 pub mod marker;
+mod record_codec;
 pub mod runtime;
 pub mod shard;
 pub mod share;

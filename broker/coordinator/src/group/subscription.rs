@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol_compat::ids::PartitionIndex;
+use protocol_compat::wire::{Reader, null_as_default, structures};
 
-use super::records::wire::{Reader, Writer};
+use crate::record_codec::encode_version;
 use crate::shard::ReplayError;
 
 /// Partitions by the name of their topic.
@@ -25,38 +26,35 @@ pub(super) struct Subscription {
     pub(super) rack_id: Option<Arc<str>>,
 }
 
+/// Clients may encode an empty array as null.
+type PartitionList = Vec<(Arc<str>, Option<BTreeSet<PartitionIndex>>)>;
+
+structures! {
+    struct SubscriptionFields {
+        topics: BTreeSet<Arc<str>> as null_as_default,
+        user_data: Option<Bytes>,
+        [(1..)] owned: PartitionList as null_as_default,
+        [(2..)] generation: i32,
+        [(3..)] rack_id: Option<Arc<str>>,
+    }
+}
+
 impl Subscription {
     /// Reads one.
     ///
     /// # Errors
     /// Bytes that are none.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, ReplayError> {
-        let mut reader = Reader::key(bytes);
-        let version = reader.i16()?;
-        let mut subscription = Self { version, ..Self::default() };
-        subscription.topics = reader.list(Reader::string)?.into_iter().collect();
-        reader.bytes()?;
-        if version >= 1 {
-            subscription.owned = read_partitions(&mut reader)?;
-        }
-        if version >= 2 {
-            // The generation in which it owned them.
-            reader.i32()?;
-        }
-        if version >= 3 {
-            subscription.rack_id = reader.nullable_string()?.filter(|rack| !rack.is_empty());
-        }
-        Ok(subscription)
+        let mut reader = Reader::new(bytes, 0, false);
+        reader.version = reader.get("version")?;
+        let SubscriptionFields { topics, owned, rack_id, .. } = reader.get("subscription")?;
+        let rack_id = rack_id.filter(|rack| !rack.is_empty());
+        Ok(Self { version: reader.version, topics, owned: by_topic(owned), rack_id })
     }
 }
 
-fn read_partitions(reader: &mut Reader<'_>) -> Result<NamedPartitions, ReplayError> {
-    let list = reader.list(|reader| {
-        let topic = reader.string()?;
-        let partitions = reader.list(|reader| reader.i32().map(PartitionIndex))?;
-        Ok((topic, partitions.into_iter().collect()))
-    })?;
-    Ok(list.into_iter().collect())
+fn by_topic(list: PartitionList) -> NamedPartitions {
+    list.into_iter().map(|(topic, partitions)| (topic, partitions.unwrap_or_default())).collect()
 }
 
 /// Reads a `ConsumerProtocolAssignment` of any version: the partitions, and whether a client's assignor added data of its own.
@@ -68,23 +66,16 @@ pub(super) fn read_assignment(bytes: &[u8]) -> Result<(NamedPartitions, bool), R
         // A member that has joined and never got one.
         return Ok((NamedPartitions::new(), false));
     }
-    let mut reader = Reader::key(bytes);
-    reader.i16()?;
-    let partitions = read_partitions(&mut reader)?;
-    Ok((partitions, !reader.bytes()?.is_empty()))
+    let (_version, partitions, user_data): (i16, Option<PartitionList>, Option<Bytes>) =
+        Reader::new(bytes, 0, false).get("assignment")?;
+    Ok((by_topic(partitions.unwrap_or_default()), user_data.is_some_and(|data| !data.is_empty())))
 }
 
 /// A `ConsumerProtocolAssignment` in the version of the member's subscription; all are alike.
 #[must_use]
 pub(super) fn write_assignment(version: i16, partitions: &NamedPartitions) -> Bytes {
-    let mut out = Writer::value(version.clamp(0, 3), false);
-    out.list(partitions.iter(), |out, (topic, partitions)| {
-        out.string(Some(topic));
-        out.list(partitions.iter(), |out, partition| out.i32(partition.0));
-    });
-    // No data of an assignor's own.
-    out.i32(-1);
-    out.finish()
+    let user_data: Option<Bytes> = None;
+    encode_version(version.clamp(0, 3), false, &(partitions.clone(), user_data))
 }
 
 #[cfg(test)]
@@ -105,16 +96,15 @@ mod tests {
 
     #[test]
     fn subscriptions_of_every_version_are_read() {
-        let mut out = Writer::value(3, false);
-        out.list(["a", "b"].iter(), |out, name| out.string(Some(name)));
-        out.i32(-1);
-        out.list([("a", 1)].iter(), |out, (topic, partition)| {
-            out.string(Some(topic));
-            out.list([*partition].iter(), |out, partition| out.i32(*partition));
-        });
-        out.i32(7);
-        out.string(Some("rack"));
-        let bytes = out.finish();
+        let bytes = [
+            &b"\0\x03"[..],
+            b"\0\0\0\x02\0\x01a\0\x01b",              // topics
+            b"\xff\xff\xff\xff",                      // user data
+            b"\0\0\0\x01\0\x01a\0\0\0\x01\0\0\0\x01", // owned partitions
+            b"\0\0\0\x07",                            // generation
+            b"\0\x04rack",
+        ]
+        .concat();
         let read = Subscription::read(&bytes).expect("one");
         assert_eq!(read.topics.iter().map(|topic| &**topic).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(read.owned["a"].iter().map(|p| p.0).collect::<Vec<_>>(), [1]);

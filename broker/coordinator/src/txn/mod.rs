@@ -4,7 +4,7 @@
 //! decided by a record; its markers are written once that is committed, again and again until every partition has one, also
 //! after a restart. A request that comes while they are written waits here, where Apache Kafka has the client ask again.
 
-mod records;
+pub(crate) mod records;
 pub mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};

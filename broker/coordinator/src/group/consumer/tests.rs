@@ -356,20 +356,14 @@ mod migration {
     use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 
     use super::*;
-    use crate::group::records::wire::Writer;
     use crate::group::subscription::{read_assignment, write_assignment};
+    use crate::record_codec::encode_version;
     use crate::shard::Token;
 
     /// A subscription of version 1 with what is owned.
     fn subscription(owned: &[i32]) -> Bytes {
-        let mut out = Writer::value(1, false);
-        out.list(["t"].iter(), |out, name| out.string(Some(name)));
-        out.i32(-1);
-        out.list([owned].iter(), |out, owned| {
-            out.string(Some("t"));
-            out.list(owned.iter(), |out, partition| out.i32(*partition));
-        });
-        out.finish()
+        let (topics, user_data) = (vec![text("t")], None::<Bytes>);
+        encode_version(1, false, &(topics, user_data, vec![(text("t"), owned.to_vec())]))
     }
 
     fn join(story: &mut Story, member: &str, owned: &[i32]) -> Token {

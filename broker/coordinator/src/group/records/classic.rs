@@ -3,101 +3,53 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use protocol_compat::wire::{null_as_default, structures};
 
-use super::wire::{Reader, Writer};
-use crate::shard::{CoordinatorRecord, ReplayError};
+use crate::record_codec::{Read, encode_version, record, value_reader};
+use crate::shard::CoordinatorRecord;
 
-/// A member as the group's record keeps it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "named as Kafka's fields")]
-pub struct MemberValue {
-    pub member_id: Arc<str>,
-    pub group_instance_id: Option<Arc<str>>,
-    pub client_id: Arc<str>,
-    pub client_host: Arc<str>,
-    pub rebalance_timeout_ms: i32,
-    pub session_timeout_ms: i32,
-    pub subscription: Bytes,
-    pub assignment: Bytes,
-}
-
-/// A classic group as its record keeps it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "named as Kafka's fields")]
-pub struct GroupValue {
-    pub protocol_type: Arc<str>,
-    pub generation: i32,
-    pub protocol: Option<Arc<str>>,
-    pub leader: Option<Arc<str>>,
-    pub current_state_timestamp: i64,
-    pub members: Vec<MemberValue>,
+structures! {
+    /// A member as the group's record keeps it.
+    pub struct MemberValue {
+        member_id: Arc<str>,
+        [(3..)] group_instance_id: Option<Arc<str>>,
+        client_id: Arc<str>,
+        client_host: Arc<str>,
+        [(1..)] rebalance_timeout_ms: i32,
+        session_timeout_ms: i32,
+        subscription: Bytes as null_as_default,
+        assignment: Bytes as null_as_default,
+    }
+    /// A classic group as its record keeps it.
+    pub struct GroupValue {
+        protocol_type: Arc<str>,
+        generation: i32,
+        protocol: Option<Arc<str>>,
+        leader: Option<Arc<str>>,
+        [(2..)] current_state_timestamp: i64 = -1,
+        members: Vec<MemberValue>,
+    }
 }
 
 /// Reads the value of a classic group, versions 0 to 4.
 ///
 /// # Errors
 /// Another version, or a value that is cut off.
-pub(super) fn read_group(bytes: &[u8]) -> Result<GroupValue, ReplayError> {
-    let (mut reader, version) = Reader::value(bytes, "a group", 4, 4)?;
-    let value = GroupValue {
-        protocol_type: reader.string()?,
-        generation: reader.i32()?,
-        protocol: reader.nullable_string()?,
-        leader: reader.nullable_string()?,
-        current_state_timestamp: if version >= 2 { reader.i64()? } else { -1 },
-        members: reader.list(|reader| read_member(reader, version))?,
-    };
-    reader.tags(|_, _| Ok(()))?;
-    Ok(value)
-}
-
-fn read_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberValue, ReplayError> {
-    let member_id = reader.string()?;
-    let group_instance_id = if version >= 3 { reader.nullable_string()? } else { None };
-    let client_id = reader.string()?;
-    let client_host = reader.string()?;
-    let rebalance = if version >= 1 { Some(reader.i32()?) } else { None };
-    let session_timeout_ms = reader.i32()?;
-    let member = MemberValue {
-        member_id,
-        group_instance_id,
-        client_id,
-        client_host,
-        rebalance_timeout_ms: rebalance.unwrap_or(session_timeout_ms),
-        session_timeout_ms,
-        subscription: reader.bytes()?,
-        assignment: reader.bytes()?,
-    };
-    reader.tags(|_, _| Ok(()))?;
-    Ok(member)
+pub(super) fn read_group(bytes: &[u8]) -> Read<GroupValue> {
+    let mut reader = value_reader(bytes, 4)?;
+    let mut group: GroupValue = reader.get("value")?;
+    if reader.version == 0 {
+        for member in &mut group.members {
+            member.rebalance_timeout_ms = member.session_timeout_ms;
+        }
+    }
+    Ok(group)
 }
 
 /// The record of a classic group; `None` takes it away.
 #[must_use]
 pub fn group_record(group: &str, value: Option<&GroupValue>) -> CoordinatorRecord {
-    let mut key = Writer::key(2);
-    key.string(Some(group));
-    CoordinatorRecord { key: key.finish(), value: value.map(|value| write(value).finish()) }
-}
-
-fn write(value: &GroupValue) -> Writer {
-    let mut out = Writer::value(3, false);
-    out.string(Some(&value.protocol_type));
-    out.i32(value.generation);
-    out.string(value.protocol.as_deref());
-    out.string(value.leader.as_deref());
-    out.i64(value.current_state_timestamp);
-    out.list(value.members.iter(), |out, member| {
-        out.string(Some(&member.member_id));
-        out.string(member.group_instance_id.as_deref());
-        out.string(Some(&member.client_id));
-        out.string(Some(&member.client_host));
-        out.i32(member.rebalance_timeout_ms);
-        out.i32(member.session_timeout_ms);
-        out.bytes(&member.subscription);
-        out.bytes(&member.assignment);
-    });
-    out
+    record(2, group, None, value.map(|value| encode_version(3, false, value)))
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol_compat::ids::{PartitionIndex, TopicId, Uuid};
+use protocol_compat::wire::{Reader, null_as_default, structures};
 
-use super::wire::{Reader, Writer, bad};
-use crate::shard::{CoordinatorRecord, ReplayError};
+use crate::record_codec::{Read, decode, encode, record};
+use crate::shard::CoordinatorRecord;
 
 /// Partitions by topic.
 pub type Partitions = BTreeMap<TopicId, BTreeSet<PartitionIndex>>;
@@ -33,48 +34,44 @@ pub enum ConsumerRecord {
     Regex(Arc<str>, Option<ResolvedRegex>),
 }
 
-/// The group's epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct GroupEpoch {
-    /// Grows when the target assignment has to be made anew.
-    pub epoch: i32,
-    /// Of the topics that the group reads, to see whether they have changed.
-    pub metadata_hash: i64,
-}
-
-/// What a member says of itself.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[allow(missing_docs, reason = "named as Kafka's fields")]
-pub struct MemberMetadata {
-    pub instance_id: Option<Arc<str>>,
-    pub rack_id: Option<Arc<str>>,
-    pub client_id: Arc<str>,
-    pub client_host: Arc<str>,
-    pub subscribed_topic_names: Arc<BTreeSet<Arc<str>>>,
-    /// Empty for none.
-    pub subscribed_topic_regex: Arc<str>,
-    pub rebalance_timeout_ms: i32,
-    pub server_assignor: Option<Arc<str>>,
-    /// For a member that speaks the classic protocol.
-    pub classic: Option<Arc<ClassicMember>>,
-}
-
-/// What a member of the classic protocol said when it joined a consumer group.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ClassicMember {
-    /// How long it may be silent.
-    pub session_timeout_ms: i32,
-    /// Assignors that it knows, best first, each with its subscription.
-    pub protocols: Vec<(Arc<str>, Bytes)>,
-}
-
-/// The epoch of the target assignment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TargetEpoch {
-    /// The group's epoch that it was made for.
-    pub epoch: i32,
-    /// When it was made, in milliseconds; 0 where the next need not wait.
-    pub timestamp: i64,
+structures! {
+    /// The group's epoch.
+    #[derive(Copy)]
+    pub struct GroupEpoch {
+        /// Grows when the target assignment has to be made anew.
+        epoch: i32,
+        /// Of the topics that the group reads, to see whether they have changed.
+        @0 metadata_hash: i64,
+    }
+    /// What a member says of itself.
+    pub struct MemberMetadata {
+        instance_id: Option<Arc<str>>,
+        rack_id: Option<Arc<str>>,
+        client_id: Arc<str>,
+        client_host: Arc<str>,
+        subscribed_topic_names: Arc<BTreeSet<Arc<str>>>,
+        /// Empty for none.
+        subscribed_topic_regex: Arc<str> as null_as_default,
+        rebalance_timeout_ms: i32,
+        server_assignor: Option<Arc<str>>,
+        /// For a member that speaks the classic protocol.
+        @0 classic: Option<Arc<ClassicMember>>,
+    }
+    /// What a member of the classic protocol said when it joined a consumer group.
+    pub struct ClassicMember {
+        /// How long it may be silent.
+        session_timeout_ms: i32,
+        /// Assignors that it knows, best first, each with its subscription.
+        protocols: Vec<(Arc<str>, Bytes)>,
+    }
+    /// The epoch of the target assignment.
+    #[derive(Copy)]
+    pub struct TargetEpoch {
+        /// The group's epoch that it was made for.
+        epoch: i32,
+        /// When it was made, in milliseconds; 0 where the next need not wait.
+        @0 timestamp: i64,
+    }
 }
 
 /// Where a member stands on its way to its target.
@@ -126,18 +123,17 @@ pub struct MemberAssignment {
     pub revoking: Arc<OwnedPartitions>,
 }
 
-/// The topics that a regular expression stands for.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ResolvedRegex {
-    /// Names of topics.
-    pub topics: Arc<BTreeSet<Arc<str>>>,
-    /// Offset of the metadata that was looked at.
-    pub version: i64,
-    /// When, in milliseconds.
-    pub timestamp: i64,
+structures! {
+    /// The topics that a regular expression stands for.
+    pub struct ResolvedRegex {
+        /// Names of topics.
+        topics: Arc<BTreeSet<Arc<str>>>,
+        /// Offset of the metadata that was looked at.
+        version: i64,
+        /// When, in milliseconds.
+        timestamp: i64,
+    }
 }
-
-type Read<T> = Result<T, ReplayError>;
 
 impl ConsumerRecord {
     /// Reads a record of one of these types behind the type number of its key; gives its group, too. `None` for another type.
@@ -152,15 +148,18 @@ impl ConsumerRecord {
         if !matches!(kind, 3..=8 | 16) {
             return Ok(None);
         }
-        let group = key.string()?;
+        let group = key.get("group")?;
         let record = match kind {
-            3 => Self::Epoch(value.map(read_epoch).transpose()?),
+            3 => Self::Epoch(decode(value)?),
             4 => Self::PartitionMetadata(value.is_some()),
-            5 => Self::Member(key.string()?, value.map(read_member).transpose()?),
-            6 => Self::TargetEpoch(value.map(TargetEpoch::read).transpose()?),
-            7 => Self::Target(key.string()?, value.map(read_target).transpose()?.map(Arc::new)),
-            8 => Self::Assignment(key.string()?, value.map(read_assignment).transpose()?),
-            _ => Self::Regex(key.string()?, value.map(read_regex).transpose()?),
+            5 => Self::Member(key.get("member")?, decode(value)?),
+            6 => Self::TargetEpoch(decode(value)?),
+            7 => Self::Target(key.get("member")?, decode(value)?.map(TargetValue::into_target)),
+            8 => Self::Assignment(
+                key.get("member")?,
+                decode(value)?.map(AssignmentValue::into_assignment),
+            ),
+            _ => Self::Regex(key.get("regex")?, decode(value)?),
         };
         Ok(Some((group, record)))
     }
@@ -183,253 +182,94 @@ impl ConsumerRecord {
     #[must_use]
     pub fn write(&self, group: &str) -> CoordinatorRecord {
         let (kind, part, value) = match self {
-            Self::Epoch(value) => (3, None, value.as_ref().map(write_epoch)),
+            Self::Epoch(value) => (3, None, value.as_ref().map(encode)),
             // Only ever taken away.
             Self::PartitionMetadata(_) => (4, None, None),
-            Self::Member(member, value) => (5, Some(member), value.as_ref().map(write_member)),
-            Self::TargetEpoch(value) => (6, None, value.as_ref().map(TargetEpoch::write)),
-            Self::Target(member, value) => (7, Some(member), value.as_deref().map(write_target)),
+            Self::Member(member, value) => (5, Some(member), value.as_ref().map(encode)),
+            Self::TargetEpoch(value) => (6, None, value.as_ref().map(encode)),
+            Self::Target(member, value) => {
+                (7, Some(member), value.as_ref().map(|value| encode(&TargetValue::new(value))))
+            }
             Self::Assignment(member, value) => {
-                (8, Some(member), value.as_ref().map(write_assignment))
+                (8, Some(member), value.as_ref().map(|value| encode(&AssignmentValue::new(value))))
             }
-            Self::Regex(regex, value) => (16, Some(regex), value.as_ref().map(write_regex)),
+            Self::Regex(regex, value) => (16, Some(regex), value.as_ref().map(encode)),
         };
-        let mut key = Writer::key(kind);
-        key.string(Some(group));
-        if let Some(part) = part {
-            key.string(Some(part));
-        }
-        CoordinatorRecord { key: key.finish(), value: value.map(Writer::finish) }
+        record(kind, group, part.map(Arc::as_ref), value)
     }
 }
 
-pub(super) fn value<'a>(bytes: &'a [u8], what: &str) -> Read<Reader<'a>> {
-    Reader::value(bytes, what, 0, 0).map(|(reader, _)| reader)
-}
-
-pub(super) fn no_tags(reader: &mut Reader<'_>) -> Read<()> {
-    reader.tags(|_, _| Ok(()))
-}
-
-fn tagged_i64(bytes: &[u8]) -> Read<i64> {
-    <[u8; 8]>::try_from(bytes).map(i64::from_be_bytes).map_err(|_| bad("a number of another size"))
-}
-
-pub(super) fn read_epoch(bytes: &[u8]) -> Read<GroupEpoch> {
-    let mut reader = value(bytes, "a group's epoch")?;
-    let epoch = reader.i32()?;
-    let mut metadata_hash = 0;
-    reader.tags(|tag, bytes| {
-        if tag == 0 {
-            metadata_hash = tagged_i64(bytes)?;
-        }
-        Ok(())
-    })?;
-    Ok(GroupEpoch { epoch, metadata_hash })
-}
-
-pub(super) fn write_epoch(value: &GroupEpoch) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.i32(value.epoch);
-    match value.metadata_hash {
-        0 => out.tags(&[]),
-        hash => out.tags(&[(0, &hash.to_be_bytes())]),
+structures! {
+    pub(super) struct TargetValue {
+        topics: Arc<Partitions>,
     }
-    out
-}
-
-impl TargetEpoch {
-    pub(super) fn read(bytes: &[u8]) -> Read<Self> {
-        let mut reader = value(bytes, "an epoch of a target assignment")?;
-        let epoch = reader.i32()?;
-        let mut timestamp = 0;
-        reader.tags(|tag, bytes| {
-            if tag == 0 {
-                timestamp = tagged_i64(bytes)?;
-            }
-            Ok(())
-        })?;
-        Ok(Self { epoch, timestamp })
+    struct AssignmentValue {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        assigned: Vec<OwnedTopic>,
+        revoking: Vec<OwnedTopic>,
     }
-
-    pub(super) fn write(&self) -> Writer {
-        let mut out = Writer::value(0, true);
-        out.i32(self.epoch);
-        match self.timestamp {
-            0 => out.tags(&[]),
-            timestamp => out.tags(&[(0, &timestamp.to_be_bytes())]),
-        }
-        out
+    struct OwnedTopic {
+        id: Uuid,
+        partitions: Vec<PartitionIndex>,
+        @0 epochs: Option<Vec<i32>>,
     }
 }
 
-fn read_member(bytes: &[u8]) -> Read<MemberMetadata> {
-    let mut reader = value(bytes, "a member")?;
-    let mut member = MemberMetadata {
-        instance_id: reader.nullable_string()?,
-        rack_id: reader.nullable_string()?,
-        client_id: reader.string()?,
-        client_host: reader.string()?,
-        subscribed_topic_names: Arc::new(reader.list(Reader::string)?.into_iter().collect()),
-        subscribed_topic_regex: reader.nullable_string()?.unwrap_or_default(),
-        rebalance_timeout_ms: reader.i32()?,
-        server_assignor: reader.nullable_string()?,
-        classic: None,
-    };
-    reader.tags(|tag, bytes| {
-        if tag == 0 {
-            member.classic = read_classic_member(bytes)?.map(Arc::new);
-        }
-        Ok(())
-    })?;
-    Ok(member)
-}
-
-/// A structure that may be null has a byte in front that says so.
-fn read_classic_member(bytes: &[u8]) -> Read<Option<ClassicMember>> {
-    let mut reader = Reader::structure(bytes);
-    if reader.i8()? < 0 {
-        return Ok(None);
+impl TargetValue {
+    pub(super) fn new(topics: &Arc<Partitions>) -> Self {
+        Self { topics: Arc::clone(topics) }
     }
-    let session_timeout_ms = reader.i32()?;
-    let protocols = reader.list(|reader| {
-        let protocol = (reader.string()?, reader.bytes()?);
-        no_tags(reader)?;
-        Ok(protocol)
-    })?;
-    no_tags(&mut reader)?;
-    Ok(Some(ClassicMember { session_timeout_ms, protocols }))
+
+    pub(super) fn into_target(self) -> Arc<Partitions> {
+        self.topics
+    }
 }
 
-fn write_member(value: &MemberMetadata) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.string(value.instance_id.as_deref());
-    out.string(value.rack_id.as_deref());
-    out.string(Some(&value.client_id));
-    out.string(Some(&value.client_host));
-    out.list(value.subscribed_topic_names.iter(), |out, name| out.string(Some(name)));
-    out.string(Some(&value.subscribed_topic_regex));
-    out.i32(value.rebalance_timeout_ms);
-    out.string(value.server_assignor.as_deref());
-    match &value.classic {
-        None => out.tags(&[]),
-        Some(classic) => {
-            let mut field = Writer::structure();
-            field.i8(1);
-            field.i32(classic.session_timeout_ms);
-            field.list(classic.protocols.iter(), |field, (name, metadata)| {
-                field.string(Some(name));
-                field.bytes(metadata);
-                field.tags(&[]);
+/// Pairs partitions with their assignment epochs. Kafka before 4.3 stored no epochs.
+pub(super) fn with_epochs(
+    partitions: Vec<PartitionIndex>,
+    epochs: Option<Vec<i32>>,
+    fallback: i32,
+) -> impl Iterator<Item = (PartitionIndex, i32)> {
+    let epochs = epochs.filter(|epochs| epochs.len() == partitions.len()).unwrap_or_default();
+    partitions.into_iter().zip(epochs.into_iter().chain(std::iter::repeat(fallback)))
+}
+
+impl AssignmentValue {
+    fn new(member: &MemberAssignment) -> Self {
+        let topics = |owned: &OwnedPartitions| {
+            let topics = owned.iter().map(|(id, partitions)| OwnedTopic {
+                id: id.0,
+                partitions: partitions.keys().copied().collect(),
+                epochs: Some(partitions.values().copied().collect()),
             });
-            field.tags(&[]);
-            out.tags(&[(0, &field.finish())]);
+            topics.collect()
+        };
+        Self {
+            epoch: member.epoch,
+            previous_epoch: member.previous_epoch,
+            state: member.state.number(),
+            assigned: topics(&member.assigned),
+            revoking: topics(&member.revoking),
         }
     }
-    out
-}
 
-/// A list of topics, each with its partitions; the rest of a structure comes from `more`.
-pub(super) fn read_topics<T>(
-    reader: &mut Reader<'_>,
-    mut more: impl FnMut(&mut Reader<'_>, Vec<PartitionIndex>) -> Read<T>,
-) -> Read<BTreeMap<TopicId, T>> {
-    let topics = reader.list(|reader| {
-        let topic = TopicId(Uuid::from_bytes(reader.array()?));
-        let partitions = reader.list(|reader| reader.i32().map(PartitionIndex))?;
-        Ok((topic, more(reader, partitions)?))
-    })?;
-    Ok(topics.into_iter().collect())
-}
-
-pub(super) fn read_target(bytes: &[u8]) -> Read<Partitions> {
-    let mut reader = value(bytes, "a target assignment")?;
-    let target = read_topics(&mut reader, |reader, partitions| {
-        no_tags(reader)?;
-        Ok(partitions.into_iter().collect())
-    })?;
-    no_tags(&mut reader)?;
-    Ok(target)
-}
-
-pub(super) fn write_target(value: &Partitions) -> Writer {
-    let mut out = Writer::value(0, true);
-    write_partitions(&mut out, value);
-    out.tags(&[]);
-    out
-}
-
-pub(super) fn write_partitions(out: &mut Writer, value: &Partitions) {
-    out.list(value.iter(), |out, (topic, partitions)| {
-        out.raw(topic.0.as_bytes());
-        out.list(partitions.iter(), |out, partition| out.i32(partition.0));
-        out.tags(&[]);
-    });
-}
-
-fn read_assignment(bytes: &[u8]) -> Read<MemberAssignment> {
-    let mut reader = value(bytes, "an assignment")?;
-    let epoch = reader.i32()?;
-    let previous_epoch = reader.i32()?;
-    let state = MemberState::from_number(reader.i8()?);
-    // Records of Kafka before 4.3 have no epochs for partitions; those of a static member that is away count from 0.
-    let otherwise = epoch.max(0);
-    let mut owned = || -> Read<Arc<OwnedPartitions>> {
-        let topics = read_topics(&mut reader, |reader, partitions| {
-            let mut epochs = Vec::new();
-            reader.tags(|tag, bytes| {
-                if tag == 0 {
-                    let mut field = Reader::structure(bytes);
-                    epochs = field.list(Reader::i32)?;
-                }
-                Ok(())
-            })?;
-            let known = epochs.len() == partitions.len();
-            let epochs = epochs.into_iter().map(Some).chain(std::iter::repeat(None));
-            let each = partitions.into_iter().zip(epochs);
-            Ok(each.map(|(p, epoch)| (p, epoch.filter(|_| known).unwrap_or(otherwise))).collect())
-        })?;
-        Ok(Arc::new(topics))
-    };
-    let assigned = owned()?;
-    let revoking = owned()?;
-    no_tags(&mut reader)?;
-    Ok(MemberAssignment { epoch, previous_epoch, state, assigned, revoking })
-}
-
-fn write_assignment(value: &MemberAssignment) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.i32(value.epoch);
-    out.i32(value.previous_epoch);
-    out.i8(value.state.number());
-    for owned in [&value.assigned, &value.revoking] {
-        out.list(owned.iter(), |out, (topic, partitions)| {
-            out.raw(topic.0.as_bytes());
-            out.list(partitions.keys(), |out, partition| out.i32(partition.0));
-            let mut epochs = Writer::structure();
-            epochs.list(partitions.values(), |out, epoch| out.i32(*epoch));
-            out.tags(&[(0, &epochs.finish())]);
-        });
+    fn into_assignment(self) -> MemberAssignment {
+        // A static member that has left has a negative epoch.
+        let fallback = self.epoch.max(0);
+        let topic = |OwnedTopic { id, partitions, epochs }| {
+            (TopicId(id), with_epochs(partitions, epochs, fallback).collect())
+        };
+        MemberAssignment {
+            epoch: self.epoch,
+            previous_epoch: self.previous_epoch,
+            state: MemberState::from_number(self.state),
+            assigned: Arc::new(self.assigned.into_iter().map(topic).collect()),
+            revoking: Arc::new(self.revoking.into_iter().map(topic).collect()),
+        }
     }
-    out.tags(&[]);
-    out
-}
-
-fn read_regex(bytes: &[u8]) -> Read<ResolvedRegex> {
-    let mut reader = value(bytes, "a regular expression")?;
-    let topics = Arc::new(reader.list(Reader::string)?.into_iter().collect());
-    let resolved = ResolvedRegex { topics, version: reader.i64()?, timestamp: reader.i64()? };
-    no_tags(&mut reader)?;
-    Ok(resolved)
-}
-
-fn write_regex(value: &ResolvedRegex) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.list(value.topics.iter(), |out, name| out.string(Some(name)));
-    out.i64(value.version);
-    out.i64(value.timestamp);
-    out.tags(&[]);
-    out
 }
 
 #[cfg(test)]
@@ -452,8 +292,8 @@ mod tests {
             let key = [&kind.to_be_bytes()[..], &bytes(fields[1])].concat();
             let value = [&[0, 0], &bytes(fields[2])[..]].concat();
             let read = |value: Option<&[u8]>| {
-                let mut reader = Reader::key(&key);
-                assert_eq!(reader.i16().expect("a type"), kind);
+                let mut reader = Reader::new(&key, 0, false);
+                assert_eq!(reader.get::<i16>("type").expect("a type"), kind);
                 ConsumerRecord::read(kind, &mut reader, value)
             };
             let (group, record) = read(Some(&value)).expect(line).expect("one of ours");

@@ -7,19 +7,18 @@ pub mod consumer;
 pub mod offset;
 pub mod share;
 pub mod streams;
-pub(crate) mod wire;
 
 use std::sync::Arc;
 
 use protocol_compat::ids::PartitionIndex;
 
+use crate::record_codec::read_key;
 use crate::shard::ReplayError;
 use classic::read_group;
 use consumer::ConsumerRecord;
 use offset::read_offset;
 use share::ShareRecord;
 use streams::StreamsRecord;
-use wire::Reader;
 
 pub use classic::{GroupValue, MemberValue, group_record};
 pub use offset::{OffsetValue, offset_record};
@@ -75,17 +74,18 @@ pub enum Record<'a> {
 /// # Errors
 /// A key or a value that is cut off or no text, or of a version that is not known.
 pub fn read<'a>(key: &'a [u8], value: Option<&[u8]>) -> Result<Record<'a>, ReplayError> {
-    let mut key = Reader::key(key);
-    match key.i16()? {
+    let (kind, mut key) = read_key(key)?;
+    match kind {
         0 | 1 => Ok(Record::Offset {
-            group: key.str()?,
-            topic: key.str()?,
-            partition: PartitionIndex(key.i32()?),
+            group: key.str("group")?,
+            topic: key.str("topic")?,
+            partition: key.get("partition")?,
             value: value.map(read_offset).transpose()?,
         }),
-        2 => {
-            Ok(Record::Classic { group: key.string()?, value: value.map(read_group).transpose()? })
-        }
+        2 => Ok(Record::Classic {
+            group: key.get("group")?,
+            value: value.map(read_group).transpose()?,
+        }),
         kind @ 10..=15 => Ok(match ShareRecord::read(kind, &mut key, value)? {
             Some((group, piece)) => Record::Share { group, piece },
             None => Record::Other(kind),

@@ -3,16 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use protocol_compat::ids::{PartitionIndex, TopicId, Uuid};
+use protocol_compat::ids::{PartitionIndex, TopicId};
+use protocol_compat::wire::{Reader, structures};
 
-use super::consumer::{
-    GroupEpoch, Partitions, TargetEpoch, no_tags, read_epoch, read_target, read_topics, value,
-    write_epoch, write_partitions, write_target,
-};
-use super::wire::{Reader, Writer};
-use crate::shard::{CoordinatorRecord, ReplayError};
-
-type Read<T> = Result<T, ReplayError>;
+use super::consumer::{GroupEpoch, Partitions, TargetEpoch, TargetValue};
+use crate::record_codec::{Read, decode, encode, record};
+use crate::shard::CoordinatorRecord;
 
 /// One piece of a share group; `None` where it is taken away.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,14 +27,14 @@ pub enum ShareRecord {
     Kept(Option<Arc<KeptPartitions>>),
 }
 
-/// What a member says of itself.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[allow(missing_docs, reason = "named as Kafka's fields")]
-pub struct ShareMember {
-    pub rack_id: Option<Arc<str>>,
-    pub client_id: Arc<str>,
-    pub client_host: Arc<str>,
-    pub subscribed_topic_names: Arc<BTreeSet<Arc<str>>>,
+structures! {
+    /// What a member says of itself.
+    pub struct ShareMember {
+        rack_id: Option<Arc<str>>,
+        client_id: Arc<str>,
+        client_host: Arc<str>,
+        subscribed_topic_names: Arc<BTreeSet<Arc<str>>>,
+    }
 }
 
 /// What a member has.
@@ -72,14 +68,17 @@ impl ShareRecord {
         if !matches!(kind, 10..=15) {
             return Ok(None);
         }
-        let group = key.string()?;
+        let group = key.get("group")?;
         let record = match kind {
-            10 => Self::Member(key.string()?, value.map(read_member).transpose()?),
-            11 => Self::Epoch(value.map(read_epoch).transpose()?),
-            12 => Self::TargetEpoch(value.map(TargetEpoch::read).transpose()?),
-            13 => Self::Target(key.string()?, value.map(read_target).transpose()?.map(Arc::new)),
-            14 => Self::Assignment(key.string()?, value.map(read_assignment).transpose()?),
-            _ => Self::Kept(value.map(read_kept).transpose()?.map(Arc::new)),
+            10 => Self::Member(key.get("member")?, decode(value)?),
+            11 => Self::Epoch(decode(value)?),
+            12 => Self::TargetEpoch(decode(value)?),
+            13 => Self::Target(key.get("member")?, decode(value)?.map(TargetValue::into_target)),
+            14 => Self::Assignment(
+                key.get("member")?,
+                decode(value)?.map(AssignmentValue::into_assignment),
+            ),
+            _ => Self::Kept(decode(value)?.map(KeptValue::into_kept).map(Arc::new)),
         };
         Ok(Some((group, record)))
     }
@@ -101,108 +100,67 @@ impl ShareRecord {
     #[must_use]
     pub fn write(&self, group: &str) -> CoordinatorRecord {
         let (kind, member, value) = match self {
-            Self::Member(member, value) => (10, Some(member), value.as_ref().map(write_member)),
-            Self::Epoch(value) => (11, None, value.as_ref().map(write_epoch)),
-            Self::TargetEpoch(value) => (12, None, value.as_ref().map(TargetEpoch::write)),
-            Self::Target(member, value) => (13, Some(member), value.as_deref().map(write_target)),
-            Self::Assignment(member, value) => {
-                (14, Some(member), value.as_ref().map(write_assignment))
+            Self::Member(member, value) => (10, Some(member), value.as_ref().map(encode)),
+            Self::Epoch(value) => (11, None, value.as_ref().map(encode)),
+            Self::TargetEpoch(value) => (12, None, value.as_ref().map(encode)),
+            Self::Target(member, value) => {
+                (13, Some(member), value.as_ref().map(|value| encode(&TargetValue::new(value))))
             }
-            Self::Kept(value) => (15, None, value.as_deref().map(write_kept)),
+            Self::Assignment(member, value) => {
+                (14, Some(member), value.as_ref().map(|value| encode(&AssignmentValue::new(value))))
+            }
+            Self::Kept(value) => {
+                (15, None, value.as_ref().map(|value| encode(&KeptValue::new(value))))
+            }
         };
-        let mut key = Writer::key(kind);
-        key.string(Some(group));
-        if let Some(member) = member {
-            key.string(Some(member));
-        }
-        CoordinatorRecord { key: key.finish(), value: value.map(Writer::finish) }
+        record(kind, group, member.map(Arc::as_ref), value)
     }
 }
 
-fn read_member(bytes: &[u8]) -> Read<ShareMember> {
-    let mut reader = value(bytes, "a member of a share group")?;
-    let member = ShareMember {
-        rack_id: reader.nullable_string()?,
-        client_id: reader.string()?,
-        client_host: reader.string()?,
-        subscribed_topic_names: Arc::new(reader.list(Reader::string)?.into_iter().collect()),
-    };
-    no_tags(&mut reader)?;
-    Ok(member)
+structures! {
+    /// The state of a share group member is always 0 (stable).
+    struct AssignmentValue {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        assigned: Arc<Partitions>,
+    }
+    /// Replay drops pending initializations and deletions; the group derives them again.
+    struct KeptValue {
+        initializing: Vec<(TopicId, Arc<str>, BTreeSet<PartitionIndex>)>,
+        initialized: Vec<(TopicId, Arc<str>, BTreeSet<PartitionIndex>)>,
+        deleting: Vec<(TopicId, Arc<str>)>,
+    }
 }
 
-fn write_member(value: &ShareMember) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.string(value.rack_id.as_deref());
-    out.string(Some(&value.client_id));
-    out.string(Some(&value.client_host));
-    out.list(value.subscribed_topic_names.iter(), |out, name| out.string(Some(name)));
-    out.tags(&[]);
-    out
+impl AssignmentValue {
+    fn new(member: &ShareAssignment) -> Self {
+        let ShareAssignment { epoch, previous_epoch, assigned } = member.clone();
+        Self { epoch, previous_epoch, state: 0, assigned }
+    }
+
+    fn into_assignment(self) -> ShareAssignment {
+        let Self { epoch, previous_epoch, assigned, .. } = self;
+        ShareAssignment { epoch, previous_epoch, assigned }
+    }
 }
 
-fn read_assignment(bytes: &[u8]) -> Read<ShareAssignment> {
-    let mut reader = value(bytes, "an assignment of a share group")?;
-    let (epoch, previous_epoch) = (reader.i32()?, reader.i32()?);
-    // A state: there is only one.
-    reader.i8()?;
-    let assigned = read_topics(&mut reader, |reader, partitions| {
-        no_tags(reader)?;
-        Ok(partitions.into_iter().collect())
-    })?;
-    no_tags(&mut reader)?;
-    Ok(ShareAssignment { epoch, previous_epoch, assigned: Arc::new(assigned) })
-}
+impl KeptValue {
+    fn new(kept: &KeptPartitions) -> Self {
+        let topics = kept.topics.iter().map(|(id, (name, set))| (*id, name.clone(), set.clone()));
+        Self { initialized: topics.collect(), ..Self::default() }
+    }
 
-fn write_assignment(value: &ShareAssignment) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.i32(value.epoch);
-    out.i32(value.previous_epoch);
-    out.i8(0);
-    write_partitions(&mut out, &value.assigned);
-    out.tags(&[]);
-    out
-}
-
-/// What was on its way when it was written is not there: it is begun anew, and what was to be taken away is looked at anew, too.
-fn read_kept(bytes: &[u8]) -> Read<KeptPartitions> {
-    let mut reader = value(bytes, "the partitions of a share group")?;
-    let mut topics = || {
-        reader.list(|reader| {
-            let id = TopicId(Uuid::from_bytes(reader.array()?));
-            let name = reader.string()?;
-            let partitions = reader.list(|reader| reader.i32().map(PartitionIndex))?;
-            no_tags(reader)?;
-            Ok((id, (name, partitions.into_iter().collect())))
-        })
-    };
-    let _initializing = topics()?;
-    let initialized = topics()?;
-    reader.list(|reader| {
-        reader.array::<16>()?;
-        reader.string()?;
-        no_tags(reader)
-    })?;
-    no_tags(&mut reader)?;
-    Ok(KeptPartitions { topics: initialized.into_iter().collect() })
-}
-
-fn write_kept(value: &KeptPartitions) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.list([(); 0].iter(), |_, ()| ());
-    out.list(value.topics.iter(), |out, (id, (name, partitions))| {
-        out.raw(id.0.as_bytes());
-        out.string(Some(name));
-        out.list(partitions.iter(), |out, partition| out.i32(partition.0));
-        out.tags(&[]);
-    });
-    out.list([(); 0].iter(), |_, ()| ());
-    out.tags(&[]);
-    out
+    fn into_kept(self) -> KeptPartitions {
+        let topics = self.initialized.into_iter().map(|(id, name, set)| (id, (name, set)));
+        KeptPartitions { topics: topics.collect() }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use protocol_compat::ids::Uuid;
+
     use super::*;
 
     #[test]
@@ -231,15 +189,15 @@ mod tests {
             let written = record.write("g");
             let value = written.value.as_deref().expect("a value");
             let read = |value| {
-                let mut key = Reader::key(&written.key);
-                let kind = key.i16().expect("a type");
+                let mut key = Reader::new(&written.key, 0, false);
+                let kind = key.get::<i16>("type").expect("a type");
                 ShareRecord::read(kind, &mut key, value).expect("readable").expect("ours")
             };
             assert_eq!(read(Some(value)), ("g".into(), record.clone()));
             assert!(read(None).1.is_tombstone() && !record.is_tombstone());
             for cut in 0..value.len() {
-                let mut key = Reader::key(&written.key);
-                let kind = key.i16().expect("a type");
+                let mut key = Reader::new(&written.key, 0, false);
+                let kind = key.get::<i16>("type").expect("a type");
                 assert!(
                     ShareRecord::read(kind, &mut key, Some(&value[..cut])).is_err(),
                     "{record:?}"

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::codec::streams::Topology;
 use protocol_compat::ids::PartitionIndex;
+use protocol_compat::wire::{Reader, null_as_default, structures};
 
-use super::consumer::TargetEpoch;
-use super::wire::{Reader, Writer, bad};
-use crate::shard::{CoordinatorRecord, ReplayError};
+use super::consumer::{TargetEpoch, with_epochs};
+use crate::record_codec::{Read, decode, encode, record};
+use crate::shard::CoordinatorRecord;
 
 /// A part of the topology, and the partition of its sources.
 pub type Task = (Arc<str>, PartitionIndex);
@@ -47,32 +46,30 @@ pub struct GroupEpoch {
     pub description_epochs: [i32; 2],
 }
 
-/// What a member says of itself.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[allow(missing_docs, reason = "named as Kafka's fields")]
-pub struct MemberMetadata {
-    pub instance_id: Option<Arc<str>>,
-    pub rack_id: Option<Arc<str>>,
-    pub client_id: Arc<str>,
-    pub client_host: Arc<str>,
-    pub rebalance_timeout_ms: i32,
-    pub topology_epoch: i32,
-    /// Members of one process share its disk.
-    pub process_id: Arc<str>,
-    /// Host and port where the process answers questions about its state.
-    pub user_endpoint: Option<(Arc<str>, u16)>,
-    pub client_tags: BTreeMap<Arc<str>, Arc<str>>,
-}
-
-/// Tasks by what is done with them.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Tasks {
-    /// Records are processed.
-    pub active: BTreeSet<Task>,
-    /// The state is kept up to date, to take over quickly.
-    pub standby: BTreeSet<Task>,
-    /// The state is being restored, to become active.
-    pub warmup: BTreeSet<Task>,
+structures! {
+    /// What a member says of itself.
+    pub struct MemberMetadata {
+        instance_id: Option<Arc<str>>,
+        rack_id: Option<Arc<str>>,
+        client_id: Arc<str>,
+        client_host: Arc<str>,
+        rebalance_timeout_ms: i32,
+        topology_epoch: i32,
+        /// Members of one process share its disk.
+        process_id: Arc<str>,
+        /// Host and port where the process answers questions about its state.
+        user_endpoint: Option<(Arc<str>, u16)>,
+        client_tags: BTreeMap<Arc<str>, Arc<str>>,
+    }
+    /// Tasks by what is done with them.
+    pub struct Tasks {
+        /// Records are processed.
+        active: BTreeSet<Task> as task_set,
+        /// The state is kept up to date, to take over quickly.
+        standby: BTreeSet<Task> as task_set,
+        /// The state is being restored, to become active.
+        warmup: BTreeSet<Task> as task_set,
+    }
 }
 
 /// As [`Tasks`]; active ones each with the epoch in which they were assigned (KIP-1251).
@@ -133,8 +130,6 @@ pub struct MemberAssignment {
     pub revoking: Arc<OwnedTasks>,
 }
 
-type Read<T> = Result<T, ReplayError>;
-
 impl StreamsRecord {
     /// Reads a record of one of these types behind the type number of its key; gives its group, too. `None` for another type.
     ///
@@ -148,14 +143,17 @@ impl StreamsRecord {
         if !matches!(kind, 17 | 19..=23) {
             return Ok(None);
         }
-        let group = key.string()?;
+        let group = key.get("group")?;
         let record = match kind {
-            17 => Self::Epoch(value.map(read_epoch).transpose()?),
-            19 => Self::Member(key.string()?, value.map(read_member).transpose()?),
-            20 => Self::TargetEpoch(value.map(TargetEpoch::read).transpose()?),
-            21 => Self::Target(key.string()?, value.map(read_target).transpose()?.map(Arc::new)),
-            22 => Self::Assignment(key.string()?, value.map(read_assignment).transpose()?),
-            _ => Self::Topology(value.map(read_topology).transpose()?.map(Arc::new)),
+            17 => Self::Epoch(decode(value)?.map(EpochValue::into_epoch)),
+            19 => Self::Member(key.get("member")?, decode(value)?),
+            20 => Self::TargetEpoch(decode(value)?),
+            21 => Self::Target(key.get("member")?, decode(value)?),
+            22 => Self::Assignment(
+                key.get("member")?,
+                decode(value)?.map(AssignmentValue::into_assignment),
+            ),
+            _ => Self::Topology(decode(value)?),
         };
         Ok(Some((group, record)))
     }
@@ -176,171 +174,115 @@ impl StreamsRecord {
     /// The record in the log.
     #[must_use]
     pub fn write(&self, group: &str) -> CoordinatorRecord {
-        let finish = Writer::finish;
         let (kind, member, value) = match self {
-            Self::Epoch(value) => (17, None, value.as_ref().map(write_epoch).map(finish)),
-            Self::Member(member, value) => {
-                (19, Some(member), value.as_ref().map(write_member).map(finish))
+            Self::Epoch(value) => {
+                (17, None, value.as_ref().map(|value| encode(&EpochValue::new(value))))
             }
-            Self::TargetEpoch(value) => {
-                (20, None, value.as_ref().map(TargetEpoch::write).map(finish))
-            }
-            Self::Target(member, value) => {
-                (21, Some(member), value.as_deref().map(write_target).map(finish))
-            }
+            Self::Member(member, value) => (19, Some(member), value.as_ref().map(encode)),
+            Self::TargetEpoch(value) => (20, None, value.as_ref().map(encode)),
+            Self::Target(member, value) => (21, Some(member), value.as_deref().map(encode)),
             Self::Assignment(member, value) => {
-                (22, Some(member), value.as_ref().map(write_assignment).map(finish))
+                (22, Some(member), value.as_ref().map(|value| encode(&AssignmentValue::new(value))))
             }
-            Self::Topology(value) => (23, None, value.as_deref().map(write_topology)),
+            Self::Topology(value) => (23, None, value.as_deref().map(encode)),
         };
-        let mut key = Writer::key(kind);
-        key.string(Some(group));
-        if let Some(member) = member {
-            key.string(Some(member));
-        }
-        CoordinatorRecord { key: key.finish(), value }
+        record(kind, group, member.map(Arc::as_ref), value)
     }
 }
 
-fn value<'a>(bytes: &'a [u8], what: &str) -> Read<Reader<'a>> {
-    Reader::value(bytes, what, 0, 0).map(|(reader, _)| reader)
+structures! {
+    struct EpochValue {
+        epoch: i32,
+        metadata_hash: i64,
+        @0 validated_topology_epoch: i32 = -1,
+        @1 assignment_configs: BTreeMap<Arc<str>, Arc<str>> as null_as_default,
+        @2 stored_description_epoch: i32 = -1,
+        @3 failed_description_epoch: i32 = -1,
+    }
+    struct AssignmentValue {
+        epoch: i32,
+        previous_epoch: i32,
+        state: i8,
+        active: Vec<ActiveTasks>,
+        standby: BTreeSet<Task> as task_set,
+        warmup: BTreeSet<Task> as task_set,
+        revoking_active: Vec<ActiveTasks>,
+        revoking_standby: BTreeSet<Task> as task_set,
+        revoking_warmup: BTreeSet<Task> as task_set,
+    }
+    struct ActiveTasks {
+        subtopology: Arc<str>,
+        partitions: Vec<PartitionIndex>,
+        @0 epochs: Option<Vec<i32>>,
+    }
 }
 
-fn no_tags(reader: &mut Reader<'_>) -> Read<()> {
-    reader.tags(|_, _| Ok(()))
-}
-
-fn pair(reader: &mut Reader<'_>) -> Read<(Arc<str>, Arc<str>)> {
-    let pair = (reader.string()?, reader.string()?);
-    no_tags(reader)?;
-    Ok(pair)
-}
-
-fn put_pairs(out: &mut Writer, pairs: &BTreeMap<Arc<str>, Arc<str>>) {
-    out.list(pairs.iter(), |out, (key, value)| {
-        out.string(Some(key));
-        out.string(Some(value));
-        out.tags(&[]);
-    });
-}
-
-fn read_epoch(bytes: &[u8]) -> Read<GroupEpoch> {
-    let mut reader = value(bytes, "a streams group's epoch")?;
-    let mut group = GroupEpoch {
-        epoch: reader.i32()?,
-        metadata_hash: reader.i64()?,
-        validated_topology_epoch: -1,
-        assignment_configs: BTreeMap::new(),
-        description_epochs: [-1; 2],
-    };
-    reader.tags(|tag, bytes| {
-        let mut field = Reader::structure(bytes);
-        match tag {
-            0 => group.validated_topology_epoch = field.i32()?,
-            1 => group.assignment_configs = field.list(pair)?.into_iter().collect(),
-            2 => group.description_epochs[0] = field.i32()?,
-            3 => group.description_epochs[1] = field.i32()?,
-            _ => {}
-        }
-        Ok(())
-    })?;
-    Ok(group)
-}
-
-fn write_epoch(value: &GroupEpoch) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.i32(value.epoch);
-    out.i64(value.metadata_hash);
-    let mut configs = Writer::structure();
-    put_pairs(&mut configs, &value.assignment_configs);
-    let configs = configs.finish();
-    let [stored, failed] = value.description_epochs;
-    let numbers = [value.validated_topology_epoch, stored, failed].map(i32::to_be_bytes);
-    let fields: [(u32, &[u8], bool); 4] = [
-        (0, &numbers[0], value.validated_topology_epoch != -1),
-        (1, &configs, !value.assignment_configs.is_empty()),
-        (2, &numbers[1], stored != -1),
-        (3, &numbers[2], failed != -1),
-    ];
-    let fields = fields.iter().filter(|(_, _, is_there)| *is_there);
-    out.tags(&fields.map(|(tag, bytes, _)| (*tag, *bytes)).collect::<Vec<_>>());
-    out
-}
-
-fn read_member(bytes: &[u8]) -> Read<MemberMetadata> {
-    let mut reader = value(bytes, "a member of a streams group")?;
-    let member = MemberMetadata {
-        instance_id: reader.nullable_string()?,
-        rack_id: reader.nullable_string()?,
-        client_id: reader.string()?,
-        client_host: reader.string()?,
-        rebalance_timeout_ms: reader.i32()?,
-        topology_epoch: reader.i32()?,
-        process_id: reader.string()?,
-        // A structure that may be null has a byte in front that says so.
-        user_endpoint: if reader.i8()? < 0 {
-            None
-        } else {
-            let endpoint = (reader.string()?, reader.i16()?.cast_unsigned());
-            no_tags(&mut reader)?;
-            Some(endpoint)
-        },
-        client_tags: reader.list(pair)?.into_iter().collect(),
-    };
-    no_tags(&mut reader)?;
-    Ok(member)
-}
-
-fn write_member(value: &MemberMetadata) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.string(value.instance_id.as_deref());
-    out.string(value.rack_id.as_deref());
-    out.string(Some(&value.client_id));
-    out.string(Some(&value.client_host));
-    out.i32(value.rebalance_timeout_ms);
-    out.i32(value.topology_epoch);
-    out.string(Some(&value.process_id));
-    match &value.user_endpoint {
-        None => out.i8(-1),
-        Some((host, port)) => {
-            out.i8(1);
-            out.string(Some(host));
-            out.i16(port.cast_signed());
-            out.tags(&[]);
+impl EpochValue {
+    fn new(group: &GroupEpoch) -> Self {
+        Self {
+            epoch: group.epoch,
+            metadata_hash: group.metadata_hash,
+            validated_topology_epoch: group.validated_topology_epoch,
+            assignment_configs: group.assignment_configs.clone(),
+            stored_description_epoch: group.description_epochs[0],
+            failed_description_epoch: group.description_epochs[1],
         }
     }
-    put_pairs(&mut out, &value.client_tags);
-    out.tags(&[]);
-    out
+
+    fn into_epoch(self) -> GroupEpoch {
+        GroupEpoch {
+            epoch: self.epoch,
+            metadata_hash: self.metadata_hash,
+            validated_topology_epoch: self.validated_topology_epoch,
+            assignment_configs: self.assignment_configs,
+            description_epochs: [self.stored_description_epoch, self.failed_description_epoch],
+        }
+    }
 }
 
-/// Tasks, each with the epoch that stands with it, if there is one.
-fn read_tasks<T: FromIterator<(Task, Option<i32>)>>(reader: &mut Reader<'_>) -> Read<T> {
-    let parts = reader.list(|reader| {
-        let part = reader.string()?;
-        let partitions = reader.list(|reader| reader.i32().map(PartitionIndex))?;
-        let mut epochs = Vec::new();
-        reader.tags(|tag, bytes| {
-            if tag == 0 {
-                epochs = Reader::structure(bytes).list(Reader::i32)?;
-            }
-            Ok(())
-        })?;
-        Ok((part, partitions, epochs))
-    })?;
-    let tasks = parts.into_iter().flat_map(|(part, partitions, epochs)| {
-        let known = epochs.len() == partitions.len();
-        let epochs = epochs.into_iter().map(Some).chain(std::iter::repeat(None));
-        let each = partitions.into_iter().zip(epochs);
-        each.map(move |(p, epoch)| ((Arc::clone(&part), p), epoch.filter(|_| known)))
-    });
-    Ok(tasks.collect())
-}
+impl AssignmentValue {
+    fn new(member: &MemberAssignment) -> Self {
+        let active = |owned: &OwnedTasks| {
+            // Grouping keeps the order of the tasks, so their epochs follow in step.
+            let mut epochs = owned.active.values().copied();
+            let grouped = by_subtopology(owned.active.keys()).into_iter();
+            let tasks = grouped.map(|(subtopology, partitions)| ActiveTasks {
+                subtopology: Arc::clone(subtopology),
+                epochs: Some(epochs.by_ref().take(partitions.len()).collect()),
+                partitions: partitions.into_iter().map(PartitionIndex).collect(),
+            });
+            tasks.collect()
+        };
+        Self {
+            epoch: member.epoch,
+            previous_epoch: member.previous_epoch,
+            state: member.state.number(),
+            active: active(&member.assigned),
+            standby: member.assigned.standby.clone(),
+            warmup: member.assigned.warmup.clone(),
+            revoking_active: active(&member.revoking),
+            revoking_standby: member.revoking.standby.clone(),
+            revoking_warmup: member.revoking.warmup.clone(),
+        }
+    }
 
-/// A set of tasks without epochs.
-fn read_set(reader: &mut Reader<'_>) -> Read<BTreeSet<Task>> {
-    let tasks: Vec<(Task, Option<i32>)> = read_tasks(reader)?;
-    Ok(tasks.into_iter().map(|(task, _)| task).collect())
+    fn into_assignment(self) -> MemberAssignment {
+        let tasks = |ActiveTasks { subtopology, partitions, epochs }| {
+            with_epochs(partitions, epochs, self.epoch)
+                .map(move |(partition, epoch)| ((Arc::clone(&subtopology), partition), epoch))
+        };
+        let owned = |active: Vec<ActiveTasks>, standby, warmup| {
+            let active = active.into_iter().flat_map(tasks).collect();
+            Arc::new(OwnedTasks { active, standby, warmup })
+        };
+        MemberAssignment {
+            epoch: self.epoch,
+            previous_epoch: self.previous_epoch,
+            state: MemberState::from_number(self.state),
+            assigned: owned(self.active, self.standby, self.warmup),
+            revoking: owned(self.revoking_active, self.revoking_standby, self.revoking_warmup),
+        }
+    }
 }
 
 /// Partitions by subtopology, as all messages have them.
@@ -354,94 +296,25 @@ pub(crate) fn by_subtopology<'a>(
     parts
 }
 
-fn write_set(out: &mut Writer, tasks: &BTreeSet<Task>) {
-    out.list(by_subtopology(tasks).into_iter(), |out, (part, partitions)| {
-        out.string(Some(part));
-        out.list(partitions.into_iter(), Writer::i32);
-        out.tags(&[]);
-    });
-}
+/// Adapter that stores a set of tasks as partitions by subtopology.
+mod task_set {
+    use protocol_compat::wire::{Decoded, Encoded, Reader, Writer};
 
-fn read_target(bytes: &[u8]) -> Read<Tasks> {
-    let mut reader = value(bytes, "a target assignment of a streams group")?;
-    let tasks = Tasks {
-        active: read_set(&mut reader)?,
-        standby: read_set(&mut reader)?,
-        warmup: read_set(&mut reader)?,
-    };
-    no_tags(&mut reader)?;
-    Ok(tasks)
-}
+    use super::{Arc, BTreeSet, PartitionIndex, Task, by_subtopology};
 
-fn write_target(value: &Tasks) -> Writer {
-    let mut out = Writer::value(0, true);
-    for tasks in [&value.active, &value.standby, &value.warmup] {
-        write_set(&mut out, tasks);
-    }
-    out.tags(&[]);
-    out
-}
-
-fn read_assignment(bytes: &[u8]) -> Read<MemberAssignment> {
-    let mut reader = value(bytes, "an assignment of a streams group")?;
-    let epoch = reader.i32()?;
-    let previous_epoch = reader.i32()?;
-    let state = MemberState::from_number(reader.i8()?);
-    let mut owned = || -> Read<Arc<OwnedTasks>> {
-        // Records of Kafka before 4.3 have no epochs for tasks.
-        let active: Vec<(Task, Option<i32>)> = read_tasks(&mut reader)?;
-        let active = active.into_iter().map(|(task, since)| (task, since.unwrap_or(epoch)));
-        Ok(Arc::new(OwnedTasks {
-            active: active.collect(),
-            standby: read_set(&mut reader)?,
-            warmup: read_set(&mut reader)?,
-        }))
-    };
-    let assigned = owned()?;
-    let revoking = owned()?;
-    no_tags(&mut reader)?;
-    Ok(MemberAssignment { epoch, previous_epoch, state, assigned, revoking })
-}
-
-fn write_assignment(value: &MemberAssignment) -> Writer {
-    let mut out = Writer::value(0, true);
-    out.i32(value.epoch);
-    out.i32(value.previous_epoch);
-    out.i8(value.state.number());
-    for owned in [&value.assigned, &value.revoking] {
-        out.list(by_subtopology(owned.active.keys()).into_iter(), |out, (part, partitions)| {
-            let since = |p: &i32| owned.active.get(&(Arc::clone(part), PartitionIndex(*p)));
-            let mut epochs = Writer::structure();
-            epochs.list(partitions.iter(), |out, p| out.i32(since(p).copied().unwrap_or(0)));
-            out.string(Some(part));
-            out.list(partitions.iter(), |out, partition| out.i32(*partition));
-            out.tags(&[(0, &epochs.finish())]);
+    pub(super) fn read(reader: &mut Reader<'_>, field: &'static str) -> Decoded<BTreeSet<Task>> {
+        let grouped: Vec<(Arc<str>, Vec<PartitionIndex>)> = reader.get(field)?;
+        let tasks = grouped.iter().flat_map(|(subtopology, partitions)| {
+            partitions.iter().map(|partition| (Arc::clone(subtopology), *partition))
         });
-        write_set(&mut out, &owned.standby);
-        write_set(&mut out, &owned.warmup);
+        Ok(tasks.collect())
     }
-    out.tags(&[]);
-    out
-}
 
-/// The value is the topology of a heartbeat, field by field.
-fn read_topology(bytes: &[u8]) -> Read<Topology> {
-    let (version, body) =
-        bytes.split_first_chunk().ok_or_else(|| bad("a topology that is cut off"))?;
-    if *version != [0, 0] {
-        return Err(bad("a topology of another version"));
+    pub(super) fn write(tasks: &BTreeSet<Task>, writer: &mut Writer<'_>) -> Encoded {
+        let grouped = by_subtopology(tasks).into_iter();
+        writer
+            .put(&grouped.map(|(id, partitions)| (Arc::clone(id), partitions)).collect::<Vec<_>>())
     }
-    let mut body = Bytes::copy_from_slice(body);
-    Topology::decode(&mut body, 0).map_err(|error| bad(&format!("a topology: {error}")))
-}
-
-fn write_topology(value: &Topology) -> Bytes {
-    let mut out = BytesMut::from(&[0, 0][..]);
-    // It came in a request, so all of its lengths fit.
-    if let Err(error) = value.encode(&mut out, 0) {
-        tracing::error!(%error, "a topology cannot be written");
-    }
-    out.freeze()
 }
 
 #[cfg(test)]
@@ -463,8 +336,8 @@ mod tests {
             let kind: i16 = fields[0].parse().expect("a type");
             let (key, value) = (bytes(fields[1]), bytes(fields[2]));
             let read = |value: Option<&[u8]>| {
-                let mut reader = Reader::key(&key);
-                assert_eq!(reader.i16().expect("a type"), kind);
+                let mut reader = Reader::new(&key, 0, false);
+                assert_eq!(reader.get::<i16>("type").expect("a type"), kind);
                 StreamsRecord::read(kind, &mut reader, value)
             };
             let (group, record) = read(Some(&value)).expect(line).expect("one of ours");
