@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kafka_protocol::messages::{self, AllocateProducerIdsRequest, BrokerRegistrationRequest};
 use kafka_protocol::protocol::StrBytes;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use storage::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 
 use super::*;
@@ -72,7 +74,7 @@ struct Sent {
 }
 
 struct Cluster {
-    random: u64,
+    random: SplitMix64,
     keeps: bool,
     /// Nodes with a higher id are only brokers.
     voters: i32,
@@ -117,7 +119,7 @@ impl Cluster {
             voters,
             is_dynamic: false,
             segment_ms: 1,
-            random: seed,
+            random: SplitMix64::seed_from_u64(seed),
             keeps: seed.is_multiple_of(2),
             now: Arc::default(),
             members: members.collect(),
@@ -131,8 +133,7 @@ impl Cluster {
     }
 
     fn chance(&mut self, below: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) % below
+        self.random.next_u64() % below
     }
 
     fn start(&mut self, id: BrokerId) {

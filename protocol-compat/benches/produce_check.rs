@@ -9,6 +9,8 @@ use protocol_compat::batch::produce::{ProduceRules, check};
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::compression::{Codec, Unpacker};
 use protocol_compat::ids::Timestamp;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 const ROUND_MICROS: f64 = 100_000.0;
 const ROUNDS: usize = 5;
@@ -24,15 +26,10 @@ fn cpu_micros() -> f64 {
 fn batch(codec: Codec, records: u64) -> Bytes {
     let options = BatchOptions { compression: codec.into(), ..BatchOptions::default() };
     let mut builder = BatchBuilder::new(options);
-    let mut random = 88_172_645_463_325_252_u64;
+    let mut random = SplitMix64::seed_from_u64(1);
     for at in 0..records {
         let mut value = [b'x'; 100];
-        for byte in &mut value[..50] {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            *byte = (random >> 32) as u8;
-        }
+        random.fill_bytes(&mut value[..50]);
         let key = at.to_be_bytes();
         let record = NewRecord {
             timestamp: Timestamp(1),

@@ -14,6 +14,8 @@ use protocol_compat::hot::fetch_request::{FetchPartition, FetchRequest};
 use protocol_compat::hot::fetch_response::FetchPartitionResponse;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use protocol_compat::mentions::distinct;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::runtime::placement::CoreId;
 
@@ -144,8 +146,7 @@ pub enum Context {
 pub struct Sessions {
     sessions: HashMap<i32, Session>,
     slots: usize,
-    core: CoreId,
-    random: u64,
+    random: SplitMix64,
     evicted: u64,
 }
 
@@ -154,8 +155,13 @@ impl Sessions {
     #[must_use]
     pub fn new(core: CoreId, slots: usize) -> Self {
         // Ids need no secrecy, only to differ between starts and cores.
-        let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), core);
-        Self { sessions: HashMap::new(), slots, core, random, evicted: 0 }
+        let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), core);
+        Self {
+            sessions: HashMap::new(),
+            slots,
+            random: SplitMix64::seed_from_u64(seed),
+            evicted: 0,
+        }
     }
 
     /// What a request reads, and how its answer is made.
@@ -299,11 +305,7 @@ impl Sessions {
 
     fn new_id(&mut self) -> i32 {
         loop {
-            self.random = self
-                .random
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407 + u64::from(self.core.0));
-            let id = i32::try_from(self.random >> 33).unwrap_or(1);
+            let id = i32::try_from(self.random.next_u64() >> 33).unwrap_or(1);
             if id != 0 && !self.sessions.contains_key(&id) {
                 return id;
             }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use kelda_coordinator::group::testkit::Random;
 
 thread_local! {
-    static RANDOM: RefCell<Random> = const { RefCell::new(Random(0)) };
+    static RANDOM: RefCell<Random> = RefCell::new(Random::new(0));
 }
 
 pub(super) fn seed(seed: u64) {
-    RANDOM.set(Random(Random(seed).next()));
+    RANDOM.set(Random::new(Random::new(seed).next()));
 }
 
 pub(super) fn next() -> u64 {

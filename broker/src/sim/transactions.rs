@@ -146,7 +146,7 @@ impl World {
         let disk = SimDisk::new(seed);
         let mut world = Self {
             fault,
-            random: Random(seed),
+            random: Random::new(seed),
             story: Story::new(),
             partitions: (0..=PARTITIONS).map(|at| Partition::new(&disk, at)).collect(),
             groups: Groups::new(),

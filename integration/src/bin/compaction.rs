@@ -92,13 +92,11 @@ fn write(address: &str, topic: &str, keys: u64, is_enough: impl Fn() -> bool) ->
         let (address, topic) = (address.to_owned(), topic.to_owned());
         std::thread::spawn(move || {
             let mut client = Client::connect(&address)?;
-            let mut dice = seed;
+            let mut random = fastrand::Rng::with_seed(seed);
             // Some hundred batches between looks at the folder.
             for _ in 0..1000 {
                 let record = |_| {
-                    dice = dice
-                        .wrapping_mul(6_364_136_223_846_793_005)
-                        .wrapping_add(1_442_695_040_888_963_407);
+                    let dice = random.u64(..);
                     let value = format!("{dice:020}{}", "v".repeat(VALUE_BYTES - 20));
                     Record::keyed(&format!("key-{:08}", (dice >> 20) % keys), &value)
                 };

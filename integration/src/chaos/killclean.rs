@@ -189,7 +189,7 @@ pub fn run(rounds: u32, seed: u64) -> Result<Outcomes> {
         let acked = HashMap::new();
         writers.push(Writer { partition, id, sequence: 0, next: 1, pending: None, acked });
     }
-    let mut random = seed | 1;
+    let mut random = fastrand::Rng::with_seed(seed);
     let mut outcomes = Outcomes { rounds, ..Outcomes::default() };
     for round in 1..=rounds {
         let (stop, acks) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -206,9 +206,7 @@ pub fn run(rounds: u32, seed: u64) -> Result<Outcomes> {
                 })
             })
             .collect();
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let due = 60 + (random >> 33) % 200;
+        let due = 60 + random.u64(..200);
         let loaded = wait_for(Duration::from_secs(60), || {
             (acks.load(Ordering::Relaxed) >= due || running.iter().all(JoinHandle::is_finished))
                 .then_some(())

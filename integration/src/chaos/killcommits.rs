@@ -98,7 +98,7 @@ pub fn run(rounds: u32, seed: u64) -> Result<Outcomes> {
         // Whoever asks for a coordinator makes the topic of committed offsets.
         committed(&mut client, lane, &topic)?;
     }
-    let mut random = seed | 1;
+    let mut random = fastrand::Rng::with_seed(seed);
     for round in 1..=rounds {
         let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let running: Vec<JoinHandle<Result<Lane>>> = lanes
@@ -109,9 +109,7 @@ pub fn run(rounds: u32, seed: u64) -> Result<Outcomes> {
                 std::thread::spawn(move || drive(lane, &address, &topic, &stop, &acked))
             })
             .collect();
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let answers = 1 + (random >> 33) % 400;
+        let answers = 1 + random.u64(..400);
         let loaded = wait_for(LIMIT, || {
             let is_over = running.iter().any(JoinHandle::is_finished);
             (acked.load(Ordering::Relaxed) >= answers || is_over).then_some(())

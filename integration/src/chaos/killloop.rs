@@ -65,7 +65,7 @@ pub fn run(
             lanes.push(Lane::new(process, partition, producer_id(&address)?));
         }
     }
-    let mut random = seed | 1;
+    let mut random = fastrand::Rng::with_seed(seed);
     let mut events = Vec::new();
     let mut outcomes = Outcomes {
         rounds,
@@ -87,9 +87,7 @@ pub fn run(
             })
             .collect();
         // Not before something was acknowledged, then at a random moment.
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let answers = 1 + (random >> 33) % 200;
+        let answers = 1 + random.u64(..200);
         let loaded = wait_for(Duration::from_secs(60), || {
             (acked.load(Ordering::Relaxed) >= answers
                 || running.iter().all(JoinHandle::is_finished))

@@ -11,14 +11,11 @@ use protocol_compat::compression::{Codec, Compression, compress};
 const INPUTS: usize = 20_000;
 
 /// A small generator of numbers: the same ones each time.
-struct Numbers(u64);
+struct Numbers(fastrand::Rng);
 
 impl Numbers {
     fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).unwrap_or(0) % limit.max(1)
+        self.0.usize(..limit.max(1))
     }
 
     fn byte(&mut self) -> u8 {
@@ -80,7 +77,7 @@ fn parsers_take_any_bytes() {
     let seeds = seeds();
     assert!(seeds.len() > 500, "{} seeds", seeds.len());
     for (name, target) in TARGETS {
-        let mut numbers = Numbers(0x9e37_79b9_7f4a_7c15);
+        let mut numbers = Numbers(fastrand::Rng::with_seed(1));
         for _ in 0..INPUTS {
             let seed = &seeds[numbers.below(seeds.len())];
             target(&damaged(seed, &mut numbers));

@@ -11,6 +11,8 @@ use controller::records::metadata::{
 };
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, records};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, TopicId, Uuid};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::api::{CommitPartition, CommitTopic, OffsetCommit};
 use super::records::offset::OffsetValue;
@@ -335,20 +337,19 @@ pub fn fails_by(words: &str, run: fn(u64)) -> bool {
 }
 
 /// Numbers that follow from a seed.
-pub struct Random(pub u64);
+pub struct Random(SplitMix64);
 
 impl Random {
+    pub fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
+    }
+
     pub fn below(&mut self, end: usize) -> usize {
         usize::try_from(self.next() >> 1).unwrap_or(0) % end
     }
 
-    /// SplitMix64.
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 }
 

@@ -170,7 +170,7 @@ struct Sim {
 
 impl Sim {
     fn new(seed: u64, planted: Planted) -> Self {
-        let mut rng = Rng(Random(seed));
+        let mut rng = Rng(Random::new(seed));
         let durability = match (planted, rng.below(3)) {
             (Planted::SkipsSync, _) | (Planted::Nothing, 0) => Durability::PageCache,
             _ => Durability::Fsync,

@@ -20,6 +20,8 @@ use kafka_protocol::records::{
 use kelda_client::client::{frame, text};
 use kelda_client::error::CliError;
 use protocol_compat::compression::Codec;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 /// The newest versions that name topics by their names; every broker of the last years has them.
 pub(super) const PRODUCE_VERSION: i16 = 9;
@@ -363,11 +365,10 @@ fn batch(shape: &ProduceShape) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
 
 /// A value that looks like an event, so that codecs find in it about what they find in life.
 pub(super) fn value(at: usize, size_bytes: usize) -> Bytes {
-    let mut random = at as u64 ^ 0x9e37_79b9_7f4a_7c15;
+    let mut generator = SplitMix64::seed_from_u64(at as u64);
     let mut text = String::with_capacity(size_bytes + 96);
     while text.len() < size_bytes {
-        random =
-            random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let random = generator.next_u64();
         text.push_str(&format!(
             "{{\"user\":{},\"session\":\"{:016x}\",\"page\":\"/item/{}\",\"ms\":{}}}",
             random >> 44,

@@ -28,6 +28,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use storage::mutation::Safeguard;
 
 use election::Votes;
@@ -177,7 +179,7 @@ pub(crate) struct Start {
 pub(crate) struct Quorum {
     me: Replica,
     timeouts: Timeouts,
-    random: u64,
+    random: SplitMix64,
     log: LogEnds,
     /// What of it is on its own disk.
     flushed: Offset,
@@ -208,7 +210,7 @@ impl Quorum {
         let mut node = Self {
             me: start.me,
             timeouts: start.timeouts,
-            random: start.seed,
+            random: SplitMix64::seed_from_u64(start.seed),
             flushed: start.log.last().offset,
             log: start.log,
             may_vote: start.may_vote,
@@ -396,11 +398,7 @@ impl Quorum {
 
     /// Up to `most`, by chance (splitmix64).
     fn chance(&mut self, most: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.random;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (bits ^ (bits >> 31)) % (most + 1)
+        self.random.next_u64() % (most + 1)
     }
 
     fn new_id(&mut self) -> RequestId {

@@ -247,6 +247,7 @@ impl Sim {
         sim
     }
 
+    /// The tests pin a rare seed of this exact stream, so the generator must not change.
     fn chance(&mut self, below: u64) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.random >> 33) % below

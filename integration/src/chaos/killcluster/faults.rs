@@ -89,24 +89,13 @@ pub struct Faults {
     /// One for each node, or none.
     pub(super) disks: Vec<LoopDisk>,
     pub(super) network: Option<Network>,
-    random: Random,
+    random: fastrand::Rng,
     /// Whether the nodes run another release.
     is_before: bool,
     /// How often each fault was made.
     pub made: BTreeMap<Fault, u32>,
     /// Longest time until all replicas were in sync again.
     pub healed_max: Duration,
-}
-
-/// Linear congruential, as everywhere here: the same seed is the same run, as far as machines allow.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % limit
-    }
 }
 
 impl Faults {
@@ -124,7 +113,7 @@ impl Faults {
             cluster,
             disks,
             network,
-            random: Random(seed | 1),
+            random: fastrand::Rng::with_seed(seed),
             is_before: false,
             made: BTreeMap::new(),
             healed_max: Duration::ZERO,
@@ -139,12 +128,12 @@ impl Faults {
     /// # Panics
     /// When a broker does not start.
     pub fn episode(&mut self, episode: u32, topic: &str, partitions: i32) -> Result<()> {
-        std::thread::sleep(Duration::from_millis(100 + self.random.below(400)));
+        std::thread::sleep(Duration::from_millis(100 + self.random.u64(..400)));
         let faults: &[Fault] = if self.disks.is_empty() { &OF_PROCESSES } else { &ALL };
         let fault = faults[usize::try_from(episode)? % faults.len()];
         *self.made.entry(fault).or_default() += 1;
-        let victim = usize::try_from(self.random.below(3))?;
-        let lasts = Duration::from_millis(200 + self.random.below(2_500));
+        let victim = self.random.usize(..3);
+        let lasts = Duration::from_millis(200 + self.random.u64(..2_500));
         self.make(fault, victim, lasts, topic);
         let begin = Instant::now();
         for partition in 0..partitions {

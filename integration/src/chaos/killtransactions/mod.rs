@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use fastrand::Rng;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 
 use crate::chaos::lanes::producer_id;
@@ -75,23 +76,6 @@ impl Counts {
         self.kills += other.kills;
         self.pauses += other.pauses;
         self.given_up += other.given_up;
-    }
-}
-
-/// Numbers that follow from a seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) >> 1).unwrap_or(0) % end
-    }
-
-    fn partition(&mut self) -> i32 {
-        (0..PARTITIONS).nth(self.below(PARTITIONS.unsigned_abs() as usize)).unwrap_or(0)
     }
 }
 
@@ -190,7 +174,7 @@ pub fn run(histories: u32, seed: u64, clients: Clients) -> Result<(Counts, Optio
 }
 
 fn history(seed: u64, clients: Clients) -> Result<(Vec<Event>, Counts)> {
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     let mut broker = Broker::start(&[]);
     let topic = create_topic(&mut broker.connect(), "transactions", PARTITIONS);
     let scene = Scene {
@@ -208,7 +192,7 @@ fn history(seed: u64, clients: Clients) -> Result<(Vec<Event>, Counts)> {
         .then(|| start_stock(&scene, seed, folder.path().join("log")))
         .transpose()?;
     std::thread::scope(|threads| {
-        let seeds: Vec<_> = (0..IDS).map(|id| (id, random.0 ^ (u64::from(id) << 32))).collect();
+        let seeds: Vec<_> = (0..IDS).map(|id| (id, random.u64(..))).collect();
         let scene = &scene;
         let producers: Vec<_> = seeds
             .into_iter()
@@ -275,14 +259,14 @@ fn said_by(stock: &Program) -> Result<(Vec<Event>, u64)> {
 fn faults(
     broker: &mut Broker,
     scene: &Scene,
-    random: &mut Random,
+    random: &mut Rng,
     counts: &mut Counts,
     has_failed: impl Fn() -> bool,
 ) -> Result<()> {
-    let faults = 1 + random.below(3);
+    let faults = 1 + random.usize(..3);
     for fault in 0..=faults {
         let begin = scene.transactions.load(Ordering::Relaxed);
-        let calm = u64::try_from(1 + random.below(CALM))?;
+        let calm = u64::try_from(1 + random.usize(..CALM))?;
         let passed = wait_for(LIMIT, || {
             let count = scene.transactions.load(Ordering::Relaxed);
             (count >= begin + calm || has_failed()).then_some(())
@@ -291,14 +275,14 @@ fn faults(
         if has_failed() || fault == faults {
             return Ok(());
         }
-        if random.below(3) > 0 {
+        if random.usize(..3) > 0 {
             broker.kill();
             broker.start_again();
             counts.kills += 1;
         } else {
             // Until some have lost their patience.
             let given_up = scene.given_up.load(Ordering::Relaxed);
-            let more = u64::try_from(1 + random.below(4))?;
+            let more = u64::try_from(1 + random.usize(..4))?;
             broker.freeze();
             let enough = || scene.given_up.load(Ordering::Relaxed) >= given_up + more;
             wait_for(LIMIT, || enough().then_some(()));

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
+use fastrand::Rng;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest,
@@ -11,7 +12,7 @@ use kafka_protocol::messages::{
 };
 
 use super::line::{LIMIT, Line};
-use super::{Counts, PARTITIONS, Random, Scene, fetched};
+use super::{Counts, PARTITIONS, Scene, fetched};
 use crate::harness::wait_for;
 use crate::history::{End, Event, Operation, Process};
 use crate::wire::requests::{produce_request, text, topic_name};
@@ -65,8 +66,8 @@ enum Plan {
 }
 
 impl Plan {
-    fn next(random: &mut Random, in_hurry: bool) -> Self {
-        match random.below(100) {
+    fn next(random: &mut Rng, in_hurry: bool) -> Self {
+        match random.usize(..100) {
             0..4 => Self::Vanish,
             4..8 => Self::VanishCommitting,
             8..12 => Self::Sleep,
@@ -105,13 +106,13 @@ pub(super) type Driven = (Vec<Event>, Counts);
 
 /// Lives under one transactional id, instance after instance, until the scene is over.
 pub(super) fn drive(scene: &Scene, id: u32, seed: u64) -> Result<Driven> {
-    let mut random = Random(seed);
+    let mut random = Rng::with_seed(seed);
     let (mut events, mut counts) = (Vec::new(), Counts::default());
     // The first gives up early, so that there is always one who notices a pause.
     let generation =
-        if id > 0 && random.below(3) == 0 { Generation::First } else { Generation::Second };
-    let is_hasty = generation == Generation::Second && (id == 0 || random.below(2) == 0);
-    let in_hurry = id > 0 && random.below(2) == 0;
+        if id > 0 && random.usize(..3) == 0 { Generation::First } else { Generation::Second };
+    let is_hasty = generation == Generation::Second && (id == 0 || random.usize(..2) == 0);
+    let in_hurry = id > 0 && random.usize(..2) == 0;
     let mut sleeper: Option<Instance<'_>> = None;
     // Whom the last instance was, if it goes on after an error (KIP-360).
     let mut expected = NOBODY;
@@ -157,7 +158,7 @@ pub(super) fn drive(scene: &Scene, id: u32, seed: u64) -> Result<Driven> {
             position: BTreeMap::new(),
         };
         loop {
-            if (scene.is_over() || random.below(2) == 0)
+            if (scene.is_over() || random.usize(..2) == 0)
                 && let Some(mut awake) = sleeper.take()
             {
                 awake.go_on(&mut events)?;
@@ -170,7 +171,7 @@ pub(super) fn drive(scene: &Scene, id: u32, seed: u64) -> Result<Driven> {
                 Next::Goes => {}
                 Next::Ends => {
                     let own = (instance.producer.producer_id, instance.producer.epoch);
-                    expected = if random.below(2) == 0 { own } else { NOBODY };
+                    expected = if random.usize(..2) == 0 { own } else { NOBODY };
                     break;
                 }
                 Next::Sleeps => {
@@ -191,7 +192,7 @@ pub(super) fn drive(scene: &Scene, id: u32, seed: u64) -> Result<Driven> {
 impl Instance<'_> {
     fn transact(
         &mut self,
-        random: &mut Random,
+        random: &mut Rng,
         events: &mut Vec<Event>,
         counts: &mut Counts,
     ) -> Result<Next> {
@@ -235,10 +236,10 @@ impl Instance<'_> {
     }
 
     /// One to four sends and polls; then what was read is committed for the group.
-    fn operate(&mut self, random: &mut Random) -> Result<(), Trouble> {
-        for _ in 0..=random.below(4) {
-            let partition = random.partition();
-            if random.below(2) == 0 { self.write(partition)? } else { self.poll(partition)? }
+    fn operate(&mut self, random: &mut Rng) -> Result<(), Trouble> {
+        for _ in 0..=random.usize(..4) {
+            let partition = random.i32(0..PARTITIONS);
+            if random.usize(..2) == 0 { self.write(partition)? } else { self.poll(partition)? }
         }
         let moves: Vec<_> = self
             .position
@@ -258,7 +259,7 @@ impl Instance<'_> {
         let has_changed = |operation: &Operation| !matches!(operation, Operation::Poll { .. });
         // There is no end of nothing.
         if !self.operations.iter().any(has_changed) {
-            self.write(random.partition())
+            self.write(random.i32(0..PARTITIONS))
         } else {
             Ok(())
         }

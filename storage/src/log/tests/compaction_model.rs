@@ -52,7 +52,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let delete = dice.chance(30);
         let config = LogConfig {
             segment_bytes: 300 + u32::try_from(dice.roll(900)).expect("small"),

@@ -159,7 +159,7 @@ impl Workload {
 }
 
 fn run(seed: u64) {
-    let mut dice = Dice(seed);
+    let mut dice = Dice::new(seed);
     let config = LogConfig {
         segment_bytes: if dice.chance(20) { 12_000 } else { 1500 },
         durability: if dice.chance(30) { Durability::PageCache } else { Durability::Fsync },

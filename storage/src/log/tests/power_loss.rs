@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::testkit::{DIR, Spec, batch, marker};
 use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
@@ -26,15 +28,15 @@ const WRITE: Ticket = Ticket(1);
 const SYNC: Ticket = Ticket(2);
 
 /// A small generator, so that a seed means the same for ever.
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct Dice(SplitMix64);
 
 impl Dice {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
+    }
+
     pub(super) fn roll(&mut self, below: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % below
+        self.0.next_u64() % below
     }
 
     pub(super) fn chance(&mut self, percent: u64) -> bool {
@@ -101,7 +103,7 @@ fn open(
 
 impl World {
     fn new(seed: u64, planted: Planted, with_failures: bool) -> Self {
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let disk = SimDisk::new(dice.roll(u64::MAX));
         disk.set_latency(Latency {
             write: 0..=u32::try_from(dice.roll(3)).expect("small"),
@@ -130,7 +132,7 @@ impl World {
             disk,
             config,
             planted,
-            failures: with_failures.then_some(Dice(seed)),
+            failures: with_failures.then(|| Dice::new(seed)),
             log,
             jobs: Vec::new(),
             model: BTreeMap::new(),

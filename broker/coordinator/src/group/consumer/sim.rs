@@ -31,7 +31,13 @@ impl History {
     fn new(seed: u64) -> Self {
         let mut story = Story::new();
         story.cluster(|cluster| cluster.topic("a", 3));
-        Self { random: Random(seed), story, members: Vec::new(), born: 0, given: BTreeMap::new() }
+        Self {
+            random: Random::new(seed),
+            story,
+            members: Vec::new(),
+            born: 0,
+            given: BTreeMap::new(),
+        }
     }
 
     fn run(seed: u64) {

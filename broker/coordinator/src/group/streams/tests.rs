@@ -194,7 +194,7 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut story = story(3);
         let replicas = random.below(3).to_string();
         story.cluster(|cluster| {

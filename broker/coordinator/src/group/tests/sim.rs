@@ -116,7 +116,7 @@ impl Client {
 impl History {
     fn new(seed: u64) -> Self {
         let (story, clients) = (Story::new(), Vec::new());
-        Self { random: Random(seed), story, clients, given: BTreeMap::new() }
+        Self { random: Random::new(seed), story, clients, given: BTreeMap::new() }
     }
 
     fn event(&mut self) {
