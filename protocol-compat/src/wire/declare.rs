@@ -5,6 +5,7 @@
 ///
 /// - `versions` is the range of versions that have the field.
 /// - `@tag` makes it a tagged field, which is omitted when it equals its default.
+///   `@tag(always)` is never omitted.
 /// - `adapter` is a module whose `read` and `write` functions replace those of
 ///   [`Field`](crate::wire::Field).
 /// - `default` is the value of an absent field, and the field's value in [`Default`].
@@ -21,7 +22,7 @@
 #[macro_export]
 macro_rules! structures {
     ($($(#[$meta:meta])* $vis:vis struct $name:ident {$(
-        $(#[$doc:meta])* $([$versions:expr])? $(@$tag:literal)?
+        $(#[$doc:meta])* $([$versions:expr])? $(@$tag:literal $(($always:ident))?)?
         $field:ident: $type:ty $(as $adapter:ident)? $(= $default:expr)?,
     )*})*) => {$(
         $(#[$meta])*
@@ -41,7 +42,10 @@ macro_rules! structures {
         }
 
         $crate::layout! {
-            $name { $($([$versions])? $(@$tag)? $field: $type $(as $adapter)? $(= $default)?,)* }
+            $name {$(
+                $([$versions])? $(@$tag $(($always))?)?
+                $field: $type $(as $adapter)? $(= $default)?,
+            )*}
         }
     )*};
 }
@@ -51,7 +55,7 @@ macro_rules! structures {
 #[macro_export]
 macro_rules! layout {
     ($($name:ident {$(
-        $([$versions:expr])? $(@$tag:literal)?
+        $([$versions:expr])? $(@$tag:literal $(($always:ident))?)?
         $field:ident: $type:ty $(as $adapter:ident)? $(= $default:expr)?,
     )*})*) => {$(
         #[allow(unused_mut, unused_variables, reason = "only tagged fields need them")]
@@ -88,7 +92,9 @@ macro_rules! layout {
                 $($crate::layout!(@if [$($tag)?] {
                     let $field = writer.flexible
                         $(&& $versions.contains(&writer.version))?
-                        && self.$field != $crate::layout!(@default $type $(, $default)?);
+                        && $crate::layout!(@if [$($($always)?)?] { true } else {
+                            self.$field != $crate::layout!(@default $type $(, $default)?)
+                        });
                     tag_count += u32::from($field);
                 } else {
                     $crate::layout!(@in writer [$($versions)?] {
@@ -109,8 +115,8 @@ macro_rules! layout {
         }
     )*};
 
-    // Expands to the first block for a tagged field and to the second for any other.
-    (@if [$tag:tt] { $($then:tt)* } else $otherwise:tt) => { $($then)* };
+    // Expands to the first block if the brackets hold a token, and to the second otherwise.
+    (@if [$token:tt] { $($then:tt)* } else $otherwise:tt) => { $($then)* };
     (@if [] $then:tt else { $($otherwise:tt)* }) => { $($otherwise)* };
 
     // Runs the first block in the given versions and the second in any other.

@@ -55,7 +55,8 @@ structures! {
         rebalance_timeout_ms: i32,
         server_assignor: Option<Arc<str>>,
         /// For a member that speaks the classic protocol.
-        @0 classic: Option<Arc<ClassicMember>>,
+        // Kafka reads an absent tag as a classic member with a session timeout of 0.
+        @0(always) classic: Option<Arc<ClassicMember>> as classic_member,
     }
     /// What a member of the classic protocol said when it joined a consumer group.
     pub struct ClassicMember {
@@ -217,6 +218,26 @@ structures! {
     }
 }
 
+/// Adapter for `ClassicMemberMetadata`, a tagged nullable structure: its presence marker is a
+/// varint, where 0 is null.
+mod classic_member {
+    use protocol_compat::wire::{Decoded, Encoded, Reader, Writer};
+
+    type Value = Option<super::Arc<super::ClassicMember>>;
+
+    /// Zero as a two-byte varint. Kafka reads it as null. So does Kelda 0.1.0 during a rolling
+    /// upgrade, which expects a negative first byte.
+    const NULL: u16 = 0x8000;
+
+    pub(super) fn read(reader: &mut Reader<'_>, field: &'static str) -> Decoded<Value> {
+        (reader.uvarint(field)? > 0).then(|| reader.get(field)).transpose()
+    }
+
+    pub(super) fn write(value: &Value, writer: &mut Writer<'_>) -> Encoded {
+        if value.is_some() { writer.put(value) } else { writer.put(&NULL) }
+    }
+}
+
 impl TargetValue {
     pub(super) fn new(topics: &Arc<Partitions>) -> Self {
         Self { topics: Arc::clone(topics) }
@@ -311,6 +332,11 @@ mod tests {
                 };
                 // Assignments of random content lack the epochs that Kafka always writes.
                 if kind != 8 {
+                    // Kelda writes the null that these rows leave out.
+                    let written = match written.strip_suffix(&[1, 0, 2, 0x80, 0]) {
+                        Some(fields) => [fields, &[0]].concat(),
+                        None => written.to_vec(),
+                    };
                     assert_eq!(sorted(&written), sorted(&value), "{line}");
                 }
                 for cut in 0..value.len() {

@@ -71,7 +71,7 @@ impl ShareRecord {
         let group = key.get("group")?;
         let record = match kind {
             10 => Self::Member(key.get("member")?, decode(value)?),
-            11 => Self::Epoch(decode(value)?),
+            11 => Self::Epoch(read_epoch(value)?),
             12 => Self::TargetEpoch(decode(value)?),
             13 => Self::Target(key.get("member")?, decode(value)?.map(TargetValue::into_target)),
             14 => Self::Assignment(
@@ -101,7 +101,9 @@ impl ShareRecord {
     pub fn write(&self, group: &str) -> CoordinatorRecord {
         let (kind, member, value) = match self {
             Self::Member(member, value) => (10, Some(member), value.as_ref().map(encode)),
-            Self::Epoch(value) => (11, None, value.as_ref().map(encode)),
+            Self::Epoch(value) => {
+                (11, None, value.map(|it| encode(&(it.epoch, stored_hash(it.metadata_hash)))))
+            }
             Self::TargetEpoch(value) => (12, None, value.as_ref().map(encode)),
             Self::Target(member, value) => {
                 (13, Some(member), value.as_ref().map(|value| encode(&TargetValue::new(value))))
@@ -131,6 +133,22 @@ structures! {
         initialized: Vec<(TopicId, Arc<str>, BTreeSet<PartitionIndex>)>,
         deleting: Vec<(TopicId, Arc<str>)>,
     }
+}
+
+/// The part of a metadata hash that share groups store and compare. The top byte is cleared because
+/// Kelda 0.1.0 reads it as a count of tagged fields, and must load the record in a rolling upgrade.
+pub(crate) fn stored_hash(hash: i64) -> i64 {
+    hash & 0x00ff_ffff_ffff_ffff
+}
+
+/// In Kafka's layout the hash is an untagged field. Kelda 0.1.0 wrote it as tag 0, as in a consumer
+/// group's record; the lengths of the two layouts differ.
+fn read_epoch(value: Option<&[u8]>) -> Read<Option<GroupEpoch>> {
+    let epoch = match value.and_then(|value| value.get(6..)) {
+        Some([0] | [1, 0, 8, _, _, _, _, _, _, _, _]) => decode(value)?,
+        _ => decode(value)?.map(|(epoch, metadata_hash)| GroupEpoch { epoch, metadata_hash }),
+    };
+    Ok(epoch.map(|it| GroupEpoch { metadata_hash: stored_hash(it.metadata_hash), ..it }))
 }
 
 impl AssignmentValue {
@@ -195,7 +213,9 @@ mod tests {
             };
             assert_eq!(read(Some(value)), ("g".into(), record.clone()));
             assert!(read(None).1.is_tombstone() && !record.is_tombstone());
-            for cut in 0..value.len() {
+            // The first 7 bytes of an epoch record are a whole record in the layout of 0.1.0.
+            let is_whole = |cut| cut == 7 && matches!(record, ShareRecord::Epoch(_));
+            for cut in (0..value.len()).filter(|cut| !is_whole(*cut)) {
                 let mut key = Reader::new(&written.key, 0, false);
                 let kind = key.get::<i16>("type").expect("a type");
                 assert!(

@@ -11,7 +11,7 @@ use super::{ShareGroup, ShareRecord, UnkeptTopic};
 use crate::group::classic::text;
 use crate::group::kind::{Group, share_mut};
 use crate::group::records::consumer::{GroupEpoch, Partitions, TargetEpoch};
-use crate::group::records::share::{KeptPartitions, ShareAssignment, ShareMember};
+use crate::group::records::share::{KeptPartitions, ShareAssignment, ShareMember, stored_hash};
 use crate::group::topics::Topics;
 use crate::group::{Fx, GroupResponse, GroupShard, Refused, RequestContext};
 use crate::shard::{CoordinatorRecord, Now, Token};
@@ -253,7 +253,7 @@ impl Next {
         let members = self.group.members.values();
         let names: BTreeSet<&Arc<str>> =
             members.flat_map(|member| member.subscribed_topic_names.iter()).collect();
-        let metadata_hash = topics.hash(names.into_iter());
+        let metadata_hash = stored_hash(topics.hash(names.into_iter()));
         if is_due || self.group.epoch.is_none_or(|epoch| epoch.metadata_hash != metadata_hash) {
             let epoch = self.group.epoch().saturating_add(1);
             self.put(ShareRecord::Epoch(Some(GroupEpoch { epoch, metadata_hash })));
