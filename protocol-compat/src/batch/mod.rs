@@ -36,6 +36,38 @@ pub use retain::{KeyedRecord, KeyedRecords, RecordPlace, retain, retain_nothing}
 /// CRC-32C (Castagnoli) of `bytes`.
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
+    // Measured on an AMD EPYC without AVX-512: `crc-fast` is faster up to 256 bytes and `crc32c`
+    // from 512. Only `crc-fast` has an AVX-512 implementation.
+    #[cfg(target_arch = "x86_64")]
+    if bytes.len() >= 512 && !is_x86_feature_detected!("avx512vl") {
+        return crc32c::crc32c(bytes);
+    }
     u32::try_from(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) & 0xffff_ffff)
         .expect("32 bits")
+}
+
+#[cfg(test)]
+mod tests {
+    use crc_fast::{CrcAlgorithm, Digest};
+    use rand_xoshiro::SplitMix64;
+    use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
+    #[test]
+    fn checksums_match_the_reference_at_every_length_and_alignment() {
+        assert_eq!(super::crc32c(b"123456789"), 0xe306_9283);
+        let mut data = vec![0; 70_000];
+        SplitMix64::seed_from_u64(1).fill_bytes(&mut data);
+        for length in (0..1100).chain([4096, 16_385, 65_537]) {
+            for start in 0..8 {
+                let bytes = &data[start..start + length];
+                let expected = crc32c::crc32c(bytes);
+                assert_eq!(super::crc32c(bytes), expected, "{start}+{length}");
+                // Log recovery and restamping use the incremental form.
+                let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+                digest.update(&bytes[..length / 3]);
+                digest.update(&bytes[length / 3..]);
+                assert_eq!(digest.finalize(), u64::from(expected), "{start}+{length}");
+            }
+        }
+    }
 }
