@@ -218,15 +218,17 @@ fn unregister_controller_again(vector: &Vector) -> BytesMut {
     encoded(vector, &answer)
 }
 
+/// Excludes the Raft messages, whose codec is in the controller.
 fn is_served(vector: &Vector) -> bool {
-    api_table::find(vector.key).is_some_and(|row| row.supports(vector.version))
+    let mut rows = api_table::TABLE.iter().chain(api_table::CONTROLLER_TABLE);
+    rows.any(|row| row.key == vector.key && row.supports(vector.version))
 }
 
 #[test]
 fn every_version_served_is_read_and_written_as_by_kafkas_classes() {
     let mut seen = std::collections::BTreeSet::new();
     for vector in vectors().iter().chain(&old_vectors()) {
-        let row = api_table::find(vector.key).filter(|row| row.supports(vector.version));
+        let row = api_table::find(vector.key).filter(|_| is_served(vector));
         // Older ones are rewritten.
         if row.is_none_or(|row| row.key < 2 || vector.version < row.crate_min) {
             continue;
