@@ -72,11 +72,11 @@ download() {
 
 # conda-forge has a binary. Building from source takes minutes, so only CI falls back to that.
 install_cargo_deny() {
-  local root=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/cargo-deny version=0.19.0
-  if command -v cargo-deny > /dev/null || [ -x "$root/bin/cargo-deny" ]; then return; fi
+  local prefix=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/cargo-deny version=0.19.0
+  if command -v cargo-deny > /dev/null || [ -x "$prefix/bin/cargo-deny" ]; then return; fi
   if command -v micromamba > /dev/null \
-    && micromamba create -qy -p "$root" -c conda-forge "cargo-deny=$version"; then return; fi
-  [ -z "${CI:-}" ] || cargo install --locked --debug --root "$root" "cargo-deny@$version"
+    && micromamba create -qy -p "$prefix" -c conda-forge "cargo-deny=$version"; then return; fi
+  [ -z "${CI:-}" ] || cargo install --locked --debug --root "$prefix" "cargo-deny@$version"
 }
 
 downloads=false
