@@ -1,23 +1,20 @@
 //! A small blocking client: one connection, one request at a time, versions as the broker has them.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{
-    ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, RequestHeader, ResponseHeader,
-    VoteRequest,
+    ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, VoteRequest,
 };
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
+use kafka_protocol::protocol::{Request, StrBytes};
 use protocol_compat::ErrorCode;
-use protocol_compat::frame::other_protocol;
 
-use crate::escape;
+#[doc(hidden)]
+pub use crate::transport::frame;
+use crate::{escape, transport};
 
-/// Largest answer that is read.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// The name that a client gives itself.
 pub const CLIENT_ID: &str = "kelda-cli";
 
@@ -92,7 +89,7 @@ impl Client {
     pub fn connect(bootstrap: &str, timeout: Duration) -> Result<Self, ClientError> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT");
         for address in bootstrap_servers(bootstrap) {
-            match connect_one(&address, timeout) {
+            match transport::connect(&address, timeout) {
                 Ok(stream) => {
                     let mut client = Self {
                         stream,
@@ -215,26 +212,9 @@ impl Client {
         version: i16,
     ) -> Result<R::Response, ClientError> {
         self.send(request, version)?;
-        let mut size = [0; 4];
-        self.stream.read_exact(&mut size).map_err(|source| self.broken(source))?;
-        if let Some(protocol) = other_protocol(size) {
-            return Err(self.malformed(format!(
-                "it speaks {protocol}. The listeners of the broker say where it speaks Kafka's protocol without TLS"
-            )));
-        }
-        let size = usize::try_from(i32::from_be_bytes(size)).unwrap_or(usize::MAX);
-        if size > ANSWER_BYTES_MAX {
-            return Err(self.malformed(format!("its size is {size}")));
-        }
-        let mut body = vec![0; size];
-        self.stream.read_exact(&mut body).map_err(|source| self.broken(source))?;
-        let mut body = Bytes::from(body);
-        let header = ResponseHeader::decode(&mut body, R::Response::header_version(version))
-            .map_err(|error| self.malformed(error.to_string()))?;
-        if header.correlation_id != self.correlation_id {
-            return Err(self.malformed("it belongs to another request"));
-        }
-        R::Response::decode(&mut body, version).map_err(|error| self.malformed(error.to_string()))
+        transport::read_frame(&mut self.stream)
+            .and_then(|frame| transport::decode::<R>(frame, version, self.correlation_id))
+            .map_err(|source| self.broken(source))
     }
 
     fn malformed(&self, what: impl Into<String>) -> ClientError {
@@ -243,6 +223,7 @@ impl Client {
 
     fn broken(&self, source: io::Error) -> ClientError {
         match source.kind() {
+            io::ErrorKind::InvalidData => self.malformed(source.to_string()),
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
                 ClientError::TimedOut { address: self.address.clone(), timeout: self.timeout }
             }
@@ -261,30 +242,6 @@ impl Client {
     }
 }
 
-/// A request as it goes over the wire, its size in front.
-///
-/// # Errors
-/// The request has fields that the version cannot carry.
-pub fn frame<R: Request>(
-    request: &R,
-    version: i16,
-    correlation_id: i32,
-    client_id: &str,
-) -> Result<BytesMut, Box<dyn std::error::Error + Send + Sync>> {
-    let mut frame = BytesMut::new();
-    frame.extend_from_slice(&[0; 4]);
-    RequestHeader::default()
-        .with_request_api_key(R::KEY)
-        .with_request_api_version(version)
-        .with_correlation_id(correlation_id)
-        .with_client_id(Some(text(client_id)))
-        .encode(&mut frame, R::header_version(version))?;
-    request.encode(&mut frame, version)?;
-    let size = i32::try_from(frame.len() - 4)?;
-    frame[..4].copy_from_slice(&size.to_be_bytes());
-    Ok(frame)
-}
-
 /// `HOST:PORT` of `[SCHEME://]HOST[:PORT][/]`. Like Kafka's clients, this ignores the scheme, which
 /// may be any listener name. An IPv6 address needs brackets.
 #[must_use]
@@ -301,23 +258,6 @@ pub fn host_and_port(address: &str, default_port: u16) -> String {
 /// `HOST:PORT` of each entry of a comma-separated list of brokers.
 pub fn bootstrap_servers(list: &str) -> impl Iterator<Item = String> {
     list.split(',').filter(|it| !it.trim().is_empty()).map(|it| host_and_port(it, 9092))
-}
-
-/// Connects to the first address of `HOST:PORT` that answers; reads and writes have the same limit of time.
-pub fn connect_one(address: &str, timeout: Duration) -> io::Result<TcpStream> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    for address in address.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, timeout) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(timeout))?;
-                stream.set_write_timeout(Some(timeout))?;
-                return Ok(stream);
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
 }
 
 /// A protocol text.

@@ -9,6 +9,7 @@ pub mod escape;
 pub mod lines;
 pub mod membership;
 pub mod producer;
+pub mod transport;
 
 pub use client::{Client, ClientError};
 pub use error::CliError;

@@ -181,7 +181,9 @@ impl Server {
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Self>, ServerError> {
         let mut stop = std::pin::pin!(stop);
-        raise_descriptor_limit();
+        if let Err(error) = kelda_client::transport::raise_file_limit() {
+            tracing::debug!(%error, "failed to raise the limit on open files");
+        }
         let config = Arc::new(config);
         let fs = host::file_system();
         let sockets = bind_all(&config)?;
@@ -544,14 +546,4 @@ fn core_count(config: &BrokerConfig) -> u16 {
 fn pool_count(config: &BrokerConfig) -> usize {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     config.pool_threads.unwrap_or_else(|| (cpus / 2).max(3))
-}
-
-/// As many descriptors as the system allows: connections and segments take one each.
-fn raise_descriptor_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::debug!(%error, "failed to raise the limit on open files");
-    }
 }

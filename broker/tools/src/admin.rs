@@ -3,8 +3,9 @@
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
-use kelda_client::client::{connect_one, host_and_port};
+use kelda_client::client::host_and_port;
 use kelda_client::error::CliError;
+use kelda_client::transport;
 
 /// The default port of `kelda.admin.listener`.
 pub(super) const DEFAULT_PORT: u16 = 9404;
@@ -31,7 +32,7 @@ pub(super) fn get(admin: &str, path: &str) -> Result<(u16, String), CliError> {
 }
 
 fn ask(admin: &str, path: &str) -> std::io::Result<String> {
-    let mut stream = connect_one(admin, WITHIN)?;
+    let mut stream = transport::connect(admin, WITHIN)?;
     // Of version 1.0, so that the body comes in one piece.
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
@@ -41,21 +42,13 @@ fn ask(admin: &str, path: &str) -> std::io::Result<String> {
 
 /// A name as one segment of a path.
 pub(super) fn escape(name: &str) -> String {
-    let mut out = String::new();
-    for byte in name.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn names_are_one_segment() {
-        assert_eq!(super::escape("a/b c-ä"), "a%2Fb%20c-%C3%A4");
+        assert_eq!(super::escape("a/b c-ä"), "a%2Fb%20c%2D%C3%A4");
     }
 }

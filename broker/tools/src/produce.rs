@@ -72,7 +72,7 @@ impl From<&str> for Delimiter {
     }
 }
 
-fn codec(name: &str) -> Result<Codec, String> {
+pub(crate) fn codec(name: &str) -> Result<Codec, String> {
     Codec::from_name(name).ok_or_else(|| "expected none, gzip, snappy, lz4 or zstd".to_owned())
 }
 

@@ -139,7 +139,7 @@ fn pairs(given: &[String]) -> Result<Vec<(&str, &str)>, CliError> {
         .map(|item| {
             item.split_once('=').ok_or_else(|| {
                 CliError::Usage(format!(
-                    "--config {item}: expected NAME=VALUE, such as retention.ms=60000"
+                    "config {item}: expected NAME=VALUE, such as retention.ms=60000"
                 ))
             })
         })

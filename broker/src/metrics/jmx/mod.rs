@@ -184,21 +184,9 @@ fn process(text: &mut Text, shared: &Shared) {
         "2 recovery, 3 running, 6 giving up leadership, 7 stopping.",
         shared.state.get() as u8,
     );
-    let io = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
-    for (field, name, help) in [
-        (
-            "read_bytes:",
-            "kafka_server_kafkaserver_linux_disk_read_bytes",
-            "Bytes that the process had read from disks.",
-        ),
-        (
-            "write_bytes:",
-            "kafka_server_kafkaserver_linux_disk_write_bytes",
-            "Bytes that the process had written to disks.",
-        ),
-    ] {
-        if let Some(value) = io.lines().find_map(|line| line.strip_prefix(field)) {
-            text.gauge(name, help, value.trim());
-        }
+    if let Ok(io) = procfs::process::Process::myself().and_then(|process| process.io()) {
+        let name = |kind| format!("kafka_server_kafkaserver_linux_disk_{kind}_bytes");
+        text.gauge(&name("read"), "Bytes that the process read from disk.", io.read_bytes);
+        text.gauge(&name("write"), "Bytes that the process wrote to disk.", io.write_bytes);
     }
 }

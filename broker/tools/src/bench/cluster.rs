@@ -5,7 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest, TopicName};
@@ -97,20 +97,11 @@ fn create(
     partitions: i32,
     configs: &[String],
 ) -> Result<(), CliError> {
-    let configs = configs
-        .iter()
-        .map(|item| {
-            let (name, value) = item.split_once('=').ok_or_else(|| {
-                CliError::Usage(format!("--topic-config {item}: expected NAME=VALUE"))
-            })?;
-            Ok(CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value))))
-        })
-        .collect::<Result<Vec<_>, CliError>>()?;
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
         .with_num_partitions(partitions)
         .with_replication_factor(-1)
-        .with_configs(configs);
+        .with_configs(crate::topic::configs(configs)?);
     let result = create_topic(client, topic, 60_000)?;
     match ErrorCode::from_code(result.error_code) {
         Some(ErrorCode::None | ErrorCode::TopicAlreadyExists) => Ok(()),

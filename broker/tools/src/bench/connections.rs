@@ -1,11 +1,12 @@
 //! Many connections with little to do: what each costs the broker.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use kelda_client::error::CliError;
+use kelda_client::transport;
 use serde_json::json;
 
 use super::{Connections, cluster, frames, process};
@@ -13,7 +14,8 @@ use super::{Connections, cluster, frames, process};
 impl Connections {
     /// Opens all connections, asks ApiVersions on each, then asks one after another at the given rate.
     pub(super) fn run(self) -> Result<(), CliError> {
-        raise_descriptor_limit();
+        // If the limit stays too low, a connection fails with the reason.
+        let _ = transport::raise_file_limit();
         let address = cluster::first_address(&self.common.bootstrap)?;
         let set = frames::api_versions(1)?;
         let (request, _) = set.slice(0, 1);
@@ -23,12 +25,10 @@ impl Connections {
         let (resident_before, cpu_before, start) = (resident(), cpu(), Instant::now());
         let mut open = Vec::with_capacity(self.connections);
         for number in 0..self.connections {
-            let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(30))
-                .map_err(|error| {
+            let mut stream =
+                transport::connect(address, Duration::from_secs(30)).map_err(|error| {
                     CliError::Failed(format!("{address} took {number} connections, then: {error}"))
                 })?;
-            stream.set_nodelay(true).map_err(failed)?;
-            stream.set_read_timeout(Some(Duration::from_secs(30))).map_err(failed)?;
             ask(&mut stream, request).map_err(failed)?;
             open.push(stream);
             if !self.common.quiet && (number + 1).is_multiple_of(1000) {
@@ -104,20 +104,5 @@ impl Connections {
 /// One request and its answer.
 fn ask(stream: &mut TcpStream, request: &[u8]) -> std::io::Result<()> {
     stream.write_all(request)?;
-    let mut size = [0; 4];
-    stream.read_exact(&mut size)?;
-    let size = usize::try_from(i32::from_be_bytes(size)).unwrap_or(usize::MAX);
-    if size > 1 << 20 {
-        return Err(std::io::Error::other("an answer has an impossible size"));
-    }
-    let mut answer = vec![0; size];
-    stream.read_exact(&mut answer)
-}
-
-fn raise_descriptor_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    // Where it is not allowed, the connection that is too many says so.
-    let _ = setrlimit(Resource::Nofile, limit);
+    transport::read_frame(stream).map(drop)
 }

@@ -17,8 +17,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::records::{
     Compression as WireCompression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
-use kelda_client::client::{frame, text};
+use kelda_client::client::text;
 use kelda_client::error::CliError;
+use kelda_client::transport::frame;
 use protocol_compat::compression::Codec;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};

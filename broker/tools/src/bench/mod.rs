@@ -29,6 +29,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use kelda_client::error::CliError;
 use protocol_compat::compression::Codec;
 
+use crate::produce::codec;
 use frames::{FetchShape, ProduceShape};
 
 pub use cluster::wait_until_served;
@@ -260,10 +261,6 @@ struct Partitions {
     /// Requests that each connection sends ahead of their answers.
     #[arg(long, short = 'i', default_value_t = 2)]
     in_flight: usize,
-}
-
-fn codec(text: &str) -> Result<Codec, String> {
-    Codec::from_name(text).ok_or_else(|| "expected none, gzip, snappy, lz4 or zstd".to_owned())
 }
 
 fn interval(rate: f64) -> Result<Duration, CliError> {

@@ -2,37 +2,25 @@
 
 use std::time::Duration;
 
-/// Ticks of the CPU times in `/proc`: `USER_HZ`, 100 on every architecture that Kelda runs on.
-const TICKS_PER_SECOND: u64 = 100;
+use procfs::process::{Process, Stat};
+
+fn process(pid: u32) -> Option<Process> {
+    Process::new(pid.try_into().ok()?).ok()
+}
 
 /// CPU time of processes, with all threads, also of those that ended; `None` when one is not there, or none is named.
 pub(super) fn cpu(pids: &[u32]) -> Option<Duration> {
-    if pids.is_empty() { None } else { pids.iter().map(|pid| cpu_of(*pid)).sum() }
+    let each = pids.iter().map(|pid| Some(cpu_of(&process(*pid)?.stat().ok()?)));
+    if pids.is_empty() { None } else { each.sum() }
 }
 
-fn cpu_of(pid: u32) -> Option<Duration> {
-    parse_cpu(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-}
-
-fn parse_cpu(stat: &str) -> Option<Duration> {
-    // The name in brackets may hold anything; fields are counted from behind it.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(Duration::from_millis((user + system) * 1000 / TICKS_PER_SECOND))
+fn cpu_of(stat: &Stat) -> Duration {
+    Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second())
 }
 
 /// Bytes of processes that are in memory.
 pub(super) fn resident_bytes(pids: &[u32]) -> u64 {
-    pids.iter().filter_map(|pid| resident_bytes_of(*pid)).sum()
-}
-
-fn resident_bytes_of(pid: u32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kilobytes: u64 = line.trim().trim_end_matches("kB").trim().parse().ok()?;
-    Some(kilobytes * 1024)
+    pids.iter().filter_map(|pid| process(*pid)?.status().ok()?.vmrss).sum::<u64>() * 1024
 }
 
 #[cfg(test)]
@@ -41,8 +29,9 @@ mod tests {
 
     #[test]
     fn cpu_time_is_user_and_system_time() {
-        let stat = "12 (a) b) S 1 12 12 0 -1 4194560 900 0 0 0 150 50 0 0 20 0 4 0 100 1 1";
-        assert_eq!(parse_cpu(stat), Some(Duration::from_secs(2)));
+        let mut stat = Process::myself().and_then(|it| it.stat()).expect("this process");
+        (stat.utime, stat.stime) = (150, 50);
+        assert_eq!(cpu_of(&stat), Duration::from_secs(2));
     }
 
     #[test]

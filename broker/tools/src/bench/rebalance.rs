@@ -22,12 +22,12 @@ use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, ResponseHeader,
-    SyncGroupRequest,
+    GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
 };
-use kafka_protocol::protocol::{Decodable, HeaderVersion, Request};
-use kelda_client::client::{frame, name_of, text};
+use kafka_protocol::protocol::Request;
+use kelda_client::client::{name_of, text};
 use kelda_client::error::CliError;
+use kelda_client::transport;
 use protocol_compat::ErrorCode;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -115,7 +115,10 @@ struct Phase {
 
 impl Rebalance {
     pub(super) fn run(self) -> Result<(), CliError> {
+        // Each member has a connection.
+        let _ = transport::raise_file_limit();
         let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(16)
             .enable_all()
             .build()
             .map_err(|error| CliError::Failed(error.to_string()))?;
@@ -445,26 +448,21 @@ struct Wire {
 
 impl Wire {
     async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream, correlation_id: 0 })
+        let connect = move || transport::connect(address, STABLE_WITHIN);
+        let stream = tokio::task::spawn_blocking(connect).await??;
+        stream.set_nonblocking(true)?;
+        Ok(Self { stream: TcpStream::from_std(stream)?, correlation_id: 0 })
     }
 
     async fn call<R: Request>(&mut self, version: i16, request: &R) -> io::Result<R::Response> {
         self.correlation_id += 1;
-        let frame =
-            frame(request, version, self.correlation_id, CLIENT_ID).map_err(io::Error::other)?;
+        let frame = transport::frame(request, version, self.correlation_id, CLIENT_ID)
+            .map_err(io::Error::other)?;
         self.stream.write_all(&frame).await?;
-        let size = usize::try_from(self.stream.read_i32().await?).unwrap_or(usize::MAX);
-        if size > 64 << 20 {
-            return Err(io::Error::other("an answer has an impossible size"));
-        }
-        let mut answer = vec![0; size];
-        self.stream.read_exact(&mut answer).await?;
-        let mut answer = Bytes::from(answer);
-        ResponseHeader::decode(&mut answer, R::Response::header_version(version))
-            .and_then(|_| R::Response::decode(&mut answer, version))
-            .map_err(io::Error::other)
+        let prefix = self.stream.read_u32().await?.to_be_bytes();
+        let mut response = vec![0; transport::response_size(prefix)?];
+        self.stream.read_exact(&mut response).await?;
+        transport::decode::<R>(response.into(), version, self.correlation_id)
     }
 }
 

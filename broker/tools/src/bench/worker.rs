@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use kelda_client::client::name_of;
+use kelda_client::transport;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};
 
@@ -73,10 +74,7 @@ impl Worker {
         phase: Arc<Phase>,
         counters: Arc<Counters>,
     ) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, Duration::from_secs(10))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-        stream.set_write_timeout(Some(ANSWER_WITHIN))?;
+        let stream = transport::connect(address, ANSWER_WITHIN)?;
         // A fetch reads only what it checks, and has the kernel drop the rest.
         let buffer = if set.is_fetch { 4 + prefix(&set) } else { 256 << 10 };
         Ok(Self {
@@ -277,11 +275,7 @@ fn prefix(set: &FrameSet) -> usize {
 }
 
 fn answer_size(bytes: &[u8]) -> io::Result<Option<usize>> {
-    let Some(size) = bytes.first_chunk::<4>() else { return Ok(None) };
-    match usize::try_from(i32::from_be_bytes(*size)) {
-        Ok(size) if size <= 1 << 30 => Ok(Some(size)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an answer has an impossible size")),
-    }
+    bytes.first_chunk().copied().map(transport::response_size).transpose()
 }
 
 fn check(set: &FrameSet, answer: &[u8]) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kelda_client::escape;
 use serde_json::{Value, json};
 
 use super::super::say;
@@ -13,19 +14,12 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
     if rows.is_empty() {
         return;
     }
-    let width = |at: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count());
-        cells.chain([head[at].len()]).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
-    let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let cells = cells.zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        say!("{}", cells.collect::<Vec<_>>().join("  ").trim_end());
-    };
-    line(&mut head.iter().copied());
-    for row in rows {
-        line(&mut row.iter().map(String::as_str));
-    }
+    let cell = |text: &String| escape::line(text).replace('\t', r"\t");
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::NOTHING).set_header(head);
+    table.add_rows(rows.iter().map(|row| row.iter().map(cell)));
+    table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
+    table.lines().for_each(|line| say!("{}", line.trim_end()));
 }
 
 fn or_dash(value: Option<i64>) -> String {
