@@ -32,7 +32,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// No answer in time.
-    #[error("{address} did not answer within {timeout:?}")]
+    #[error("request to {address} timed out after {timeout:?}")]
     TimedOut {
         /// Who.
         address: String,
@@ -40,7 +40,7 @@ pub enum ClientError {
         timeout: Duration,
     },
     /// The connection broke.
-    #[error("the connection to {address} broke: {source}{hint}")]
+    #[error("connection to {address} failed: {source}{hint}")]
     Broken {
         /// With whom.
         address: String,
@@ -50,10 +50,10 @@ pub enum ClientError {
         hint: &'static str,
     },
     /// Only brokers serve clients.
-    #[error("{0} is the port of a controller, and serves no clients: a broker's port does")]
+    #[error("{0} is a controller listener; use the address of a broker")]
     Controller(String),
     /// The broker has no version of a request that this client has.
-    #[error("{address} does not serve request {api_key} in a version that is known here")]
+    #[error("{address} supports no version of API key {api_key} that this client supports")]
     Unsupported {
         /// Who.
         address: String,
@@ -61,7 +61,7 @@ pub enum ClientError {
         api_key: i16,
     },
     /// An answer that is none.
-    #[error("{address} gave an answer that cannot be read: {what}")]
+    #[error("invalid response from {address}: {what}")]
     Malformed {
         /// Who.
         address: String,
@@ -229,13 +229,12 @@ impl Client {
             }
             _ => {
                 let source = if source.kind() == io::ErrorKind::UnexpectedEof {
-                    io::Error::new(source.kind(), "the other side closed it")
+                    io::Error::new(source.kind(), "connection closed by the peer")
                 } else {
                     source
                 };
                 let is_first = self.versions.is_empty();
-                let hint =
-                    if is_first { ". Does it speak the Kafka protocol without TLS?" } else { "" };
+                let hint = if is_first { ". Is this a PLAINTEXT Kafka listener?" } else { "" };
                 ClientError::Broken { address: self.address.clone(), source, hint }
             }
         }
@@ -278,7 +277,7 @@ pub fn refusal(code: i16, reason: Option<&str>) -> String {
     let reason = match ErrorCode::from_code(code) {
         // What brokers say of it helps only who asks a controller.
         Some(ErrorCode::NotController) => Some(
-            "the broker finds no active controller: most of the controllers must run, and reach each other",
+            "no active controller: a majority of the voters must be running and able to reach each other",
         ),
         _ => reason.filter(|reason| !reason.is_empty()),
     };

@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The options of every command that talks to a cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Connect {
-    /// Brokers to ask first, as HOST or HOST:PORT, with commas between.
+    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`.
     #[arg(
         long,
         short = 'b',
@@ -34,7 +34,7 @@ pub struct Connect {
         help_heading = "Connection"
     )]
     pub bootstrap_server: String,
-    /// Seconds to wait for an answer.
+    /// Request timeout in seconds.
     #[arg(
         long,
         default_value_t = 30,
@@ -145,7 +145,7 @@ impl From<ClientError> for Failure {
 
 /// An answer without what was asked for.
 pub fn empty() -> CliError {
-    CliError::Failed("the broker's answer is empty".to_owned())
+    CliError::Failed("the broker's response is empty".to_owned())
 }
 
 /// Runs `attempt` until it gives something, it never will, or the time is over.
@@ -163,10 +163,10 @@ pub fn retry<T>(
         };
         let waited = start.elapsed();
         if waited >= timeout {
-            return Err(CliError::TimedOut(format!("{reason}; gave up after {timeout:?}")));
+            return Err(CliError::TimedOut(format!("{reason}; timed out after {timeout:?}")));
         }
         if waited >= SILENCE && !is_told {
-            eprintln!("kelda: {}; trying again", escape::line(&reason));
+            eprintln!("kelda: {}; retrying", escape::line(&reason));
             is_told = true;
         }
         std::thread::sleep(RETRY);
@@ -325,7 +325,7 @@ pub fn not_found(client: &mut Client, wanted: &str) -> CliError {
 /// Says that there is no `kind` of this name, and which one may be meant.
 pub fn missing<'a>(kind: &str, wanted: &str, there: impl Iterator<Item = &'a str>) -> CliError {
     let near = nearest(wanted, there).map_or_else(
-        || format!("`kelda {kind} list` shows those that are there"),
+        || format!("see `kelda {kind} list`"),
         |near| format!("nearest: {}", escape::line(near)),
     );
     CliError::NotFound(format!("{kind} {} not found; {near}", escape::line(wanted)))

@@ -26,7 +26,7 @@ enum Command {
     Serve(serve::Serve),
     #[command(flatten)]
     Tool(Tool),
-    /// Print what makes a shell complete these commands: `source <(kelda completions bash)`.
+    /// Print a shell completion script: `source <(kelda completions bash)`.
     Completions {
         /// The shell.
         shell: clap_complete::Shell,

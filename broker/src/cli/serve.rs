@@ -14,9 +14,9 @@ use crate::server::ServerError;
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
-    /// A server.properties with Kafka's names. Without: a single node on port 9092 with its data in ./kelda-data.
+    /// A server.properties file. Default: a single node on port 9092 with data in ./kelda-data.
     file: Option<PathBuf>,
-    /// Sets one value, over file and environment. May be given several times.
+    /// Override a setting of the file or the environment. Repeatable.
     #[arg(long = "override", value_name = "NAME=VALUE")]
     overrides: Vec<String>,
 }
@@ -25,7 +25,7 @@ impl Serve {
     pub(super) fn run(self) -> Result<(), CliError> {
         let config = load(self.file.as_deref(), &self.overrides)?;
         logging::start(config.settings.text("kelda.log.format"))
-            .map_err(|wrong| CliError::Failed(format!("the configuration is wrong:\n{wrong}")))?;
+            .map_err(|wrong| CliError::Failed(format!("invalid configuration:\n{wrong}")))?;
         for warning in config.settings.warnings() {
             tracing::warn!("{warning}");
         }
@@ -42,7 +42,7 @@ fn run_server(config: BrokerConfig) -> Result<(), CliError> {
         let hint = match &error {
             ServerError::Listen { source, .. } => address_hint(source.kind()).to_owned(),
             ServerError::ListenAdmin { .. } => {
-                ". Choose another address, such as by --override kelda.admin.listener=127.0.0.1:9405, or none by --override kelda.admin.listener=".to_owned()
+                ". Choose another address with --override kelda.admin.listener=127.0.0.1:9405, or disable the listener with --override kelda.admin.listener=".to_owned()
             }
             _ => permission_hint(&error),
         };
@@ -54,13 +54,13 @@ fn run_server(config: BrokerConfig) -> Result<(), CliError> {
 fn address_hint(kind: io::ErrorKind) -> &'static str {
     match kind {
         io::ErrorKind::AddrInUse => {
-            ". Another process has this port: stop it, or choose another port, such as by --override listeners=PLAINTEXT://:9093"
+            ". Stop the process that uses this port, or choose another port with --override listeners=PLAINTEXT://:9093"
         }
         io::ErrorKind::AddrNotAvailable => {
-            ". This machine has no such address: listeners is where it listens, advertised.listeners what clients are told"
+            ". The address in listeners must be local; set the address for clients in advertised.listeners"
         }
         io::ErrorKind::PermissionDenied => {
-            ". Ports below 1024 are for root and processes with CAP_NET_BIND_SERVICE"
+            ". Ports below 1024 require root or CAP_NET_BIND_SERVICE"
         }
         _ => "",
     }
@@ -77,6 +77,6 @@ fn permission_hint(error: &(dyn Error + 'static)) -> String {
     }
     let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
     format!(
-        ". This process is user {user} of group {group}: let it write there, such as by chown -R {user}:{group}"
+        ". This process runs as user {user}, group {group}; grant write access, for example with chown -R {user}:{group}"
     )
 }

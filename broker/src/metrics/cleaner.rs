@@ -12,32 +12,36 @@ pub fn write(text: &mut Text, shared: &Shared) {
     let name = |suffix: &str| format!("kafka_log_logcleaner_{suffix}");
     text.gauge(
         &name("max_buffer_utilization_percent"),
-        "Memory for keys that the last compaction used.",
+        "Utilization of the deduplication buffer in the last compaction.",
         percent(view.buffer_utilization),
     );
     text.gauge(
         &name("cleaner_recopy_percent"),
-        "Bytes that the last compaction wrote, of those that it read.",
+        "Bytes written by the last compaction, in percent of bytes read.",
         percent(view.recopied),
     );
-    text.gauge(&name("max_clean_time_secs"), "Time that it took.", view.took.as_secs());
+    text.gauge(
+        &name("max_clean_time_secs"),
+        "Duration of the last compaction.",
+        view.took.as_secs(),
+    );
     text.gauge(
         &name("max_compaction_delay_secs"),
         "Longest wait for compaction beyond max.compaction.lag.ms.",
         view.delay_ms / 1000,
     );
-    text.gauge(&name("deadthreadcount"), "0: a thread lives as long as its work.", 0);
+    text.gauge(&name("deadthreadcount"), "Always 0: the cleaner has no long-lived threads.", 0);
     let name = |suffix: &str| format!("kafka_log_logcleanermanager_{suffix}");
     text.gauge(
         &name("max_dirty_percent"),
-        "Share of the dirtiest log that was never compacted.",
+        "Dirty ratio of the dirtiest log, in percent.",
         percent(view.dirty_ratio),
     );
     let now = monotonic();
     let since = view.looked.map_or(0, |looked| now.saturating_duration_since(looked).as_millis());
     text.gauge(
         &name("time_since_last_run_ms"),
-        "Since the last look for logs to be compacted.",
+        "Time since the cleaner last checked for dirty logs.",
         since,
     );
     let directories: Vec<_> = shared
@@ -57,7 +61,7 @@ pub fn write(text: &mut Text, shared: &Shared) {
     );
     text.each(
         &name("uncleanable_bytes"),
-        "Bytes of theirs that wait for it.",
+        "Dirty bytes in partitions that cannot be compacted.",
         &directories,
         |(_, bytes)| *bytes,
     );

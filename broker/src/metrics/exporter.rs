@@ -20,7 +20,8 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]
 fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let brokers: Vec<_> = scrape.image.brokers().filter(|broker| broker.is_active()).collect();
     text.gauge("kafka_brokers", "Brokers in the cluster.", brokers.len());
-    let mut family = text.family("kafka_broker_info", Kind::Gauge, "The brokers.");
+    let mut family =
+        text.family("kafka_broker_info", Kind::Gauge, "Id and address of this broker.");
     for broker in &brokers {
         // Every broker tells of itself alone.
         if broker.id != shared.node_id() {
@@ -44,27 +45,24 @@ fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
 
 fn partitions(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
     let node = shared.node_id();
-    text.each(
-        "kafka_topic_partition_current_offset",
-        "Offset after the last committed record.",
-        rows,
-        |p| p.high_watermark.0,
-    );
-    text.each("kafka_topic_partition_oldest_offset", "First offset.", rows, |p| p.log_start.0);
+    text.each("kafka_topic_partition_current_offset", "High watermark.", rows, |p| {
+        p.high_watermark.0
+    });
+    text.each("kafka_topic_partition_oldest_offset", "Log start offset.", rows, |p| p.log_start.0);
     text.each("kafka_topic_partition_leader", "Broker that leads the partition.", rows, |_p| node);
     let led: Vec<_> =
         rows.iter().filter_map(|(labels, p)| Some((labels.clone(), p.led?))).collect();
     text.each(
         "kafka_topic_partition_leader_is_preferred",
-        "Whether its first replica leads.",
+        "Whether the preferred replica is the leader.",
         &led,
         |p| u8::from(p.is_preferred),
     );
-    text.each("kafka_topic_partition_replicas", "Replicas.", &led, |p| p.replicas);
-    text.each("kafka_topic_partition_in_sync_replica", "Replicas in sync.", &led, |p| p.in_sync);
+    text.each("kafka_topic_partition_replicas", "Replicas of the partition.", &led, |p| p.replicas);
+    text.each("kafka_topic_partition_in_sync_replica", "Size of the ISR.", &led, |p| p.in_sync);
     text.each(
         "kafka_topic_partition_under_replicated_partition",
-        "Whether a replica is missing.",
+        "Whether the partition is under-replicated.",
         &led,
         |p| u8::from(p.is_under_replicated()),
     );
@@ -194,7 +192,7 @@ fn lag_seconds(text: &mut Text, lags: &Lags) {
     let mut family = text.family(
         "kafka_consumergroup_group_lag_seconds",
         Kind::Gauge,
-        "Age of the oldest record that the group has not read.",
+        "Age of the first batch that the group has not consumed.",
     );
     for group in &lags.0 {
         for lag in &group.partitions {
@@ -209,7 +207,7 @@ fn lag_seconds(text: &mut Text, lags: &Lags) {
     let mut family = text.family(
         "kafka_consumergroup_group_max_lag_seconds",
         Kind::Gauge,
-        "The largest of the group's lags in seconds.",
+        "Maximum lag of the group in seconds.",
     );
     for group in &lags.0 {
         let known = group.partitions.iter().filter_map(|lag| lag.seconds);

@@ -18,7 +18,7 @@ fn groups(text: &mut Text, scrape: &Scrape) {
     let mut family = text.family(
         "kelda_group_rebalances_total",
         Kind::Counter,
-        "Rebalances of the group that came to an end.",
+        "Completed rebalances of the group.",
     );
     for group in busy() {
         family.sample(&Labels::new(&[("group", &group.id)]), group.past.rebalances);
@@ -26,7 +26,7 @@ fn groups(text: &mut Text, scrape: &Scrape) {
     let mut family = text.family(
         "kelda_group_rebalance_seconds_total",
         Kind::Counter,
-        "How long they took together.",
+        "Total duration of the group's completed rebalances.",
     );
     for group in busy() {
         let seconds = group.past.rebalance_time.as_secs_f64();
@@ -35,7 +35,7 @@ fn groups(text: &mut Text, scrape: &Scrape) {
     let mut family = text.family(
         "kelda_group_lost_records_total",
         Kind::Counter,
-        "Records that were removed before the group had committed them.",
+        "Records deleted before the group consumed them.",
     );
     for group in groups {
         for (topic, records) in &group.past.lost {
@@ -54,31 +54,31 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     let directories: Vec<_> = directories.collect();
     text.each(
         "kelda_log_dir_usable_bytes",
-        "Space that is left in the log directory.",
+        "Usable space in the log directory.",
         &directories,
         |space| space.usable_bytes(),
     );
     text.each(
         "kelda_log_dir_low_space",
-        "Whether producers are refused because little of it is left.",
+        "Whether the log directory rejects writes because of low disk space.",
         &directories,
         |space| u8::from(space.is_low()),
     );
     let mut family =
-        text.family("kelda_core_idle_ratio", Kind::Gauge, "Part of the last seconds without work.");
+        text.family("kelda_core_idle_ratio", Kind::Gauge, "Recent idle ratio of the core.");
     for (core, idle) in view.idle.iter().enumerate() {
         family.sample(&Labels::new(&[("core", &core.to_string())]), idle);
     }
     text.gauge(
         "kelda_produce_in_flight_bytes",
-        "Bytes of Produce requests whose logs do not have them yet.",
+        "Bytes of Produce requests that are not yet appended.",
         view.in_flight_bytes,
     );
     groups(text, scrape);
     let mut family = text.family(
         "kelda_request_duration_seconds",
         Kind::Histogram,
-        "From a request's arrival to its answer.",
+        "Time from request to response.",
     );
     for (key, api) in &view.apis {
         let name = match api_table::lookup(*key) {

@@ -229,13 +229,11 @@ fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
 fn readiness_of(state: BrokerState, is_cut_off: bool) -> (StatusCode, &'static str) {
     match state {
         BrokerState::Running if is_cut_off => {
-            let why = "cut off: neither a controller nor another broker is heard\n";
+            let why = "cut off: no controller or other broker is reachable\n";
             (StatusCode::SERVICE_UNAVAILABLE, why)
         }
         BrokerState::Running => (StatusCode::OK, "ready\n"),
-        BrokerState::Recovery => {
-            (StatusCode::SERVICE_UNAVAILABLE, "starting: logs are recovered\n")
-        }
+        BrokerState::Recovery => (StatusCode::SERVICE_UNAVAILABLE, "starting: recovering logs\n"),
         BrokerState::PendingShutdown | BrokerState::ShuttingDown => {
             (StatusCode::SERVICE_UNAVAILABLE, "stopping\n")
         }

@@ -19,10 +19,10 @@ pub(super) fn get(admin: &str, path: &str) -> Result<(u16, String), CliError> {
     let asked = ask(admin, path).map_err(|error| {
         CliError::Unhealthy(match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                format!("{admin} did not answer within {WITHIN:?}")
+                format!("request to {admin} timed out after {WITHIN:?}")
             }
             _ => format!(
-                "{admin}: {error}; the broker listens where its kelda.admin.listener says: --admin HOST:PORT"
+                "{admin}: {error}; check that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
             ),
         })
     })?;

@@ -21,25 +21,27 @@ pub(super) struct Consume {
     topic: String,
     #[command(flatten)]
     connect: Connect,
-    /// Only this partition. May be given several times.
+    /// Consume only this partition. Repeatable.
     #[arg(long, short)]
     partition: Vec<i32>,
-    /// Where to begin: beginning, end, an offset, -N for the last N offsets of each partition (markers of transactions have some), s@MS for a time.
+    /// Start position: beginning, end, an offset, -N for the last N offsets of each partition
+    /// (including transaction markers), or s@MS for a timestamp.
     #[arg(long, short, default_value = "beginning", allow_hyphen_values = true, value_parser = start)]
     offset: Start,
-    /// End after this many records.
+    /// Exit after this many records.
     #[arg(long, short)]
     count: Option<u64>,
-    /// End where the partitions end now.
+    /// Exit at the current end of the partitions.
     #[arg(long, short)]
     exit: bool,
-    /// How to print a record: %t topic, %p partition, %o offset, %T timestamp, %k key, %s value, %K and %S their sizes, %h headers.
+    /// Output format: %t topic, %p partition, %o offset, %T timestamp, %k key, %s value, %K key
+    /// size, %S value size, %h headers.
     #[arg(long, short, default_value = r"%s\n")]
     format: String,
-    /// Print JSON, one object a line.
+    /// Print one JSON object per record.
     #[arg(long, visible_alias = "json", short = 'J', conflicts_with = "format")]
     json_lines: bool,
-    /// Also records of transactions that have not ended or were aborted.
+    /// Use read_uncommitted: include records of open and aborted transactions.
     #[arg(long)]
     uncommitted: bool,
 }

@@ -21,7 +21,7 @@ pub(super) struct Health {
     /// Host and port of the admin listener.
     #[arg(long, default_value = "localhost:9404")]
     admin: String,
-    /// For checks that follow each other closely: waits until the broker is ready, then watches it for 30 s at a time.
+    /// For container health checks: wait until the broker is ready; later calls watch it for 30 s.
     #[arg(long)]
     watch: bool,
 }

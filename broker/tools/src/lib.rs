@@ -29,13 +29,13 @@ use self::topic::{create_topic, delete_topics};
 #[derive(Debug, Subcommand)]
 #[allow(private_interfaces, reason = "callers only parse and run a command")]
 pub enum Tool {
-    /// Format the log directories of a node that is to be part of a cluster.
+    /// Format the log directories of a cluster node.
     Format(new_node::Format),
     /// Create, list, describe, alter and delete topics of any Kafka cluster.
     Topic(topic::Topic),
-    /// List, describe, reset and delete groups of any Kafka cluster; the timeline of each.
+    /// List, describe, reset and delete groups of any Kafka cluster, and show their lag.
     Group(group::Command),
-    /// List, describe and end transactions of any Kafka cluster; find those that hang.
+    /// List, describe and abort transactions of any Kafka cluster, and find hanging ones.
     Txn(txn::Txn),
     /// Send lines or files to a topic of any Kafka cluster.
     Produce(produce::Produce),
@@ -43,9 +43,9 @@ pub enum Tool {
     Consume(consume::Consume),
     /// Dump, verify and repair the files of a log directory.
     Log(log::Log),
-    /// Load any Kafka broker and measure it.
+    /// Benchmark any Kafka cluster.
     Bench(bench::Bench),
-    /// Ask a broker of this machine, by its admin port, whether it is ready.
+    /// Check through the admin listener whether a broker is ready.
     Health(health::Health),
 }
 

@@ -21,12 +21,12 @@ use crate::{say, scram};
 /// `metadata.version` 3.5-IV2.
 const SCRAM_SINCE: i16 = 11;
 
-/// `kelda format`. A node alone needs none: an empty directory is formatted at its first start.
+/// Format log directories. A single node formats empty directories when it first starts.
 #[derive(Debug, Args)]
 pub(super) struct Format {
     /// The server.properties of the node.
     file: PathBuf,
-    /// The cluster; a new one without it. All nodes of a cluster have the same.
+    /// Cluster id, the same on all nodes. Default: a random id.
     #[arg(long, short = 't')]
     cluster_id: Option<String>,
     #[command(flatten)]
@@ -42,18 +42,18 @@ impl Format {
 /// What log directories are formatted for.
 #[derive(Debug, Args)]
 pub(super) struct NewNode {
-    /// Leave directories alone that are formatted already, without an error.
+    /// Skip directories that are already formatted.
     #[arg(long, short = 'g')]
     ignore_formatted: bool,
     #[command(flatten)]
     voters: FirstVoters,
-    /// The release of Kafka whose feature levels the cluster begins with, such as 4.0: for clusters with older brokers.
+    /// Kafka release that sets the initial feature levels, such as 4.0.
     #[arg(long, short)]
     release_version: Option<String>,
-    /// A feature and its level, over those of the release. May be given several times.
+    /// Override the level of a feature. Repeatable.
     #[arg(long = "feature", short = 'f', value_name = "NAME=LEVEL", value_parser = feature)]
     features: Vec<(String, i16)>,
-    /// A user that the cluster begins with, such as 'SCRAM-SHA-256=[name=alice,password=secret]'. May be given several times.
+    /// Initial SCRAM credential, such as 'SCRAM-SHA-256=[name=alice,password=secret]'. Repeatable.
     #[arg(long = "add-scram", short = 'S', value_name = "USER", value_parser = scram::user)]
     users: Vec<ScramUser>,
 }
@@ -78,13 +78,13 @@ fn feature(text: &str) -> Result<(String, i16), String> {
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 struct FirstVoters {
-    /// This controller alone; others join it.
+    /// Make this controller the only initial voter.
     #[arg(long, short)]
     standalone: bool,
-    /// These controllers, as ID@HOST:PORT:DIRECTORY-ID with commas between; each is formatted with the same list.
+    /// Initial voters: a comma-separated list of ID@HOST:PORT:DIRECTORY-ID, the same on each.
     #[arg(long, short = 'I', value_delimiter = ',', value_parser = initial_controller)]
     initial_controllers: Option<Vec<InitialController>>,
-    /// None here: this controller joins a quorum that is there.
+    /// Join an existing quorum.
     #[arg(long, short = 'N')]
     no_initial_controllers: bool,
 }
@@ -102,7 +102,7 @@ fn initial_controller(text: &str) -> Result<InitialController, String> {
         })
     };
     parsed().ok_or_else(|| {
-        "expected ID@HOST:PORT:DIRECTORY-ID, the last as `random-uuid` prints one".to_owned()
+        "expected ID@HOST:PORT:DIRECTORY-ID; `kafka-storage random-uuid` generates a directory id".to_owned()
     })
 }
 
@@ -115,7 +115,7 @@ impl FirstVoters {
         let refuse = |why: &str| Err(CliError::Usage(why.to_owned()));
         if is_fixed && is_given {
             return refuse(
-                "controller.quorum.voters names the voters: leave it out, or --standalone, --initial-controllers and --no-initial-controllers",
+                "controller.quorum.voters cannot be combined with --standalone, --initial-controllers or --no-initial-controllers",
             );
         }
         if is_fixed {
@@ -123,14 +123,14 @@ impl FirstVoters {
         }
         if !config.roles.controller {
             return if is_given {
-                refuse("this node is no controller")
+                refuse("this node is not a controller")
             } else {
                 Ok(Some(Vec::new()))
             };
         }
         if !is_given && config.bootstrap_controllers.len() > 1 {
             return refuse(
-                "controller.quorum.voters is not set: one of --standalone, --initial-controllers and --no-initial-controllers says whether this is a new cluster",
+                "controller.quorum.voters is not set: specify one of --standalone, --initial-controllers and --no-initial-controllers",
             );
         }
         if self.no_initial_controllers {
@@ -139,7 +139,7 @@ impl FirstVoters {
         let own = |voters: &Vec<InitialController>| voters.iter().any(|it| it.id == config.node_id);
         if self.initial_controllers.as_ref().is_some_and(|voters| !own(voters)) {
             return refuse(
-                "--initial-controllers does not name this node: --no-initial-controllers lets it join the others",
+                "--initial-controllers does not include this node; use --no-initial-controllers to join an existing quorum",
             );
         }
         Ok(self.initial_controllers)

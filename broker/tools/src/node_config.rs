@@ -10,8 +10,6 @@ pub fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerConfig, C
     BrokerConfig::load(file, overrides).map_err(|error| match error {
         ConfigError::Override(_) => CliError::Usage(error.to_string()),
         ConfigError::Read { .. } => CliError::NotFound(error.to_string()),
-        ConfigError::Invalid(_) => {
-            CliError::Failed(format!("the configuration is wrong:\n{error}"))
-        }
+        ConfigError::Invalid(_) => CliError::Failed(format!("invalid configuration:\n{error}")),
     })
 }

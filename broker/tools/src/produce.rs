@@ -13,9 +13,9 @@ use crate::counted;
 
 #[derive(Debug, Args)]
 pub(super) struct Produce {
-    /// The topic; made by the broker where that is allowed.
+    /// The topic. The broker creates it if auto.create.topics.enable is set.
     topic: String,
-    /// Files, each of which is one record. Without: every line of standard input is one.
+    /// Files to send unchanged, one record each. Default: one record per line of standard input.
     files: Vec<PathBuf>,
     #[command(flatten)]
     connect: Connect,
@@ -28,22 +28,22 @@ pub(super) struct Produce {
     /// Keep the bytes of standard input: do not remove CR or a byte order mark, or convert UTF-16.
     #[arg(long)]
     raw: bool,
-    /// A header of every record. May be given several times.
+    /// Add a header to every record. Repeatable.
     #[arg(long, short = 'H', value_name = "NAME=VALUE")]
     header: Vec<String>,
-    /// The partition; without, by the hash of the key as Java clients do it, or one after the other.
+    /// The partition. Default: by key hash, as in the Java client, or round-robin without a key.
     #[arg(long, short)]
     partition: Option<i32>,
-    /// none, gzip, snappy, lz4 or zstd.
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
     #[arg(long, short = 'z', default_value = "none", value_parser = codec)]
     compression: Codec,
-    /// When a record counts as sent: 0, 1 or all.
+    /// Required acknowledgements: 0, 1 or all.
     #[arg(long, short, default_value = "all", value_parser = acks)]
     acks: i16,
-    /// An empty value is null: a tombstone in a compacted topic.
+    /// Send empty values as null (tombstones).
     #[arg(long, short = 'Z')]
     null: bool,
-    /// Do not say how many were sent.
+    /// Do not print the record count.
     #[arg(long, short)]
     quiet: bool,
 }

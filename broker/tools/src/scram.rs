@@ -100,15 +100,15 @@ fn pairs(text: &str) -> Result<Vec<(String, String)>, String> {
     let (mut pairs, mut rest) = (Vec::new(), text);
     while !rest.is_empty() {
         let (key, value) =
-            rest.split_once('=').ok_or_else(|| format!("expected KEY=VALUE in place of {rest}"))?;
+            rest.split_once('=').ok_or_else(|| format!("expected KEY=VALUE, found {rest}"))?;
         let (value, after) = match value.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"').ok_or("a quote has no end")?,
+            Some(quoted) => quoted.split_once('"').ok_or("unterminated quote")?,
             None => value.split_at(value.find(',').unwrap_or(value.len())),
         };
         pairs.push((key.trim().to_owned(), value.to_owned()));
         rest = after.strip_prefix(',').unwrap_or(after);
         if rest.len() == after.len() && !rest.is_empty() {
-            return Err(format!("expected a comma in place of {rest}"));
+            return Err(format!("expected a comma, found {rest}"));
         }
     }
     Ok(pairs)
@@ -154,7 +154,7 @@ mod tests {
             ("SCRAM-SHA-256=[name=a,saltedpassword=YQ==]", "'salt'"),
             ("SCRAM-SHA-256=[name=a,password=x,iterations=9]", "from 4096 to 16384"),
             ("SCRAM-SHA-256=[name=a,password=x,foo=1]", "Unknown SCRAM configurations: foo"),
-            ("SCRAM-SHA-256=[name=\"a]", "a quote has no end"),
+            ("SCRAM-SHA-256=[name=\"a]", "unterminated quote"),
         ] {
             let said = user(wrong).expect_err(wrong);
             assert!(said.contains(why), "{wrong}: {said}");

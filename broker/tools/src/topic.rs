@@ -48,24 +48,24 @@ pub(super) struct Topic {
 enum Action {
     /// Create a topic.
     Create {
-        /// Its name.
+        /// Topic name.
         name: String,
-        /// Partitions; the broker's default without.
+        /// Number of partitions. Default: the broker's num.partitions.
         #[arg(long, short)]
         partitions: Option<i32>,
-        /// Replicas; the broker's default without.
+        /// Replication factor. Default: the broker's default.replication.factor.
         #[arg(long, short)]
         replication_factor: Option<i16>,
-        /// A config, such as retention.ms=60000. May be given several times.
+        /// A topic config, such as retention.ms=60000. Repeatable.
         #[arg(long, short, value_name = "NAME=VALUE")]
         config: Vec<String>,
-        /// Succeed where it is there already.
+        /// Succeed if the topic already exists.
         #[arg(long)]
         if_not_exists: bool,
     },
     /// List the names of topics.
     List {
-        /// Leave out those of Kafka's own.
+        /// Exclude internal topics.
         #[arg(long)]
         exclude_internal: bool,
         /// Print a JSON array.
@@ -74,20 +74,20 @@ enum Action {
     },
     /// Show partitions, replicas and configs.
     Describe {
-        /// Topics to show; all without.
+        /// Topic names. Default: all topics.
         names: Vec<String>,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
     },
-    /// Add partitions, set configs or give them back to their defaults.
+    /// Add partitions, or set and delete configs.
     Alter(Alter),
     /// Delete topics.
     Delete {
-        /// Their names.
+        /// Topic names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Succeed where they are not there.
+        /// Succeed if a topic does not exist.
         #[arg(long)]
         if_exists: bool,
     },
@@ -98,13 +98,13 @@ enum Action {
 struct Alter {
     /// The topic.
     name: String,
-    /// How many partitions it has from now on: more than before. Keys may go to other partitions then.
+    /// Increase the partition count to this number. This changes the mapping of keys to partitions.
     #[arg(long, short, group = "change")]
     partitions: Option<i32>,
-    /// A config, such as retention.ms=60000. May be given several times.
+    /// A topic config, such as retention.ms=60000. Repeatable.
     #[arg(long, short, group = "change", value_name = "NAME=VALUE")]
     config: Vec<String>,
-    /// A config that is to have its default again. May be given several times.
+    /// Restore the default of a config. Repeatable.
     #[arg(long, group = "change", value_name = "NAME")]
     delete_config: Vec<String>,
 }
@@ -184,7 +184,7 @@ impl Alter {
         unknown.map_or(Ok(()), |wanted| {
             let near = nearest(wanted, known()).map(|near| format!("; nearest: {near}"));
             let near = near.unwrap_or_default();
-            Err(CliError::Usage(format!("{wanted} is no config of a topic{near}")))
+            Err(CliError::Usage(format!("unknown topic config {wanted}{near}")))
         })
     }
 

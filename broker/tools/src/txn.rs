@@ -33,19 +33,19 @@ pub(super) struct Txn {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List transactional ids and where their transactions stand.
+    /// List transactional ids and their states.
     List {
-        /// Only these states, such as Ongoing. With commas between.
+        /// Filter by comma-separated states, such as Ongoing.
         #[arg(long, value_delimiter = ',')]
         state: Vec<String>,
-        /// Only transactions that are open for longer, such as 5m.
+        /// List only transactions open for longer than this, such as 5m.
         #[arg(long, value_parser = time::parse_duration)]
         longer_than: Option<Duration>,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
     },
-    /// Show producers, partitions and times.
+    /// Show the producer, partitions, start time and timeout of transactions.
     Describe {
         /// Transactional ids.
         #[arg(required = true)]
@@ -54,28 +54,27 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Find transactions that are open in a partition while no coordinator knows of them: readers of committed records stand still
-    /// before them.
+    /// Find open transactions unknown to any coordinator, which block read_committed consumers.
     Hanging {
-        /// Topics to look at; all without.
+        /// Topics to search. Default: all topics.
         topics: Vec<String>,
-        /// Only those without a record for so long.
+        /// Minimum time since the transaction's last record.
         #[arg(long, default_value = "15m", value_parser = time::parse_duration)]
         older_than: Duration,
     },
-    /// End the open transaction of a transactional id, whose producer is gone. One that still lives is fenced.
+    /// Abort the open transaction of a transactional id and fence its producer.
     Terminate {
         /// The transactional id.
         id: String,
     },
-    /// End a transaction that `hanging` has found in a partition: its records are never read by readers of committed ones. That it
-    /// hangs is not checked: the producer of a live one would not hear of it.
+    /// Abort a hanging transaction in one partition. The command does not verify that the
+    /// transaction is hanging, and does not notify its producer.
     Abort {
         /// The topic.
         topic: String,
         /// The partition.
         partition: i32,
-        /// Where the transaction begins, as `hanging` tells.
+        /// First offset of the transaction, as shown by `kelda txn hanging`.
         #[arg(long)]
         start_offset: i64,
     },
@@ -120,7 +119,7 @@ fn list(
         check(answer.error_code, "transactions")?;
         if let Some(unknown) = answer.unknown_state_filters.first() {
             return Err(CliError::Usage(format!(
-                "{} is no state of a transaction; they are Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit and CompleteAbort",
+                "unknown transaction state {}; expected Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort",
                 &**unknown
             )));
         }
@@ -249,7 +248,7 @@ fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result
         }
     }
     if rows.is_empty() {
-        eprintln!("no transaction hangs; `kelda txn list` shows those that are open");
+        eprintln!("no hanging transactions; `kelda txn list` shows open transactions");
         return Ok(());
     }
     table(&["TOPIC", "PARTITION", "START-OFFSET", "PRODUCER-ID", "LAST-RECORD"], &rows);
@@ -271,7 +270,7 @@ fn terminate(connect: &Connect, id: &str) -> Result<(), CliError> {
             let is_ending = code == ErrorCode::ConcurrentTransactions as i16;
             if !is_ending || Instant::now() > until {
                 check(code, id)?;
-                say!("{id} has no open transaction any more");
+                say!("terminated any open transaction of {id}");
                 return Ok(());
             }
             std::thread::sleep(RETRY);
@@ -291,7 +290,7 @@ fn abort(
     let found = open.iter().find(|producer| producer.current_txn_start_offset == start_offset);
     let Some(producer) = found else {
         return Err(CliError::NotFound(format!(
-            "no transaction of {topic}-{partition} that is open begins at offset {start_offset}; `kelda txn hanging` shows those that hang"
+            "no open transaction in {topic}-{partition} starts at offset {start_offset}; see `kelda txn hanging`"
         )));
     };
     let written_to = WritableTxnMarkerTopic::default()

@@ -338,7 +338,7 @@ fn a_port_where_no_broker_answers_is_said() {
     let silent = silent.local_addr().expect("its address").to_string();
     let health = kelda(&["health", "--admin", &silent], "");
     let said = String::from_utf8_lossy(&health.stderr).into_owned();
-    assert!(said.contains("did not answer within 5s"), "{said}");
+    assert!(said.contains("timed out after 5s"), "{said}");
 
     let http = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = http.local_addr().expect("its address").to_string();
@@ -453,7 +453,7 @@ fn a_tool_waits_for_the_broker_as_start_scripts_have_it() {
     let mut said = String::new();
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
     stderr.read_line(&mut said).expect("it says that it waits");
-    assert!(said.contains("trying again"), "{said}");
+    assert!(said.contains("retrying"), "{said}");
     broker.start_again();
     assert!(child.wait().expect("it ends").success());
 }
@@ -653,7 +653,7 @@ fn an_address_that_is_none_is_not_waited_for() {
         let output = tool("kafka-topics", None, &["--bootstrap-server", address, "--list"]);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{said}");
-        assert!(!said.contains("trying again"), "{said}");
+        assert!(!said.contains("retrying"), "{said}");
     }
 }
 
@@ -718,7 +718,7 @@ fn a_transaction_that_its_producer_has_left_open_is_found_and_ended() {
     let described = printed(&["txn", "describe", &id], "");
     assert!(described.contains(&format!("  {topic}  0")), "{described}");
     let said = printed(&["txn", "terminate", &id], "");
-    assert_eq!(said, format!("{id} has no open transaction any more\n"));
+    assert_eq!(said, format!("terminated any open transaction of {id}\n"));
     producer.wait_for_state(&mut client, "Empty");
     // Whoever comes back late is told.
     assert_ne!(producer.end_at(&mut client, 5, true).0, 0);

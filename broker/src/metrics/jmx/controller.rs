@@ -36,7 +36,7 @@ pub(super) fn applied(text: &mut Text, member: &Member<'_>, applied: i64) {
     );
     text.gauge(
         "kafka_server_broker_metadata_metrics_metadata_load_error_count",
-        "Metadata that could not be loaded.",
+        "Always 0: metadata errors are not counted.",
         0,
     );
 }
@@ -58,18 +58,18 @@ fn cluster(text: &mut Text, member: &Member<'_>) {
     text.gauge(&name("offlinepartitionscount"), "Partitions without a leader.", offline);
     text.gauge(
         &name("preferredreplicaimbalancecount"),
-        "Partitions not led by their first replica.",
+        "Partitions not led by their preferred replica.",
         not_preferred,
     );
-    text.gauge(&name("globaltopiccount"), "Topics.", image.topics().len());
-    text.gauge(&name("globalpartitioncount"), "Partitions.", image.topics().partition_count());
+    text.gauge(&name("globaltopiccount"), "Topics in the cluster.", image.topics().len());
     text.gauge(
-        &name("activebrokercount"),
-        "Brokers that may lead partitions.",
-        image.brokers().count() - fenced,
+        &name("globalpartitioncount"),
+        "Partitions in the cluster.",
+        image.topics().partition_count(),
     );
-    text.gauge(&name("fencedbrokercount"), "Registered brokers that may not.", fenced);
-    text.gauge(&name("metadataerrorcount"), "Metadata records that could not be applied.", 0);
+    text.gauge(&name("activebrokercount"), "Unfenced brokers.", image.brokers().count() - fenced);
+    text.gauge(&name("fencedbrokercount"), "Fenced brokers.", fenced);
+    text.gauge(&name("metadataerrorcount"), "Always 0: metadata errors are not counted.", 0);
     text.gauge(
         &name("lastappliedrecordoffset"),
         "Offset of the last metadata record.",
@@ -82,7 +82,7 @@ fn cluster(text: &mut Text, member: &Member<'_>) {
     );
     text.counter(
         "kafka_controller_controllerstats_uncleanleaderelections_total",
-        "Leaders that this controller has elected though they were not in sync.",
+        "Unclean leader elections by this controller.",
         work.unclean_elections,
     );
 }
@@ -97,58 +97,58 @@ fn quorum(text: &mut Text, member: &Member<'_>) {
         false => "observer",
     };
     let name = |suffix: &str| format!("kafka_server_raft_metrics_{suffix}");
-    text.family(&name("current_state"), Kind::Gauge, "What this node is in the metadata quorum.")
+    text.family(&name("current_state"), Kind::Gauge, "Role of this node in the metadata quorum.")
         .sample(&Labels::new(&[("state", state)]), 1);
     text.gauge(&name("current_leader"), "Node that leads the metadata quorum.", leader);
-    text.gauge(
-        &name("current_vote"),
-        "Node voted for in this epoch, as far as it was elected.",
-        leader,
-    );
+    text.gauge(&name("current_vote"), "Node elected in the current epoch.", leader);
     text.gauge(&name("current_epoch"), "Epoch of the metadata quorum.", epoch);
-    text.gauge(&name("high_watermark"), "Metadata offset after the last committed one.", work.end);
-    text.gauge(&name("log_end_offset"), "Metadata offset after the last one.", work.end);
+    text.gauge(&name("high_watermark"), "High watermark of the metadata log.", work.end);
+    text.gauge(&name("log_end_offset"), "End offset of the committed metadata log.", work.end);
     text.gauge(
         &name("append_records_rate"),
-        "Metadata records appended a second.",
+        "Metadata records appended per second.",
         work.append_rate,
     );
     text.gauge(
         &name("fetch_records_rate"),
-        "Metadata records fetched from the leader a second.",
+        "Metadata records fetched from the leader per second.",
         work.fetch_rate,
     );
     text.gauge(
         &name("commit_latency_avg"),
-        "Milliseconds from appending a record to its being committed.",
+        "Average metadata commit latency in milliseconds.",
         work.commit_ms_mean,
     );
-    text.gauge(&name("commit_latency_max"), "The longest of the last minute.", work.commit_ms_max);
+    text.gauge(
+        &name("commit_latency_max"),
+        "Maximum metadata commit latency in milliseconds.",
+        work.commit_ms_max,
+    );
     text.gauge(
         &name("election_latency_max"),
-        "The longest time without a leader of late, in milliseconds; not a number where there was none.",
+        "Longest recent quorum election in milliseconds; NaN if there was none.",
         work.election_ms_max,
     );
     let said = member.controller.said();
     for (suffix, what, count) in [
-        ("incoming_byte", "Bytes of answers", said.incoming_bytes),
-        ("outgoing_byte", "Bytes of requests", said.outgoing_bytes),
+        ("incoming_byte", "Response bytes", said.incoming_bytes),
+        ("outgoing_byte", "Request bytes", said.outgoing_bytes),
         ("request", "Requests", said.requests),
-        ("response", "Answers", said.answers),
+        ("response", "Responses", said.answers),
     ] {
         let name = format!("kafka_server_raft_channel_metrics_{suffix}_total");
-        text.counter(&name, &format!("{what} between this node and others of the quorum."), count);
+        text.counter(&name, &format!("{what} exchanged with the metadata quorum."), count);
     }
     times(
         text,
         "kafka_controller_controllereventmanager_eventqueuetimems",
-        "How long requests to the controller waited for their turn.",
+        "Time that controller events spent in the queue.",
         &[(Vec::new(), &work.waited, work.waited.count())],
     );
     times(
         text,
         "kafka_controller_controllereventmanager_eventqueueprocessingtimems",
-        "How long the controller's decisions took.",
+        "Time that the controller spent processing events.",
         &[(Vec::new(), &work.decided, work.decided.count())],
     );
 }

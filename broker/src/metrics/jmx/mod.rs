@@ -61,7 +61,7 @@ fn times(text: &mut Text, name: &str, help: &str, rows: &[Timed<'_>]) {
     // jmx_exporter 0.x writes the one, 1.x the other.
     for suffix in ["_count", "_count_total"] {
         let name = format!("{name}{suffix}");
-        let mut family = text.family(&name, Kind::Counter, "How many were timed.");
+        let mut family = text.family(&name, Kind::Counter, "Number of measurements.");
         for (labels, _, count) in rows {
             family.sample(&Labels::new(labels), count);
         }
@@ -74,23 +74,22 @@ fn named(flow: Flow) -> (&'static str, &'static str) {
         Flow::MessagesIn => ("messagesin", "Records appended for producers."),
         Flow::BytesIn => ("bytesin", "Bytes of batches appended for producers."),
         Flow::BytesOut => ("bytesout", "Bytes of batches sent to consumers."),
-        Flow::BytesRejected => ("bytesrejected", "Bytes of batches refused for their size."),
+        Flow::BytesRejected => ("bytesrejected", "Bytes of batches rejected as too large."),
         Flow::ProduceRequests => ("totalproducerequests", "Partitions in Produce requests."),
         Flow::FetchRequests => ("totalfetchrequests", "Partitions in Fetch requests."),
         Flow::FailedProduceRequests => {
-            ("failedproducerequests", "Partitions in Produce requests refused for their records.")
+            ("failedproducerequests", "Partitions in Produce requests that failed.")
         }
         Flow::FailedFetchRequests => {
-            ("failedfetchrequests", "Partitions in Fetch requests that could not be read.")
+            ("failedfetchrequests", "Partitions in Fetch requests that failed.")
         }
         Flow::ProduceConversions => (
             "producemessageconversions",
-            "Records made anew before they were appended: sent in an older format, or in another codec than the topic's.",
+            "Produced records that were up-converted or recompressed.",
         ),
-        Flow::FetchConversions => (
-            "fetchmessageconversions",
-            "Records made messages of an older format for old consumers.",
-        ),
+        Flow::FetchConversions => {
+            ("fetchmessageconversions", "Fetched records that were down-converted.")
+        }
     }
 }
 
@@ -113,19 +112,15 @@ fn topics(text: &mut Text, scrape: &Scrape) {
     }
     text.counter(
         "kafka_server_brokertopicmetrics_invalidmessagecrcrecords_total",
-        "Batches refused for their checksum.",
+        "Batches rejected because of a CRC mismatch.",
         view.invalid_crc,
     );
 }
 
 fn logs(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
     text.each("kafka_log_log_size", "Bytes of the partition's segments.", rows, |p| p.size_bytes);
-    text.each("kafka_log_log_logstartoffset", "First offset of the partition.", rows, |p| {
-        p.log_start.0
-    });
-    text.each("kafka_log_log_logendoffset", "Offset after the partition's last.", rows, |p| {
-        p.log_end.0
-    });
+    text.each("kafka_log_log_logstartoffset", "Log start offset.", rows, |p| p.log_start.0);
+    text.each("kafka_log_log_logendoffset", "Log end offset.", rows, |p| p.log_end.0);
     text.each("kafka_log_log_numlogsegments", "Segments of the partition.", rows, |p| p.segments);
     let failed =
         shared.directories.all().map(|directory| (directory.path(), directory.is_offline()));
@@ -156,24 +151,20 @@ fn groups(text: &mut Text, scrape: &Scrape) {
         *states.entry(group.state).or_default() += 1;
     }
     let count = |state: State| states.get(state.name()).copied().unwrap_or(0);
-    text.gauge(&name("numgroups"), "Groups coordinated here.", groups.len());
-    text.gauge(&name("numgroupsempty"), "Of them without members.", count(State::Empty));
+    text.gauge(&name("numgroups"), "Groups that this broker coordinates.", groups.len());
+    text.gauge(&name("numgroupsempty"), "Groups in state Empty.", count(State::Empty));
     text.gauge(
         &name("numgroupspreparingrebalance"),
-        "Of them waiting for members to join.",
+        "Groups in state PreparingRebalance.",
         count(State::PreparingRebalance),
     );
     text.gauge(
         &name("numgroupscompletingrebalance"),
-        "Of them waiting for the assignment.",
+        "Groups in state CompletingRebalance.",
         count(State::CompletingRebalance),
     );
-    text.gauge(
-        &name("numgroupsstable"),
-        "Of them with all members assigned.",
-        count(State::Stable),
-    );
-    text.gauge(&name("numgroupsdead"), "Of them being removed.", 0);
+    text.gauge(&name("numgroupsstable"), "Groups in state Stable.", count(State::Stable));
+    text.gauge(&name("numgroupsdead"), "Groups in state Dead.", 0);
     let offsets: usize = groups.iter().map(|group| group.offsets.len()).sum();
     text.gauge(&name("numoffsets"), "Committed offsets.", offsets);
 }
@@ -181,7 +172,7 @@ fn groups(text: &mut Text, scrape: &Scrape) {
 fn process(text: &mut Text, shared: &Shared) {
     text.gauge(
         "kafka_server_kafkaserver_brokerstate",
-        "2 recovery, 3 running, 6 giving up leadership, 7 stopping.",
+        "Broker state: 2 recovery, 3 running, 6 pending controlled shutdown, 7 shutting down.",
         shared.state.get() as u8,
     );
     if let Ok(io) = procfs::process::Process::myself().and_then(|process| process.io()) {

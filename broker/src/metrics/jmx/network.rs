@@ -26,7 +26,7 @@ pub(super) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
     );
     text.counter(
         "kafka_server_fetchsessioncache_incrementalfetchsessionevictions_total",
-        "Fetch sessions that had to make room for others.",
+        "Evicted fetch sessions.",
         view.fetch_sessions_evicted,
     );
 }
@@ -34,13 +34,13 @@ pub(super) fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
 fn queues(text: &mut Text, scrape: &Scrape, listeners: &[&str]) {
     text.gauge(
         "kafka_network_requestchannel_requestqueuesize",
-        "Messages that wait for a core.",
+        "Messages queued for the cores.",
         scrape.view.waiting_messages,
     );
     let mut family = text.family(
         "kafka_network_requestchannel_responsequeuesize",
         Kind::Gauge,
-        "0: answers leave at the end of the turn.",
+        "Always 0: there is no response queue.",
     );
     family.sample(&Labels::default(), 0);
     for core in 0..scrape.view.idle.len() {
@@ -49,7 +49,7 @@ fn queues(text: &mut Text, scrape: &Scrape, listeners: &[&str]) {
     let mut family = text.family(
         "kafka_network_acceptor_acceptorblockedpercent",
         Kind::Gauge,
-        "0: accepting waits for no core.",
+        "Always 0: the acceptor never blocks.",
     );
     for listener in listeners {
         family.sample(&Labels::new(&[("listener", listener)]), 0);
@@ -61,22 +61,22 @@ fn idle(text: &mut Text, scrape: &Scrape) {
     let idle = scrape.view.idle.iter().sum::<f64>() / cores;
     text.gauge(
         "kafka_network_socketserver_networkprocessoravgidle_percent",
-        "Part of the last seconds in which the cores had nothing to do.",
+        "Recent idle ratio of the cores, from 0 to 1.",
         idle,
     );
     text.gauge(
         "kafka_network_socketserver_networkprocessoravgidlepercent",
-        "The same, by its other name.",
+        "Recent idle ratio of the cores, from 0 to 1.",
         idle,
     );
     text.gauge(
         "kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent",
-        "The same: cores do both jobs.",
+        "Recent idle ratio of the cores, from 0 to 1.",
         idle,
     );
     text.counter(
         "kafka_server_kafkarequesthandlerpool_requesthandleravgidlepercent_count_total",
-        "Nanoseconds in which a core had nothing to do, on the average.",
+        "Idle time in nanoseconds, averaged over the cores.",
         (scrape.view.idle_time.as_secs_f64() * 1e9 / cores).round(),
     );
 }
@@ -97,21 +97,23 @@ fn connections(text: &mut Text, cores: &[BTreeMap<Arc<str>, ListenerView>], list
         })
         .collect();
     let name = |suffix: &str| format!("kafka_server_socket_server_metrics_{suffix}");
-    text.each(&name("connection_count"), "Connections.", &labelled, |view| {
+    text.each(&name("connection_count"), "Open connections.", &labelled, |view| {
         view.open.values().sum::<usize>()
     });
     text.each(
         &name("connection_creation_rate"),
-        "Connections accepted a second.",
+        "Connections accepted per second.",
         &labelled,
         |view| view.opened_rate,
     );
-    text.each(&name("connection_close_rate"), "Connections ended a second.", &labelled, |view| {
-        view.closed_rate
-    });
+    text.each(
+        &name("connection_close_rate"),
+        "Connections closed per second.",
+        &labelled,
+        |view| view.closed_rate,
+    );
     let software = name("connections_software");
-    let mut family =
-        text.family(&software, Kind::Gauge, "Connections by what their clients say they are.");
+    let mut family = text.family(&software, Kind::Gauge, "Open connections by client software.");
     for ([listener, core], view) in &rows {
         for (software, count) in &view.open {
             let (name, version) = software

@@ -8,13 +8,13 @@ use crate::runtime::clock::monotonic;
 
 /// Kafka's type and attribute of what is used, what it is, and the factor to Kafka's unit.
 const USED: [(Kind, &str, &str, f64); 4] = [
-    (Kind::Produce, "produce_byte_rate", "Bytes of Produce requests a second.", 1.0),
-    (Kind::Fetch, "fetch_byte_rate", "Bytes of records fetched a second.", 1.0),
-    (Kind::Request, "request_request_time", "Percent of a core's time.", 100.0),
+    (Kind::Produce, "produce_byte_rate", "Bytes produced per second.", 1.0),
+    (Kind::Fetch, "fetch_byte_rate", "Bytes fetched per second.", 1.0),
+    (Kind::Request, "request_request_time", "Request time in percent of one core.", 100.0),
     (
         Kind::Mutation,
         "controllermutation_mutation_rate",
-        "Partitions created and deleted a second.",
+        "Partitions created and deleted per second.",
         1.0,
     ),
 ];
@@ -31,7 +31,7 @@ pub(super) fn write(text: &mut Text, shared: &Shared) {
         let resource = used.split_once('_').map_or(used, |(resource, _)| resource);
         text.each(
             &format!("kafka_server_{resource}_throttle_time"),
-            "Milliseconds that clients are told to wait, on average.",
+            "Average throttle time in milliseconds.",
             &rows,
             |view| view.wait_ms,
         );

@@ -16,32 +16,32 @@ fn broker(text: &mut Text, view: &View) {
     let count = |is: fn(&LedView) -> bool| led().filter(is).count();
     let name = |suffix: &str| format!("kafka_server_replicamanager_{suffix}");
     for (suffix, help, value) in [
-        ("partitioncount", "Partitions with a replica here.", view.partitions.len() + view.offline),
+        ("partitioncount", "Replicas on this broker.", view.partitions.len() + view.offline),
         ("leadercount", "Partitions that this broker leads.", led().count()),
-        ("offlinereplicacount", "Replicas in log directories that failed.", view.offline),
+        ("offlinereplicacount", "Offline replicas on this broker.", view.offline),
         (
             "underreplicatedpartitions",
-            "Partitions led here that lack a replica.",
+            "Leader partitions that are under-replicated.",
             count(|led| led.is_under_replicated()),
         ),
         (
             "underminisrpartitioncount",
-            "Partitions led here below min.insync.replicas.",
+            "Leader partitions whose ISR size is below min.insync.replicas.",
             count(|led| led.in_sync < led.min_isr),
         ),
         (
             "atminisrpartitioncount",
-            "Partitions led here with as many replicas in sync as min.insync.replicas.",
+            "Leader partitions whose ISR size equals min.insync.replicas.",
             count(|led| led.in_sync == led.min_isr),
         ),
         (
             "partitionswithlatetransactionscount",
-            "Partitions led here with a transaction that should have been ended long ago.",
+            "Leader partitions with a transaction open 5 minutes past transaction.max.timeout.ms.",
             view.partitions.iter().filter(|it| it.led.is_some() && it.has_late_transaction).count(),
         ),
         (
             "reassigningpartitions",
-            "Partitions led here that are being moved.",
+            "Leader partitions that are being reassigned.",
             count(|led| led.is_reassigning),
         ),
     ] {
@@ -49,13 +49,9 @@ fn broker(text: &mut Text, view: &View) {
     }
     let counts = &view.replication;
     for (suffix, help, value) in [
-        ("isrshrinks", "Times that a replica fell out of sync.", &counts.isr_shrinks),
-        ("isrexpands", "Times that a replica came back in sync.", &counts.isr_expands),
-        (
-            "failedisrupdates",
-            "Changes of a partition's replicas in sync that failed.",
-            &counts.isr_failures,
-        ),
+        ("isrshrinks", "ISR shrinks.", &counts.isr_shrinks),
+        ("isrexpands", "ISR expansions.", &counts.isr_expands),
+        ("failedisrupdates", "Failed ISR updates.", &counts.isr_failures),
     ] {
         text.counter(&format!("{}_total", name(suffix)), help, value.get());
     }
@@ -67,20 +63,20 @@ fn partitions(text: &mut Text, rows: &[Row<'_>]) {
         let name = format!("kafka_cluster_partition_{suffix}");
         text.each(&name, help, rows, |partition| partition.led.map_or(0, value));
     };
-    each("underminisr", "Whether fewer replicas are in sync than min.insync.replicas.", |led| {
+    each("underminisr", "Whether the ISR size is below min.insync.replicas.", |led| {
         usize::from(led.in_sync < led.min_isr)
     });
-    each("atminisr", "Whether as many replicas are in sync as min.insync.replicas.", |led| {
+    each("atminisr", "Whether the ISR size equals min.insync.replicas.", |led| {
         usize::from(led.in_sync == led.min_isr)
     });
-    each("underreplicated", "Whether the partition lacks a replica.", |led| {
+    each("underreplicated", "Whether the partition is under-replicated.", |led| {
         usize::from(led.is_under_replicated())
     });
     each("replicascount", "Replicas of the partition.", |led| led.replicas);
-    each("insyncreplicascount", "Replicas in sync.", |led| led.in_sync);
+    each("insyncreplicascount", "Size of the ISR.", |led| led.in_sync);
     text.each(
         "kafka_cluster_partition_laststableoffsetlag",
-        "Committed records of transactions that have not ended.",
+        "High watermark minus last stable offset.",
         rows,
         |partition| partition.high_watermark.0 - partition.last_stable.0,
     );
@@ -99,8 +95,8 @@ fn followers(text: &mut Text, view: &View) {
     );
     let lag = view.partitions.iter().map(|partition| partition.lag).max().unwrap_or(0);
     for (suffix, help, value) in [
-        ("maxlag", "Most committed records that a replica here does not have yet.", lag),
-        ("minfetchrate", "0: leaders are asked all the time.", 0),
+        ("maxlag", "Maximum lag of a follower on this broker, in records.", lag),
+        ("minfetchrate", "Always 0: the fetch rate is not measured.", 0),
     ] {
         let name = format!("kafka_server_replicafetchermanager_{suffix}");
         let mut family = text.family(&name, Kind::Gauge, help);

@@ -13,16 +13,16 @@ use crate::runtime::stats::latency::LatencyView;
 type Phase = fn(&ApiView) -> Option<&LatencyView>;
 
 const PHASES: [(&str, &str, Phase); 7] = [
-    ("totaltimems", "From a request's arrival to its answer.", |api| Some(&api.total)),
-    ("localtimems", "Of it, until the request first had to wait.", |api| Some(&api.local)),
-    ("remotetimems", "Of it, in waiting for disks, cores, members or news.", |api| {
+    ("totaltimems", "Time from request to response.", |api| Some(&api.total)),
+    ("localtimems", "Time until the request first waited.", |api| Some(&api.local)),
+    ("remotetimems", "Time waiting for disks, replicas, cores or clients.", |api| {
         Some(&api.remote)
     }),
     // There are no such queues: requests are handled where they are read, and answers leave at the end of the turn.
-    ("requestqueuetimems", "0: there is no such queue.", |_| None),
-    ("responsequeuetimems", "0: there is no such queue.", |_| None),
-    ("responsesendtimems", "0: answers leave at the end of the turn.", |_| None),
-    ("throttletimems", "0: nobody is throttled.", |_| None),
+    ("requestqueuetimems", "Always 0: there is no such queue.", |_| None),
+    ("responsequeuetimems", "Always 0: there is no such queue.", |_| None),
+    ("responsesendtimems", "Always 0: there is no response queue.", |_| None),
+    ("throttletimems", "Always 0: throttle time is reported per quota.", |_| None),
 ];
 
 /// What Kafka counts fetches of consumers as, too.
@@ -44,8 +44,11 @@ pub(super) fn write(text: &mut Text, scrape: &Scrape) {
     let others = asked.iter().filter(|(key, _)| ![PRODUCE, FETCH].contains(*key));
     apis.extend(others.filter_map(|(key, api)| Some((api_table::lookup(*key)?.name, api))));
 
-    let mut family =
-        text.family("kafka_network_requestmetrics_requests_total", Kind::Counter, "Requests.");
+    let mut family = text.family(
+        "kafka_network_requestmetrics_requests_total",
+        Kind::Counter,
+        "Completed requests.",
+    );
     for (name, api) in &apis {
         for (version, count) in api.versions.iter().enumerate().filter(|(_, count)| **count > 0) {
             let version = version.to_string();
@@ -55,7 +58,7 @@ pub(super) fn write(text: &mut Text, scrape: &Scrape) {
     let mut family = text.family(
         "kafka_network_requestmetrics_errors_total",
         Kind::Counter,
-        "Codes in answers; NONE is success.",
+        "Error codes in responses; NONE is success.",
     );
     for (name, api) in apis.iter().filter(|(name, _)| *name != FETCH_CONSUMER) {
         for (code, count) in &api.errors {

@@ -8,24 +8,24 @@ pub(super) fn write(text: &mut Text, shares: &ShareView) {
     let mut family = text.family(
         "kafka_server_sharegroupmetrics_recordacknowledgements_total",
         Kind::Counter,
-        "Records of which consumers of share groups said what came of them.",
+        "Records acknowledged by share consumers.",
     );
     for (kind, count) in shares.acknowledged() {
         family.sample(&Labels::new(&[("ackType", kind)]), count);
     }
     text.gauge(
         "kafka_server_sharesessioncache_sharesessionscount",
-        "Sessions of consumers of share groups.",
+        "Share sessions.",
         shares.sessions,
     );
     text.gauge(
         "kafka_server_sharesessioncache_sharepartitionscount",
-        "Partitions in them.",
+        "Partitions in share sessions.",
         shares.partitions,
     );
     text.counter(
         "kafka_server_sharesessioncache_sharesessionevictions_total",
-        "0: no session has to make room for another.",
+        "Always 0: share sessions are not evicted.",
         0,
     );
 }

@@ -15,27 +15,27 @@ pub(super) fn write(text: &mut Text, view: &View, (clock, now): (Instant, Timest
     };
     text.gauge(
         &loaded("avg"),
-        "Milliseconds that it took to load a partition of transactional ids, in the last minute.",
+        "Average load time of a transaction state partition in the last minute, in milliseconds.",
         loads.mean(clock),
     );
-    text.gauge(&loaded("max"), "The longest of them.", loads.max(clock));
+    text.gauge(&loaded("max"), "Maximum load time in milliseconds.", loads.max(clock));
     let view = &view.transactions;
     let name =
         |suffix| format!("kafka_coordinator_transaction_transactionmarkerchannelmanager_{suffix}");
     text.gauge(
         &name("logappendretryqueuesize"),
-        "Transactions whose markers could not be written and are tried again.",
+        "Transactions whose markers are being retried.",
         view.markers_again,
     );
     text.gauge(
         &name("unknowndestinationqueuesize"),
-        "0: a marker without a leader is one that is tried again.",
+        "Always 0: markers without a leader count as retries.",
         0,
     );
     let mut family = text.family(
         "kelda_transactional_ids",
         Kind::Gauge,
-        "Transactional ids that are coordinated here, by the state of their transaction.",
+        "Transactional ids that this broker coordinates, by state.",
     );
     for (state, count) in State::all().zip(view.states) {
         family.sample(&Labels::new(&[("state", state.name())]), count);
@@ -43,7 +43,7 @@ pub(super) fn write(text: &mut Text, view: &View, (clock, now): (Instant, Timest
     let open_ms = view.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0).max(0));
     text.gauge(
         "kelda_transaction_open_seconds_max",
-        "For how long the oldest transaction has been open, 0 without any. Readers of committed records wait for it.",
+        "Age of the oldest open transaction; 0 if there is none.",
         std::time::Duration::from_millis(open_ms.unsigned_abs()).as_secs_f64(),
     );
 }

@@ -53,17 +53,16 @@ impl Metrics {
             registry.register(Box::new(counter.clone()))?;
             prometheus::Result::Ok(counter)
         };
-        let scrapes =
-            HistogramOpts::new("kelda_scrape_duration_seconds", "How long a scrape took.")
-                .buckets(vec![0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]);
+        let scrapes = HistogramOpts::new("kelda_scrape_duration_seconds", "Duration of scrapes.")
+            .buckets(vec![0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]);
         let scrape_seconds = Histogram::with_opts(scrapes)?;
         registry.register(Box::new(scrape_seconds.clone()))?;
         let engine = GaugeVec::new(
-            Opts::new("kelda_disk_engine_info", "The disk engine, and why it is not the ring."),
+            Opts::new("kelda_disk_engine_info", "Disk engine, and why io_uring is not used."),
             &["engine", "reason", "file_system"],
         )?;
         registry.register(Box::new(engine.clone()))?;
-        let info = Opts::new("kelda_build_info", "This program and what it serves.")
+        let info = Opts::new("kelda_build_info", "Version, cluster id and node id.")
             .const_label("version", env!("CARGO_PKG_VERSION"))
             .const_label("cluster_id", cluster_id)
             .const_label("node_id", node_id.to_string());
@@ -73,7 +72,11 @@ impl Metrics {
         #[cfg(target_os = "linux")]
         registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
         Ok(Self {
-            accepted: counters("kelda_connections_accepted_total", "Connections.", "listener")?,
+            accepted: counters(
+                "kelda_connections_accepted_total",
+                "Accepted connections.",
+                "listener",
+            )?,
             delayed: counters(
                 "kelda_connections_delayed_total",
                 "Connections that waited for max.connections or max.connection.creation.rate.",
@@ -81,17 +84,17 @@ impl Metrics {
             )?,
             refused: counter(
                 "kelda_connections_refused_total",
-                "Connections closed because their address has max.connections.per.ip.",
+                "Connections rejected by max.connections.per.ip.",
             )?,
             throttled_connections: counter(
                 "kelda_connections_throttled_total",
-                "Connections closed because their address has a quota, connection_creation_rate.",
+                "Connections rejected by a connection_creation_rate quota.",
             )?,
-            closed: counters("kelda_connections_closed_total", "Connections ended.", "reason")?,
-            stalls: counter("kelda_core_stalls_total", "Turns that held a core up for 50 ms.")?,
+            closed: counters("kelda_connections_closed_total", "Closed connections.", "reason")?,
+            stalls: counter("kelda_core_stalls_total", "Event loop iterations over 50 ms.")?,
             low_space_refusals: counter(
                 "kelda_low_space_refusals_total",
-                "Partitions in Produce requests refused because little space is left.",
+                "Partitions in Produce requests rejected because of low disk space.",
             )?,
             directory_failures: counter(
                 "kelda_log_directory_failures_total",
@@ -116,7 +119,7 @@ impl Metrics {
         // Writing to memory; a family without samples is left out beforehand.
         let families = self.registry.gather();
         if let Err(error) = TextEncoder::new().encode(&families, page) {
-            tracing::error!(%error, "metrics cannot be written");
+            tracing::error!(%error, "failed to encode metrics");
         }
     }
 }

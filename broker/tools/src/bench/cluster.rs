@@ -106,7 +106,7 @@ fn create(
     match ErrorCode::from_code(result.error_code) {
         Some(ErrorCode::None | ErrorCode::TopicAlreadyExists) => Ok(()),
         _ => Err(CliError::Failed(format!(
-            "topic {name} cannot be made: {} {}",
+            "failed to create topic {name}: {} {}",
             name_of(result.error_code),
             result.error_message.as_deref().unwrap_or_default(),
         ))),
@@ -144,7 +144,7 @@ fn leaders(client: &mut Client, name: &str) -> Result<BTreeMap<SocketAddr, Vec<i
         }
         if Instant::now() > deadline {
             return Err(CliError::TimedOut(format!(
-                "topic {name} has no leaders that can be reached"
+                "topic {name} has partitions without a reachable leader"
             )));
         }
         std::thread::sleep(Duration::from_millis(5));

@@ -26,19 +26,19 @@ pub(super) struct Commits {
     common: Common,
     #[command(flatten)]
     topic: TopicArgs,
-    /// Groups that commit in turn.
+    /// Number of groups.
     #[arg(long, short, default_value_t = 100)]
     groups: usize,
-    /// Partitions that each commit names.
+    /// Partitions per commit.
     #[arg(long, short, default_value_t = 1)]
     partitions: i32,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
-    /// Requests that each connection sends ahead of their answers.
+    /// In-flight requests per connection.
     #[arg(long, short = 'i', default_value_t = 5)]
     in_flight: usize,
-    /// Have each group commit once and keep what they committed: measures nothing, but leaves something to load.
+    /// Commit once per group and keep the offsets, without measuring.
     #[arg(long)]
     once: bool,
 }

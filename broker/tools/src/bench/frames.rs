@@ -110,7 +110,7 @@ impl FrameSet {
 }
 
 fn failed(error: impl std::fmt::Display) -> CliError {
-    CliError::Failed(format!("a request cannot be encoded: {error}"))
+    CliError::Failed(format!("failed to encode a request: {error}"))
 }
 
 /// Bytes of a varint that holds a compact length.

@@ -35,7 +35,7 @@ use frames::{FetchShape, ProduceShape};
 pub use cluster::wait_until_served;
 pub use commits::wait_until_loaded;
 
-/// Loads a broker and measures it.
+/// Benchmark a Kafka cluster.
 #[derive(Debug, Args)]
 pub struct Bench {
     #[command(subcommand)]
@@ -44,29 +44,29 @@ pub struct Bench {
 
 #[derive(Debug, Subcommand)]
 enum Load {
-    /// Produce as fast as the broker answers.
+    /// Measure Produce throughput.
     Produce(Produce),
-    /// Fetch what was just produced, as fast as the broker answers.
+    /// Measure Fetch throughput on recently produced records.
     Fetch(Fetch),
-    /// Small requests that touch no data.
+    /// Measure the throughput of ApiVersions or Metadata requests.
     Requests(Requests),
-    /// Produce at a fixed rate, for latency.
+    /// Measure Produce latency at a fixed rate.
     Paced(Paced),
-    /// Many connections with little to do.
+    /// Measure the cost of many mostly idle connections.
     Connections(Connections),
-    /// Produce to many partitions.
+    /// Measure Produce throughput over many partitions.
     Partitions(Partitions),
-    /// Commit offsets as fast as the broker answers.
+    /// Measure OffsetCommit throughput.
     Commits(commits::Commits),
-    /// Have members join and leave classic groups.
+    /// Measure rebalance time as members join and leave groups.
     Rebalance(rebalance::Rebalance),
-    /// Commit short transactions, one after another.
+    /// Measure the throughput of short transactions.
     Transactions(transactions::Transactions),
 }
 
 #[derive(Clone, Debug, Args)]
 struct Common {
-    /// Brokers to ask first, as HOST:PORT with commas between.
+    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`.
     #[arg(
         long,
         short,
@@ -75,42 +75,42 @@ struct Common {
         default_value = "localhost:9092"
     )]
     bootstrap: String,
-    /// Seconds that are measured.
+    /// Measurement time in seconds.
     #[arg(long, short, default_value_t = 10.0)]
     duration: f64,
-    /// Seconds before them.
+    /// Warm-up time in seconds.
     #[arg(long, short, default_value_t = 2.0)]
     warmup: f64,
-    /// Process ids of the brokers, with commas between, where they run on this machine: their CPU time and memory are measured.
+    /// Measure the CPU time and memory of these local broker processes.
     #[arg(long, value_delimiter = ',', value_name = "PID,...")]
     pid: Vec<u32>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
-    /// No progress line.
+    /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 struct TopicArgs {
-    /// Topic to use; it is made where it is not there. Without: one of its own, deleted in the end.
+    /// Topic to use, created if missing. Default: a temporary topic.
     #[arg(long)]
     topic: Option<String>,
-    /// Config of a topic that is made, such as kelda.durability=page-cache. May be given several times.
+    /// Config for a new topic, such as kelda.durability=page-cache. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     topic_config: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum AcksArg {
-    /// No answer.
+    /// Do not wait for a response.
     #[value(name = "0")]
     Zero,
-    /// The leader has it.
+    /// Wait for the leader.
     #[value(name = "1")]
     One,
-    /// All replicas in sync have it.
+    /// Wait for all in-sync replicas.
     #[value(name = "all", alias = "-1")]
     All,
 }
@@ -119,22 +119,22 @@ enum AcksArg {
 enum Api {
     /// ApiVersions.
     ApiVersions,
-    /// Metadata of no topic.
+    /// Metadata without topics.
     Metadata,
 }
 
 #[derive(Clone, Debug, Args)]
 struct BatchArgs {
-    /// Records of each batch.
+    /// Records per batch.
     #[arg(long, short, default_value_t = 500)]
     records: usize,
-    /// Bytes of each record's value.
+    /// Value size in bytes.
     #[arg(long, short, default_value_t = 100)]
     size: usize,
-    /// When a produce counts as done.
+    /// Required acknowledgements.
     #[arg(long, short, value_enum, default_value = "1")]
     acks: AcksArg,
-    /// Codec of the batches: none, gzip, snappy, lz4 or zstd.
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
     #[arg(long, short = 'z', default_value = "none", value_parser = codec)]
     compression: Codec,
 }
@@ -147,16 +147,16 @@ struct Produce {
     topic: TopicArgs,
     #[command(flatten)]
     batch: BatchArgs,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
-    /// Requests that each connection sends ahead of their answers.
+    /// In-flight requests per connection.
     #[arg(long, short = 'i', default_value_t = 5)]
     in_flight: usize,
-    /// Partitions of the topic.
+    /// Number of partitions.
     #[arg(long, short, default_value_t = 2)]
     partitions: i32,
-    /// Partitions that each request writes to.
+    /// Partitions per request.
     #[arg(long, default_value_t = 1)]
     partitions_per_request: usize,
 }
@@ -165,7 +165,7 @@ struct Produce {
 struct Paced {
     #[command(flatten)]
     produce: Produce,
-    /// Requests per second of each connection.
+    /// Requests per second per connection.
     #[arg(long, default_value_t = 500.0)]
     rate: f64,
 }
@@ -178,31 +178,31 @@ struct Fetch {
     topic: TopicArgs,
     #[command(flatten)]
     batch: BatchArgs,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
-    /// Requests that each connection sends ahead of their answers.
+    /// In-flight requests per connection.
     #[arg(long, short = 'i', default_value_t = 1)]
     in_flight: usize,
-    /// Partitions of the topic.
+    /// Number of partitions.
     #[arg(long, short, default_value_t = 2)]
     partitions: i32,
-    /// Partitions that each request reads.
+    /// Partitions per request.
     #[arg(long, default_value_t = 1)]
     partitions_per_request: usize,
-    /// Most bytes of each partition in an answer.
+    /// Maximum bytes per partition in a response.
     #[arg(long, default_value_t = 1 << 20)]
     partition_max_bytes: i32,
     /// Megabytes to write to the topic first.
     #[arg(long, default_value_t = 256)]
     preload_mb: usize,
-    /// Requests per second of each connection; as fast as the broker answers without.
+    /// Requests per second per connection. Default: unlimited.
     #[arg(long)]
     rate: Option<f64>,
-    /// Have the kernel drop the data instead of copying it once, as a client would: a reader that is never slow.
+    /// Discard fetched data in the kernel instead of copying it.
     #[arg(long)]
     discard: bool,
-    /// Each batch is a transaction of its own, one in ten is aborted, and what is committed is read.
+    /// Write each batch in a transaction, abort one in ten, and fetch with read_committed.
     #[arg(long)]
     transactional: bool,
 }
@@ -211,13 +211,13 @@ struct Fetch {
 struct Requests {
     #[command(flatten)]
     common: Common,
-    /// Which request.
+    /// The request to send.
     #[arg(long, value_enum, default_value = "api-versions")]
     api: Api,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
-    /// Requests that each connection sends ahead of their answers.
+    /// In-flight requests per connection.
     #[arg(long, short = 'i', default_value_t = 1)]
     in_flight: usize,
 }
@@ -229,7 +229,7 @@ struct Connections {
     /// Connections to hold open.
     #[arg(long, short = 'n', default_value_t = 5000)]
     connections: usize,
-    /// Requests per second, over all of them in turn.
+    /// Total requests per second, sent round-robin.
     #[arg(long, default_value_t = 1000.0)]
     rate: f64,
 }
@@ -240,25 +240,25 @@ struct Partitions {
     common: Common,
     #[command(flatten)]
     topic: TopicArgs,
-    /// Partitions of the topic.
+    /// Number of partitions.
     #[arg(long, short, default_value_t = 1000)]
     partitions: i32,
-    /// Partitions that each request writes to.
+    /// Partitions per request.
     #[arg(long, default_value_t = 100)]
     partitions_per_request: usize,
-    /// Records of each batch.
+    /// Records per batch.
     #[arg(long, short, default_value_t = 1)]
     records: usize,
-    /// Bytes of each record's value.
+    /// Value size in bytes.
     #[arg(long, short, default_value_t = 100)]
     size: usize,
-    /// When a produce counts as done.
+    /// Required acknowledgements.
     #[arg(long, short, value_enum, default_value = "all")]
     acks: AcksArg,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, short = 'n', default_value_t = 2)]
     connections: usize,
-    /// Requests that each connection sends ahead of their answers.
+    /// In-flight requests per connection.
     #[arg(long, short = 'i', default_value_t = 2)]
     in_flight: usize,
 }

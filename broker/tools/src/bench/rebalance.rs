@@ -62,22 +62,22 @@ pub(super) struct Rebalance {
     common: Common,
     #[command(flatten)]
     topic: TopicArgs,
-    /// How members agree. Those of consumer groups share the partitions of a topic, one for each member of a group.
+    /// Group protocol. Consumer groups subscribe to a topic with one partition per member.
     #[arg(long, value_enum, default_value = "classic")]
     protocol: Protocol,
-    /// Members, over all groups.
+    /// Total number of members.
     #[arg(long, short, default_value_t = 1000)]
     members: usize,
-    /// Groups that they are spread over.
+    /// Number of groups.
     #[arg(long, short, default_value_t = 10)]
     groups: usize,
-    /// Rounds in which members leave and others join.
+    /// Number of churn rounds.
     #[arg(long, short, default_value_t = 5)]
     rounds: usize,
-    /// Of each group's members, the part in percent that changes in a round.
+    /// Percentage of each group's members replaced per round.
     #[arg(long, default_value_t = 10)]
     churn: usize,
-    /// Milliseconds between two heartbeats of a member: how soon it hears of a rebalance.
+    /// Heartbeat interval in milliseconds.
     #[arg(long, default_value_t = 100)]
     heartbeat_ms: u64,
 }

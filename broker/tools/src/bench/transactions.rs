@@ -32,13 +32,13 @@ pub(super) struct Transactions {
     common: Common,
     #[command(flatten)]
     topic: TopicArgs,
-    /// Producers, each with a transactional id, a connection and a partition of its own.
+    /// Number of producers, each with its own transactional id and partition.
     #[arg(long, short = 'n', default_value_t = 10)]
     producers: usize,
-    /// Records of each transaction.
+    /// Records per transaction.
     #[arg(long, short, default_value_t = 1)]
     records: usize,
-    /// Bytes of each record's value.
+    /// Value size in bytes.
     #[arg(long, short, default_value_t = 100)]
     size: usize,
 }
@@ -157,7 +157,7 @@ pub(super) fn write(
         let running: Vec<_> =
             producers.into_iter().map(|producer| scope.spawn(move || write(producer))).collect();
         let mut ended = running.into_iter().map(|one| one.join());
-        ended.try_for_each(|one| one.map_err(|_| invalid("a producer has failed"))?)
+        ended.try_for_each(|one| one.map_err(|_| invalid("a producer thread panicked"))?)
     })
 }
 
@@ -187,7 +187,7 @@ impl Transactions {
         let cpu = cpu().saturating_sub(cpu_begin).as_secs_f64();
         stop.store(true, Ordering::Relaxed);
         for producer in running {
-            producer.join().map_err(|_| invalid("a producer has failed"))??;
+            producer.join().map_err(|_| invalid("a producer thread panicked"))??;
         }
         topic.close()?;
         let transactions = u32::try_from(transactions).map_or(f64::MAX, f64::from);
@@ -196,7 +196,7 @@ impl Transactions {
         if self.common.json {
             println!("{}", json!({ "per_second": per_second, "per_cpu_s": per_cpu_s }));
         } else {
-            println!("{per_second:.0} transactions/s; {per_cpu_s:.0} a CPU-second of the broker");
+            println!("{per_second:.0} transactions/s; {per_cpu_s:.0} per broker CPU second");
         }
         Ok(())
     }

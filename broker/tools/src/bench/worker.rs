@@ -221,7 +221,7 @@ impl Worker {
         let size = answer_size(&self.buffer)?.unwrap_or(0);
         let prefix = self.buffer.len() - 4;
         if size < prefix {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a fetch brought nothing"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "empty Fetch response"));
         }
         check(&self.set, &self.buffer[4..])?;
         let mut left = size - prefix;
@@ -263,7 +263,7 @@ fn named(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {} s", ANSWER_WITHIN.as_secs()),
+            format!("request timed out after {} s", ANSWER_WITHIN.as_secs()),
         ),
         _ => error,
     }
@@ -285,10 +285,10 @@ fn check(set: &FrameSet, answer: &[u8]) -> io::Result<()> {
         match code {
             Some(0) => {}
             Some(code) => {
-                return Err(io::Error::other(format!("the broker answered {}", name_of(code))));
+                return Err(io::Error::other(format!("the broker returned {}", name_of(code))));
             }
             None => {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "an answer is too short"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "truncated response"));
             }
         }
     }

@@ -39,43 +39,43 @@ pub(super) struct Command {
 enum Action {
     /// List groups with their states.
     List {
-        /// Only those in this state, such as Stable or Empty. May be given several times.
+        /// Filter by state, such as Stable or Empty. Repeatable.
         #[arg(long)]
         state: Vec<String>,
-        /// Only those of this type: classic, consumer, share or streams. May be given several times.
+        /// Filter by type: classic, consumer, share or streams. Repeatable.
         #[arg(long = "type", value_name = "TYPE")]
         kind: Vec<String>,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
     },
-    /// Show members with their partitions, and how far the group is behind.
+    /// Show members, assignments and lag.
     Describe {
-        /// The groups.
+        /// Group ids.
         #[arg(required = true)]
         groups: Vec<String>,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
     },
-    /// Show how far groups are behind, the worst first, and what was removed before they read it.
+    /// Show lag and records deleted before they were consumed, worst first.
     Lag {
-        /// The groups; all without.
+        /// Group ids. Default: all groups.
         groups: Vec<String>,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
     },
-    /// Show what happened in a group: who joined, left or timed out, and why it rebalanced.
+    /// Show the joins, leaves, timeouts and rebalances of a group.
     Timeline(timeline::Timeline),
-    /// Set the committed offsets of a group without members. Shows what it would do, and does it with --execute.
+    /// Reset the offsets of an empty group. A dry run unless --execute is given.
     Reset(reset::Reset),
-    /// Delete groups without members, or what they committed for some topics.
+    /// Delete empty groups, or their offsets for some topics.
     Delete {
-        /// The groups.
+        /// Group ids.
         #[arg(required = true)]
         groups: Vec<String>,
-        /// Delete only what is committed for this topic; members may be there that do not read it. May be given several times.
+        /// Delete only the offsets of this topic, to which no member may subscribe. Repeatable.
         #[arg(long, short)]
         topic: Vec<String>,
     },
@@ -210,7 +210,7 @@ fn is_live(group: &Group, what: &str) -> CliError {
         group.members.iter().map(|member| format!("{}@{}", member.client, member.host)).collect();
     let who: Vec<String> = who.into_iter().take(5).collect();
     CliError::Failed(format!(
-        "group {} is {} with {} ({}): {what} only without members; stop them first",
+        "group {} is {} with {} ({}): stop all members before {what}",
         escape::line(&group.id),
         group.state,
         counted(group.members.len(), "member"),
@@ -226,7 +226,7 @@ fn delete(cluster: &mut Cluster, groups: &[String]) -> Result<(), CliError> {
             Some(ErrorCode::GroupIdNotFound) => return Err(cluster.not_found(id)),
             Some(ErrorCode::NonEmptyGroup) => {
                 let group = described_group(cluster, id)?;
-                return Err(is_live(&group, "it can be deleted"));
+                return Err(is_live(&group, "deleting the group"));
             }
             _ => return Err(failed(id, code, None)),
         }
@@ -261,7 +261,7 @@ fn delete_offsets(
                 }
                 Some((Some(ErrorCode::GroupSubscribedToTopic), _)) => {
                     return Err(CliError::Failed(format!(
-                        "members of group {id} read topic {topic}: stop them first"
+                        "group {id} is subscribed to topic {topic}: stop its members first"
                     )));
                 }
                 Some((_, code)) => {

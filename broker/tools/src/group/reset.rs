@@ -18,36 +18,36 @@ use crate::{counted, say, time};
 #[command(group = clap::ArgGroup::new("way").required(true))]
 #[command(group = clap::ArgGroup::new("scope").required(true))]
 pub(super) struct Reset {
-    /// The group.
+    /// Group id.
     group: String,
-    /// A topic, or some of its partitions as TOPIC:0,2. May be given several times.
+    /// A topic, or some of its partitions as TOPIC:0,2. Repeatable.
     #[arg(long, short, group = "scope")]
     topic: Vec<String>,
     /// All topics that the group has committed offsets for.
     #[arg(long, group = "scope")]
     all_topics: bool,
-    /// To the first record that is there.
+    /// Reset to the log start offset.
     #[arg(long, group = "way")]
     to_earliest: bool,
-    /// Behind the last record.
+    /// Reset to the end of the log.
     #[arg(long, group = "way")]
     to_latest: bool,
-    /// To where the group stands: commits it again.
+    /// Commit the current offsets again.
     #[arg(long, group = "way")]
     to_current: bool,
-    /// To this offset.
+    /// Reset to this offset.
     #[arg(long, group = "way", value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// So many records on, or back with a minus.
+    /// Shift the current offsets by this number, which may be negative.
     #[arg(long, group = "way", value_name = "RECORDS", allow_negative_numbers = true)]
     shift_by: Option<i64>,
-    /// To the first record of this time or later, such as 2026-12-17T06:21:00.000; UTC unless +01:00 follows.
+    /// Reset to a time, such as 2026-12-17T06:21:00.000. UTC unless an offset like +01:00 follows.
     #[arg(long, group = "way", value_name = "TIME", value_parser = time::parse)]
     to_datetime: Option<i64>,
-    /// To the first record that is no older than this, such as PT30M, P1DT2H or 90s.
+    /// Reset to this long ago, such as PT30M, P1DT2H or 90s.
     #[arg(long, group = "way", value_name = "DURATION", value_parser = time::parse_duration)]
     by_duration: Option<Duration>,
-    /// Do it.
+    /// Commit the new offsets.
     #[arg(long)]
     execute: bool,
     /// Print a JSON object.
@@ -103,7 +103,7 @@ pub(crate) fn moves(
         let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else {
             let (topic, index) = place;
             return Err(CliError::Failed(format!(
-                "{topic}-{index} is not there or has no leader: no offset is changed"
+                "{topic}-{index} does not exist or has no leader; no offsets were changed"
             )));
         };
         let from = committed.get(place).copied();
@@ -132,14 +132,14 @@ impl Reset {
             return Err(cluster.not_found(&self.group));
         }
         if let Some(group) = group.filter(|group| group.is_live()) {
-            return Err(is_live(&group, "its offsets can be reset"));
+            return Err(is_live(&group, "resetting offsets"));
         }
         let places = self.scope(cluster, &committed)?;
         let moves = moves(cluster, &places, &committed, self.way())?;
         let lost = moves.iter().find(|(_, step)| self.shift_by.is_some() && !step.is_found);
         if let Some(((topic, index), _)) = lost {
             return Err(CliError::Usage(format!(
-                "{topic}-{index} has no committed offset to shift: give its topic a way such as --to-earliest"
+                "{topic}-{index} has no committed offset to shift; use an option such as --to-earliest"
             )));
         }
         self.print(&moves);
@@ -156,7 +156,7 @@ impl Reset {
         if let Some(((topic, index), why)) = refused.first() {
             let now = described_group(cluster, &self.group)?;
             if now.is_live() {
-                return Err(is_live(&now, "its offsets can be reset"));
+                return Err(is_live(&now, "resetting offsets"));
             }
             return Err(CliError::Failed(format!("{topic}-{index}: {why}")));
         }
@@ -198,7 +198,7 @@ impl Reset {
             let places = cluster.places(&BTreeSet::from([topic.to_owned()]))?;
             if places.is_empty() {
                 return Err(CliError::NotFound(format!(
-                    "topic {topic} not found; `kelda topic list` shows those that are there"
+                    "topic {topic} not found; see `kelda topic list`"
                 )));
             }
             let missing = indexes.iter().find(|i| !places.contains(&(topic.to_owned(), **i)));
@@ -247,7 +247,7 @@ impl Reset {
         });
         table(&["TOPIC", "PARTITION", "COMMITTED", "NEW"], &rows.collect::<Vec<_>>());
         if !self.execute {
-            say!("nothing is changed yet: add --execute to commit the new offsets");
+            say!("dry run: add --execute to commit the new offsets");
         }
     }
 }

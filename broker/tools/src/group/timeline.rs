@@ -10,9 +10,9 @@ use crate::{admin, say, time};
 
 #[derive(Debug, Args)]
 pub(super) struct Timeline {
-    /// The group.
+    /// Group id.
     group: String,
-    /// Host and port of the admin listener of the broker that coordinates it; without, port 9404 of the host in --bootstrap-server.
+    /// Admin listener of the group's coordinator. Default: port 9404 of the first bootstrap server.
     #[arg(long)]
     admin: Option<String>,
     /// Print a JSON object.
@@ -44,7 +44,7 @@ impl Timeline {
         let answer: Value = serde_json::from_str(&body)
             .map_err(|error| CliError::Failed(format!("{admin}: {error}")))?;
         if let Some(dropped) = answer["dropped"].as_u64().filter(|dropped| *dropped > 0) {
-            say!("{dropped} older events are forgotten");
+            say!("{dropped} older events were dropped");
         }
         for event in answer["events"].as_array().into_iter().flatten() {
             let at = time::format(event["at_ms"].as_i64().unwrap_or(0));

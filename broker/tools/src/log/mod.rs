@@ -158,7 +158,7 @@ fn verify(target: &Target) -> Result<(), CliError> {
         Ok(print_inspection(dir, &target.log_dir.inspect(dir).map_err(failed)?))
     })?;
     if target.is_log_dir && !target.partitions.iter().any(|dir| dir.ends_with(METADATA_DIR)) {
-        say!("{METADATA_DIR} is not here: the node needs it in another of its directories");
+        say!("{METADATA_DIR} is not here: it must be in another log directory of the node");
     }
     if damaged == 0 {
         return Ok(());

@@ -24,8 +24,10 @@ use crate::say;
 
 #[derive(Debug, Args)]
 pub(super) struct Server {
+    /// Comma-separated bootstrap servers.
     #[arg(long, short = 'b')]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long, visible_alias = "config")]
     command_config: Option<PathBuf>,
 }
@@ -39,13 +41,13 @@ fn connect(bootstrap: &str, config: Option<&Path>) -> Result<Client, CliError> {
 pub(super) enum ClusterTool {
     /// Print the id of the cluster.
     ClusterId(Server),
-    /// Print where its brokers are.
+    /// List the endpoints of the brokers.
     ListEndpoints(Server),
-    /// Forget a broker that has stopped for good.
+    /// Unregister a permanently stopped broker.
     Unregister {
         #[command(flatten)]
         server: Server,
-        /// Its node.id.
+        /// The broker id.
         #[arg(long, short = 'i')]
         id: i32,
     },
@@ -103,8 +105,10 @@ impl ClusterTool {
 #[derive(Debug, Parser)]
 #[command(name = "kafka-metadata-quorum")]
 pub(super) struct MetadataQuorum {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
     #[command(subcommand)]
@@ -113,27 +117,31 @@ pub(super) struct MetadataQuorum {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show who leads the metadata, and who follows.
+    /// Describe the metadata quorum.
     Describe {
+        /// Show the leader, epoch, high watermark and voters.
         #[arg(long, required_unless_present = "replication", conflicts_with = "replication")]
         status: bool,
+        /// Show the log end offset and lag of each node.
         #[arg(long)]
         replication: bool,
-        /// Times as how long ago they were.
+        /// Print relative times instead of timestamps.
         #[arg(long, requires = "replication")]
         human_readable: bool,
     },
-    /// Give the controller a vote whose server.properties is the --command-config.
+    /// Add a voter. Pass its server.properties as --command-config.
     AddController {
+        /// Show the change without applying it.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take a controller's vote.
+    /// Remove a voter.
     RemoveController {
         #[arg(long, short = 'i')]
         controller_id: i32,
         #[arg(long, short = 'd', value_parser = from_base64)]
         controller_directory_id: Uuid,
+        /// Show the change without applying it.
         #[arg(long)]
         dry_run: bool,
     },
@@ -170,7 +178,9 @@ impl MetadataQuorum {
     fn add(&self, dry_run: bool) -> Result<(), CliError> {
         let file = self.command_config.as_deref();
         let file = file.ok_or_else(|| {
-            CliError::Usage("--command-config names the controller's server.properties".to_owned())
+            CliError::Usage(
+                "pass the controller's server.properties as --command-config".to_owned(),
+            )
         })?;
         let config = load(Some(file), &[])?;
         let (directory, endpoints) = crate::new_node::own_place(&config).ok_or_else(|| {

@@ -29,28 +29,32 @@ const DELETE: i8 = 1;
 #[command(name = "kafka-configs", version = KAFKA_VERSION, infer_long_args = true)]
 #[command(group = clap::ArgGroup::new("action").required(true))]
 pub(super) struct Configs {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
     #[arg(long, group = "action", conflicts_with_all = ["add_config", "add_config_file", "delete_config"])]
     describe: bool,
     #[arg(long, group = "action")]
     alter: bool,
-    /// Also what is not set for the entity itself.
+    /// Include inherited and default values.
     #[arg(long)]
     all: bool,
-    /// a=b,c=[d,e]
+    /// Configs to set, such as a=b,c=[d,e].
     #[arg(long, conflicts_with = "add_config_file")]
     add_config: Option<String>,
+    /// A properties file of configs to set.
     #[arg(long)]
     add_config_file: Option<PathBuf>,
+    /// Comma-separated configs to delete.
     #[arg(long, value_delimiter = ',')]
     delete_config: Vec<String>,
-    /// topics, brokers, broker-loggers, users, clients, ips, groups or client-metrics.
+    /// Entity type: topics, brokers, broker-loggers, users, clients, ips, groups or client-metrics.
     #[arg(long)]
     entity_type: Vec<String>,
-    /// Empty for what --entity-default means.
+    /// Entity name. Use --entity-default for the default entity.
     #[arg(long)]
     entity_name: Vec<String>,
     #[command(flatten)]

@@ -34,55 +34,61 @@ const GRACE: Duration = Duration::from_secs(5);
 #[command(name = "kafka-console-consumer", version = KAFKA_VERSION, infer_long_args = true)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub(super) struct ConsoleConsumer {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
     #[arg(long, group = "what")]
     topic: Option<String>,
-    /// The topics whose names match.
+    /// Consume the topics that match this regular expression.
     #[arg(long, group = "what", conflicts_with = "partition")]
     include: Option<String>,
     #[arg(long)]
     partition: Option<i32>,
-    /// earliest, latest, or a number.
+    /// Start position: earliest, latest or an offset.
     #[arg(long, allow_hyphen_values = true)]
     offset: Option<String>,
+    /// Start at the earliest offset unless the group has a committed offset.
     #[arg(long, conflicts_with = "offset")]
     from_beginning: bool,
+    /// Exit after this many records.
     #[arg(long, allow_negative_numbers = true)]
     max_messages: Option<i64>,
-    /// End when nothing has come for so long.
+    /// Exit if no record arrives for this many milliseconds.
     #[arg(long, allow_negative_numbers = true)]
     timeout_ms: Option<i64>,
     #[arg(long)]
     group: Option<String>,
+    /// read_committed or read_uncommitted.
     #[arg(long)]
     isolation_level: Option<String>,
     #[arg(long)]
     formatter: Option<String>,
-    /// What is printed, such as print.key=true.
+    /// A formatter property, such as print.key=true.
     #[arg(long, value_name = "NAME=VALUE")]
     formatter_property: Vec<String>,
+    /// A file of formatter properties.
     #[arg(long)]
     formatter_config: Option<PathBuf>,
-    /// The older name of --formatter-property.
+    /// Deprecated alias of --formatter-property.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "formatter_property")]
     property: Vec<String>,
     #[arg(long)]
     key_deserializer: Option<String>,
     #[arg(long)]
     value_deserializer: Option<String>,
-    /// What a consumer can be told, such as group.id=readers.
+    /// A consumer property, such as group.id=readers.
     #[arg(long, value_name = "NAME=VALUE")]
     command_property: Vec<String>,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
-    /// The older name of --command-property.
+    /// Deprecated alias of --command-property.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "command_property")]
     consumer_property: Vec<String>,
-    /// The older name of --command-config.
+    /// Deprecated alias of --command-config.
     #[arg(long = "consumer.config", conflicts_with = "command_config")]
     consumer_config: Option<PathBuf>,
-    /// Accepted: whatever is in a record can be printed.
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     skip_message_on_error: bool,
 }
@@ -119,9 +125,9 @@ impl ConsoleConsumer {
         let start = self.start(reset)?;
         let include = self.include.as_deref().map(pattern::compile).transpose()?;
         let age = client.or("metadata.max.age.ms", METADATA_AGE_MS);
-        let age_ms = age.parse().map_err(|_| {
-            failed(format!("metadata.max.age.ms={age} is no number of milliseconds"))
-        })?;
+        let age_ms = age
+            .parse()
+            .map_err(|_| failed(format!("metadata.max.age.ms={age}: expected milliseconds")))?;
         let patience = self.timeout_ms.and_then(|ms| u64::try_from(ms).ok());
         let patience = patience.map(Duration::from_millis);
         let mut printing = Printing {
@@ -177,7 +183,7 @@ impl ConsoleConsumer {
             None if self.from_beginning => Ok(EARLIEST),
             None | Some("latest") => Ok(LATEST),
             Some(other) => {
-                Err(failed(format!("auto.offset.reset={other} is not served by this tool")))
+                Err(failed(format!("auto.offset.reset={other} is not supported by this tool")))
             }
         }
     }
@@ -210,7 +216,7 @@ impl ConsoleConsumer {
         match class.trim_start_matches("org.apache.kafka.tools.consumer.") {
             "DefaultMessageFormatter" => Formatter::new(&properties, key, value).map(Some),
             "NoOpMessageFormatter" => Ok(None),
-            _ => Err(failed(format!("the formatter {class} is not served by this tool"))),
+            _ => Err(failed(format!("the formatter {class} is not supported by this tool"))),
         }
     }
 

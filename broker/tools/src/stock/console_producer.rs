@@ -21,36 +21,39 @@ const DELIVERY: Duration = Duration::from_secs(120);
 #[derive(Debug, Parser)]
 #[command(name = "kafka-console-producer", version = KAFKA_VERSION, infer_long_args = true)]
 pub(super) struct ConsoleProducer {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
     #[arg(long)]
     topic: String,
-    /// none, gzip, snappy, lz4 or zstd; gzip where nothing follows.
+    /// Compression codec: none, gzip, snappy, lz4 or zstd. Without a value: gzip.
     #[arg(long, num_args = 0..=1, default_missing_value = "gzip")]
     compression_codec: Option<String>,
-    /// all, -1, 0 or 1.
+    /// Required acknowledgements: all, -1, 0 or 1.
     #[arg(long, allow_hyphen_values = true)]
     request_required_acks: Option<String>,
     /// Send each record before the next line is read.
     #[arg(long)]
     sync: bool,
-    /// How lines are read, such as parse.key=true.
+    /// A reader property, such as parse.key=true.
     #[arg(long, value_name = "NAME=VALUE")]
     reader_property: Vec<String>,
+    /// A file of reader properties.
     #[arg(long)]
     reader_config: Option<PathBuf>,
-    /// The older name of --reader-property.
+    /// Deprecated alias of --reader-property.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "reader_property")]
     property: Vec<String>,
-    /// What a producer can be told, such as acks=1.
+    /// A producer property, such as acks=1.
     #[arg(long, value_name = "NAME=VALUE")]
     command_property: Vec<String>,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
-    /// The older name of --command-property.
+    /// Deprecated alias of --command-property.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "command_property")]
     producer_property: Vec<String>,
-    /// The older name of --command-config.
+    /// Deprecated alias of --command-config.
     #[arg(long = "producer.config", conflicts_with = "command_config")]
     producer_config: Option<PathBuf>,
     #[command(flatten)]
@@ -59,6 +62,7 @@ pub(super) struct ConsoleProducer {
 
 // Accepted: batches are sent when nothing more is there to be read. No `///`: clap would take it for what the tool is about.
 #[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Ignored, accepted for compatibility")]
 struct Pace {
     #[arg(long)]
     batch_size: Option<u32>,

@@ -36,8 +36,10 @@ const KINDS: [&str; 2] = ["Classic", "Consumer"];
 #[command(name = "kafka-consumer-groups", version = KAFKA_VERSION, infer_long_args = true)]
 #[command(group = clap::ArgGroup::new("action").required(true))]
 pub(super) struct ConsumerGroups {
+    /// Comma-separated bootstrap servers.
     #[arg(long, required_unless_present = "validate_regex")]
     bootstrap_server: Option<String>,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
     #[arg(long, group = "action")]
@@ -50,6 +52,7 @@ pub(super) struct ConsumerGroups {
     reset_offsets: bool,
     #[arg(long, group = "action", requires_all = ["group", "topic"], conflicts_with = "all_groups")]
     delete_offsets: bool,
+    /// Check whether a subscription pattern is valid.
     #[arg(long, group = "action", value_name = "REGEX")]
     validate_regex: Option<String>,
     #[arg(long, group = "which", conflicts_with = "list")]
@@ -59,10 +62,10 @@ pub(super) struct ConsumerGroups {
     /// A topic, or some of its partitions as TOPIC:0,1.
     #[arg(long, conflicts_with_all = ["list", "describe", "delete"])]
     topic: Vec<String>,
-    /// Show states, or list the groups that are in these, with commas between.
+    /// Show group states. With --list, optionally filter by comma-separated states.
     #[arg(long, num_args = 0..=1, default_missing_value = "", conflicts_with_all = CHANGES)]
     state: Option<String>,
-    /// List types, or the groups of these, with commas between.
+    /// With --list, show group types, and optionally filter by comma-separated types.
     #[arg(long = "type", num_args = 0..=1, default_missing_value = "", conflicts_with = "describe", conflicts_with_all = CHANGES)]
     kind: Option<String>,
     #[arg(long, conflicts_with_all = ["offsets", "state", "list"], conflicts_with_all = CHANGES)]
@@ -71,7 +74,7 @@ pub(super) struct ConsumerGroups {
     offsets: bool,
     #[arg(long, conflicts_with = "list", conflicts_with_all = CHANGES)]
     verbose: bool,
-    /// Milliseconds to wait for an answer.
+    /// Request timeout in milliseconds.
     #[arg(long, default_value_t = 30_000)]
     timeout: u64,
     #[command(flatten)]

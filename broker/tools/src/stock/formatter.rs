@@ -22,7 +22,9 @@ fn kind(class: Option<&str>) -> Result<Kind, CliError> {
     match name.trim_start_matches("org.apache.kafka.common.serialization.") {
         "StringDeserializer" | "ByteArrayDeserializer" => Ok(Kind::Text),
         "LongDeserializer" | "IntegerDeserializer" | "ShortDeserializer" => Ok(Kind::Number),
-        _ => Err(CliError::Failed(format!("the deserializer {name} is not served by this tool"))),
+        _ => {
+            Err(CliError::Failed(format!("the deserializer {name} is not supported by this tool")))
+        }
     }
 }
 

@@ -17,17 +17,19 @@ use crate::say;
 #[derive(Debug, Parser)]
 #[command(name = "kafka-get-offsets", version = KAFKA_VERSION, infer_long_args = true)]
 pub(super) struct GetOffsets {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
-    /// The topics whose names match.
+    /// Consume the topics that match this regular expression.
     #[arg(long)]
     topic: Option<String>,
-    /// Numbers with commas between.
+    /// Comma-separated partition ids.
     #[arg(long)]
     partitions: Option<String>,
-    /// Patterns of topics, each perhaps with partitions: a:1,b:0-3,c:5-,d:-3
+    /// Topic patterns with optional partition ranges, such as a:1,b:0-3,c:5-,d:-3.
     #[arg(long)]
     topic_partitions: Option<String>,
     /// A time in milliseconds, latest, earliest, max-timestamp, earliest-local, latest-tiered or earliest-pending-upload.

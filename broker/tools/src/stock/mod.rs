@@ -86,7 +86,7 @@ pub fn run(
         "kafka-server-start" => server_start(arguments),
         "cub" => parse::<Cub>(arguments).and_then(Cub::run),
         _ if tool.starts_with("kafka-") => Err(CliError::Failed(format!(
-            "Kelda does not come with {tool}: Apache Kafka's own can be used"
+            "Kelda does not include {tool}; use the tool from Apache Kafka"
         ))),
         _ => return None,
     };
@@ -115,8 +115,10 @@ pub fn parse<T: Parser>(arguments: Vec<OsString>) -> Result<T, CliError> {
 #[derive(Debug, Parser)]
 #[command(name = "kafka-broker-api-versions", version = KAFKA_VERSION)]
 struct ApiVersions {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
 }
@@ -146,8 +148,9 @@ impl ApiVersions {
 #[derive(Debug, Parser)]
 #[command(name = "cub")]
 enum Cub {
-    /// Wait until so many brokers are there.
+    /// Wait until the expected number of brokers is available.
     KafkaReady {
+        /// Comma-separated bootstrap servers.
         #[arg(short = 'b', long)]
         bootstrap_server: String,
         #[arg(short, long)]

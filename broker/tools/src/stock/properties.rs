@@ -88,7 +88,7 @@ impl Properties {
         }
         if let Some(name) = refused.first() {
             let value = self.or(name, "");
-            return Err(CliError::Failed(format!("{name}={value} is not served by this tool")));
+            return Err(CliError::Failed(format!("{name}={value} is not supported by this tool")));
         }
         Ok(Connect {
             bootstrap_server: bootstrap.to_owned(),

@@ -93,7 +93,7 @@ pub(super) fn alter_quotas(
     let mut operations = Vec::new();
     for (name, value) in added {
         if name.starts_with("SCRAM-") {
-            return Err(failed(format!("{name}: SASL is not served")));
+            return Err(failed(format!("{name}: SASL is not supported")));
         }
         if !known.contains(&&**name) {
             let what = match kind {

@@ -24,6 +24,7 @@ const PLAIN_SIZE_MAX: usize = 24;
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("way"))]
 pub(super) struct Reset {
+    /// Reset all topics for which the group has offsets.
     #[arg(long)]
     all_topics: bool,
     #[arg(long, group = "way")]
@@ -34,20 +35,25 @@ pub(super) struct Reset {
     to_current: bool,
     #[arg(long, group = "way", allow_negative_numbers = true)]
     to_offset: Option<i64>,
+    /// Shift the current offsets by this number, which may be negative.
     #[arg(long, group = "way", allow_negative_numbers = true)]
     shift_by: Option<i64>,
+    /// Reset to a time, such as 2026-12-17T06:21:00.000.
     #[arg(long, group = "way")]
     to_datetime: Option<String>,
+    /// Reset to this long ago, such as PT30M.
     #[arg(long, group = "way")]
     by_duration: Option<String>,
-    /// Lines with topic, partition and offset, and a group in front where there are several.
+    /// CSV file of TOPIC,PARTITION,OFFSET rows. For several groups, each row starts with the group.
     #[arg(long, group = "way")]
     from_file: Option<PathBuf>,
+    /// Show the change without applying it.
     #[arg(long, conflicts_with = "execute")]
     dry_run: bool,
+    /// Commit the new offsets.
     #[arg(long)]
     execute: bool,
-    /// Print lines that --from-file takes.
+    /// Print the offsets as CSV for --from-file.
     #[arg(long)]
     export: bool,
 }
@@ -85,7 +91,7 @@ impl Reset {
         }
         if !self.execute && !self.dry_run {
             eprintln!(
-                "WARN: nothing is changed without --execute; --dry-run says that this is meant."
+                "WARN: no offsets are changed without --execute. Pass --dry-run to suppress this warning."
             );
         }
         let way = self.way()?;
@@ -176,7 +182,7 @@ impl Reset {
                 }
                 Way::Offset(offset) if offset != step.to => {
                     log(&format!(
-                        "WARN {topic}-{index} has no offset {offset}: {} is taken",
+                        "WARN offset {offset} is out of range for {topic}-{index}; using {}",
                         step.to
                     ));
                 }

@@ -33,7 +33,7 @@ pub(super) enum Storage {
         #[arg(long, short)]
         config: PathBuf,
     },
-    /// Show which features a release has.
+    /// Show the feature levels of a release.
     VersionMapping {
         #[arg(long, short, default_value = DEFAULT_RELEASE)]
         release_version: String,

@@ -37,8 +37,10 @@ const TIMEOUT_MS: i32 = 60_000;
 #[command(name = "kafka-topics", version = KAFKA_VERSION, infer_long_args = true)]
 #[command(group = clap::ArgGroup::new("action").required(true))]
 pub(super) struct KafkaTopics {
+    /// Comma-separated bootstrap servers.
     #[arg(long)]
     bootstrap_server: String,
+    /// A file of client properties.
     #[arg(long)]
     command_config: Option<PathBuf>,
     #[arg(long, group = "action")]
@@ -59,7 +61,7 @@ pub(super) struct KafkaTopics {
     partitions: Option<i32>,
     #[arg(long, allow_negative_numbers = true, conflicts_with_all = ["list", "describe", "alter", "delete"])]
     replication_factor: Option<i32>,
-    /// The brokers of each partition, such as 1:2,2:3.
+    /// The replicas of each partition, such as 1:2,2:3.
     #[arg(long, conflicts_with_all = ["list", "describe", "delete", "replication_factor"])]
     replica_assignment: Option<String>,
     #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["list", "describe", "alter", "delete"])]
@@ -70,7 +72,7 @@ pub(super) struct KafkaTopics {
     if_exists: bool,
     #[arg(long, conflicts_with_all = ["create", "alter", "delete"])]
     exclude_internal: bool,
-    /// Accepted: all partitions come in one answer.
+    /// Ignored; accepted for compatibility.
     #[arg(long)]
     partition_size_limit_per_response: Option<i32>,
     #[command(flatten)]
