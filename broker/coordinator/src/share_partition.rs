@@ -8,6 +8,8 @@
 //! No IO, no clock. What must outlast a crash is gathered by [`SharePartition::take_changes`], and comes back in
 //! [`SharePartition::new`]; who holds a record is not kept: after a crash everything that is not done is given again.
 
+mod acquire;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 use protocol_compat::ErrorCode;
 
 use crate::share::{DeliveryState, ShareState, StateBatch};
+pub use acquire::aborted_batches;
 
 /// What a consumer says of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,6 +177,9 @@ pub struct SharePartition {
     end: i64,
     /// From start to end without a hole, by first offset.
     runs: BTreeMap<i64, Run>,
+    /// First and last offset of each in-flight batch: the records that were first acquired
+    /// together, and are redelivered together.
+    in_flight: BTreeMap<i64, i64>,
     /// What has changed since it was last written, as ranges of offsets.
     changed: BTreeMap<i64, i64>,
     start_written: i64,
@@ -205,6 +211,7 @@ impl SharePartition {
             start,
             end: start,
             runs: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             changed: BTreeMap::new(),
             start_written: start,
             dead: Vec::new(),
@@ -228,6 +235,9 @@ impl SharePartition {
                 let (first, last) = (batch.first.max(start), batch.last);
                 this.dead.push(DeadBatch { first, last, delivery_count, cause });
             }
+            if delivery_count > 0 {
+                this.in_flight.insert(batch.first, batch.last);
+            }
             this.extend_to(batch.last + 1, &state, delivery_count);
         }
         this.move_start();
@@ -238,6 +248,12 @@ impl SharePartition {
     #[must_use]
     pub fn start(&self) -> i64 {
         self.start
+    }
+
+    /// The offset after the last in-flight record.
+    #[must_use]
+    pub fn end(&self) -> i64 {
+        self.end
     }
 
     /// How many records after the start are done.
@@ -274,92 +290,6 @@ impl SharePartition {
             self.start = offset;
             self.move_start();
         }
-    }
-
-    /// Gives what is available in `batches`, which were read from `from` on, to a member.
-    pub fn acquire(
-        &mut self,
-        now: Instant,
-        member: &Arc<str>,
-        from: i64,
-        batches: &[ReadBatch],
-        wanted: Wanted,
-        limits: &ShareLimits,
-    ) -> Vec<Acquired> {
-        let mut out: Vec<Acquired> = Vec::new();
-        let mut left = wanted.records_max;
-        let mut at = from.max(self.start);
-        'batches: for batch in batches {
-            if left <= 0 {
-                break;
-            }
-            if batch.last < at {
-                continue;
-            }
-            // Compaction has left a hole.
-            self.give_up(at, batch.first);
-            at = at.max(batch.first);
-            if batch.is_control {
-                self.give_up(at, batch.last + 1);
-                at = batch.last + 1;
-                continue;
-            }
-            let mut batch_end = batch.last + 1;
-            if wanted.is_strict && at >= self.end {
-                batch_end = batch_end.min(at.saturating_add(left));
-            }
-            let is_full = batch_end > self.end && self.end - self.start >= limits.in_flight_max;
-            if is_full {
-                batch_end = self.end;
-            }
-            self.extend_to(batch_end, &State::Available, 0);
-            while at < batch_end && (left > 0 || !wanted.is_strict) {
-                let Some((first, run)) = self.runs.range(..=at).next_back() else { break };
-                let mut end = (run.last + 1).min(batch_end);
-                if run.state != State::Available {
-                    at = end;
-                    continue;
-                }
-                debug_assert!(*first <= at, "runs have no holes");
-                if wanted.is_strict {
-                    end = end.min(at.saturating_add(left));
-                }
-                let deliveries = run.deliveries.saturating_add(1);
-                // The last time each comes alone: one that ends its reader takes no others with it.
-                let is_last = deliveries > 1 && deliveries >= limits.deliveries_max;
-                if is_last && !out.is_empty() {
-                    break 'batches;
-                }
-                if is_last {
-                    end = at + 1;
-                }
-                let state =
-                    State::Acquired { member: Arc::clone(member), until: now + limits.lock };
-                self.set(at, end - 1, &state, deliveries);
-                left -= end - at;
-                match out.last_mut() {
-                    Some(before)
-                        if before.last + 1 == at
-                            && before.delivery_count == deliveries
-                            && end - before.first <= wanted.batch_size =>
-                    {
-                        before.last = end - 1;
-                    }
-                    _ => {
-                        out.push(Acquired { first: at, last: end - 1, delivery_count: deliveries })
-                    }
-                }
-                at = end;
-                if is_last {
-                    break 'batches;
-                }
-            }
-            if is_full {
-                break;
-            }
-        }
-        self.move_start();
-        out
     }
 
     /// Takes what a member says of records that it has.
@@ -650,13 +580,16 @@ impl SharePartition {
     fn move_start(&mut self) {
         while let Some((first, run)) = self.runs.first_key_value() {
             if !run.state.is_done() {
-                return;
+                break;
             }
             let (first, next) = (*first, run.last + 1);
             self.runs.remove(&first);
             self.start = next;
         }
         self.end = self.end.max(self.start);
+        while self.in_flight.first_key_value().is_some_and(|(_, last)| *last < self.start) {
+            self.in_flight.pop_first();
+        }
     }
 }
 

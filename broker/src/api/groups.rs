@@ -181,7 +181,11 @@ pub async fn describe_groups(
             .with_protocol_type(text(&group.protocol_type))
             .with_protocol_data(text(&group.protocol))
             .with_members(members.collect())
-            .with_authorized_operations(operations);
+            .with_authorized_operations(if group.error == ErrorCode::None {
+                operations
+            } else {
+                OPERATIONS_NOT_ASKED
+            });
         groups.push(if context.version >= 6 {
             described.with_error_message(group.error_message.as_deref().map(text))
         } else {

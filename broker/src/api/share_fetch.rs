@@ -6,34 +6,27 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use indexmap::IndexMap;
 use kafka_protocol::messages as m;
 use kelda_client::client::text;
-use kelda_coordinator::share_partition::{AckBatch, AckError, Acknowledge, Wanted};
+use kelda_coordinator::share_partition::{AckBatch, AckError, Acknowledge};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{self, CodecError, ShareAcknowledgeResponse, ShareModes};
-use protocol_compat::hot::TopicRef;
-use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::hot::fetch_response::Chunk;
 use protocol_compat::hot::share_fetch::{
     AcquiredRecords, ShareFetchResponse, SharePartitionResponse, encode,
 };
-use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
-use tokio::time::Instant;
+use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::RequestHeader;
 use crate::core::Core;
-use crate::fetch::read::{PollFor, unwatch};
-use crate::fetch::session::Planned;
 use crate::net::connection::{CloseReason, Connection};
 use crate::quota::{self, ClientLimits};
-use crate::replica::waiters::{Poll, PollRef};
 use crate::runtime::clock::monotonic;
-use crate::runtime::stats::counters::Flow;
-use crate::share::acquire::{self, Take, Taken};
+use crate::share::acquire::{self, Taken};
+use crate::share::long_poll;
 use crate::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Places, Reader};
 use crate::share::state::key;
 
@@ -62,14 +55,13 @@ pub async fn handle(
     let modes = ShareModes::read(SHARE_FETCH, version, &body);
     let request: m::ShareFetchRequest =
         codec::decode_request(SHARE_FETCH, version, body).map_err(unreadable)?;
-    let (mut response, taken) = match fetch(core, connection, &request, modes).await {
+    let (mut response, taken) = match fetch(core, connection, &request, modes, limits).await {
         Ok(answer) => answer,
         Err(code) => (empty(code, 0), Vec::new()),
     };
     if let Some(limits) = limits {
         let now = monotonic();
-        let sizes = taken.iter().flatten().map(|slice| u64::from(slice.len));
-        let wait = limits.fetched(now, sizes.sum()).max(limits.worked(now));
+        let wait = limits.fetch_throttle(now).max(limits.worked(now));
         response.throttle_time_ms = quota::millis(wait);
         connection.mute(now, wait);
     }
@@ -111,6 +103,7 @@ async fn fetch(
     connection: &Rc<Connection>,
     request: &m::ShareFetchRequest,
     modes: ShareModes,
+    limits: Option<&ClientLimits>,
 ) -> Result<(ShareFetchResponse, Slices), ErrorCode> {
     let reader = reader(request.group_id.as_ref(), request.member_id.as_deref())?;
     let epoch = request.share_session_epoch;
@@ -125,7 +118,8 @@ async fn fetch(
         let place = (id, PartitionIndex(partition.partition_index));
         acks.insert(place, checked(batches, modes.is_renew));
     }
-    if epoch == INITIAL_EPOCH && !acks.is_empty() {
+    let sizes = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
+    if (epoch == INITIAL_EPOCH && !acks.is_empty()) || (modes.is_renew && sizes != [0; 4]) {
         return Err(ErrorCode::InvalidRequest);
     }
     let lock_ms = lock_ms(core, &reader);
@@ -142,18 +136,20 @@ async fn fetch(
     });
     let places = core.shares.sessions.borrow_mut().plan(&reader, added, forgotten)?;
     // Renewed locks are answered at once.
-    let taken = match request.max_records {
+    let taken = match request.max_records.min(request.max_bytes) {
         ..=0 => Vec::new(),
-        _ => take_enough(core, &reader, &places, request, modes).await,
+        _ => long_poll::fetch(core, &reader, &places, request, modes.is_record_limit, limits).await,
     };
     let mut answers = Vec::new();
     let mut taken = taken.into_iter();
     for place in &places {
         let taken = taken.next();
-        // After the first answer only partitions with news are named.
-        let has_news =
-            taken.as_ref().is_some_and(|t| t.error != ErrorCode::None || t.slice.is_some());
-        if epoch == INITIAL_EPOCH || has_news || acks.contains_key(place) {
+        let has_news = taken.as_ref().is_some_and(|taken| {
+            let has_failed = taken.error != ErrorCode::None;
+            let is_due = core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);
+            is_due || taken.slice.is_some()
+        });
+        if has_news || acks.contains_key(place) {
             answers.push((*place, answer(*place, &acked, taken)));
         }
     }
@@ -274,141 +270,6 @@ pub fn connection_ended(core: &Rc<Core>, connection: u64) {
                 (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
             let owner = core.shared.placement.owner(place.0, place.1);
             core.shared.mailbox(owner).answer(move |core| acquire::release(core, &key, &member));
-        }
-    }
-}
-
-/// The watches of a long poll: over with it, also where its connection ends meanwhile.
-struct Watching<'a> {
-    core: &'a Rc<Core>,
-    planned: Vec<Planned>,
-    poll: PollFor,
-}
-
-impl Drop for Watching<'_> {
-    fn drop(&mut self) {
-        unwatch(self.core, &self.planned, &self.poll);
-    }
-}
-
-/// Takes records of all partitions; where there are none, waits for some until the client's time is over.
-async fn take_enough(
-    core: &Rc<Core>,
-    reader: &Reader,
-    places: &Places,
-    request: &m::ShareFetchRequest,
-    modes: ShareModes,
-) -> Vec<Taken> {
-    let mut taken: Vec<Taken> = places.iter().map(|_| Taken::nothing(ErrorCode::None)).collect();
-    let mut round = Round {
-        core,
-        reader,
-        places,
-        bytes_left: u32::try_from(request.max_bytes)
-            .unwrap_or(0)
-            .min(core.config().fetch_max_bytes),
-        records_left: i64::from(request.max_records),
-        batch_size: i64::from(request.batch_size).max(1),
-        is_strict: modes.is_record_limit,
-    };
-    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let all = 0..places.len();
-    round.take(all.clone(), None, &mut taken).await;
-    if wait.is_zero() || places.is_empty() || is_enough(&taken) {
-        return taken;
-    }
-    let deadline = Instant::now() + wait;
-    let poll = Rc::new(Poll::default());
-    let number = core.polls.register(&poll);
-    let local =
-        PollRef::Remote { mailbox: core.shared.mailbox(core.id).clone(), core: core.id, number };
-    let watching = Watching {
-        core,
-        planned: places.iter().map(planned).collect(),
-        poll: PollFor { local, number },
-    };
-    round.take(all.clone(), Some(number), &mut taken).await;
-    while !is_enough(&taken) {
-        let Ok(changed) = tokio::time::timeout_at(deadline, poll.changed()).await else { break };
-        match changed {
-            Some(numbers) => {
-                let numbers = numbers.into_iter().map(|number| number as usize);
-                round.take(numbers, Some(number), &mut taken).await;
-            }
-            None => round.take(all.clone(), Some(number), &mut taken).await,
-        }
-    }
-    drop(watching);
-    taken
-}
-
-fn planned(place: &Place) -> Planned {
-    let partition = FetchPartition {
-        partition: place.1,
-        current_leader_epoch: None,
-        fetch_offset: Offset(0),
-        last_fetched_epoch: None,
-        log_start_offset: -1,
-        partition_max_bytes: 0,
-        replica_directory_id: None,
-        high_watermark: None,
-    };
-    Planned { topic: TopicRef::Id(place.0), partition }
-}
-
-/// A consumer's records are counted, not weighed: one is enough.
-fn is_enough(taken: &[Taken]) -> bool {
-    taken.iter().any(|taken| taken.error != ErrorCode::None || taken.slice.is_some())
-}
-
-/// What is left to be taken by one request.
-struct Round<'a> {
-    core: &'a Rc<Core>,
-    reader: &'a Reader,
-    places: &'a Places,
-    bytes_left: u32,
-    records_left: i64,
-    batch_size: i64,
-    is_strict: bool,
-}
-
-impl Round<'_> {
-    /// One partition after the other, until the client has as much as it wants.
-    async fn take(
-        &mut self,
-        numbers: impl Iterator<Item = usize>,
-        poll: Option<u64>,
-        out: &mut [Taken],
-    ) {
-        for at in numbers {
-            let (Some(place), Some(out)) = (self.places.get_index(at), out.get_mut(at)) else {
-                continue;
-            };
-            if self.records_left <= 0 || self.bytes_left == 0 || out.slice.is_some() {
-                continue;
-            }
-            let index = u32::try_from(at).unwrap_or(u32::MAX);
-            let take = Take {
-                key: key(&self.reader.group, place.0, place.1.0),
-                member: Arc::clone(&self.reader.member),
-                max_bytes: self.bytes_left,
-                wanted: Wanted {
-                    records_max: self.records_left,
-                    is_strict: self.is_strict,
-                    batch_size: self.batch_size,
-                },
-                watch: poll.map(|number| (self.core.id, number, index)),
-            };
-            let owner = self.core.shared.placement.owner(place.0, place.1);
-            let taken = self.core.on_core_async(owner, move |core| acquire::take(core, take)).await;
-            *out = taken.unwrap_or_else(|_| Taken::nothing(ErrorCode::NotLeaderOrFollower));
-            let count: i64 = out.acquired.iter().map(|batch| batch.last - batch.first + 1).sum();
-            let size = out.slice.as_ref().map_or(0, |slice| slice.len);
-            self.records_left -= count;
-            self.bytes_left = self.bytes_left.saturating_sub(size);
-            if let Some(topic) = self.core.partitions.topic_by_id(place.0).filter(|_| size > 0) {
-                self.core.count(&topic, Flow::BytesOut, u64::from(size));
-            }
         }
     }
 }

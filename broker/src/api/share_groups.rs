@@ -310,6 +310,9 @@ pub async fn delete_offsets(
             None => answer
                 .with_error_code(ErrorCode::UnknownTopicOrPartition as i16)
                 .with_error_message(Some(text(UNKNOWN_PARTITION))),
+            Some(there) if !kept.topics.contains_key(&there.id()) => answer
+                .with_error_code(ErrorCode::UnknownTopicOrPartition as i16)
+                .with_error_message(Some(text("There is no offset information to delete."))),
             Some(there) => {
                 let code = delete_state(core, &group, &kept, |id| *id == there.id()).await;
                 answer.with_topic_id(there.id().0).with_error_code(code as i16)

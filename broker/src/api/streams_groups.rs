@@ -45,6 +45,7 @@ pub async fn heartbeat(
             error_code: ErrorCode::StreamsInvalidTopology as i16,
             error_message: Some(text(&why)),
             status: Some(Vec::new()),
+            acceptable_recovery_lag: -1,
             ..StreamsGroupHeartbeatResponse::default()
         };
     }

@@ -220,6 +220,11 @@ impl ClientLimits {
         self.fetch.as_ref().map_or(u32::MAX, |limit| limit.for_one_answer(now) as u32)
     }
 
+    /// How long the fetch quota stays exceeded.
+    pub(crate) fn fetch_throttle(&self, now: Instant) -> Duration {
+        self.fetch.as_ref().map_or(Duration::ZERO, |limit| limit.wait(now))
+    }
+
     /// The limit of changes of partitions.
     #[must_use]
     pub fn mutation(&self) -> Option<&Arc<Limit>> {

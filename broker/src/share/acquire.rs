@@ -4,9 +4,11 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kelda_coordinator::group::share::config::is_read_committed;
+use kelda_coordinator::group::share::config::{allows_renewal, is_read_committed};
 use kelda_coordinator::share::ShareKey;
-use kelda_coordinator::share_partition::{AckBatch, AckError, Acquired, ReadBatch, Wanted};
+use kelda_coordinator::share_partition::{
+    AckBatch, AckError, Acknowledge, Acquired, ReadBatch, Wanted, aborted_batches,
+};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::hot::TopicRef;
@@ -14,12 +16,14 @@ use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::log::LogSlice;
 
+use super::queue::Ticket;
 use super::state::{Held, open};
 use super::wake;
 use crate::core::Core;
 use crate::fetch::read::{Read, ReadRules, read};
 use crate::fetch::session::Planned;
 use crate::partition::outcome::place_error;
+use crate::partition::read_error::report_io;
 use crate::partition::{Partition, Place};
 use crate::replica::waiters::PollRef;
 use crate::runtime::placement::CoreId;
@@ -73,13 +77,11 @@ fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partit
 
 /// Gives a consumer records that nobody has.
 pub async fn take(core: Rc<Core>, take: Take) -> Taken {
-    match try_take(&core, &take).await {
-        Ok(taken) => taken,
-        Err(code) => Taken::nothing(code),
-    }
+    try_take(&core, &take, None, true).await.unwrap_or_else(Taken::nothing)
 }
 
-async fn try_take(core: &Rc<Core>, take: &Take) -> Result<Taken, ErrorCode> {
+/// Loads the share partition and registers the request's long poll with the log.
+async fn watch(core: &Rc<Core>, take: &Take) -> Result<(Rc<Partition>, Rc<Held>), ErrorCode> {
     let partition = place(core, take.key.topic, take.key.partition)?;
     let held = open(core, &partition, &take.key).await?;
     if let Some((from, number, index)) = take.watch {
@@ -88,61 +90,158 @@ async fn try_take(core: &Rc<Core>, take: &Take) -> Result<Taken, ErrorCode> {
         let poll = PollRef::Remote { mailbox, core: from, number };
         partition.replica.borrow_mut().watchers().add(&poll, index);
     }
+    Ok((partition, held))
+}
+
+/// Acquires records in queue order. Only the first records of a response (`is_first`) may exceed
+/// `take.max_bytes`.
+pub(super) async fn try_take(
+    core: &Rc<Core>,
+    take: &Take,
+    ticket: Option<&Ticket>,
+    is_first: bool,
+) -> Result<Taken, ErrorCode> {
+    let (partition, held) = watch(core, take).await?;
+    let is_next = held.queue.borrow_mut().admit(ticket);
     for _ in 0..TRIES_MAX {
-        if let ControlFlow::Break(taken) = take_once(core, &partition, &held, take).await? {
+        let Some(from) = fetch_offset(core, &partition, &held) else { break };
+        if !is_next {
+            held.has_yielded.set(true);
+            break;
+        }
+        let Some(read) = read_batches(core, &partition, &held, take, from).await? else { break };
+        if !is_first && read.ends.first().is_some_and(|end| *end > take.max_bytes) {
+            break;
+        }
+        if let ControlFlow::Break(taken) = acquire(core, &held, take, from, read) {
             return Ok(taken);
         }
     }
     Ok(Taken::nothing(ErrorCode::None))
 }
 
-async fn take_once(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    held: &Rc<Held>,
-    take: &Take,
-) -> Result<ControlFlow<Taken>, ErrorCode> {
-    let limits = held.limits(core);
-    let nothing = || Ok(ControlFlow::Break(Taken::nothing(ErrorCode::None)));
+/// The bytes that wait for the group, or `take.max_bytes` if one read does not return them all.
+pub(super) async fn available_bytes(core: &Rc<Core>, take: &Take) -> Result<u32, ErrorCode> {
+    let (partition, held) = watch(core, take).await?;
+    let Some(from) = fetch_offset(core, &partition, &held) else { return Ok(0) };
+    let read = read_batches(core, &partition, &held, take, from).await?;
+    Ok(read.map_or(0, |read| if read.has_more { take.max_bytes } else { read.slice.len }))
+}
+
+/// Wakes the requests that yielded to a request which has now completed.
+pub(super) fn pass_turn(core: &Core, key: &ShareKey) {
+    if core.shares.held.borrow().get(key).is_some_and(|held| held.has_yielded.take()) {
+        wake(core, key);
+    }
+}
+
+/// The offset to read at, if the log has records that the group may acquire.
+fn fetch_offset(core: &Rc<Core>, partition: &Partition, held: &Rc<Held>) -> Option<i64> {
     let (log_start, end) = {
         let replica = partition.replica.borrow();
         (replica.log().log_start_offset().0, replica.log().high_watermark().0)
     };
-    held.machine.borrow_mut().log_starts_at(log_start);
-    let Some(from) = held.machine.borrow().next_offset(&limits) else { return nothing() };
-    if from >= end {
-        return nothing();
+    let from = held.machine.borrow().next_offset(&held.limits(core))?;
+    if from < log_start {
+        held.machine.borrow_mut().log_starts_at(log_start);
+        held.write(core);
+        wake(core, &held.key);
+        return None;
     }
-    let read = read_from(core, &take.key, from, take.max_bytes).await;
+    (from < end).then_some(from)
+}
+
+/// The complete batches of one read.
+struct Batches {
+    slice: LogSlice,
+    all: Vec<ReadBatch>,
+    /// The position in the slice at which each batch ends.
+    ends: Vec<u32>,
+    /// The batches that the group's isolation level hides.
+    aborted: Vec<ReadBatch>,
+    /// Readable records follow the last batch.
+    has_more: bool,
+}
+
+async fn read_batches(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    held: &Held,
+    take: &Take,
+    from: i64,
+) -> Result<Option<Batches>, ErrorCode> {
+    let read_committed = is_read_committed(&core.image(), &take.key.group);
+    let read = read_from(core, &take.key, from, take.max_bytes, read_committed).await;
     if read.error != ErrorCode::None {
         return Err(read.error);
     }
-    let Some(slice) = read.slice else { return nothing() };
-    let found = batches(&slice).map_err(|error| {
-        tracing::error!(partition = %partition.name(), %error, "failed to read batches for share group");
-        crate::partition::read_error::report_io(core, partition, error).err().unwrap_or(ErrorCode::KafkaStorageError)
+    let Some(slice) = read.slice else { return Ok(None) };
+    let in_flight_end = held.machine.borrow().end();
+    let headers = headers(&slice, in_flight_end, take.wanted.records_max).map_err(|error| {
+        tracing::error!(partition = %partition.name(), %error, "failed to read batches for a share group");
+        report_io(core, partition, error).err().unwrap_or(ErrorCode::KafkaStorageError)
     })?;
-    let read: Vec<ReadBatch> = found.iter().map(|(batch, _)| *batch).collect();
-    let now = core.now();
-    let acquired =
-        held.machine.borrow_mut().acquire(now, &take.member, from, &read, take.wanted, &limits);
+    let (mut all, mut ends, mut transactional) = (Vec::new(), Vec::new(), Vec::new());
+    for (header, end) in headers {
+        let batch = ReadBatch {
+            first: header.base_offset.0,
+            last: header.last_offset().0,
+            is_control: header.attributes.is_control(),
+        };
+        if header.attributes.is_transactional() {
+            transactional.push((batch, header.producer_id.0));
+        }
+        all.push(batch);
+        ends.push(end);
+    }
+    let aborted = aborted_batches(&transactional, read.aborted.unwrap_or_default());
+    let end = if read_committed { read.last_stable_offset } else { read.high_watermark };
+    let has_more = all.last().is_some_and(|batch| batch.last + 1 < end);
+    Ok(Some(Batches { slice, all, ends, aborted, has_more }))
+}
+
+/// Continues if another request acquired the records while the log was read.
+fn acquire(
+    core: &Rc<Core>,
+    held: &Rc<Held>,
+    take: &Take,
+    from: i64,
+    read: Batches,
+) -> ControlFlow<Taken> {
+    let (now, limits) = (core.now(), held.limits(core));
+    let mut machine = held.machine.borrow_mut();
+    let locked = machine.acquire(now, &take.member, from, &read.all, take.wanted, &limits);
+    if locked.is_empty() && machine.next_offset(&limits) != Some(from) {
+        return ControlFlow::Continue(());
+    }
+    let acquired = machine.archive_aborted(&locked, &read.aborted);
+    drop(machine);
+    if acquired != locked {
+        held.write(core);
+        // A long poll continues after the aborted records.
+        wake(core, &take.key);
+    }
     let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
-        // Others were faster, or there was nothing for consumers in it.
-        let next = held.machine.borrow().next_offset(&limits);
-        return if next == Some(from) { nothing() } else { Ok(ControlFlow::Continue(())) };
+        return ControlFlow::Break(Taken::nothing(ErrorCode::None));
     };
     core.shares.note(now + limits.lock);
-    // Only the batches that have some of the records.
-    let start = found.iter().take_while(|(batch, _)| batch.last < first.first).last();
-    let start = start.map_or(0, |(_, end)| *end);
-    let end =
-        found.iter().find(|(batch, _)| batch.last >= last.last).map_or(slice.len, |(_, end)| *end);
-    let slice = LogSlice { pos: slice.pos + u64::from(start), len: end - start, ..slice };
-    Ok(ControlFlow::Break(Taken { error: ErrorCode::None, slice: Some(slice), acquired }))
+    // The response omits the batches before and after the acquired ranges.
+    let begun = |offset| read.all.partition_point(|batch| batch.first <= offset);
+    let size_of = |count: usize| count.checked_sub(1).and_then(|at| read.ends.get(at)).copied();
+    let start = size_of(begun(first.first).saturating_sub(1)).unwrap_or(0);
+    let end = size_of(begun(last.last)).unwrap_or(read.slice.len);
+    let slice = LogSlice { pos: read.slice.pos + u64::from(start), len: end - start, ..read.slice };
+    ControlFlow::Break(Taken { error: ErrorCode::None, slice: Some(slice), acquired })
 }
 
 /// Reads the batches of a partition that a share group sees.
-pub(super) async fn read_from(core: &Rc<Core>, key: &ShareKey, from: i64, max_bytes: u32) -> Read {
+pub(super) async fn read_from(
+    core: &Rc<Core>,
+    key: &ShareKey,
+    from: i64,
+    max_bytes: u32,
+    read_committed: bool,
+) -> Read {
     let partition = FetchPartition {
         partition: key.partition,
         current_leader_epoch: None,
@@ -155,7 +254,7 @@ pub(super) async fn read_from(core: &Rc<Core>, key: &ShareKey, from: i64, max_by
     };
     let planned = [Planned { topic: TopicRef::Id(key.topic), partition }];
     let rules = ReadRules {
-        read_committed: is_read_committed(&core.image(), &key.group),
+        read_committed,
         max_bytes,
         follower: None,
         from_any: false,
@@ -168,9 +267,15 @@ pub(super) async fn read_from(core: &Rc<Core>, key: &ShareKey, from: i64, max_by
     read
 }
 
-/// The whole batches of a slice, each with where it ends in it. What was read is in the page cache: this does not wait.
-fn batches(slice: &LogSlice) -> std::io::Result<Vec<(ReadBatch, u32)>> {
+/// The headers of a slice's complete batches, each with its end position, as far as they are needed
+/// to acquire `records_max` new records. The slice is in the page cache, so this does not block.
+fn headers(
+    slice: &LogSlice,
+    in_flight_end: i64,
+    records_max: i64,
+) -> std::io::Result<Vec<(BatchHeader, u32)>> {
     let mut found = Vec::new();
+    let mut first_new = None;
     let mut window = Vec::new();
     // Where the window begins in the slice, and where the next batch does.
     let (mut base, mut at) = (0, 0);
@@ -188,12 +293,12 @@ fn batches(slice: &LogSlice) -> std::io::Result<Vec<(ReadBatch, u32)>> {
         if end > len {
             break;
         }
-        let batch = ReadBatch {
-            first: header.base_offset.0,
-            last: header.last_offset().0,
-            is_control: header.attributes.is_control(),
-        };
-        found.push((batch, u32::try_from(end).unwrap_or(u32::MAX)));
+        let new = header.next_offset().0
+            - *first_new.get_or_insert(header.base_offset.0.max(in_flight_end));
+        found.push((header, u32::try_from(end).unwrap_or(u32::MAX)));
+        if new >= records_max {
+            break;
+        }
         at = end;
     }
     Ok(found)
@@ -210,6 +315,11 @@ pub async fn acknowledge(
     let partition = place(&core, key.topic, key.partition).map_err(failed)?;
     let held = open(&core, &partition, &key).await.map_err(failed)?;
     drop(partition);
+    let renews = batches.iter().any(|batch| batch.types.contains(&Acknowledge::Renew));
+    if renews && !allows_renewal(&core.image(), &key.group) {
+        let message = Some("Renewing acquisition locks is not enabled for the group.");
+        return Err(AckError { code: ErrorCode::InvalidRecordState, message });
+    }
     let limits = held.limits(&core);
     let number = {
         let mut machine = held.machine.borrow_mut();

@@ -106,7 +106,7 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
     while next <= dead.last {
         let mut slice = None;
         if has_copies {
-            let read = read_from(core, key, next, READ_BYTES).await;
+            let read = read_from(core, key, next, READ_BYTES, false).await;
             // A replica that stays online, for example without a free descriptor, has no successor.
             let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
             if read.error != ErrorCode::None && has_failed() {
@@ -140,7 +140,7 @@ async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
     let image = core.image();
     let node = core.shared.node_id();
     let settings = dynamic::effective(&core.config().settings, image.configs(), node);
-    let name = dead_letter_topic(&image, group).ok_or(Undelivered::NoTopic)?.to_string();
+    let name = dead_letter_topic(&image, group).ok_or(Undelivered::NoTopic)?.trim().to_owned();
     if !name.starts_with(settings.text("errors.deadletterqueue.topic.name.prefix")) {
         return Err(Undelivered::Prefix(name));
     }
@@ -152,7 +152,7 @@ async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
         return Ok(name);
     }
     let is_enabled = image.configs().of_topic(&name).and_then(|configs| configs.get(ENABLED));
-    if is_enabled.is_none_or(|value| &**value != "true") {
+    if is_enabled.is_none_or(|value| kelda_config::valid::boolean(value) != Some(true)) {
         return Err(Undelivered::NotEnabled(name));
     }
     Ok(name)

@@ -10,6 +10,8 @@
 
 pub mod acquire;
 pub mod dead_letter_queue;
+pub(crate) mod long_poll;
+mod queue;
 pub(crate) mod remote;
 pub mod session;
 pub mod state;

@@ -27,6 +27,8 @@ struct Session {
     epoch: i32,
     connection: u64,
     places: Places,
+    /// Partitions that were added, or have failed, since a response last listed them as healthy.
+    unreported: Places,
     /// Where the next fetch begins, so that no partition starves.
     turn: usize,
 }
@@ -72,7 +74,13 @@ impl Sessions {
         if !self.sessions.contains_key(reader) && self.sessions.len() >= max {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
-        let session = Session { epoch: 1, connection, places: Places::new(), turn: 0 };
+        let session = Session {
+            epoch: 1,
+            connection,
+            places: Places::new(),
+            unreported: Places::new(),
+            turn: 0,
+        };
         self.sessions.insert(reader.clone(), session);
         Ok(())
     }
@@ -106,16 +114,35 @@ impl Sessions {
             if all >= PLACES_MAX {
                 return Err(ErrorCode::ShareSessionLimitReached);
             }
-            all += usize::from(session.places.insert(place));
+            if session.places.insert(place) {
+                session.unreported.insert(place);
+                all += 1;
+            }
         }
         for place in forgotten {
             session.places.shift_remove(&place);
+            session.unreported.swap_remove(&place);
         }
         let count = session.places.len().max(1);
-        session.turn = (session.turn + 1) % count;
-        let (front, back) =
-            (session.places.iter().take(session.turn), session.places.iter().skip(session.turn));
+        let turn = session.turn % count;
+        session.turn = turn + 1;
+        let (front, back) = (session.places.iter().take(turn), session.places.iter().skip(turn));
         Ok(back.chain(front).copied().collect())
+    }
+
+    /// Records a partition's outcome, and returns whether the response must list the partition
+    /// even without records.
+    pub(crate) fn report(
+        &mut self,
+        reader: &Reader,
+        place: (TopicId, PartitionIndex),
+        has_failed: bool,
+    ) -> bool {
+        let Some(session) = self.sessions.get_mut(reader) else { return true };
+        if has_failed {
+            session.unreported.insert(place);
+        }
+        has_failed || session.unreported.swap_remove(&place)
     }
 
     /// Ends a session; gives what it read.
@@ -183,9 +210,9 @@ mod tests {
                 .expect("a session");
             (places.len(), places.first().map(|(_, p)| p.0))
         };
-        assert_eq!(first(&[0, 1, 2], &[]), (3, Some(1)));
-        assert_eq!(first(&[], &[]), (3, Some(2)));
-        assert_eq!(first(&[2], &[]), (3, Some(0)));
+        assert_eq!(first(&[0, 1, 2], &[]), (3, Some(0)));
+        assert_eq!(first(&[], &[]), (3, Some(1)));
+        assert_eq!(first(&[2], &[]), (3, Some(2)));
         assert_eq!(first(&[], &[0, 1]), (1, Some(2)));
     }
 }

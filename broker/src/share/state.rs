@@ -15,6 +15,7 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
 use super::dead_letter_queue;
+use super::queue::FetchQueue;
 use super::remote::ask_anywhere;
 use crate::coordination::host::ask_in;
 use crate::core::Core;
@@ -26,6 +27,9 @@ use crate::partition::{Partition, Place};
 pub struct Held {
     pub(super) key: ShareKey,
     pub(super) machine: RefCell<SharePartition>,
+    pub(super) queue: RefCell<FetchQueue>,
+    /// A request left available records to a request ahead of it in the queue.
+    pub(super) has_yielded: Cell<bool>,
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
     /// Changes that were asked to be written, and those that are.
@@ -172,6 +176,8 @@ pub(super) async fn open(
     let held = Rc::new(Held {
         key: key.clone(),
         machine: RefCell::new(SharePartition::new(&state, start, &limits)),
+        queue: RefCell::default(),
+        has_yielded: Cell::new(false),
         state_epoch: state.state_epoch,
         leader_epoch,
         asked: Cell::new(0),

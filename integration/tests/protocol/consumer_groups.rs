@@ -11,15 +11,18 @@ use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
-    DeleteGroupsRequest, DeleteTopicsRequest, DescribeGroupsRequest, GroupId,
-    IncrementalAlterConfigsRequest, ListGroupsRequest, OffsetFetchRequest,
+    ConsumerProtocolSubscription, DeleteGroupsRequest, DeleteTopicsRequest, DescribeGroupsRequest,
+    GroupId, IncrementalAlterConfigsRequest, JoinGroupRequest, ListGroupsRequest,
+    OffsetFetchRequest,
 };
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Encodable, StrBytes};
 
 use super::groups::{commit, coordinator, joined};
+use super::share_groups::await_metadata;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -398,4 +401,60 @@ fn settings_of_one_group_hold_at_once() {
         (answer.heartbeat_interval_ms == 7_000).then_some(())
     });
     assert!(told.is_some());
+}
+
+#[test]
+fn a_new_regular_expression_applies_after_the_join() {
+    let mut a = Member::new(&unique("cg-epoch"), "a", &[]);
+    a.regex = Some(create_topic(&mut a.client, "cg-epoch", 2));
+    await_metadata(&mut a.client);
+    assert_eq!((a.beat(), a.epoch, a.owned.len()), (0, 1, 0));
+    until(&mut [&mut a], &[2]);
+    assert_eq!(a.epoch, 2);
+}
+
+#[test]
+fn a_downgrade_by_a_static_member_rebalances_only_a_stale_assignment() {
+    for (is_stale, generation, state) in [(false, 2, "Stable"), (true, 0, "PreparingRebalance")] {
+        let group = unique("cg-down");
+        let mut a = Member::new(&group, "a", &[]);
+        let topic = create_topic(&mut a.client, "cg-down", 2);
+        await_metadata(&mut a.client);
+        (a.topics, a.instance) = (vec![topic.clone()], Some("i".to_owned()));
+        assert_eq!((a.beat(), a.leave(-2).error_code), (0, 0));
+        if is_stale {
+            let mut b = Member::new(&group, "b", &[&topic]);
+            assert_eq!((b.beat(), b.leave(-1).error_code), (0, 0));
+        }
+        let mut metadata = vec![0, 1];
+        let subscription = ConsumerProtocolSubscription::default().with_topics(vec![text(&topic)]);
+        subscription.encode(&mut metadata, 1).expect("a subscription");
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(text("cooperative-sticky"))
+            .with_metadata(metadata.into());
+        let join = JoinGroupRequest::default()
+            .with_group_id(GroupId(text(&group)))
+            .with_group_instance_id(Some(text("i")))
+            .with_session_timeout_ms(60_000)
+            .with_rebalance_timeout_ms(60_000)
+            .with_protocol_type(text("consumer"))
+            .with_protocols(vec![protocol]);
+        let response = a.client.call(9, &join);
+        assert_eq!(
+            (response.error_code, response.generation_id, &*response.leader),
+            (0, generation, "")
+        );
+        assert_eq!(
+            listed(&mut a.client, &group),
+            Some(("classic".into(), "consumer".into(), state.into()))
+        );
+    }
+}
+
+#[test]
+fn a_repeated_topic_name_does_not_hide_a_subscription_change() {
+    let mut a = Member::new(&unique("cg-twice"), "a", &["cg-twice-x", "cg-twice-y"]);
+    assert_eq!((a.beat(), a.epoch), (0, 2));
+    let names = vec![topic_name("cg-twice-x"); 2];
+    assert_eq!(a.send(&a.request().with_subscribed_topic_names(Some(names))).member_epoch, 3);
 }

@@ -63,10 +63,8 @@ fn rejected_and_worn_out_records_leave_letters() {
     a.join();
     assert_eq!(a.take(&[]), [(0, 3, 1)]);
     assert_eq!(a.say(&[(0, 3, &[3, 2, 1, 2])]), (0, None));
-    // The last time each comes alone.
-    assert_eq!(a.take(&[]), [(1, 1, 2)]);
-    assert_eq!(a.take(&[(1, 1, &[3])]), [(3, 3, 2)]);
-    assert_eq!(a.say(&[(3, 3, &[2])]), (0, None));
+    assert_eq!(a.take(&[]), [(1, 1, 2), (3, 3, 2)]);
+    assert_eq!(a.say(&[(1, 1, &[3]), (3, 3, &[2])]), (0, None));
     let about = |offset, count, why| [&*topic, "0", offset, &*group, count, why];
     let due = [
         letter(["a", "x"], about("0", "1", REJECTED)),

@@ -25,6 +25,7 @@ mod produce;
 mod quotas;
 mod recreated;
 mod sessions;
+mod share_fetch;
 mod share_groups;
 mod share_state;
 mod streams_groups;

@@ -26,7 +26,7 @@ fn megabyte() -> Vec<u8> {
 }
 
 /// Sets a quota, and waits until it binds: Apache Kafka's broker hears of it, in order, after it is answered.
-fn set(client: &mut Client, kind: &str, name: &str, quota: &str, value: Option<f64>) {
+pub(crate) fn set(client: &mut Client, kind: &str, name: &str, quota: &str, value: Option<f64>) {
     alter(client, kind, name, quota, value);
     let last = unique("last");
     alter(client, "client-id", &last, "request_percentage", Some(1e-6));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use integration::harness::{Broker, Kind, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{text, topic_name};
-use integration::wire::{Client, create_topic, unique};
+use integration::wire::{Client, create_named, create_topic, unique};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -15,11 +15,12 @@ use kafka_protocol::messages::share_fetch_request::{
 };
 use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, DeleteGroupsRequest, DeleteShareGroupOffsetsRequest,
-    DescribeGroupsRequest, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest, GroupId,
-    IncrementalAlterConfigsRequest, ListGroupsRequest, ShareAcknowledgeRequest,
-    ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse, ShareGroupDescribeRequest,
-    ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, alter_share_group_offsets_request,
-    delete_share_group_offsets_request, describe_share_group_offsets_request,
+    DeleteTopicsRequest, DescribeGroupsRequest, DescribeShareGroupOffsetsRequest,
+    FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest, ListGroupsRequest,
+    ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
+    ShareGroupDescribeRequest, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
+    alter_share_group_offsets_request, delete_share_group_offsets_request,
+    describe_share_group_offsets_request,
 };
 use uuid::Uuid;
 
@@ -34,12 +35,12 @@ pub(crate) struct Member {
     id: String,
     pub(crate) topics: Vec<String>,
     epoch: i32,
-    session: i32,
+    pub(crate) session: i32,
     pub(crate) owned: Vec<(Uuid, i32)>,
 }
 
 impl Member {
-    fn new(group: &str, topics: &[&str]) -> Self {
+    pub(crate) fn new(group: &str, topics: &[&str]) -> Self {
         Self::over(coordinator(group), group, topics)
     }
 
@@ -114,7 +115,11 @@ impl Member {
         (part.error_code, part.error_message.as_ref().map(ToString::to_string))
     }
 
-    fn fetch(&mut self, acks: &[(i64, i64, &[i8])], wait_ms: i32) -> ShareFetchResponse {
+    pub(crate) fn fetch_request(
+        &self,
+        acks: &[(i64, i64, &[i8])],
+        wait_ms: i32,
+    ) -> ShareFetchRequest {
         let topics = self.owned.iter().map(|(topic, partition)| {
             let acks = acks.iter().map(|(first, last, types)| {
                 AcknowledgementBatch::default()
@@ -127,7 +132,7 @@ impl Member {
                 .with_acknowledgement_batches(acks.collect());
             FetchTopic::default().with_topic_id(*topic).with_partitions(vec![partition])
         });
-        let request = ShareFetchRequest::default()
+        ShareFetchRequest::default()
             .with_group_id(Some(GroupId(text(&self.group))))
             .with_member_id(Some(text(&self.id)))
             .with_share_session_epoch(self.session)
@@ -136,7 +141,11 @@ impl Member {
             .with_max_bytes(1 << 20)
             .with_max_records(500)
             .with_batch_size(500)
-            .with_topics(topics.collect());
+            .with_topics(topics.collect())
+    }
+
+    fn fetch(&mut self, acks: &[(i64, i64, &[i8])], wait_ms: i32) -> ShareFetchResponse {
+        let request = self.fetch_request(acks, wait_ms);
         let answer = self.client.call(1, &request);
         if answer.error_code == 0 {
             self.session += 1;
@@ -181,6 +190,16 @@ pub(crate) fn configure(client: &mut Client, group: &str, configs: &[(&str, &str
     let alter = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let answer = client.call(1, &alter);
     assert_eq!(answer.responses[0].error_code, 0, "{answer:?}");
+    await_metadata(client);
+}
+
+/// Kafka's coordinators apply a metadata change after the response, but before later changes.
+pub(crate) fn await_metadata(client: &mut Client) {
+    if Kind::selected() == Kind::Kafka {
+        for _ in 0..2 {
+            create_topic(client, "barrier", 1);
+        }
+    }
 }
 
 pub(crate) fn records(count: usize) -> Vec<u8> {
@@ -192,7 +211,8 @@ pub(crate) fn reader(prefix: &str) -> (Member, String) {
     let group = unique(prefix);
     let mut member = Member::new(&group, &[]);
     let topic = create_topic(&mut member.client, prefix, 1);
-    configure(&mut member.client, &group, &[("share.auto.offset.reset", "earliest")]);
+    let configs = [("share.auto.offset.reset", "earliest"), ("share.assignment.interval.ms", "0")];
+    configure(&mut member.client, &group, &configs);
     member.topics = vec![topic.clone()];
     (member, topic)
 }
@@ -443,4 +463,29 @@ fn what_was_acknowledged_stays_so_after_a_kill() {
         due.map(|offset| (offset, if (15..17).contains(&offset) { 2 } else { 1 }))
             .collect::<Vec<_>>()
     );
+}
+
+#[test]
+fn new_partitions_are_assigned_by_the_heartbeat_after_their_initialization() {
+    let (mut a, first) = reader("sg-epochs");
+    let second = unique("sg-epochs");
+    a.topics.push(second.clone());
+    let expect = |a: &mut Member, expected: (i32, usize), initialized: usize| {
+        await_metadata(&mut a.client);
+        assert_eq!(a.beat().error_code, 0);
+        assert_eq!((a.epoch, a.owned.len()), expected);
+        wait_for(LIMIT, || {
+            (starts(&mut a.client, &a.group, None).len() == initialized).then_some(())
+        })
+        .expect("the share state is initialized");
+    };
+    expect(&mut a, (2, 0), 1);
+    expect(&mut a, (3, 1), 1);
+    create_named(&mut a.client, &second, 2, &[]);
+    expect(&mut a, (4, 1), 3);
+    expect(&mut a, (5, 3), 3);
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(&first)]);
+    assert_eq!(a.client.call(5, &delete.with_timeout_ms(30_000)).responses[0].error_code, 0);
+    expect(&mut a, (6, 2), 2);
+    expect(&mut a, (6, 2), 2);
 }

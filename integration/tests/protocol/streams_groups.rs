@@ -429,6 +429,19 @@ fn o73_standby_tasks_run_in_other_processes() {
 }
 
 #[test]
+fn standby_replicas_change_while_the_group_runs() {
+    let mut a = begin("sg-live", 2);
+    let mut b = Member::new(&a.group, "b", &a.topology);
+    until(&mut [&mut a, &mut b], &[(1, 0), (1, 0)]);
+    for (replicas, standby) in [("1", 1), ("0", 0), ("2", 1)] {
+        let epoch = describe(&mut a.client, &a.group).group_epoch;
+        configure(&mut a.client, &a.group, &[("streams.num.standby.replicas", replicas)]);
+        until(&mut [&mut a, &mut b], &[(1, standby), (1, standby)]);
+        assert_eq!(describe(&mut a.client, &a.group).assignment_epoch, epoch + 1);
+    }
+}
+
+#[test]
 fn o73_epochs_fence_members_and_commits() {
     let mut a = begin("sg-fence", 1);
     let group = a.group.clone();

@@ -92,6 +92,8 @@ pub struct GroupShard {
     deleted_topics: BTreeMap<Arc<str>, DeletedTopic>,
     /// By the requests that they answer.
     deletions: BTreeMap<Token, Deletion>,
+    /// Downgraded groups until their record is replayed: it holds only the selected protocol.
+    downgraded: BTreeMap<Arc<str>, ClassicGroup>,
 }
 
 /// What undoes one record of a group.
@@ -227,6 +229,7 @@ impl GroupShard {
             gone: Gone::new(),
             deleted_topics: BTreeMap::new(),
             deletions: BTreeMap::new(),
+            downgraded: BTreeMap::new(),
         }
     }
 
@@ -294,7 +297,15 @@ impl GroupShard {
             (Some(Group::Classic(_)), Some(_)) if self.is_loaded => return Undo::Nothing,
             (None, None) => return Undo::Nothing,
             (_, Some(value)) => {
-                let group = ClassicGroup::from_record(Arc::clone(&id), value, context.clock);
+                let mut group = ClassicGroup::from_record(Arc::clone(&id), value, context.clock);
+                for (id, source) in
+                    self.downgraded.remove(&id).into_iter().flat_map(|it| it.members)
+                {
+                    group
+                        .members
+                        .entry(id)
+                        .and_modify(|member| member.protocols = source.protocols);
+                }
                 Some(Group::Classic(group))
             }
             (Some(Group::Classic(_)), None) => None,
@@ -338,9 +349,10 @@ impl GroupShard {
             let group = ShareGroup::new(Arc::clone(&id));
             self.put_group(Arc::clone(&id), Some(Group::Share(group)));
         }
+        let session = self.config.share.session_timeout(self.topics.image(), &id);
         let Some(group) = share_mut(&mut self.groups, &id) else { return Undo::Nothing };
         let members = group.member_count();
-        let before = group.put(clock, record);
+        let before = group.put(clock + session, record);
         self.members = self.members + group.member_count() - members;
         if group.is_gone() {
             self.groups.remove(&id);
@@ -740,7 +752,7 @@ impl Shard for GroupShard {
                 self.settle(&id);
             }
             Continuation::Left { group, answer } => self.members_left(now, &group, answer, fx),
-            Continuation::Renew { group, is_due } => self.renew(&group, is_due, fx),
+            Continuation::Renew { group, is_due } => self.renew(now, &group, is_due, fx),
             Continuation::Downgraded { group } => {
                 self.timelines.tell(now, &group, Happening::Became { protocol: "classic" });
                 let reason = format_args!("its last member of the newer protocol has gone");

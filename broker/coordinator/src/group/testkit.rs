@@ -323,7 +323,8 @@ pub fn seeds(usual: Range<u64>) -> Range<u64> {
 /// Runs a history for each seed, and says how to run the one that fails again.
 pub fn each_seed(name: &str, run: fn(u64)) {
     for seed in seeds(0..SEEDS) {
-        let again = format!("KELDA_SEEDS={seed}-{} cargo test -p broker {name}", seed + 1);
+        let again =
+            format!("KELDA_SEEDS={seed}-{} cargo test -p kelda-coordinator {name}", seed + 1);
         assert!(std::panic::catch_unwind(|| run(seed)).is_ok(), "{again}");
     }
 }

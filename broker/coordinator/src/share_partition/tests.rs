@@ -118,14 +118,21 @@ fn a_strict_limit_splits_batches_and_a_soft_one_does_not() {
 }
 
 #[test]
-fn holes_and_control_batches_are_nobodys() {
+fn a_leading_gap_is_skipped_and_inner_gaps_are_acknowledged() {
     let now = Instant::now();
     let mut share = SharePartition::new(&ShareState::default(), 3, &LIMITS);
     let read = [(5, 6, false), (7, 7, true), (9, 9, false)];
     let read = read.map(|(first, last, is_control)| ReadBatch { first, last, is_control });
     let got = share.acquire(now, &member("a"), 3, &read, ALL, &LIMITS);
-    assert_eq!((given(&got), share.start()), (vec![(5, 6, 1), (9, 9, 1)], 5));
-    share.acknowledge(now, "a", &[ack(5, 6, &[Acknowledge::Accept])], &LIMITS).expect("its own");
+    assert_eq!((given(&got), share.start()), (vec![(5, 9, 1)], 5));
+    share
+        .acknowledge(
+            now,
+            "a",
+            &[ack(5, 6, &[Acknowledge::Accept]), ack(7, 8, &[Acknowledge::Gap])],
+            &LIMITS,
+        )
+        .expect("its own");
     assert_eq!(share.start(), 9);
 }
 
@@ -146,6 +153,27 @@ fn what_is_given_up_waits_for_its_letters_also_over_a_crash() {
     assert_eq!(again.take_dead(), [dead]);
     again.buried(&dead);
     assert_eq!((again.start(), take(&mut again, now, "b", 10)), (4, vec![(4, 9, 1)]));
+}
+
+#[test]
+fn aborted_records_are_archived_durably_and_without_dead_letters() {
+    use protocol_compat::hot::fetch_response::AbortedTransaction;
+    let (now, limits) = (Instant::now(), ShareLimits { has_dead_letters: true, ..LIMITS });
+    // Producer 7 aborts and then commits, producer 8 commits. Compaction has removed offsets 4-5.
+    let log = [(0, 1, 8), (2, 3, 7), (6, 6, 7), (7, 7, 8), (8, 8, 7), (9, 10, 7), (11, 11, 7)];
+    let log = log.map(|(first, last, producer)| {
+        (ReadBatch { first, last, is_control: [7, 8, 11].contains(&first) }, producer)
+    });
+    let aborted =
+        aborted_batches(&log, vec![AbortedTransaction { producer_id: 7, first_offset: 2 }]);
+    let read = log.map(|(batch, _)| batch);
+    let mut share = SharePartition::new(&ShareState::default(), 0, &limits);
+    let all = share.acquire(now, &member("a"), 0, &read, ALL, &limits);
+    let expected = [(0, 1, 1), (4, 5, 1), (7, 11, 1)];
+    assert_eq!(given(&share.archive_aborted(&all, &aborted)), expected);
+    assert_eq!((share.done_count(), share.take_dead()), (3, vec![]));
+    let mut share = SharePartition::new(&share.take_changes().expect("changes"), 0, &limits);
+    assert_eq!(given(&share.acquire(now, &member("a"), 0, &read, ALL, &limits)), expected);
 }
 
 /// A record to the model.

@@ -33,8 +33,8 @@ const CONSUMER: &str = "consumer";
 pub(crate) struct JoinAnswer {
     pub(super) session_timeout: Duration,
     protocol: Arc<str>,
-    /// Decided again, should the group become a classic one by it.
-    pub(super) request: GroupRequest,
+    /// The member replaces the last member of the consumer protocol.
+    pub(super) downgrades: bool,
 }
 
 /// The answer to a member that is in the group.
@@ -58,14 +58,10 @@ impl GroupShard {
         request: m::JoinGroupRequest,
         fx: &mut Fx,
     ) {
-        let member = request.member_id.to_string();
-        if let Err((member, code)) = self
-            .try_consumer_join(now, token, context, request, fx)
-            .map_err(|refused| (refused.0.unwrap_or_else(|| member.as_str().into()), refused.1))
-        {
+        if let Err((member, code)) = self.try_consumer_join(now, token, context, request, fx) {
             fx.records.clear();
             fx.next.clear();
-            fx.replies.push((token, join_failed(&member, code)));
+            fx.replies.push((token, join_failed(&member.unwrap_or_default(), code)));
         }
     }
 
@@ -82,7 +78,10 @@ impl GroupShard {
             Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let bounds = self.config.session_timeout_min..=self.config.session_timeout_max;
         if !bounds.contains(&session_timeout) {
-            return refuse(ErrorCode::InvalidSessionTimeout);
+            return Err((
+                Some(request.member_id.as_str().into()),
+                ErrorCode::InvalidSessionTimeout,
+            ));
         }
         let id: Arc<str> = request.group_id.as_str().into();
         if self.config.consumer.migration == MigrationPolicy::Disabled {
@@ -166,7 +165,12 @@ impl GroupShard {
             let record = ConsumerRecord::Member(Arc::clone(&member_id), Some(said));
             fx.records.push(record.write(&id));
         }
-        let request = GroupRequest { context, body: GroupRequestBody::JoinGroup(request) };
+        let downgrades = was.is_some()
+            && self.config.consumer.migration.downgrades()
+            && group.member_count() <= self.config.size_max
+            && group
+                .members()
+                .all(|(id, member)| *id == member_id || member.metadata.classic.is_some());
         let beat = Beat {
             token,
             group: id,
@@ -174,10 +178,12 @@ impl GroupShard {
             stage: Stage::Epoch,
             owned: Some(owned),
             reads_others,
+            bumps_epoch: reads_others,
+            new_regex: None,
             is_new: member.is_none(),
             assignor,
             before: Arc::clone(&before.assignment.assigned),
-            answer: Answer::Join(Box::new(JoinAnswer { session_timeout, protocol, request })),
+            answer: Answer::Join(Box::new(JoinAnswer { session_timeout, protocol, downgrades })),
         };
         self.beat(now, beat, fx);
         Ok(())

@@ -144,7 +144,13 @@ fn moving(
 
 impl ConsumerGroup {
     /// Records what makes it a classic group of everyone but `leaving`, each with what it is to have.
-    pub(super) fn downgrade(&self, now: Now, leaving: &[Arc<str>], topics: &Topics, fx: &mut Fx) {
+    pub(super) fn downgrade(
+        &self,
+        now: Now,
+        leaving: &[Arc<str>],
+        topics: &Topics,
+        fx: &mut Fx,
+    ) -> ClassicGroup {
         self.put_tombstones(fx);
         let mut group = ClassicGroup::new(Arc::clone(&self.id), 0);
         group.generation = self.epoch();
@@ -181,5 +187,6 @@ impl ConsumerGroup {
         group.protocol = group.select_protocol();
         fx.records.push(group_record(&self.id, Some(&group.to_record())));
         tracing::info!(group = %self.id, "downgraded consumer group to classic group");
+        group
     }
 }

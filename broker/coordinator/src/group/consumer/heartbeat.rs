@@ -3,6 +3,7 @@
 //! What it says is checked and recorded first. What follows from it is a [`Beat`], whose stages each look at the state with
 //! the records of the one before replayed: the group's epoch, the target assignment, the member's own assignment, the answer.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_protocol::messages as m;
@@ -17,7 +18,7 @@ use crate::group::assignor::Assignor;
 use crate::group::classic::text;
 use crate::group::kind::{Group, consumer, consumer_mut};
 use crate::group::records::consumer::{
-    ConsumerRecord, GroupEpoch, MemberAssignment, MemberMetadata, OwnedPartitions,
+    ConsumerRecord, GroupEpoch, MemberAssignment, MemberMetadata, OwnedPartitions, ResolvedRegex,
 };
 use crate::group::timeline::{Happening, millis};
 use crate::group::topics::Topics;
@@ -43,6 +44,10 @@ pub struct Beat {
     pub(super) owned: Option<Vec<(TopicId, PartitionIndex)>>,
     /// It reads other topics than before.
     pub(super) reads_others: bool,
+    /// The change bumps the group epoch at once. A new regular expression does so when resolved.
+    pub(super) bumps_epoch: bool,
+    /// A new regular expression and its topics. As in Kafka, they apply after the response.
+    pub(super) new_regex: Option<(Arc<str>, ResolvedRegex)>,
     /// It was not there before.
     pub(super) is_new: bool,
     /// The assignor that most members wanted before.
@@ -259,13 +264,13 @@ impl GroupShard {
         let metadata = said(&before.metadata, &context, &request);
         let regex = &metadata.subscribed_topic_regex;
         let regex_changed = *regex != before.metadata.subscribed_topic_regex;
+        let mut new_regex = None;
         if regex_changed && !regex.is_empty() && !group.knows_regex(regex) {
             let Some(matched) = matched else {
                 self.match_topics_for(now, token, context, request, fx);
                 return Ok(());
             };
-            let resolved = matched.resolved(regex)?;
-            fx.records.push(ConsumerRecord::Regex(Arc::clone(regex), Some(resolved)).write(&id));
+            new_regex = Some((Arc::clone(regex), matched.resolved(regex)?));
         }
         let names_changed =
             metadata.subscribed_topic_names != before.metadata.subscribed_topic_names;
@@ -282,6 +287,8 @@ impl GroupShard {
             stage: Stage::Epoch,
             owned,
             reads_others: names_changed || regex_changed,
+            bumps_epoch: names_changed || (regex_changed && new_regex.is_none()),
+            new_regex,
             is_new: member.is_none(),
             assignor: group.assignor(&self.config.consumer.assignors),
             before: Arc::clone(&before.assignment.assigned),
@@ -319,12 +326,16 @@ impl GroupShard {
             beat.stage = match beat.stage {
                 Stage::Epoch => {
                     let other = group.assignor(&self.config.consumer.assignors) != beat.assignor;
-                    let is_due = beat.reads_others || other;
+                    let is_due = beat.bumps_epoch || other;
                     if group.renew_epoch(&mut self.topics, is_due, fx) {
                         self.timelines
                             .rebalance(now, &beat.group, group.epoch(), || beat.reason(other));
                     }
                     Stage::Target
+                }
+                // The classic group rebalances instead of computing a target assignment.
+                Stage::Target if beat.downgrades() && group.target_epoch() < group.epoch() => {
+                    Stage::Answer
                 }
                 Stage::Target => {
                     let interval = self
@@ -362,20 +373,25 @@ impl GroupShard {
     }
 
     fn end_beat(&mut self, now: Now, beat: Beat, fx: &mut Fx) {
-        self.refresh_regexes(now, &beat.group, fx);
-        if let Answer::Join(join) = &beat.answer
-            && let Some(group) = consumer(&self.groups, &beat.group)
-            && self.becomes_classic(group, &[])
-        {
-            // It took the place of the last member of the consumer protocol.
-            group.downgrade(now, &[], &self.topics, fx);
-            self.timelines.tell(now, &beat.group, Happening::Became { protocol: "classic" });
-            self.again(beat.token, join.request.clone(), fx);
-            return;
-        }
         self.tell_if_stable(now, &beat);
-        let answer = self.answer_beat(now, &beat);
-        fx.replies_when_committed.push((beat.token, answer));
+        fx.replies_when_committed.push((beat.token, self.answer_beat(now, &beat)));
+        let Some(group) = consumer(&self.groups, &beat.group) else { return };
+        let id = Arc::clone(&beat.group);
+        if beat.downgrades() {
+            self.downgraded.insert(beat.group, group.downgrade(now, &[], &self.topics, fx));
+            if group.target_epoch() < group.epoch() {
+                fx.next.push(Continuation::Downgraded { group: id });
+            } else {
+                self.timelines.tell(now, &id, Happening::Became { protocol: "classic" });
+            }
+        } else if let Some((regex, resolved)) = beat.new_regex {
+            let is_due = !resolved.topics.is_empty();
+            group.tidy(fx);
+            fx.records.push(ConsumerRecord::Regex(regex, Some(resolved)).write(&id));
+            fx.next.push(Continuation::Renew { group: id, is_due });
+        } else {
+            self.refresh_regexes(now, &id, fx);
+        }
     }
 
     /// The last member that had to change has what it is to have.
@@ -436,6 +452,10 @@ impl Beat {
     #[must_use]
     pub fn group(&self) -> &Arc<str> {
         &self.group
+    }
+
+    fn downgrades(&self) -> bool {
+        matches!(&self.answer, Answer::Join(join) if join.downgrades)
     }
 
     /// Why the group is assigned anew.
@@ -597,8 +617,8 @@ fn said(before: &MemberMetadata, context: &RequestContext, request: &Request) ->
         _ => before.clone(),
     };
     let same = |said: &[m::TopicName]| {
-        said.len() == before.subscribed_topic_names.len()
-            && said.iter().all(|name| before.subscribed_topic_names.contains(name.as_str()))
+        let names: BTreeSet<_> = said.iter().map(|name| name.as_str()).collect();
+        names.into_iter().eq(before.subscribed_topic_names.iter().map(|name| &**name))
     };
     MemberMetadata {
         instance_id: or(request.instance_id.as_deref(), &before.instance_id),

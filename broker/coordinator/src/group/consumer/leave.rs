@@ -1,5 +1,6 @@
 //! Members that go, by their own word or because they were silent or slow for too long.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_protocol::messages as m;
@@ -88,7 +89,7 @@ impl GroupShard {
     ) {
         let Some(group) = consumer(&self.groups, id) else { return };
         if self.becomes_classic(group, members) {
-            group.downgrade(now, members, &self.topics, fx);
+            self.downgraded.insert(Arc::clone(id), group.downgrade(now, members, &self.topics, fx));
             fx.replies_when_committed.extend(answer);
             fx.next.push(Continuation::Downgraded { group: Arc::clone(id) });
             return;
@@ -106,7 +107,11 @@ impl GroupShard {
     pub(crate) fn members_left(&mut self, now: Now, id: &Arc<str>, answer: Due, fx: &mut Fx) {
         if let Some(group) = consumer_mut(&mut self.groups, id) {
             group.tidy(fx);
-            let hash = self.topics.hash(group.topics().into_iter());
+            let used = group.regexes.values().filter(|regex| regex.members > 0);
+            let matched =
+                used.filter_map(|regex| regex.resolved.as_ref()).flat_map(|it| it.topics.iter());
+            let names: BTreeSet<_> = group.names.keys().chain(matched).collect();
+            let hash = self.topics.hash(names.into_iter());
             group.put_epoch(hash, fx);
             let generation = group.epoch();
             if group.member_count() > 0 {

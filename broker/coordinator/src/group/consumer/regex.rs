@@ -152,10 +152,13 @@ impl GroupShard {
     }
 
     /// What the expressions of a group stand for is recorded.
-    pub(crate) fn renew(&mut self, id: &str, is_due: bool, fx: &mut Fx) {
+    pub(crate) fn renew(&mut self, now: Now, id: &Arc<str>, is_due: bool, fx: &mut Fx) {
         if let Some(group) = consumer_mut(&mut self.groups, id) {
             group.is_stale = true;
-            group.renew_epoch(&mut self.topics, is_due, fx);
+            if group.renew_epoch(&mut self.topics, is_due, fx) {
+                let reason = || "a regular expression was resolved".into();
+                self.timelines.rebalance(now, id, group.epoch(), reason);
+            }
         }
     }
 

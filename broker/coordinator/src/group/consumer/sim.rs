@@ -5,7 +5,7 @@
 //! After every event, whatever happened: no partition has two owners, and none is given twice in one epoch. Once all is quiet,
 //! each partition that is read has an owner, and each member is in the group's epoch.
 //!
-//! `KELDA_SEEDS=0-50000 cargo test --release -p broker consumer_histories` for a million events.
+//! `KELDA_SEEDS=0-50000 cargo test --release -p kelda-coordinator consumer_histories` for a million events.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -277,7 +277,8 @@ fn a_regular_expression_finds_topics_also_later_ones() {
     let mut story = story(1);
     let mut a = Consumer { regex: Some("t.*".into()), ..Consumer::new("a", &[]) };
     assert_eq!(a.beat(&mut story), ErrorCode::None);
-    assert_eq!(a.count(), 1, "with the first answer");
+    assert_eq!((a.epoch, a.count()), (1, 0));
+    assert_eq!((a.beat(&mut story), a.epoch, a.count()), (ErrorCode::None, 2, 1));
     story.cluster(|cluster| {
         cluster.topic("t2", 2);
         cluster.topic("other", 2);

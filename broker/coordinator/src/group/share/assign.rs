@@ -1,5 +1,5 @@
-//! Who reads what: Kafka's `simple` assignor. Every partition has a reader, every member has a partition where there is one
-//! for it, and what was assigned stays as far as that allows.
+//! Kafka's `simple` assignor. The partitions of a topic have equally many members, every subscriber
+//! has a partition, and assignments move only as far as balance requires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,64 +22,56 @@ pub(super) struct Reader<'a> {
 
 /// The partitions of each reader, in their order.
 pub(super) fn assign(readers: &[Reader<'_>], topics: &Partitions) -> Vec<Partitions> {
-    let read = |topic: &TopicId| readers.iter().any(|reader| reader.topics.contains(topic));
-    let places: Vec<Place> = topics
-        .iter()
-        .filter(|(topic, _)| read(topic))
-        .flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
-        .collect();
-    if places.is_empty() || readers.is_empty() {
-        return vec![Partitions::new(); readers.len()];
+    // Topics with the same subscribers are balanced together.
+    let mut classes: BTreeMap<Vec<usize>, Vec<Place>> = BTreeMap::new();
+    for (topic, partitions) in topics {
+        let subscribers = (0..readers.len()).filter(|at| readers[*at].topics.contains(topic));
+        let places = partitions.iter().map(|partition| (*topic, *partition));
+        classes.entry(subscribers.collect()).or_default().extend(places);
     }
-    let most_of_reader = places.len().div_ceil(readers.len());
-    let most_of_place = readers.len().div_ceil(places.len());
-    let mut owners: BTreeMap<Place, usize> = places.iter().map(|place| (*place, 0)).collect();
-    let mut owned: Vec<BTreeSet<Place>> = vec![BTreeSet::new(); readers.len()];
-    for (reader, owned) in readers.iter().zip(&mut owned) {
-        for (topic, partitions) in reader.before.iter().filter(|(id, _)| reader.topics.contains(id))
-        {
-            for place in partitions.iter().map(|partition| (*topic, *partition)) {
-                let Some(count) = owners.get_mut(&place) else { continue };
-                if owned.len() < most_of_reader && *count < most_of_place {
-                    *count += 1;
-                    owned.insert(place);
-                }
+    let mut assigned = vec![Partitions::new(); readers.len()];
+    for (subscribers, places) in classes {
+        let before: Vec<_> = subscribers.iter().map(|at| &*readers[*at].before).collect();
+        for (at, owned) in subscribers.into_iter().zip(balance(&before, &places)) {
+            for (topic, partition) in owned {
+                assigned[at].entry(topic).or_default().insert(partition);
             }
         }
     }
-    // Readers by how much they have, so that each gets about as much.
-    let mut by_load: BTreeSet<(usize, usize)> =
-        owned.iter().enumerate().map(|(at, owned)| (owned.len(), at)).collect();
-    for (place, count) in &mut owners {
-        if *count > 0 {
-            continue;
+    assigned
+}
+
+/// Distributes `places` over members that have the assignments `before`.
+fn balance(before: &[&Partitions], places: &[Place]) -> Vec<BTreeSet<Place>> {
+    let sharing = before.len().div_ceil(places.len().max(1));
+    let mut vacancies: BTreeMap<_, _> = places.iter().map(|place| (*place, sharing)).collect();
+    let mut owned = vec![BTreeSet::new(); before.len()];
+    for (before, owned) in before.iter().zip(&mut owned) {
+        for place in before.iter().flat_map(|(topic, all)| all.iter().map(|it| (*topic, *it))) {
+            if let Some(vacant @ 1..) = vacancies.get_mut(&place) {
+                *vacant -= 1;
+                owned.insert(place);
+            }
         }
-        let least = by_load.iter().copied().find(|(_, at)| readers[*at].topics.contains(&place.0));
-        if let Some((load, at)) = least {
+    }
+    let mut by_load: BTreeSet<(usize, usize)> = owned.iter().map(BTreeSet::len).zip(0..).collect();
+    for (place, vacant) in vacancies {
+        let candidates = by_load.iter().copied().filter(|(_, at)| !owned[*at].contains(&place));
+        for (load, at) in candidates.take(vacant).collect::<Vec<_>>() {
             by_load.remove(&(load, at));
-            owned[at].insert(*place);
             by_load.insert((load + 1, at));
-            *count += 1;
+            owned[at].insert(place);
         }
     }
-    let mut by_owners: BTreeSet<(usize, Place)> =
-        owners.iter().map(|(place, count)| (*count, *place)).collect();
-    for (reader, owned) in readers.iter().zip(&mut owned).filter(|(_, owned)| owned.is_empty()) {
-        let least = by_owners.iter().copied().find(|(_, (topic, _))| reader.topics.contains(topic));
-        if let Some((count, place)) = least {
-            by_owners.remove(&(count, place));
-            by_owners.insert((count + 1, place));
-            owned.insert(place);
-        }
+    while let (Some((least, to)), Some((most, from))) = (by_load.pop_first(), by_load.pop_last())
+        && most > least + 1
+        && let Some(place) = owned[from].iter().copied().find(|it| !owned[to].contains(it))
+    {
+        owned[from].remove(&place);
+        owned[to].insert(place);
+        by_load.extend([(least + 1, to), (most - 1, from)]);
     }
-    let by_topic = owned.into_iter().map(|owned| {
-        let mut partitions = Partitions::new();
-        for (topic, partition) in owned {
-            partitions.entry(topic).or_default().insert(partition);
-        }
-        partitions
-    });
-    by_topic.collect()
+    owned
 }
 
 #[cfg(test)]
@@ -135,6 +127,10 @@ mod tests {
                     assert_eq!(read.len(), count(&topics), "all are read");
                     let sizes: Vec<_> = after.iter().map(count).collect();
                     let (min, max) = (sizes.iter().min(), sizes.iter().max());
+                    assert_eq!(
+                        sizes.iter().sum::<usize>(),
+                        readers.len().next_multiple_of(read.len())
+                    );
                     assert!(min > Some(&0), "{sizes:?}");
                     assert!(max <= min.map(|min| min + 1).as_ref(), "{sizes:?}");
                     if gone == 0 {

@@ -134,6 +134,13 @@ pub fn copies_dead_letters(image: &MetadataImage, group: &str) -> bool {
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
+/// `share.renew.acknowledge.enable` of a group.
+#[must_use]
+pub fn allows_renewal(image: &MetadataImage, group: &str) -> bool {
+    let value = text_of_group(image, group, "share.renew.acknowledge.enable");
+    value.is_none_or(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
 /// `share.isolation.level` of a group.
 #[must_use]
 pub fn is_read_committed(image: &MetadataImage, group: &str) -> bool {

@@ -141,7 +141,14 @@ impl GroupShard {
         }
         let said = said(member, context, request);
         if kept.is_none() {
-            let unkept = unkept(group, &said, &self.topics);
+            let others = group
+                .members
+                .iter()
+                .take_while(|_| group.is_stale)
+                .filter(|(id, _)| **id != member_id);
+            let members = others.map(|(_, member)| member).chain([&said]);
+            let names = members.flat_map(|member| member.subscribed_topic_names.iter()).collect();
+            let unkept = unkept(group, names, &self.topics);
             if !unkept.is_empty() {
                 return Ok(GroupResponse::ShareGroupUnkept(unkept));
             }
@@ -157,11 +164,13 @@ impl GroupShard {
             if member != Some(&said) {
                 next.put(ShareRecord::Member(Arc::clone(&member_id), Some(said)));
             }
-            let is_due = next.keep(kept) || reads_others;
+            let is_due = reads_others || group.has_unassigned_partitions(&self.topics);
             next.renew_epoch(&mut self.topics, is_due);
             let interval = self.config.share.assignment_interval_ms(self.topics.image(), &id);
             next.assign(&self.topics, interval);
-            next.follow(&member_id);
+            next.follow(&member_id, &self.topics);
+            // As in Kafka, the next heartbeat assigns the partitions that this one initialized.
+            next.keep(kept);
             if let Some(own) = next.group.assignments.get(&member_id) {
                 epoch = own.epoch;
                 assigned = Arc::clone(&own.assigned);
@@ -172,14 +181,15 @@ impl GroupShard {
         let session = now.clock + self.config.share.session_timeout(image, &id);
         let interval_ms = self.config.share.heartbeat_interval_ms(image, &id);
         if let Some(group) = share_mut(&mut self.groups, &id) {
-            group.is_stale = false;
+            group.is_stale = kept.is_some();
             group.timers.touch(&member_id, session);
         }
+        let is_full = request.subscribed_topic_names.is_some();
         let answer = m::ShareGroupHeartbeatResponse::default()
             .with_member_id(Some(text(&member_id)))
             .with_member_epoch(epoch)
             .with_heartbeat_interval_ms(interval_ms)
-            .with_assignment((joins || assigned != own.assigned).then(|| on_wire(&assigned)));
+            .with_assignment((is_full || assigned != own.assigned).then(|| on_wire(&assigned)));
         Ok(GroupResponse::ShareGroupHeartbeat(answer))
     }
 
@@ -239,14 +249,30 @@ impl GroupShard {
     }
 }
 
+impl ShareGroup {
+    /// Whether an up-to-date target assignment lacks initialized partitions of a subscribed topic.
+    fn has_unassigned_partitions(&self, topics: &Topics) -> bool {
+        self.target_epoch() >= self.epoch()
+            && self.kept().topics.iter().any(|(id, (name, initialized))| {
+                let assigned: BTreeSet<_> =
+                    self.targets.values().filter_map(|target| target.get(id)).flatten().collect();
+                assigned.len() < initialized.len()
+                    && topics.name(*id).is_some()
+                    && self
+                        .members
+                        .values()
+                        .any(|member| member.subscribed_topic_names.contains(name))
+            })
+    }
+}
+
 impl Next {
-    /// Adds partitions whose state is kept now; whether there are any.
-    fn keep(&mut self, more: Option<&KeptPartitions>) -> bool {
-        let Some(more) = more.filter(|more| !more.topics.is_empty()) else { return false };
+    /// Adds partitions whose state is kept now.
+    fn keep(&mut self, more: Option<&KeptPartitions>) {
+        let Some(more) = more.filter(|more| !more.topics.is_empty()) else { return };
         let mut kept = self.group.kept().as_ref().clone();
         kept.add(more);
         self.put(ShareRecord::Kept(Some(Arc::new(kept))));
-        true
     }
 
     fn renew_epoch(&mut self, topics: &mut Topics, is_due: bool) {
@@ -299,17 +325,20 @@ impl Next {
         self.put(ShareRecord::TargetEpoch(Some(epoch)));
     }
 
-    /// The member gets its target.
-    fn follow(&mut self, id: &Arc<str>) {
-        let own = self.group.assignments.get(id);
+    /// Moves the member to its target assignment, without the topics that it has unsubscribed from.
+    fn follow(&mut self, id: &Arc<str>, topics: &Topics) {
+        let Some(member) = self.group.members.get(id) else { return };
+        let own = self.group.assignments.get(id).cloned().unwrap_or_default();
         let epoch = self.group.target_epoch();
-        if own.is_some_and(|own| own.epoch == epoch) {
-            return;
-        }
-        let assigned = self.group.targets.get(id).cloned().unwrap_or_default();
-        let previous_epoch = own.map_or(0, |own| own.epoch);
+        let mut assigned = self.group.targets.get(id).cloned().unwrap_or_default();
+        let names = &member.subscribed_topic_names;
+        Arc::make_mut(&mut assigned)
+            .retain(|topic, _| topics.name(*topic).is_some_and(|name| names.contains(name)));
+        let previous_epoch = if own.epoch == epoch { own.previous_epoch } else { own.epoch };
         let next = ShareAssignment { epoch, previous_epoch, assigned };
-        self.put(ShareRecord::Assignment(Arc::clone(id), Some(next)));
+        if next != own {
+            self.put(ShareRecord::Assignment(Arc::clone(id), Some(next)));
+        }
     }
 }
 
@@ -349,10 +378,10 @@ fn said(before: Option<&ShareMember>, context: &RequestContext, request: &Reques
     }
 }
 
-/// Partitions that a member reads and whose state is not kept.
-fn unkept(group: &ShareGroup, member: &ShareMember, topics: &Topics) -> Vec<UnkeptTopic> {
+/// Partitions of these topics whose state is not kept.
+fn unkept(group: &ShareGroup, names: BTreeSet<&Arc<str>>, topics: &Topics) -> Vec<UnkeptTopic> {
     let mut unkept = Vec::new();
-    for name in member.subscribed_topic_names.iter() {
+    for name in names {
         let Some(id) = topics.id(name) else { continue };
         let count = topics.partition_count(id);
         let kept = group.kept.as_ref().and_then(|kept| kept.topics.get(&id));

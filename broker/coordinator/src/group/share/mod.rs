@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use super::records::consumer::{GroupEpoch, Partitions, TargetEpoch};
 use super::records::share::{KeptPartitions, ShareAssignment, ShareMember, ShareRecord};
-use super::timers::{SESSION, Timers};
+use super::timers::Timers;
 use super::{Fx, Refused};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
@@ -76,8 +76,8 @@ impl ShareGroup {
         }
     }
 
-    /// Puts one piece in its place, and gives what was there, which undoes it. Sessions of new members run from `clock`.
-    pub(crate) fn put(&mut self, clock: Instant, record: ShareRecord) -> ShareRecord {
+    /// Puts one piece in its place, and gives what was there, which undoes it. Sessions of new members last until `session_end`.
+    pub(crate) fn put(&mut self, session_end: Instant, record: ShareRecord) -> ShareRecord {
         fn swap<T>(map: &mut BTreeMap<Arc<str>, T>, id: &Arc<str>, value: Option<T>) -> Option<T> {
             match value {
                 Some(value) => map.insert(Arc::clone(id), value),
@@ -87,7 +87,7 @@ impl ShareGroup {
         match record {
             ShareRecord::Member(id, value) => {
                 match &value {
-                    Some(_) => self.timers.begin(&id, clock + SESSION),
+                    Some(_) => self.timers.begin(&id, session_end),
                     None => self.timers.forget(&id),
                 }
                 let before = swap(&mut self.members, &id, value);

@@ -54,7 +54,7 @@ fn members_share_what_there_is_and_others_take_over() {
     let mut story = Story::new();
     story.cluster(|cluster| cluster.topic("t", 2));
     let a = beat(&mut story, &request("a", 0, &["t", "none"]));
-    assert_eq!((a.error_code, a.member_epoch, count(&a)), (0, 2, 2));
+    assert_eq!((a.error_code, a.member_epoch, count(&a)), (0, 2, 0));
     let b = beat(&mut story, &request("b", 0, &["t"]));
     // The target is made anew only after the interval.
     assert_eq!((b.error_code, b.member_epoch, count(&b)), (0, 2, 0));
@@ -80,15 +80,17 @@ fn a_topic_that_grows_or_goes_is_noticed() {
     story.cluster(|cluster| cluster.topic("t", 1));
     story.cluster(|cluster| cluster.topic("u", 1));
     let (answer, begins) = beat_and_make(&mut story, &request("a", 0, &["t", "u"]));
-    assert_eq!((count(&answer), begins), (2, vec![(1, -1), (1, -1)]));
+    assert_eq!((count(&answer), begins), (0, vec![(1, -1), (1, -1)]));
     story.cluster(|cluster| cluster.topic("t", 3));
     story.sleep_ms(1_100);
     // What was sent to an added partition before anybody asked is read, too, as by Apache Kafka 4.4.
     let (answer, begins) = beat_and_make(&mut story, &request("a", 2, &[]));
-    assert_eq!((count(&answer), begins), (4, vec![(2, 0)]));
+    assert_eq!((count(&answer), begins), (2, vec![(2, 0)]));
+    story.sleep_ms(1_100);
+    assert_eq!(count(&beat(&mut story, &request("a", 3, &[]))), 4);
     story.cluster(|cluster| cluster.remove("t"));
     story.sleep_ms(1_100);
-    assert_eq!(count(&beat(&mut story, &request("a", 3, &[]))), 1);
+    assert_eq!(count(&beat(&mut story, &request("a", 4, &[]))), 1);
 }
 
 #[test]
@@ -115,4 +117,13 @@ fn offsets_change_only_while_nobody_reads() {
     let gone = change(&mut story, remove()).expect_err("no group");
     assert_eq!(gone.code, ErrorCode::GroupIdNotFound);
     assert!(change(&mut story, KeptChange::Add(KeptPartitions::default())).is_ok());
+}
+
+#[test]
+fn the_first_session_uses_the_configured_timeout() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.group_config("g", "share.session.timeout.ms", "60000"));
+    beat(&mut story, &request("a", 0, &["t"]));
+    story.sleep_ms(50_000);
+    assert_eq!(beat(&mut story, &request("a", 2, &[])).error_code, 0);
 }

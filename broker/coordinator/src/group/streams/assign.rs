@@ -54,6 +54,8 @@ struct Process {
     members: Vec<usize>,
     tasks: BTreeSet<Task>,
     count: usize,
+    /// Orders equally loaded processes: the one that was chosen last comes last.
+    turn: usize,
 }
 
 impl Process {
@@ -90,7 +92,8 @@ struct Assignment {
     counts: Vec<usize>,
     given: Vec<Tasks>,
     /// Processes, the least loaded first.
-    by_load: BTreeSet<(Load, usize)>,
+    by_load: BTreeSet<(Load, usize, usize)>,
+    turns: usize,
     active: Quota,
     all: Quota,
 }
@@ -99,10 +102,11 @@ impl Assignment {
     fn give(&mut self, member: usize, task: &Task, is_active: bool) {
         let at = self.process_of[member];
         let process = &mut self.processes[at];
-        self.by_load.remove(&(process.load(), at));
+        self.by_load.remove(&(process.load(), process.turn, at));
+        process.turn = self.turns;
         process.count += 1;
         process.tasks.insert(task.clone());
-        self.by_load.insert((process.load(), at));
+        self.by_load.insert((process.load(), process.turn, at));
         self.counts[member] += 1;
         let count = self.counts[member];
         let tasks = &mut self.given[member];
@@ -134,10 +138,11 @@ impl Assignment {
     /// Gives a task to the process with the least to do that does not have it; false when all have it.
     fn give_least(&mut self, task: &Task, is_active: bool) -> bool {
         let has = |at: &usize| !is_active && self.processes[*at].tasks.contains(task);
-        let free = self.by_load.iter().map(|(_, at)| *at).find(|at| !has(at));
+        let free = self.by_load.iter().map(|(_, _, at)| *at).find(|at| !has(at));
         let Some(at) = free else { return false };
         let members = self.processes[at].members.iter().copied();
         let Some(member) = members.min_by_key(|member| self.counts[*member]) else { return false };
+        self.turns += 1;
         self.give(member, task, is_active);
         true
     }
@@ -246,7 +251,12 @@ fn begin(workers: &[Worker<'_>], active: usize, standby: usize) -> Assignment {
         })
         .collect();
     Assignment {
-        by_load: processes.iter().enumerate().map(|(at, process)| (process.load(), at)).collect(),
+        by_load: processes
+            .iter()
+            .enumerate()
+            .map(|(at, process)| (process.load(), process.turn, at))
+            .collect(),
+        turns: 0,
         processes,
         process_of,
         counts: vec![0; workers.len()],

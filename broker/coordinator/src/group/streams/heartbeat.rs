@@ -88,6 +88,7 @@ pub(crate) fn failed(refused: Refused) -> GroupResponse {
     answered(StreamsGroupHeartbeatResponse {
         error_code: refused.code as i16,
         error_message: refused.message.as_deref().map(text),
+        acceptable_recovery_lag: -1,
         status: Some(Vec::new()),
         ..StreamsGroupHeartbeatResponse::default()
     })
@@ -367,14 +368,17 @@ impl GroupShard {
         }
         let endpoints = (group.endpoint_epoch != beat.endpoint_epoch)
             .then(|| group.endpoints(&beat.member, &self.topics));
+        if beat.is_new {
+            // Kafka keeps no count before a group has its first record.
+            group.endpoint_epoch = 0;
+        }
         let mut response = StreamsGroupHeartbeatResponse {
             member_id: text(&beat.member),
             member_epoch: assignment.epoch,
             heartbeat_interval_ms: interval,
             acceptable_recovery_lag: config.acceptable_recovery_lag(image, &beat.group),
             task_offset_interval_ms: config.task_offset_interval_ms(image, &beat.group),
-            // Kafka keeps no count before a group has its first record.
-            endpoint_information_epoch: if beat.is_new { 0 } else { group.endpoint_epoch },
+            endpoint_information_epoch: group.endpoint_epoch,
             partitions_by_user_endpoint: endpoints,
             ..StreamsGroupHeartbeatResponse::default()
         };

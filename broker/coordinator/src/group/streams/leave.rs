@@ -57,6 +57,7 @@ impl GroupShard {
             member_id: text(member_id),
             member_epoch: request.member_epoch,
             status: Some(Vec::new()),
+            acceptable_recovery_lag: -1,
             ..StreamsGroupHeartbeatResponse::default()
         };
         let member_id: Arc<str> = member_id.into();

@@ -153,7 +153,7 @@ impl StreamsGroup {
             offsets: BTreeMap::new(),
             delay: None,
             shutdown_by: None,
-            endpoint_epoch: -1,
+            endpoint_epoch: 0,
         }
     }
 

@@ -313,8 +313,10 @@ fn streams_histories_keep_every_task_with_one_owner() {
             }
             history.check_rest();
         });
-        let again =
-            format!("KELDA_SEEDS={seed}-{} cargo test -p broker streams_histories", seed + 1);
+        let again = format!(
+            "KELDA_SEEDS={seed}-{} cargo test -p kelda-coordinator streams_histories",
+            seed + 1
+        );
         assert!(run.is_ok(), "{again}");
     }
 }

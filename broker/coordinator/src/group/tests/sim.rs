@@ -4,7 +4,7 @@
 //! After every event, whatever happened: no partition is assigned to two members in one generation. Once all is quiet, every
 //! partition has an owner, and all members are in one generation.
 //!
-//! `KELDA_SEEDS=0-50000 cargo test --release -p broker classic_histories` for a million events.
+//! `KELDA_SEEDS=0-50000 cargo test --release -p kelda-coordinator classic_histories` for a million events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
