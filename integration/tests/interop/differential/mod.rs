@@ -11,6 +11,7 @@ mod compare;
 mod configs;
 mod endpoint;
 mod fetch;
+mod groups;
 mod normalise;
 mod produce;
 mod quotas;

@@ -99,6 +99,23 @@ impl Sequence {
         self.receive(pending)
     }
 
+    /// [`Self::call`] that compares only what `reduce` leaves of each response.
+    pub(super) fn call_reduced(
+        &mut self,
+        api: &str,
+        version: i16,
+        request: Value,
+        reduce: impl Fn(&mut Value),
+    ) -> Result<Value> {
+        let pending = self.send(MAIN, api, version, request)?;
+        let [kafka, kelda] = pending.correlation_ids;
+        let mut kafka = self.kafka.receive(&pending.route, kafka).context("Kafka")?;
+        let mut kelda = self.kelda.receive(&pending.route, kelda).context("Kelda")?;
+        reduce(&mut kafka);
+        reduce(&mut kelda);
+        self.check(&pending, kafka, &kelda)
+    }
+
     /// [`Self::call`] in a random version.
     pub(super) fn call_any(&mut self, api: &str, request: Value) -> Result<Value> {
         let version = self.version(api);

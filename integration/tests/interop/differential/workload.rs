@@ -3,9 +3,9 @@
 use anyhow::Result;
 
 use super::sequence::Sequence;
-use super::{compaction, configs, fetch, produce, quotas, topics, transactions};
+use super::{compaction, configs, fetch, groups, produce, quotas, topics, transactions};
 
-const OPERATIONS_PER_SEQUENCE: usize = 60;
+const OPERATIONS_PER_SEQUENCE: usize = 80;
 
 type Operation = fn(&mut Workload, &mut Sequence) -> Result<()>;
 
@@ -23,12 +23,19 @@ const OPERATIONS: &[(usize, Operation)] = &[
     (4, |_, s| configs::step(s)),
     (2, |_, s| compaction::compact(s)),
     (1, |_, s| quotas::step(s)),
+    (6, |w, s| w.groups.classic(s)),
+    (6, |w, s| w.groups.consumer(s)),
+    (10, |w, s| w.groups.share(s)),
+    (4, |w, s| w.groups.streams(s)),
+    (6, |w, s| w.groups.offsets(s)),
+    (3, |w, s| w.groups.admin(s)),
 ];
 
 /// The client state that only one kind of operation uses.
 #[derive(Default)]
 pub(super) struct Workload {
     session: fetch::Session,
+    groups: groups::Groups,
 }
 
 impl Workload {
@@ -49,6 +56,7 @@ impl Workload {
     /// Frees the sequence's resources on the brokers, also after a failure.
     pub(super) fn clean_up(&mut self, s: &mut Sequence) -> Result<()> {
         self.session.close(s)?;
+        self.groups.clean_up(s)?;
         topics::clean_up(s)
     }
 }

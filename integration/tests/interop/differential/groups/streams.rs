@@ -1,0 +1,133 @@
+//! Two processes of a streams application (KIP-1071).
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::{
+    Identity, STREAMS, Sequence, TIMEOUT_MS, configure, describe, items, items_mut, text, topics,
+};
+
+const CONFIGS: &[(&str, &[&str])] = &[
+    ("streams.num.standby.replicas", &["0", "1", "1", "2", "3"]),
+    ("streams.heartbeat.interval.ms", &["6000", "1"]),
+    ("streams.assignment.interval.ms", &["0", "600000"]),
+    ("streams.task.offset.interval.ms", &["20000", "1"]),
+    ("streams.acceptable.recovery.lag", &["5", "-1"]),
+    ("streams.rack.aware.assignment.tags", &["zone", ""]),
+];
+const ROLES: [&str; 3] = ["ActiveTasks", "StandbyTasks", "WarmupTasks"];
+const MISSING_INTERNAL_TOPICS: i8 = 3;
+
+struct Member {
+    identity: Identity,
+    /// The last response that had tasks.
+    tasks: Value,
+    endpoint_epoch: Value,
+}
+
+#[derive(Default)]
+pub(super) struct Application {
+    members: Vec<Member>,
+    topology: Value,
+    internal_topics: Vec<String>,
+}
+
+pub(super) fn add_join_fields(request: &mut Value, process: &str, topology: &Value) {
+    request["RebalanceTimeoutMs"] = TIMEOUT_MS.into();
+    request["ProcessId"] = process.into();
+    request["Topology"] = topology.clone();
+    for role in ROLES {
+        request[role] = json!([]);
+    }
+}
+
+/// Kafka lists the missing topics of a status in hash order.
+fn sort_topics(response: &mut Value) {
+    for status in items_mut(&mut response["Status"]) {
+        if let Some((reason, names)) = text(&status["StatusDetail"]).split_once("missing: ") {
+            let mut names: Vec<_> = names.split(", ").collect();
+            names.sort_unstable();
+            status["StatusDetail"] = format!("{reason}missing: {}", names.join(", ")).into();
+        }
+    }
+}
+
+impl Application {
+    pub(super) fn identities(&self) -> impl Iterator<Item = &Identity> {
+        self.members.iter().map(|member| &member.identity)
+    }
+
+    pub(super) fn step(&mut self, s: &mut Sequence) -> Result<()> {
+        if self.members.is_empty() {
+            self.create(s);
+        }
+        match s.rng.u32(..20) {
+            0 => configure(s, STREAMS, CONFIGS),
+            1 | 2 => configure(s, STREAMS, &CONFIGS[..1]),
+            3 | 4 => describe(s, STREAMS, "Streams").map(drop),
+            number => self.heartbeat(s, number as usize % 2),
+        }
+    }
+
+    fn create(&mut self, s: &mut Sequence) {
+        let mut subtopologies =
+            vec![json!({"SubtopologyId": "0", "SourceTopics": [topics::any(s).name]})];
+        if s.chance(75) {
+            subtopologies[0]["StateChangelogTopics"] = json!([{"Name": s.name("changelog")}]);
+            self.internal_topics.push(s.name("changelog"));
+        }
+        if s.chance(25) {
+            let name = s.name("repartition");
+            subtopologies[0]["RepartitionSinkTopics"] = json!([name]);
+            let source = json!({"Name": name, "Partitions": s.pick(&[0, 2])});
+            subtopologies.push(json!({"SubtopologyId": "1", "RepartitionSourceTopics": [source]}));
+            self.internal_topics.push(name);
+        }
+        self.topology = json!({"Epoch": 1, "Subtopologies": subtopologies});
+        for index in 0..2 {
+            let instance = s.chance(30).then(|| format!("i{index}"));
+            let identity = Identity { id: format!("m{index}"), instance, epoch: 0 };
+            self.members.push(Member { identity, tasks: Value::Null, endpoint_epoch: json!(-1) });
+        }
+    }
+
+    fn heartbeat(&mut self, s: &mut Sequence, index: usize) -> Result<()> {
+        let member = &mut self.members[index];
+        let mut request = member.identity.heartbeat(s, STREAMS);
+        request["EndpointInformationEpoch"] = member.endpoint_epoch.clone();
+        request["ShutdownApplication"] = (member.identity.epoch > 0 && s.chance(1)).into();
+        if request["MemberEpoch"] == 0 {
+            add_join_fields(&mut request, &format!("p{index}"), &self.topology);
+            request["Topology"]["Epoch"] = s.mostly(1, &[0, 2]).into();
+            request["UserEndpoint"] =
+                json!(s.chance(30).then(|| json!({"Host": "h", "Port": index})));
+            request["ClientTags"] = s.pick(&[json!([]), json!([{"Key": "zone", "Value": "a"}])]);
+        } else if s.chance(75) {
+            for role in ROLES {
+                request[role] = member.tasks[role].clone();
+            }
+        }
+        let version = s.version("StreamsGroupHeartbeat");
+        let response = s.call_reduced("StreamsGroupHeartbeat", version, request, sort_topics)?;
+        member.identity.update(&response);
+        member.endpoint_epoch = response["EndpointInformationEpoch"].clone();
+        if items(&response["Status"]).iter().any(|it| it["StatusCode"] == MISSING_INTERNAL_TOPICS) {
+            let names: Value = self.internal_topics.iter().map(|it| json!({"Name": it})).collect();
+            let request = json!({"Topics": names, "AllowAutoTopicCreation": false});
+            s.until("Metadata", 9, request.clone(), |response| {
+                items(&response["Topics"]).iter().all(|topic| topic["ErrorCode"] == 0)
+            })?;
+            s.sync_metadata()?;
+            s.call("Metadata", 9, request)?;
+        }
+        if response["ActiveTasks"].is_array() {
+            member.tasks = response;
+        }
+        Ok(())
+    }
+
+    pub(super) fn clean_up(&self, s: &mut Sequence) -> Result<()> {
+        let request = json!({"TopicNames": self.internal_topics, "TimeoutMs": topics::TIMEOUT_MS});
+        s.until("DeleteTopics", 5, request, |_| true).map(drop)
+    }
+}
