@@ -123,6 +123,11 @@ pub fn consumer_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut Cons
 }
 
 /// The group of this name, if it is a share group.
+pub(crate) fn share<'a>(groups: &'a Groups, id: &str) -> Option<&'a ShareGroup> {
+    if let Group::Share(group) = groups.get(id)? { Some(group) } else { None }
+}
+
+/// The group of this name, if it is a share group.
 #[must_use]
 pub fn share_mut<'a>(groups: &'a mut Groups, id: &str) -> Option<&'a mut ShareGroup> {
     match groups.get_mut(id)? {

@@ -15,6 +15,7 @@ pub mod config;
 pub mod consumer;
 pub mod kind;
 pub mod lost;
+mod modern;
 mod offsets;
 pub mod pending;
 pub mod records;
@@ -42,8 +43,8 @@ use super::shard::{
 use crate::view::GroupView;
 use classic::ClassicGroup;
 use committed::Committed;
-use consumer::{Beat, ConsumerGroup, Due, MatchTopics};
-use kind::{Groups, consumer_mut, share_mut};
+use consumer::{Beat, Consumer, Due, MatchTopics};
+use kind::Groups;
 use lost::Gone;
 use pending::{OffsetBefore, Pending};
 use records::Record;
@@ -51,8 +52,8 @@ use records::consumer::ConsumerRecord;
 use records::share::ShareRecord;
 use records::streams::StreamsRecord;
 use removal::{DeletedTopic, Deletion, Removal};
-use share::ShareGroup;
-use streams::{StreamsGroup, streams_mut};
+use share::Share;
+use streams::Streams;
 use timeline::{Happening, Timelines, Told};
 use topics::Topics;
 
@@ -317,70 +318,6 @@ impl GroupShard {
         Undo::Group { id, before }
     }
 
-    /// Puts a piece of a consumer group in its place. The first makes the group, and with the last it is gone.
-    fn replay_consumer(&mut self, clock: Instant, id: Arc<str>, record: ConsumerRecord) -> Undo {
-        if !matches!(self.groups.get(&id), Some(Group::Consumer(_))) {
-            if record.is_tombstone() {
-                return Undo::Nothing;
-            }
-            // Only simple groups of offsets are replaced so, and while a log is loaded also what it has not yet taken away.
-            self.put_group(
-                Arc::clone(&id),
-                Some(Group::Consumer(ConsumerGroup::new(Arc::clone(&id)))),
-            );
-        }
-        let Some(group) = consumer_mut(&mut self.groups, &id) else { return Undo::Nothing };
-        let members = group.member_count();
-        let before = group.put(clock, record);
-        self.members = self.members + group.member_count() - members;
-        if group.is_gone() {
-            self.groups.remove(&id);
-        }
-        self.settle(&id);
-        Undo::Consumer { id, before, clock }
-    }
-
-    /// As [`Self::replay_consumer`], of a share group.
-    fn replay_share(&mut self, clock: Instant, id: Arc<str>, record: ShareRecord) -> Undo {
-        if !matches!(self.groups.get(&id), Some(Group::Share(_))) {
-            if record.is_tombstone() {
-                return Undo::Nothing;
-            }
-            let group = ShareGroup::new(Arc::clone(&id));
-            self.put_group(Arc::clone(&id), Some(Group::Share(group)));
-        }
-        let session = self.config.share.session_timeout(self.topics.image(), &id);
-        let Some(group) = share_mut(&mut self.groups, &id) else { return Undo::Nothing };
-        let members = group.member_count();
-        let before = group.put(clock + session, record);
-        self.members = self.members + group.member_count() - members;
-        if group.is_gone() {
-            self.groups.remove(&id);
-        }
-        self.settle(&id);
-        Undo::Share { id, before, clock }
-    }
-
-    /// As [`Self::replay_consumer`], of a streams group.
-    fn replay_streams(&mut self, clock: Instant, id: Arc<str>, record: StreamsRecord) -> Undo {
-        if !matches!(self.groups.get(&id), Some(Group::Streams(_))) {
-            if record.is_tombstone() {
-                return Undo::Nothing;
-            }
-            let group = Group::Streams(StreamsGroup::new(Arc::clone(&id)));
-            self.put_group(Arc::clone(&id), Some(group));
-        }
-        let Some(group) = streams_mut(&mut self.groups, &id) else { return Undo::Nothing };
-        let members = group.member_count();
-        let before = group.put(clock, record);
-        self.members = self.members + group.member_count() - members;
-        if group.is_gone() {
-            self.groups.remove(&id);
-        }
-        self.settle(&id);
-        Undo::Streams { id, before, clock }
-    }
-
     /// Has a request decided again, once what it has led to is replayed.
     fn again(&self, token: Token, request: GroupRequest, fx: &mut Fx) {
         if self.tries >= TRIES_MAX {
@@ -586,11 +523,13 @@ impl Shard for GroupShard {
             }
             Record::Classic { group, value } => Ok(self.replay_classic(&context, group, value)),
             Record::Consumer { group, piece } => {
-                Ok(self.replay_consumer(context.clock, group, piece))
+                Ok(self.replay_modern::<Consumer>(context.clock, group, piece))
             }
-            Record::Share { group, piece } => Ok(self.replay_share(context.clock, group, piece)),
+            Record::Share { group, piece } => {
+                Ok(self.replay_modern::<Share>(context.clock, group, piece))
+            }
             Record::Streams { group, piece } => {
-                Ok(self.replay_streams(context.clock, group, piece))
+                Ok(self.replay_modern::<Streams>(context.clock, group, piece))
             }
             Record::Other(kind) => {
                 tracing::debug!(kind, "ignored a record of an unsupported group type");
@@ -606,9 +545,15 @@ impl Shard for GroupShard {
     fn revert(&mut self, undo: Undo) {
         match undo {
             Undo::Nothing => {}
-            Undo::Consumer { id, before, clock } => drop(self.replay_consumer(clock, id, before)),
-            Undo::Share { id, before, clock } => drop(self.replay_share(clock, id, before)),
-            Undo::Streams { id, before, clock } => drop(self.replay_streams(clock, id, before)),
+            Undo::Consumer { id, before, clock } => {
+                drop(self.replay_modern::<Consumer>(clock, id, before))
+            }
+            Undo::Share { id, before, clock } => {
+                drop(self.replay_modern::<Share>(clock, id, before))
+            }
+            Undo::Streams { id, before, clock } => {
+                drop(self.replay_modern::<Streams>(clock, id, before))
+            }
             Undo::Group { id, before } => drop(self.put_group(id, before.map(|group| *group))),
             Undo::Offset { key, before } => {
                 if let Ok(Record::Offset { group, topic, partition, .. }) =
@@ -639,20 +584,12 @@ impl Shard for GroupShard {
             self.groups.insert(id, Group::Classic(group));
         }
         for group in self.groups.values_mut() {
+            let session = self.config.session_timeout(group.kind(), image, group.id());
             match group {
                 Group::Classic(group) => group.begin_sessions(now.clock),
-                Group::Consumer(group) => {
-                    let session = self.config.consumer.session_timeout(image, &group.id);
-                    group.begin_sessions(now.clock, session);
-                }
-                Group::Share(group) => {
-                    let session = self.config.share.session_timeout(image, &group.id);
-                    group.begin_sessions(now.clock, session);
-                }
-                Group::Streams(group) => {
-                    let session = self.config.streams.session_timeout(image, &group.id);
-                    group.begin_sessions(now.clock, session);
-                }
+                Group::Consumer(group) => group.begin_sessions(now.clock, session),
+                Group::Share(group) => group.begin_sessions(now.clock, session),
+                Group::Streams(group) => group.begin_sessions(now.clock, session),
             }
             if let Some(deadline) = group.next_deadline() {
                 self.deadlines.insert(Arc::clone(group.id()), deadline);

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::timeline::Silence;
-
-/// A session until the first heartbeat says how long it is.
-pub(super) const SESSION: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Debug)]
 struct MemberTimers {

@@ -12,10 +12,11 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::config::MigrationPolicy;
-use super::heartbeat::{Answer, Beat, Stage, arrived, returned};
+use super::heartbeat::{Answer, Beat};
 use super::{ConsumerGroup, Member};
 use crate::group::classic::{join_failed, sync_failed, text};
 use crate::group::kind::{consumer, consumer_mut};
+use crate::group::modern::heartbeat::{Caller, Stage};
 use crate::group::records::consumer::{ClassicMember, ConsumerRecord, MemberMetadata, MemberState};
 use crate::group::subscription::{NamedPartitions, Subscription, write_assignment};
 use crate::group::timeline::{Happening, words};
@@ -98,9 +99,9 @@ impl GroupShard {
             return refuse(ErrorCode::UnknownMemberId);
         };
         let was = instance.as_deref().and_then(|instance| group.static_member(instance));
-        if was.is_none() && group.member(&member_id).is_none() {
-            self.room_for_member(group).map_err(|refused| (Some("".into()), refused.code))?;
-        }
+        let caller = Caller { id: &member_id, instance: instance.as_deref(), joins: true };
+        self.check_capacity(group, &caller, self.config.consumer.size_max)
+            .map_err(|refused| (None, refused.code))?;
         if *request.protocol_type != *CONSUMER || !group.knows_classic(&request.protocols) {
             return refuse(ErrorCode::InconsistentGroupProtocol);
         }
@@ -108,14 +109,12 @@ impl GroupShard {
             return Err((Some(member_id), ErrorCode::MemberIdRequired));
         }
         let member = match was {
-            Some((known, member)) if **known != *member_id => {
+            Some((known, _)) if **known != *member_id => {
                 if !is_unknown {
                     return refuse(ErrorCode::FencedInstanceId);
                 }
-                let instance = instance.as_deref().unwrap_or_default();
-                let returned = returned(&member_id, instance, known, &context);
-                group.replace(known, member, &member_id, fx);
-                self.timelines.tell(now, &id, returned);
+                group.replace(known, &member_id, fx);
+                self.timelines.tell(now, &id, caller.returned(known, &context));
                 let body = GroupRequestBody::JoinGroup(request);
                 self.again(token, GroupRequest { context, body }, fx);
                 return Ok(());
@@ -138,7 +137,7 @@ impl GroupShard {
         };
         let owned = owned(&subscription.owned, &self.topics);
         let said = MemberMetadata {
-            instance_id: instance,
+            instance_id: instance.clone(),
             rack_id: subscription.rack_id.or_else(|| before.metadata.rack_id.clone()),
             client_id: Arc::clone(&context.client_id),
             client_host: Arc::clone(&context.client_host),
@@ -159,7 +158,7 @@ impl GroupShard {
             || said.subscribed_topic_regex != before.metadata.subscribed_topic_regex;
         let assignor = group.assignor(&self.config.consumer.assignors);
         if member.is_none() {
-            self.timelines.tell(now, &id, arrived(&member_id, &said));
+            self.timelines.tell(now, &id, caller.joined(&context));
         }
         if member.is_none() || said != before.metadata {
             let record = ConsumerRecord::Member(Arc::clone(&member_id), Some(said));
@@ -295,8 +294,7 @@ impl GroupShard {
         let find = |member: &str, instance: Option<&str>| -> Result<Arc<str>, ErrorCode> {
             let unknown = ErrorCode::UnknownMemberId;
             let Some(instance) = instance else {
-                let found = group.slots.get_key_value(member);
-                return found.map(|(id, _)| Arc::clone(id)).ok_or(unknown);
+                return group.member(member).map(|_| member.into()).ok_or(unknown);
             };
             let (known, _) = group.static_member(instance).ok_or(unknown)?;
             if !member.is_empty() && **known != *member {
@@ -363,14 +361,10 @@ impl ConsumerGroup {
         instance: Option<&str>,
         generation: i32,
     ) -> Result<Member, ErrorCode> {
-        if let Some(instance) = instance {
-            let (known, _) = self.static_member(instance).ok_or(ErrorCode::UnknownMemberId)?;
-            if **known != *id {
-                return Err(ErrorCode::FencedInstanceId);
-            }
+        let member = self.identify(id, instance).map_err(|refused| refused.code)?;
+        if member.metadata.classic.is_none() {
+            return Err(ErrorCode::UnknownMemberId);
         }
-        let member = self.member(id).filter(|member| member.metadata.classic.is_some());
-        let member = member.ok_or(ErrorCode::UnknownMemberId)?;
         if member.assignment.epoch != generation {
             return Err(ErrorCode::IllegalGeneration);
         }

@@ -1,10 +1,7 @@
 //! Settings of consumer groups: the broker's, and what an administrator changed for one group.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use controller::MetadataImage;
-use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use protocol_compat::ids::BrokerId;
 
 use crate::group::assignor::Assignor;
@@ -97,59 +94,4 @@ impl Default for ConsumerConfig {
             regex_refresh_interval: Duration::from_secs(600),
         }
     }
-}
-
-impl ConsumerConfig {
-    /// `consumer.session.timeout.ms` of a group.
-    #[must_use]
-    pub fn session_timeout(&self, image: &MetadataImage, group: &str) -> Duration {
-        let value = of_group(image, group, "consumer.session.timeout.ms");
-        Duration::from_millis(self.session_timeout.of(value))
-    }
-
-    /// `consumer.heartbeat.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn heartbeat_interval_ms(&self, image: &MetadataImage, group: &str) -> i32 {
-        let value = of_group(image, group, "consumer.heartbeat.interval.ms");
-        i32::try_from(self.heartbeat_interval.of(value)).unwrap_or(i32::MAX)
-    }
-
-    /// `consumer.assignment.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn assignment_interval_ms(&self, image: &MetadataImage, group: &str) -> i64 {
-        const OF_BROKER: &str = "group.consumer.assignment.interval.ms";
-        let value = of_group(image, group, "consumer.assignment.interval.ms")
-            .or_else(|| number_of_broker(image, self.node, OF_BROKER));
-        i64::try_from(self.assignment_interval.of(value)).unwrap_or(i64::MAX)
-    }
-}
-
-impl Bounded {
-    /// A value that was set; the bounds may have changed since.
-    pub(crate) fn of(self, value: Option<u64>) -> u64 {
-        value.map_or(self.value, |value| value.max(self.min).min(self.max))
-    }
-}
-
-/// What an administrator changed for one group.
-pub(crate) fn text_of_group<'a>(
-    image: &'a MetadataImage,
-    group: &str,
-    name: &str,
-) -> Option<&'a Arc<str>> {
-    let resource = ConfigResource { kind: ConfigResourceKind::Group, name: group.into() };
-    image.configs().get(&resource, name)
-}
-
-/// As [`text_of_group`].
-pub(crate) fn of_group(image: &MetadataImage, group: &str, name: &str) -> Option<u64> {
-    text_of_group(image, group, name)?.trim().parse().ok()
-}
-
-/// What an administrator changed for a broker while it runs, or for all.
-pub(crate) fn number_of_broker(image: &MetadataImage, node: BrokerId, name: &str) -> Option<u64> {
-    let configs = image.configs();
-    let own = configs.get(&ConfigResource::broker(node), name);
-    let all = || configs.get(&ConfigResource::broker_default(), name);
-    own.or_else(all)?.trim().parse().ok()
 }

@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kafka_protocol::messages::{GroupId, TopicName, consumer_group_describe_response as r};
-use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::{ConsumerGroup, Member};
 use crate::group::classic::text;
-use crate::group::kind::Group;
 use crate::group::topics::Topics;
 use crate::group::{GroupShard, Refused};
 
@@ -23,14 +21,8 @@ pub(crate) fn undescribed(id: &str, refused: Refused) -> r::DescribedGroup {
 
 impl GroupShard {
     pub(crate) fn describe_consumer_group(&self, id: &Arc<str>) -> r::DescribedGroup {
-        let missing = match self.groups.get(id) {
-            Some(Group::Consumer(group)) => return self.describe_it(group),
-            Some(Group::Classic(_) | Group::Share(_) | Group::Streams(_)) => {
-                format!("Group {id} is not a consumer group.")
-            }
-            None => format!("Group {id} not found."),
-        };
-        undescribed(id, Refused::new(ErrorCode::GroupIdNotFound, missing))
+        ConsumerGroup::find(&self.groups, id)
+            .map_or_else(|refused| undescribed(id, refused), |group| self.describe_it(group))
     }
 
     fn describe_it(&self, group: &ConsumerGroup) -> r::DescribedGroup {

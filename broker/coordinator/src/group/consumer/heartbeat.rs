@@ -13,14 +13,15 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 use super::classic_member::{JoinAnswer, joined};
 use super::reconcile::reconcile;
 use super::regex::Matched;
-use super::{ConsumerGroup, LEAVE_STATIC, Member};
+use super::{ConsumerGroup, LEAVE_STATIC};
 use crate::group::assignor::Assignor;
 use crate::group::classic::text;
 use crate::group::kind::{Group, consumer, consumer_mut};
+use crate::group::modern::heartbeat::{Caller, Stage, check_ids, invalid};
 use crate::group::records::consumer::{
-    ConsumerRecord, GroupEpoch, MemberAssignment, MemberMetadata, OwnedPartitions, ResolvedRegex,
+    ConsumerRecord, GroupEpoch, MemberMetadata, OwnedPartitions, ResolvedRegex,
 };
-use crate::group::timeline::{Happening, millis};
+use crate::group::timeline::Happening;
 use crate::group::topics::Topics;
 use crate::group::{
     Continuation, Fx, GroupRequest, GroupRequestBody, GroupResponse, GroupShard, Refused,
@@ -57,15 +58,6 @@ pub struct Beat {
     pub(super) answer: Answer,
 }
 
-/// What is looked at next.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
-    Epoch,
-    Target,
-    Assignment,
-    Answer,
-}
-
 /// What a member is answered with.
 #[derive(Debug)]
 pub(crate) enum Answer {
@@ -82,14 +74,6 @@ pub(crate) fn failed(refused: Refused) -> GroupResponse {
             .with_error_code(refused.code as i16)
             .with_error_message(refused.message.as_deref().map(text)),
     )
-}
-
-fn blank(text: Option<&str>) -> bool {
-    text.is_some_and(|text| text.trim().is_empty())
-}
-
-fn invalid(message: &str) -> Refused {
-    Refused::new(ErrorCode::InvalidRequest, message)
 }
 
 impl GroupShard {
@@ -125,20 +109,9 @@ impl GroupShard {
         if !self.config.consumer.is_enabled {
             return Err(ErrorCode::UnsupportedVersion.into());
         }
-        let epoch = request.member_epoch;
-        if blank(Some(&request.member_id)) {
-            return Err(invalid("MemberId can't be empty."));
-        }
-        if blank(Some(&request.group_id)) {
-            return Err(invalid("GroupId can't be empty."));
-        }
-        if blank(request.instance_id.as_deref()) {
-            return Err(invalid("InstanceId can't be empty."));
-        }
-        if blank(request.rack_id.as_deref()) {
-            return Err(invalid("RackId can't be empty."));
-        }
-        match epoch {
+        let (instance, rack) = (request.instance_id.as_deref(), request.rack_id.as_deref());
+        check_ids(&request.member_id, &request.group_id, instance, rack)?;
+        match request.member_epoch {
             0 => {
                 if request.rebalance_timeout_ms == -1 {
                     return Err(invalid("RebalanceTimeoutMs must be provided in first request."));
@@ -187,79 +160,36 @@ impl GroupShard {
     ) -> Result<(), Refused> {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
-        let new;
-        let group = match self.groups.get(&id) {
-            Some(Group::Consumer(group)) => group,
-            Some(Group::Classic(_)) if joins => {
-                self.upgrade(now, &id, fx)?;
-                let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
-                self.again(token, GroupRequest { context, body }, fx);
-                return Ok(());
-            }
-            Some(Group::Classic(_) | Group::Share(_) | Group::Streams(_)) => {
-                let message = format!("Group {id} is not a consumer group.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-            None if joins => {
-                if self.groups.len() >= self.config.groups_max {
-                    return Err(ErrorCode::PolicyViolation.into());
-                }
-                new = ConsumerGroup::new(Arc::clone(&id));
-                &new
-            }
-            None => {
-                let message = format!("Consumer group {id} not found.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-        };
-        let member_id: Arc<str> = request.member_id.as_str().into();
-        let instance = request.instance_id.as_deref();
-        let is_known = group.member(&member_id).is_some()
-            || instance.is_some_and(|instance| group.static_member(instance).is_some());
-        if !is_known {
-            self.room_for_member(group)?;
+        if joins && matches!(self.groups.get(&id), Some(Group::Classic(_))) {
+            self.upgrade(now, &id, fx)?;
+            let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
+            self.again(token, GroupRequest { context, body }, fx);
+            return Ok(());
         }
-        let member = match instance {
-            None => group.member(&member_id),
-            Some(instance) => match group.static_member(instance) {
-                Some((old, member)) if joins && !is_same(old, member, &member_id) => {
-                    if member.metadata.classic.is_none() && member.assignment.epoch != LEAVE_STATIC
-                    {
-                        return Err(unreleased(&member_id, instance, old));
-                    }
-                    let returned = returned(&member_id, instance, old, &context);
-                    group.replace(old, member, &member_id, fx);
-                    self.timelines.tell(now, &id, returned);
-                    let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
-                    self.again(token, GroupRequest { context, body }, fx);
-                    return Ok(());
-                }
-                Some((known, member)) => {
-                    if **known != *member_id {
-                        return Err(fenced_instance(&member_id, instance, known));
-                    }
-                    Some(member)
-                }
-                None if joins => group.member(&member_id),
-                None => {
-                    let message = format!("Instance id {instance} is unknown.");
-                    return Err(Refused::new(ErrorCode::UnknownMemberId, message));
-                }
-            },
-        };
+        let new = ConsumerGroup::new(Arc::clone(&id));
+        let group = ConsumerGroup::find_or(&self.groups, &new, joins, self.config.groups_max)?;
+        let member_id: Arc<str> = request.member_id.as_str().into();
+        let caller = Caller { id: &member_id, instance: request.instance_id.as_deref(), joins };
+        self.check_capacity(group, &caller, self.config.consumer.size_max)?;
+        if let Some(old) = group.replaced_by(&caller)? {
+            group.replace(old, &member_id, fx);
+            self.timelines.tell(now, &id, caller.returned(old, &context));
+            let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
+            self.again(token, GroupRequest { context, body }, fx);
+            return Ok(());
+        }
         let owned = request.topic_partitions.as_ref().map(|topics| {
             let all = topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|p| (TopicId(topic.topic_id), PartitionIndex(*p)))
             });
             all.collect::<Vec<_>>()
         });
-        match member {
-            Some(member) if !joins => {
-                check_epoch(&member.assignment, request.member_epoch, owned.as_deref())?;
-            }
-            None if !joins => return Err(group.no_member(&member_id)),
-            Some(_) | None => {}
-        }
+        let member = group.check_member(&caller, request.member_epoch, |own| {
+            let has = |(topic, index): &(TopicId, PartitionIndex)| {
+                own.assigned.get(topic).is_some_and(|it| it.contains_key(index))
+            };
+            owned.as_ref().is_some_and(|owned| owned.iter().all(has))
+        })?;
         let before = member.cloned().unwrap_or_default();
         let metadata = said(&before.metadata, &context, &request);
         let regex = &metadata.subscribed_topic_regex;
@@ -295,23 +225,12 @@ impl GroupShard {
             answer: Answer::Heartbeat { in_full },
         };
         if member.is_none() {
-            self.timelines.tell(now, &id, arrived(&member_id, &metadata));
+            self.timelines.tell(now, &id, caller.joined(&context));
         }
         if member.is_none() || metadata != before.metadata {
             fx.records.push(ConsumerRecord::Member(member_id, Some(metadata)).write(&id));
         }
         self.beat(now, beat, fx);
-        Ok(())
-    }
-
-    /// Whether a group may have a member more.
-    pub(super) fn room_for_member(&self, group: &ConsumerGroup) -> Result<(), Refused> {
-        let max = self.config.consumer.size_max;
-        if group.member_count() >= max || self.members >= self.config.members_max {
-            let message =
-                format!("The consumer group has reached its maximum capacity of {max} members.");
-            return Err(Refused::new(ErrorCode::GroupMaxSizeReached, message));
-        }
         Ok(())
     }
 
@@ -373,10 +292,13 @@ impl GroupShard {
     }
 
     fn end_beat(&mut self, now: Now, beat: Beat, fx: &mut Fx) {
-        self.tell_if_stable(now, &beat);
         fx.replies_when_committed.push((beat.token, self.answer_beat(now, &beat)));
         let Some(group) = consumer(&self.groups, &beat.group) else { return };
         let id = Arc::clone(&beat.group);
+        if self.timelines.is_rebalancing(&id) && group.state() == "Stable" {
+            let assignor = group.assignor(&self.config.consumer.assignors);
+            group.tell_stable(now, assignor.name(), &mut self.timelines);
+        }
         if beat.downgrades() {
             self.downgraded.insert(beat.group, group.downgrade(now, &[], &self.topics, fx));
             if group.target_epoch() < group.epoch() {
@@ -394,22 +316,6 @@ impl GroupShard {
         }
     }
 
-    /// The last member that had to change has what it is to have.
-    fn tell_if_stable(&mut self, now: Now, beat: &Beat) {
-        let (id, known) = (&beat.group, &self.config.consumer.assignors);
-        let Some(group) = consumer(&self.groups, id) else { return };
-        if !self.timelines.is_rebalancing(id) || group.state() != "Stable" {
-            return;
-        }
-        let stable = Happening::Stable {
-            generation: group.epoch(),
-            members: group.member_count(),
-            assignor: group.assignor(known).name().into(),
-            took_ms: millis(self.timelines.rebalancing_for(now, id)),
-        };
-        self.timelines.tell(now, id, stable);
-    }
-
     fn answer_beat(&mut self, now: Now, beat: &Beat) -> GroupResponse {
         let config = &self.config.consumer;
         let image = self.topics.image();
@@ -418,8 +324,9 @@ impl GroupShard {
         let Some(group) = consumer_mut(&mut self.groups, &beat.group) else {
             return beat.failed(ErrorCode::UnknownServerError.into());
         };
-        let Some(member) = group.member(&beat.member).cloned() else {
-            return beat.failed(group.no_member(&beat.member));
+        let member = match group.identify(&beat.member, None) {
+            Ok(member) => member.clone(),
+            Err(refused) => return beat.failed(refused),
         };
         let own = &member.assignment;
         match &beat.answer {
@@ -509,25 +416,12 @@ impl ConsumerGroup {
 
     /// Regular expressions that nobody reads topics by, and what Kafka wrote before 4.1.
     pub(super) fn tidy(&self, fx: &mut Fx) {
-        for (regex, _) in self.regexes.iter().filter(|(_, regex)| regex.members == 0) {
+        for (regex, _) in self.protocol.regexes.iter().filter(|(_, regex)| regex.members == 0) {
             fx.records.push(ConsumerRecord::Regex(Arc::clone(regex), None).write(&self.id));
         }
-        if self.has_partition_metadata {
+        if self.protocol.has_partition_metadata {
             fx.records.push(ConsumerRecord::PartitionMetadata(false).write(&self.id));
         }
-    }
-
-    /// A static member came back under another id: it takes the place of what it was.
-    pub(super) fn replace(&self, old: &Arc<str>, member: &Member, new: &Arc<str>, fx: &mut Fx) {
-        let mut put = |record: ConsumerRecord| fx.records.push(record.write(&self.id));
-        put(ConsumerRecord::Assignment(Arc::clone(old), None));
-        put(ConsumerRecord::Target(Arc::clone(old), None));
-        put(ConsumerRecord::Member(Arc::clone(old), None));
-        put(ConsumerRecord::Member(Arc::clone(new), Some(member.metadata.clone())));
-        put(ConsumerRecord::Target(Arc::clone(new), Some(self.target(old))));
-        let assignment =
-            MemberAssignment { epoch: 0, previous_epoch: 0, ..member.assignment.clone() };
-        put(ConsumerRecord::Assignment(Arc::clone(new), Some(assignment)));
     }
 
     /// What the group's members want, by their number; the first of `known` where none of them says.
@@ -543,71 +437,6 @@ impl ConsumerGroup {
         let most = Assignor::ALL.into_iter().zip(votes).filter(|(_, votes)| *votes > 0);
         most.max_by_key(|(_, votes)| *votes).map_or(default, |(assignor, _)| assignor)
     }
-}
-
-/// A member is there for the first time.
-pub(super) fn arrived(member: &Arc<str>, said: &MemberMetadata) -> Happening {
-    Happening::Joined {
-        member: Arc::clone(member),
-        client: Arc::clone(&said.client_id),
-        host: Arc::clone(&said.client_host),
-        instance: said.instance_id.clone(),
-    }
-}
-
-/// A static member is back under another id.
-pub(super) fn returned(
-    member: &Arc<str>,
-    instance: &str,
-    before: &Arc<str>,
-    context: &RequestContext,
-) -> Happening {
-    Happening::Returned {
-        member: Arc::clone(member),
-        instance: instance.into(),
-        before: Arc::clone(before),
-        host: Arc::clone(&context.client_host),
-    }
-}
-
-/// Whether a static member that joins is the one that is there: its place was just given to it.
-fn is_same(known: &str, member: &Member, id: &str) -> bool {
-    known == id && member.assignment.epoch == 0
-}
-
-pub(super) fn unreleased(member: &str, instance: &str, owner: &str) -> Refused {
-    let message = format!(
-        "Static member {member} with instance id {instance} cannot join the group because the instance id is owned by {owner} member."
-    );
-    Refused::new(ErrorCode::UnreleasedInstanceId, message)
-}
-
-pub(super) fn fenced_instance(member: &str, instance: &str, by: &str) -> Refused {
-    let message =
-        format!("Static member {member} with instance id {instance} was fenced by member {by}.");
-    Refused::new(ErrorCode::FencedInstanceId, message)
-}
-
-/// Whether a member is in the epoch that it says: its own, or the one before if the answer with its own may have been lost.
-fn check_epoch(
-    own: &MemberAssignment,
-    epoch: i32,
-    owned: Option<&[(TopicId, PartitionIndex)]>,
-) -> Result<(), Refused> {
-    let has = |(topic, partition): &(TopicId, PartitionIndex)| {
-        own.assigned.get(topic).is_some_and(|partitions| partitions.contains_key(partition))
-    };
-    let lost_answer = || epoch == own.previous_epoch && owned.is_some_and(|o| o.iter().all(has));
-    if epoch == own.epoch || (epoch < own.epoch && lost_answer()) {
-        return Ok(());
-    }
-    let than = if epoch > own.epoch { "greater" } else { "smaller" };
-    let message = format!(
-        "The consumer group member has a {than} member epoch ({epoch}) than the one known by the group coordinator ({}). \
-         The member must abandon all its partitions and rejoin.",
-        own.epoch
-    );
-    Err(Refused::new(ErrorCode::FencedMemberEpoch, message))
 }
 
 /// What a member says of itself; what it leaves out is as before.

@@ -4,16 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_protocol::messages as m;
-use protocol_compat::ErrorCode;
 
-use super::heartbeat::fenced_instance;
-use super::{ConsumerGroup, LEAVE_STATIC, Member};
+use super::{Consumer, ConsumerGroup, LEAVE_STATIC};
 use crate::group::classic::text;
-use crate::group::kind::{Group, consumer, consumer_mut};
-use crate::group::records::consumer::{
-    ConsumerRecord, MemberAssignment, OwnedPartitions, TargetEpoch,
-};
-use crate::group::timeline::{Happening, Silence, millis};
+use crate::group::kind::{consumer, consumer_mut};
+use crate::group::records::consumer::{ConsumerRecord, MemberAssignment, OwnedPartitions};
+use crate::group::timeline::Happening;
 use crate::group::{Continuation, Fx, GroupResponse, GroupShard, Refused};
 use crate::shard::{Now, Token};
 
@@ -29,32 +25,9 @@ impl GroupShard {
         request: &m::ConsumerGroupHeartbeatRequest,
         fx: &mut Fx,
     ) -> Result<(), Refused> {
-        let id = request.group_id.as_str();
-        let group = match self.groups.get(id) {
-            Some(Group::Consumer(group)) => group,
-            Some(Group::Classic(_) | Group::Share(_) | Group::Streams(_)) => {
-                let message = format!("Group {id} is not a consumer group.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-            None => {
-                let message = format!("Group {id} not found.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-        };
+        let group = ConsumerGroup::find(&self.groups, &request.group_id)?;
         let member_id = request.member_id.as_str();
-        let (member_id, member) = match request.instance_id.as_deref() {
-            None => (member_id, group.member(member_id).ok_or_else(|| group.no_member(member_id))?),
-            Some(instance) => {
-                let (known, member) = group.static_member(instance).ok_or_else(|| {
-                    let message = format!("Instance id {instance} is unknown.");
-                    Refused::new(ErrorCode::UnknownMemberId, message)
-                })?;
-                if **known != *member_id {
-                    return Err(fenced_instance(member_id, instance, known));
-                }
-                (member_id, member)
-            }
-        };
+        let member = group.identify(member_id, request.instance_id.as_deref())?;
         let answer = GroupResponse::ConsumerGroupHeartbeat(
             m::ConsumerGroupHeartbeatResponse::default()
                 .with_member_id(Some(text(member_id)))
@@ -94,12 +67,7 @@ impl GroupShard {
             fx.next.push(Continuation::Downgraded { group: Arc::clone(id) });
             return;
         }
-        for member in members {
-            let mut put = |record: ConsumerRecord| fx.records.push(record.write(id));
-            put(ConsumerRecord::Assignment(Arc::clone(member), None));
-            put(ConsumerRecord::Target(Arc::clone(member), None));
-            put(ConsumerRecord::Member(Arc::clone(member), None));
-        }
+        group.write(members.iter().flat_map(ConsumerGroup::member_tombstones), fx);
         fx.next.push(Continuation::Left { group: Arc::clone(id), answer });
     }
 
@@ -107,48 +75,24 @@ impl GroupShard {
     pub(crate) fn members_left(&mut self, now: Now, id: &Arc<str>, answer: Due, fx: &mut Fx) {
         if let Some(group) = consumer_mut(&mut self.groups, id) {
             group.tidy(fx);
-            let used = group.regexes.values().filter(|regex| regex.members > 0);
+            let used = group.protocol.regexes.values().filter(|regex| regex.members > 0);
             let matched =
                 used.filter_map(|regex| regex.resolved.as_ref()).flat_map(|it| it.topics.iter());
-            let names: BTreeSet<_> = group.names.keys().chain(matched).collect();
+            let names: BTreeSet<_> = group.protocol.names.keys().chain(matched).collect();
             let hash = self.topics.hash(names.into_iter());
             group.put_epoch(hash, fx);
-            let generation = group.epoch();
-            if group.member_count() > 0 {
-                self.timelines.rebalance(now, id, generation, || "members are gone".into());
-            } else {
-                self.timelines.tell(now, id, Happening::Empty { generation });
-                // As if it was new: the next member need not wait for its assignment.
-                let epoch = TargetEpoch { epoch: group.epoch().saturating_add(1), timestamp: 0 };
-                fx.records.push(ConsumerRecord::TargetEpoch(Some(epoch)).write(id));
-            }
+            group.after_removal(now, group.member_count() == 0, &mut self.timelines, fx);
         }
         fx.replies_when_committed.extend(answer);
     }
 
     /// Takes out whoever is out of time.
     pub(crate) fn expire_consumers(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
-        let Some(group) = consumer_mut(&mut self.groups, id) else { return };
-        let late = group.timers.expired(now.clock);
+        let late = self.expired::<Consumer>(now, id);
         if late.is_empty() {
             return;
         }
         tracing::debug!(group = %id, members = ?late, "consumer group members timed out");
-        let session = self.config.consumer.session_timeout(self.topics.image(), id);
-        let late = late.into_iter().map(|(member, silence)| {
-            let known = group.member(&member);
-            let after = match silence {
-                Silence::Session => known.and_then(Member::classic_session).unwrap_or(session),
-                Silence::Join | Silence::Sync | Silence::Revoke => {
-                    known.map(Member::rebalance_timeout).unwrap_or_default()
-                }
-            };
-            let (name, after_ms) = (Arc::clone(&member), millis(after));
-            let out = Happening::TimedOut { member: name, silence, after_ms };
-            self.timelines.tell(now, id, out);
-            member
-        });
-        let late: Vec<_> = late.collect();
         self.remove_members(now, id, &late, None, fx);
     }
 }

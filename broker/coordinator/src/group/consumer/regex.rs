@@ -128,26 +128,26 @@ impl GroupShard {
     /// Looks at the expressions of a group anew, if there is a reason and the last time is long enough ago.
     pub(super) fn refresh_regexes(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
         let Some(group) = consumer(&self.groups, id) else { return };
-        if group.regexes.is_empty() || group.is_matching {
+        if group.protocol.regexes.is_empty() || group.protocol.is_matching {
             return;
         }
-        let known = group.regexes.values().filter_map(|regex| regex.resolved.as_ref());
+        let known = group.protocol.regexes.values().filter_map(|regex| regex.resolved.as_ref());
         let oldest = known.clone().map(|resolved| resolved.timestamp).min().unwrap_or(i64::MIN);
         if now.wall.0 <= oldest.saturating_add(REFRESH_MS_MIN) {
             return;
         }
         let interval = self.config.consumer.regex_refresh_interval.as_millis();
         let interval = i64::try_from(interval).unwrap_or(i64::MAX);
-        let is_due = known.clone().count() < group.regexes.len()
+        let is_due = known.clone().count() < group.protocol.regexes.len()
             || known.clone().any(|resolved| resolved.version < self.topics_created)
             || now.wall.0 > oldest.saturating_add(interval);
         if !is_due {
             return;
         }
-        let regexes = group.regexes.keys().cloned().collect();
+        let regexes = group.protocol.regexes.keys().cloned().collect();
         fx.jobs.push(self.match_topics(now, Purpose::Refresh(Arc::clone(id)), regexes));
         if let Some(group) = consumer_mut(&mut self.groups, id) {
-            group.is_matching = true;
+            group.protocol.is_matching = true;
         }
     }
 
@@ -174,7 +174,7 @@ impl GroupShard {
             }
             Purpose::Refresh(id) => {
                 let Some(group) = consumer_mut(&mut self.groups, &id) else { return };
-                group.is_matching = false;
+                group.protocol.is_matching = false;
                 let others = group.put_matched(matched, fx);
                 fx.next.push(Continuation::Renew { group: id, is_due: others });
             }
@@ -185,14 +185,14 @@ impl GroupShard {
 impl ConsumerGroup {
     /// Whether an expression was looked up.
     pub(super) fn knows_regex(&self, regex: &str) -> bool {
-        self.regexes.get(regex).is_some_and(|regex| regex.resolved.is_some())
+        self.protocol.regexes.get(regex).is_some_and(|regex| regex.resolved.is_some())
     }
 
     /// Records what expressions stand for now; whether that is something else for any.
     fn put_matched(&self, matched: Matched, fx: &mut Fx) -> bool {
         let mut others = false;
         for (regex, found) in matched.0 {
-            let known = self.regexes.get(&regex).filter(|known| known.members > 0);
+            let known = self.protocol.regexes.get(&regex).filter(|known| known.members > 0);
             let (Some(known), Ok(found)) = (known, found) else { continue };
             let before = known.resolved.as_ref().map(|resolved| &resolved.topics);
             others |= before != Some(&found.topics);

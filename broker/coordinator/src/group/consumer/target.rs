@@ -8,19 +8,11 @@ use protocol_compat::ids::TopicId;
 use super::{ConsumerGroup, Member};
 use crate::group::Fx;
 use crate::group::assignor::{Assignor, Subscriber};
-use crate::group::records::consumer::{ConsumerRecord, Partitions, TargetEpoch};
+use crate::group::records::consumer::Partitions;
 use crate::group::topics::Topics;
 use crate::shard::Now;
 
 impl ConsumerGroup {
-    /// Whether a target assignment is due and may be made now.
-    pub(super) fn may_assign(&self, now: Now, interval_ms: i64) -> bool {
-        let last = self.target_epoch.map_or(0, |target| target.timestamp);
-        // An interval of 0 also helps where the clock was set back.
-        let waits = last != 0 && interval_ms != 0 && now.wall.0 < last.saturating_add(interval_ms);
-        self.target_epoch() < self.epoch() && !waits
-    }
-
     /// Records what has changed for whom, and that it holds for the group's epoch.
     pub(super) fn assign(&self, now: Now, topics: &Topics, known: &[Assignor], fx: &mut Fx) {
         let none = Partitions::new();
@@ -36,21 +28,13 @@ impl ConsumerGroup {
             .collect();
         let assignor = self.assignor(known);
         let assigned = assignor.assign(&subscribers, |topic| topics.partition_count(topic));
-        for (subscriber, target) in subscribers.iter().zip(assigned) {
-            let id = subscriber.member_id;
-            if self.targets.get(id).is_none_or(|before| **before != target) {
-                let record = ConsumerRecord::Target(Arc::clone(id), Some(Arc::new(target)));
-                fx.records.push(record.write(&self.id));
-            }
-        }
-        let epoch = TargetEpoch { epoch: self.epoch(), timestamp: now.wall.0 };
-        fx.records.push(ConsumerRecord::TargetEpoch(Some(epoch)).write(&self.id));
+        self.write(self.target_records(now, assigned), fx);
     }
 
     /// The topics that a member reads, as far as they exist.
     pub(super) fn topics_of(&self, member: &Member, topics: &Topics) -> BTreeSet<TopicId> {
         let names = member.metadata.subscribed_topic_names.iter();
-        let regex = self.regexes.get(&member.metadata.subscribed_topic_regex);
+        let regex = self.protocol.regexes.get(&member.metadata.subscribed_topic_regex);
         let matched = regex.and_then(|regex| regex.resolved.as_ref());
         let matched = matched.into_iter().flat_map(|resolved| resolved.topics.iter());
         names.chain(matched).filter_map(|name| topics.id(name)).collect()

@@ -12,8 +12,7 @@ type Place = (TopicId, PartitionIndex);
 
 /// A member to the assignor.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
-    pub(super) id: &'a Arc<str>,
+pub(super) struct Reader {
     /// The topics that it reads.
     pub(super) topics: BTreeSet<TopicId>,
     /// What it was to get until now.
@@ -21,7 +20,7 @@ pub(super) struct Reader<'a> {
 }
 
 /// The partitions of each reader, in their order.
-pub(super) fn assign(readers: &[Reader<'_>], topics: &Partitions) -> Vec<Partitions> {
+pub(super) fn assign(readers: &[Reader], topics: &Partitions) -> Vec<Partitions> {
     // Topics with the same subscribers are balanced together.
     let mut classes: BTreeMap<Vec<usize>, Vec<Place>> = BTreeMap::new();
     for (topic, partitions) in topics {
@@ -98,16 +97,13 @@ mod tests {
         for members in 1..9 {
             for partitions in 1..9 {
                 let topics = all(&[partitions, 1]);
-                let ids: Vec<Arc<str>> = (0..members).map(|id| format!("{id}").into()).collect();
-                let mut before = vec![Partitions::new(); ids.len()];
+                let mut before = vec![Partitions::new(); members];
                 // Again with what came out, and with one member less: little moves.
                 for gone in [0, 0, 1] {
-                    let readers: Vec<_> = ids
+                    let readers: Vec<_> = before
                         .iter()
-                        .zip(&before)
                         .skip(gone)
-                        .map(|(id, before)| Reader {
-                            id,
+                        .map(|before| Reader {
                             topics: topics.keys().copied().collect(),
                             before: Arc::new(before.clone()),
                         })
@@ -144,16 +140,10 @@ mod tests {
     #[test]
     fn members_get_only_what_they_read() {
         let topics = all(&[3, 2]);
-        let ids: Vec<Arc<str>> = ["a", "b", "c"].map(Arc::from).to_vec();
         let reads = [vec![topic(0)], vec![topic(1)], vec![topic(9)]];
-        let readers: Vec<_> = ids
-            .iter()
-            .zip(reads)
-            .map(|(id, topics)| Reader {
-                id,
-                topics: topics.into_iter().collect(),
-                before: Arc::default(),
-            })
+        let readers: Vec<_> = reads
+            .into_iter()
+            .map(|topics| Reader { topics: topics.into_iter().collect(), before: Arc::default() })
             .collect();
         assert_eq!(assign(&readers, &topics).iter().map(count).collect::<Vec<_>>(), [3, 2, 0]);
     }

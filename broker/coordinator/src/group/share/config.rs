@@ -6,7 +6,8 @@ use std::time::Duration;
 use controller::MetadataImage;
 use protocol_compat::ids::BrokerId;
 
-use crate::group::consumer::config::{Bounded, number_of_broker, of_group, text_of_group};
+use crate::group::consumer::config::Bounded;
+use crate::group::modern::config::{of_group, text_of_group};
 use crate::share_partition::ShareLimits;
 
 /// Settings of share groups, by Kafka's names.
@@ -66,29 +67,6 @@ pub enum OffsetReset {
 }
 
 impl ShareConfig {
-    /// `share.session.timeout.ms` of a group.
-    #[must_use]
-    pub fn session_timeout(&self, image: &MetadataImage, group: &str) -> Duration {
-        let value = of_group(image, group, "share.session.timeout.ms");
-        Duration::from_millis(self.session_timeout.of(value))
-    }
-
-    /// `share.heartbeat.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn heartbeat_interval_ms(&self, image: &MetadataImage, group: &str) -> i32 {
-        let value = of_group(image, group, "share.heartbeat.interval.ms");
-        i32::try_from(self.heartbeat_interval.of(value)).unwrap_or(i32::MAX)
-    }
-
-    /// `share.assignment.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn assignment_interval_ms(&self, image: &MetadataImage, group: &str) -> i64 {
-        const OF_BROKER: &str = "group.share.assignment.interval.ms";
-        let value = of_group(image, group, "share.assignment.interval.ms")
-            .or_else(|| number_of_broker(image, self.node, OF_BROKER));
-        i64::try_from(self.assignment_interval.of(value)).unwrap_or(i64::MAX)
-    }
-
     /// What holds for records that a group reads.
     #[must_use]
     pub fn limits(&self, image: &MetadataImage, group: &str) -> ShareLimits {

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{GroupId, TopicName, share_group_describe_response as r};
-use protocol_compat::ErrorCode;
 
-use super::ShareGroup;
+use super::{Member, ShareGroup};
 use crate::group::classic::text;
-use crate::group::kind::Group;
 use crate::group::{GroupShard, Refused};
 
 /// A group that cannot be described.
@@ -20,17 +18,12 @@ pub(crate) fn undescribed(id: &str, refused: Refused) -> r::DescribedGroup {
 
 impl GroupShard {
     pub(crate) fn describe_share_group(&self, id: &Arc<str>) -> r::DescribedGroup {
-        let missing = match self.groups.get(id) {
-            Some(Group::Share(group)) => return self.describe_sharers(group),
-            Some(_) => format!("Group {id} is not a share group."),
-            None => format!("Group {id} not found."),
-        };
-        undescribed(id, Refused::new(ErrorCode::GroupIdNotFound, missing))
+        ShareGroup::find(&self.groups, id)
+            .map_or_else(|refused| undescribed(id, refused), |group| self.describe_sharers(group))
     }
 
     fn describe_sharers(&self, group: &ShareGroup) -> r::DescribedGroup {
-        let members = group.members.iter().map(|(id, member)| {
-            let own = group.assignments.get(id).cloned().unwrap_or_default();
+        let members = group.members().map(|(id, Member { metadata: member, assignment: own })| {
             let assigned = own.assigned.iter().filter_map(|(id, partitions)| {
                 let topic = r::TopicPartitions::default()
                     .with_topic_id(id.0)

@@ -9,7 +9,8 @@ use protocol_compat::ErrorCode;
 use super::assign::{Reader, assign};
 use super::{ShareGroup, ShareRecord, UnkeptTopic};
 use crate::group::classic::text;
-use crate::group::kind::{Group, share_mut};
+use crate::group::kind::share_mut;
+use crate::group::modern::heartbeat::{Caller, check_ids, invalid};
 use crate::group::records::consumer::{GroupEpoch, Partitions, TargetEpoch};
 use crate::group::records::share::{KeptPartitions, ShareAssignment, ShareMember, stored_hash};
 use crate::group::topics::Topics;
@@ -44,21 +45,12 @@ impl Next {
     }
 }
 
-fn invalid(message: &str) -> Refused {
-    Refused::new(ErrorCode::InvalidRequest, message)
-}
-
 /// What no heartbeat may say, whatever the group is.
 fn check(request: &Request) -> Result<(), Refused> {
     if request.member_id.trim().is_empty() {
         return Err(ErrorCode::InvalidRequest.into());
     }
-    if request.group_id.trim().is_empty() {
-        return Err(invalid("GroupId can't be empty."));
-    }
-    if request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
-        return Err(invalid("RackId can't be empty."));
-    }
+    check_ids(&request.member_id, &request.group_id, None, request.rack_id.as_deref())?;
     if request.member_epoch < LEAVE {
         return Err(invalid("MemberEpoch is invalid."));
     }
@@ -103,50 +95,21 @@ impl GroupShard {
     ) -> Result<GroupResponse, Refused> {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
-        let new;
-        let group = match self.groups.get(&id) {
-            Some(Group::Share(group)) => group,
-            Some(_) => {
-                let message = format!("Group {id} is not a share group.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-            None if joins => {
-                if self.groups.len() >= self.config.groups_max {
-                    return Err(ErrorCode::PolicyViolation.into());
-                }
-                new = ShareGroup::new(Arc::clone(&id));
-                &new
-            }
-            None => {
-                let message = format!("Share group {id} not found.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-        };
+        let new = ShareGroup::new(Arc::clone(&id));
+        let group = ShareGroup::find_or(&self.groups, &new, joins, self.config.groups_max)?;
         let member_id: Arc<str> = request.member_id.as_str().into();
-        let member = group.members.get(&member_id);
-        let own = group.assignments.get(&member_id).cloned().unwrap_or_default();
-        match member {
-            None if !joins => return Err(group.no_member(&member_id)),
-            None => {
-                let max = self.config.share.size_max;
-                if group.member_count() >= max || self.members >= self.config.members_max {
-                    let message = format!(
-                        "The share group has reached its maximum capacity of {max} members."
-                    );
-                    return Err(Refused::new(ErrorCode::GroupMaxSizeReached, message));
-                }
-            }
-            Some(_) if !joins => check_epoch(&own, request.member_epoch)?,
-            Some(_) => {}
+        let caller = Caller { id: &member_id, instance: None, joins };
+        if joins {
+            self.check_capacity(group, &caller, self.config.share.size_max)?;
         }
+        let member = group.check_member(&caller, request.member_epoch, |_| true)?;
+        let own = member.map(|member| member.assignment.clone()).unwrap_or_default();
+        let member = member.map(|member| &member.metadata);
         let said = said(member, context, request);
         if kept.is_none() {
-            let others = group
-                .members
-                .iter()
-                .take_while(|_| group.is_stale)
-                .filter(|(id, _)| **id != member_id);
-            let members = others.map(|(_, member)| member).chain([&said]);
+            let others =
+                group.members().take_while(|_| group.is_stale).filter(|(id, _)| **id != member_id);
+            let members = others.map(|(_, member)| &member.metadata).chain([&said]);
             let names = members.flat_map(|member| member.subscribed_topic_names.iter()).collect();
             let unkept = unkept(group, names, &self.topics);
             if !unkept.is_empty() {
@@ -171,7 +134,7 @@ impl GroupShard {
             next.follow(&member_id, &self.topics);
             // As in Kafka, the next heartbeat assigns the partitions that this one initialized.
             next.keep(kept);
-            if let Some(own) = next.group.assignments.get(&member_id) {
+            if let Some(own) = next.group.member(&member_id).map(|member| &member.assignment) {
                 epoch = own.epoch;
                 assigned = Arc::clone(&own.assigned);
             }
@@ -199,19 +162,9 @@ impl GroupShard {
         request: &Request,
         fx: &mut Fx,
     ) -> Result<GroupResponse, Refused> {
-        let id = request.group_id.as_str();
-        let group = match self.groups.get(id) {
-            Some(Group::Share(group)) => group,
-            other => {
-                let what = if other.is_some() { "is not a share group" } else { "not found" };
-                let message = format!("Group {id} {what}.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-        };
+        let group = ShareGroup::find(&self.groups, &request.group_id)?;
         let member: Arc<str> = request.member_id.as_str().into();
-        if !group.members.contains_key(&member) {
-            return Err(group.no_member(&member));
-        }
+        group.identify(&member, None)?;
         let id = Arc::clone(&group.id);
         let answer = m::ShareGroupHeartbeatResponse::default()
             .with_member_id(Some(text(&member)))
@@ -223,13 +176,9 @@ impl GroupShard {
     fn remove_sharers(&mut self, now: Now, id: &str, members: &[Arc<str>], fx: &mut Fx) {
         let Some(group) = share_mut(&mut self.groups, id) else { return };
         let mut next = Next { now, group: group.clone(), records: Vec::new() };
-        for member in members {
-            next.put(ShareRecord::Assignment(Arc::clone(member), None));
-            next.put(ShareRecord::Target(Arc::clone(member), None));
-            next.put(ShareRecord::Member(Arc::clone(member), None));
-        }
+        members.iter().flat_map(ShareGroup::member_tombstones).for_each(|record| next.put(record));
         next.renew_epoch(&mut self.topics, true);
-        if next.group.members.is_empty() {
+        if next.group.member_count() == 0 {
             // As if it was new: the next member need not wait for its assignment.
             let epoch = TargetEpoch { epoch: next.group.epoch(), timestamp: 0 };
             next.put(ShareRecord::TargetEpoch(Some(epoch)));
@@ -256,12 +205,7 @@ impl ShareGroup {
             && self.kept().topics.iter().any(|(id, (name, initialized))| {
                 let assigned: BTreeSet<_> =
                     self.targets.values().filter_map(|target| target.get(id)).flatten().collect();
-                assigned.len() < initialized.len()
-                    && topics.name(*id).is_some()
-                    && self
-                        .members
-                        .values()
-                        .any(|member| member.subscribed_topic_names.contains(name))
+                assigned.len() < initialized.len() && topics.name(*id).is_some() && self.reads(name)
             })
     }
 }
@@ -276,9 +220,7 @@ impl Next {
     }
 
     fn renew_epoch(&mut self, topics: &mut Topics, is_due: bool) {
-        let members = self.group.members.values();
-        let names: BTreeSet<&Arc<str>> =
-            members.flat_map(|member| member.subscribed_topic_names.iter()).collect();
+        let names: BTreeSet<_> = self.group.topics().collect();
         let metadata_hash = stored_hash(topics.hash(names.into_iter()));
         if is_due || self.group.epoch.is_none_or(|epoch| epoch.metadata_hash != metadata_hash) {
             let epoch = self.group.epoch().saturating_add(1);
@@ -288,10 +230,7 @@ impl Next {
 
     /// Makes the target assignment anew, if it is due and may be made now.
     fn assign(&mut self, topics: &Topics, interval_ms: i64) {
-        let last = self.group.target_epoch.map_or(0, |target| target.timestamp);
-        let waits =
-            last != 0 && interval_ms != 0 && self.now.wall.0 < last.saturating_add(interval_ms);
-        if self.group.target_epoch() >= self.group.epoch() || waits {
+        if !self.group.may_assign(self.now, interval_ms) {
             return;
         }
         let there = self.group.kept();
@@ -301,65 +240,32 @@ impl Next {
             .filter(|(id, _)| topics.name(**id).is_some())
             .map(|(id, (_, partitions))| (*id, partitions.clone()))
             .collect();
-        let members = std::mem::take(&mut self.group.members);
-        let readers: Vec<_> = members
-            .iter()
-            .map(|(id, member)| Reader {
-                id,
-                topics: member
-                    .subscribed_topic_names
-                    .iter()
-                    .filter_map(|name| topics.id(name))
-                    .collect(),
-                before: self.group.targets.get(id).cloned().unwrap_or_default(),
-            })
-            .collect();
-        for (reader, target) in readers.iter().zip(assign(&readers, &there)) {
-            if self.group.targets.get(reader.id).is_none_or(|before| **before != target) {
-                self.put(ShareRecord::Target(Arc::clone(reader.id), Some(Arc::new(target))));
-            }
+        let readers = self.group.members().map(|(id, member)| {
+            let names = member.metadata.subscribed_topic_names.iter();
+            let topics = names.filter_map(|name| topics.id(name)).collect();
+            Reader { topics, before: self.group.target(id) }
+        });
+        let targets = assign(&readers.collect::<Vec<_>>(), &there);
+        for record in self.group.target_records(self.now, targets) {
+            self.put(record);
         }
-        drop(readers);
-        self.group.members = members;
-        let epoch = TargetEpoch { epoch: self.group.epoch(), timestamp: self.now.wall.0 };
-        self.put(ShareRecord::TargetEpoch(Some(epoch)));
     }
 
     /// Moves the member to its target assignment, without the topics that it has unsubscribed from.
     fn follow(&mut self, id: &Arc<str>, topics: &Topics) {
-        let Some(member) = self.group.members.get(id) else { return };
-        let own = self.group.assignments.get(id).cloned().unwrap_or_default();
+        let Some(member) = self.group.member(id) else { return };
+        let own = &member.assignment;
         let epoch = self.group.target_epoch();
-        let mut assigned = self.group.targets.get(id).cloned().unwrap_or_default();
-        let names = &member.subscribed_topic_names;
+        let mut assigned = self.group.target(id);
+        let names = &member.metadata.subscribed_topic_names;
         Arc::make_mut(&mut assigned)
             .retain(|topic, _| topics.name(*topic).is_some_and(|name| names.contains(name)));
         let previous_epoch = if own.epoch == epoch { own.previous_epoch } else { own.epoch };
         let next = ShareAssignment { epoch, previous_epoch, assigned };
-        if next != own {
+        if next != *own {
             self.put(ShareRecord::Assignment(Arc::clone(id), Some(next)));
         }
     }
-}
-
-/// Whether a member is in the epoch that it says: its own, or the one before if the answer with its own may have been lost.
-fn check_epoch(own: &ShareAssignment, epoch: i32) -> Result<(), Refused> {
-    let message = if epoch > own.epoch {
-        format!(
-            "The share group member has a greater member epoch ({epoch}) than the one known by the group coordinator ({}). \
-             The member must abandon all its partitions and rejoin.",
-            own.epoch
-        )
-    } else if epoch < own.epoch && epoch != own.previous_epoch {
-        format!(
-            "The share group member has a smaller member epoch ({epoch}) than the one known by the group coordinator ({}), \
-             and it does not match the previous member epoch ({}). The member must abandon all its partitions and rejoin.",
-            own.epoch, own.previous_epoch
-        )
-    } else {
-        return Ok(());
-    };
-    Err(Refused::new(ErrorCode::FencedMemberEpoch, message))
 }
 
 /// What a member says of itself; what it leaves out is as before.
@@ -384,7 +290,7 @@ fn unkept(group: &ShareGroup, names: BTreeSet<&Arc<str>>, topics: &Topics) -> Ve
     for name in names {
         let Some(id) = topics.id(name) else { continue };
         let count = topics.partition_count(id);
-        let kept = group.kept.as_ref().and_then(|kept| kept.topics.get(&id));
+        let kept = group.protocol.kept.as_ref().and_then(|kept| kept.topics.get(&id));
         let known = kept.map_or(0, |(_, partitions)| partitions.len());
         if usize::try_from(count).is_ok_and(|count| known < count) {
             let all = (0..count).map(protocol_compat::ids::PartitionIndex);

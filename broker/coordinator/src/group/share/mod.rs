@@ -10,23 +10,21 @@ mod describe;
 mod heartbeat;
 mod offsets;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use super::Undo;
+use super::kind::{Group, GroupKind, Groups, share, share_mut};
+use super::modern::{self, MemberRecord, MemberStatus, ModernGroup, Protocol};
 use super::records::consumer::{GroupEpoch, Partitions, TargetEpoch};
 use super::records::share::{KeptPartitions, ShareAssignment, ShareMember, ShareRecord};
-use super::timers::Timers;
-use super::{Fx, Refused};
-use protocol_compat::ErrorCode;
+use crate::shard::CoordinatorRecord;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 pub(crate) use describe::undescribed;
 pub(crate) use heartbeat::failed as heartbeat_failed;
 pub use offsets::KeptChange;
-
-/// The epoch of a group and of its target assignment before they have records.
-const FIRST_EPOCH: i32 = 1;
 
 /// Partitions of a topic that a group is to read, and whose state is not kept yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,156 +41,105 @@ pub struct UnkeptTopic {
 }
 
 /// A share group.
-#[derive(Clone, Debug)]
-pub struct ShareGroup {
-    /// Its name.
-    pub id: Arc<str>,
-    epoch: Option<GroupEpoch>,
-    target_epoch: Option<TargetEpoch>,
-    members: BTreeMap<Arc<str>, ShareMember>,
-    targets: BTreeMap<Arc<str>, Arc<Partitions>>,
-    assignments: BTreeMap<Arc<str>, ShareAssignment>,
+pub type ShareGroup = ModernGroup<Share>;
+
+type Member = modern::Member<ShareMember, ShareAssignment>;
+
+/// The state that only a share group has.
+#[derive(Clone, Debug, Default)]
+pub struct Share {
     kept: Option<Arc<KeptPartitions>>,
-    /// Soft.
-    timers: Timers,
-    /// Topics that it reads may have changed. Soft.
-    is_stale: bool,
+}
+
+impl Protocol for Share {
+    type Record = ShareRecord;
+    type Epoch = GroupEpoch;
+    type Metadata = ShareMember;
+    type Assignment = ShareAssignment;
+    type Target = Partitions;
+
+    const KIND: GroupKind = GroupKind::Share;
+    const GROUP: fn(ShareGroup) -> Group = Group::Share;
+    const MEMBER: MemberRecord<ShareMember, ShareRecord> = ShareRecord::Member;
+    const ASSIGNMENT: MemberRecord<ShareAssignment, ShareRecord> = ShareRecord::Assignment;
+    const TARGET: MemberRecord<Arc<Partitions>, ShareRecord> = ShareRecord::Target;
+    const TARGET_EPOCH: fn(Option<TargetEpoch>) -> ShareRecord = ShareRecord::TargetEpoch;
+    const ENCODE: fn(&ShareRecord, &str) -> CoordinatorRecord = ShareRecord::write;
+    const IS_TOMBSTONE: fn(&ShareRecord) -> bool = ShareRecord::is_tombstone;
+    const APPLY: fn(&mut ShareGroup, Instant, ShareRecord) -> ShareRecord = ShareGroup::put;
+    const GET: for<'a> fn(&'a Groups, &str) -> Option<&'a ShareGroup> = share;
+    const GET_MUT: for<'a> fn(&'a mut Groups, &str) -> Option<&'a mut ShareGroup> = share_mut;
+
+    fn undo(id: Arc<str>, before: ShareRecord, clock: Instant) -> Undo {
+        Undo::Share { id, before, clock }
+    }
+
+    fn group_epoch(value: &GroupEpoch) -> i32 {
+        value.epoch
+    }
+
+    fn status(member: &Member) -> MemberStatus<'_> {
+        MemberStatus {
+            epoch: member.assignment.epoch,
+            previous_epoch: member.assignment.previous_epoch,
+            is_stable: true,
+            ..MemberStatus::default()
+        }
+    }
+
+    fn reset_epochs(assignment: &mut ShareAssignment) {
+        (assignment.epoch, assignment.previous_epoch) = (0, 0);
+    }
+
+    fn has_records(&self) -> bool {
+        self.kept.is_some()
+    }
+
+    fn tombstones(&self) -> Vec<ShareRecord> {
+        vec![ShareRecord::Kept(None), ShareRecord::Epoch(None)]
+    }
 }
 
 impl ShareGroup {
-    /// A group without records.
-    #[must_use]
-    pub fn new(id: Arc<str>) -> Self {
-        Self {
-            id,
-            epoch: None,
-            target_epoch: None,
-            members: BTreeMap::new(),
-            targets: BTreeMap::new(),
-            assignments: BTreeMap::new(),
-            kept: None,
-            timers: Timers::default(),
-            is_stale: true,
-        }
-    }
-
-    /// Puts one piece in its place, and gives what was there, which undoes it. Sessions of new members last until `session_end`.
-    pub(crate) fn put(&mut self, session_end: Instant, record: ShareRecord) -> ShareRecord {
-        fn swap<T>(map: &mut BTreeMap<Arc<str>, T>, id: &Arc<str>, value: Option<T>) -> Option<T> {
-            match value {
-                Some(value) => map.insert(Arc::clone(id), value),
-                None => map.remove(id),
-            }
-        }
+    /// Applies a record and returns the record that undoes it.
+    fn put(&mut self, clock: Instant, record: ShareRecord) -> ShareRecord {
+        use std::mem::replace;
         match record {
-            ShareRecord::Member(id, value) => {
-                match &value {
-                    Some(_) => self.timers.begin(&id, session_end),
-                    None => self.timers.forget(&id),
-                }
-                let before = swap(&mut self.members, &id, value);
-                ShareRecord::Member(id, before)
-            }
-            ShareRecord::Epoch(value) => {
-                ShareRecord::Epoch(std::mem::replace(&mut self.epoch, value))
-            }
+            ShareRecord::Member(id, value) => self.set_metadata(clock, id, value),
+            ShareRecord::Epoch(value) => ShareRecord::Epoch(replace(&mut self.epoch, value)),
             ShareRecord::TargetEpoch(value) => {
-                ShareRecord::TargetEpoch(std::mem::replace(&mut self.target_epoch, value))
+                ShareRecord::TargetEpoch(replace(&mut self.target_epoch, value))
             }
-            ShareRecord::Target(id, value) => {
-                let before = swap(&mut self.targets, &id, value);
-                ShareRecord::Target(id, before)
-            }
-            ShareRecord::Assignment(id, value) => {
-                let before = swap(&mut self.assignments, &id, value);
-                ShareRecord::Assignment(id, before)
-            }
-            ShareRecord::Kept(value) => ShareRecord::Kept(std::mem::replace(&mut self.kept, value)),
+            ShareRecord::Target(id, value) => self.set_target(id, value),
+            ShareRecord::Assignment(id, value) => self.set_assignment(clock, id, value),
+            ShareRecord::Kept(value) => ShareRecord::Kept(replace(&mut self.protocol.kept, value)),
         }
     }
 
-    /// Whether nothing is left of it.
-    #[must_use]
-    pub fn is_gone(&self) -> bool {
-        self.epoch.is_none()
-            && self.target_epoch.is_none()
-            && self.members.is_empty()
-            && self.targets.is_empty()
-            && self.assignments.is_empty()
-            && self.kept.is_none()
-    }
-
-    /// Grows when the target assignment has to be made anew.
-    #[must_use]
-    pub fn epoch(&self) -> i32 {
-        self.epoch.map_or(FIRST_EPOCH, |value| value.epoch)
-    }
-
-    /// The group's epoch that the target assignment was made for.
-    #[must_use]
-    pub fn target_epoch(&self) -> i32 {
-        self.target_epoch.map_or(FIRST_EPOCH, |value| value.epoch)
-    }
-
-    /// How many members it has.
-    #[must_use]
-    pub fn member_count(&self) -> usize {
-        self.members.len()
+    /// The subscribed topic names of all members, with repetitions.
+    fn topics(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.members().flat_map(|(_, member)| member.metadata.subscribed_topic_names.iter())
     }
 
     /// Where it stands, as Kafka spells it.
     #[must_use]
     pub fn state(&self) -> &'static str {
-        if self.members.is_empty() { "Empty" } else { "Stable" }
+        if self.member_count() == 0 { "Empty" } else { "Stable" }
     }
 
     /// Partitions whose state is kept.
     #[must_use]
     pub fn kept(&self) -> Arc<KeptPartitions> {
-        self.kept.clone().unwrap_or_default()
+        self.protocol.kept.clone().unwrap_or_default()
     }
 
-    /// The records that take the group away.
-    pub fn put_tombstones(&self, fx: &mut Fx) {
-        let mut put = |record: ShareRecord| fx.records.push(record.write(&self.id));
-        for id in self.assignments.keys() {
-            put(ShareRecord::Assignment(Arc::clone(id), None));
-        }
-        for id in self.targets.keys() {
-            put(ShareRecord::Target(Arc::clone(id), None));
-        }
-        put(ShareRecord::TargetEpoch(None));
-        for id in self.members.keys() {
-            put(ShareRecord::Member(Arc::clone(id), None));
-        }
-        put(ShareRecord::Kept(None));
-        put(ShareRecord::Epoch(None));
-    }
-
-    /// Begins all sessions anew.
-    pub fn begin_sessions(&mut self, clock: Instant, session: Duration) {
-        for id in self.members.keys() {
-            self.timers.touch(id, clock + session);
-        }
+    fn reads(&self, topic: &str) -> bool {
+        self.members().any(|(_, member)| member.metadata.subscribed_topic_names.contains(topic))
     }
 
     /// Topics of these names have changed: the next heartbeat looks at them.
     pub fn metadata_changed(&mut self, changed: &[Arc<str>]) {
-        self.is_stale |= self
-            .members
-            .values()
-            .any(|member| changed.iter().any(|name| member.subscribed_topic_names.contains(name)));
-    }
-
-    /// When the session of a member ends next.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next()
-    }
-
-    fn no_member(&self, id: &str) -> Refused {
-        let message = format!("Member {id} is not a member of group {}.", self.id);
-        Refused::new(ErrorCode::UnknownMemberId, message)
+        self.is_stale |= changed.iter().any(|name| self.reads(name));
     }
 }
 

@@ -1,5 +1,6 @@
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::{GroupId, TopicName};
+use protocol_compat::ErrorCode;
 
 use super::offsets::KeptChange;
 use super::*;

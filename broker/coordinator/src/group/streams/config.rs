@@ -7,7 +7,8 @@ use std::time::Duration;
 use controller::MetadataImage;
 use protocol_compat::ids::BrokerId;
 
-use crate::group::consumer::config::{Bounded, number_of_broker, of_group, text_of_group};
+use crate::group::consumer::config::Bounded;
+use crate::group::modern::config::{of_group, text_of_group};
 
 /// The feature without which groups are not served.
 const FEATURE: &str = "streams.version";
@@ -63,28 +64,6 @@ impl StreamsConfig {
     #[must_use]
     pub fn is_served(&self, image: &MetadataImage) -> bool {
         self.is_enabled && image.features().level(FEATURE) > 0
-    }
-
-    /// `streams.session.timeout.ms` of a group.
-    #[must_use]
-    pub fn session_timeout(&self, image: &MetadataImage, group: &str) -> Duration {
-        let value = of_group(image, group, "streams.session.timeout.ms");
-        Duration::from_millis(self.session_timeout.of(value))
-    }
-
-    /// `streams.heartbeat.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn heartbeat_interval_ms(&self, image: &MetadataImage, group: &str) -> i32 {
-        let value = of_group(image, group, "streams.heartbeat.interval.ms");
-        i32::try_from(self.heartbeat_interval.of(value)).unwrap_or(i32::MAX)
-    }
-
-    /// `streams.assignment.interval.ms` of a group, in milliseconds.
-    #[must_use]
-    pub fn assignment_interval_ms(&self, image: &MetadataImage, group: &str) -> i64 {
-        let value = of_group(image, group, "streams.assignment.interval.ms")
-            .or_else(|| number_of_broker(image, self.node, "group.streams.assignment.interval.ms"));
-        i64::try_from(self.assignment_interval.of(value)).unwrap_or(i64::MAX)
     }
 
     /// `streams.initial.rebalance.delay.ms` of a group.

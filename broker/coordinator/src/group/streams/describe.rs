@@ -12,7 +12,6 @@ use protocol_compat::codec::streams::{
 use super::heartbeat::task_ids;
 use super::{Member, StreamsGroup};
 use crate::group::classic::text;
-use crate::group::kind::Group;
 use crate::group::records::streams::Task;
 use crate::group::{GroupShard, Refused};
 
@@ -35,14 +34,8 @@ impl GroupShard {
         if !self.config.streams.is_served(self.topics.image()) {
             return undescribed(id, ErrorCode::UnsupportedVersion.into());
         }
-        let missing = match self.groups.get(id) {
-            Some(Group::Streams(group)) => return group.describe(),
-            Some(Group::Classic(_) | Group::Consumer(_) | Group::Share(_)) => {
-                format!("Group {id} is not a streams group.")
-            }
-            None => format!("Group {id} not found."),
-        };
-        undescribed(id, Refused::new(ErrorCode::GroupIdNotFound, missing))
+        StreamsGroup::find(&self.groups, id)
+            .map_or_else(|refused| undescribed(id, refused), StreamsGroup::describe)
     }
 }
 
@@ -62,9 +55,10 @@ impl StreamsGroup {
     }
 
     fn describe_topology(&self) -> Option<DescribedTopology> {
-        let topology = &self.plan.as_ref()?.topology;
+        let topology = &self.protocol.plan.as_ref()?.topology;
         // Where the topics are right it is told how many partitions they have.
-        let ready = self.configured.as_ref().filter(|configured| configured.problem.is_none());
+        let ready =
+            self.protocol.configured.as_ref().filter(|configured| configured.problem.is_none());
         let count = |topic: &TopicInfo| {
             let counts = ready.map(|configured| &configured.counts);
             counts.and_then(|counts| counts.get(topic.name.as_str())).copied()
@@ -100,7 +94,7 @@ impl StreamsGroup {
     fn describe_member(&self, id: &Arc<str>, member: &Member) -> DescribedMember {
         let Member { metadata, assignment } = member;
         let (owned, target) = (&assignment.assigned, self.target(id));
-        let known = self.offsets.get(id).cloned().unwrap_or_default();
+        let known = self.protocol.offsets.get(id).cloned().unwrap_or_default();
         let tags = metadata.client_tags.iter();
         DescribedMember {
             member_id: text(id),

@@ -17,16 +17,14 @@ use super::config::RACK_AWARE_TAGS;
 use super::describe::ASSIGNOR;
 use super::reconcile::reconcile;
 use super::said::{
-    check_epoch, check_request, check_tasks, invalid, needs_assignment, offsets, owned_tasks, said,
+    check_request, check_tasks, is_subset, needs_assignment, offsets, owned_tasks, said,
 };
 use super::topology::{Plan, configure};
-use super::{LEAVE_STATIC, Member, Problem, StreamsGroup, streams_mut};
+use super::{Member, Problem, StreamsGroup, streams_mut};
 use crate::group::classic::text;
 use crate::group::kind::Group;
-use crate::group::records::streams::{
-    GroupEpoch, MemberAssignment, StreamsRecord, Task, Tasks, by_subtopology,
-};
-use crate::group::timeline::{Happening, millis};
+use crate::group::modern::heartbeat::{Caller, Stage, invalid};
+use crate::group::records::streams::{GroupEpoch, StreamsRecord, Task, Tasks, by_subtopology};
 use crate::group::topics::Topics;
 use crate::group::{
     Continuation, Fx, GroupRequest, GroupRequestBody, GroupResponse, GroupShard, Refused,
@@ -69,15 +67,6 @@ pub struct Beat {
     status: Vec<Status>,
 }
 
-/// What is looked at next.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
-    Epoch,
-    Target,
-    Assignment,
-    Answer,
-}
-
 pub(super) fn answered(response: StreamsGroupHeartbeatResponse) -> GroupResponse {
     let answer = StreamsAnswer { response, missing: Vec::new() };
     GroupResponse::StreamsGroupHeartbeat(Box::new(answer))
@@ -92,16 +81,6 @@ pub(crate) fn failed(refused: Refused) -> GroupResponse {
         status: Some(Vec::new()),
         ..StreamsGroupHeartbeatResponse::default()
     })
-}
-
-pub(super) fn unknown_instance(instance: &str) -> Refused {
-    Refused::new(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."))
-}
-
-pub(super) fn fenced_instance(member: &str, instance: &str, by: &str) -> Refused {
-    let message =
-        format!("Static member {member} with instance id {instance} was fenced by member {by}.");
-    Refused::new(ErrorCode::FencedInstanceId, message)
 }
 
 impl GroupShard {
@@ -138,93 +117,43 @@ impl GroupShard {
     ) -> Result<(), Refused> {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
-        let new;
-        let group = match self.groups.get(&id) {
-            Some(Group::Streams(group)) => group,
-            Some(Group::Classic(group)) if joins && group.is_empty() => {
-                group.put_tombstones(fx);
-                let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
-                self.again(token, GroupRequest { context, body }, fx);
-                return Ok(());
-            }
-            Some(Group::Classic(_) | Group::Consumer(_) | Group::Share(_)) => {
-                let message = format!("Group {id} is not a streams group.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-            None if joins => {
-                if self.groups.len() >= self.config.groups_max {
-                    return Err(ErrorCode::PolicyViolation.into());
-                }
-                new = StreamsGroup::new(Arc::clone(&id));
-                &new
-            }
-            None => {
-                let message = format!("Streams group {id} not found.");
-                return Err(Refused::new(ErrorCode::GroupIdNotFound, message));
-            }
-        };
-        let member_id: Arc<str> = request.member_id.as_str().into();
-        let instance = request.instance_id.as_deref();
-        let is_known = group.member(&member_id).is_some()
-            || instance.is_some_and(|instance| group.static_member(instance).is_some());
-        let max = self.config.streams.size_max;
-        if joins
-            && !is_known
-            && (group.member_count() >= max || self.members >= self.config.members_max)
+        if let Some(Group::Classic(group)) = self.groups.get(&id)
+            && joins
+            && group.is_empty()
         {
-            let message =
-                format!("The streams group has reached its maximum capacity of {max} members.");
-            return Err(Refused::new(ErrorCode::GroupMaxSizeReached, message));
+            group.put_tombstones(fx);
+            let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
+            self.again(token, GroupRequest { context, body }, fx);
+            return Ok(());
         }
-        let member = match instance.map(|instance| (instance, group.static_member(instance))) {
-            None => group.member(&member_id),
-            Some((instance, Some((old, member)))) if joins => {
-                // Its place was just given to it.
-                if **old != *member_id || member.assignment.epoch != 0 {
-                    if member.assignment.epoch != LEAVE_STATIC {
-                        return Err(unreleased(&member_id, instance, old));
-                    }
-                    let returned = Happening::Returned {
-                        member: Arc::clone(&member_id),
-                        instance: instance.into(),
-                        before: Arc::clone(old),
-                        host: Arc::clone(&context.client_host),
-                    };
-                    group.replace(old, member, &member_id, fx);
-                    self.timelines.tell(now, &id, returned);
-                    let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
-                    self.again(token, GroupRequest { context, body }, fx);
-                    return Ok(());
-                }
-                Some(member)
-            }
-            Some((instance, Some((known, member)))) => {
-                if **known != *member_id {
-                    return Err(fenced_instance(&member_id, instance, known));
-                }
-                Some(member)
-            }
-            Some((_, None)) if joins => group.member(&member_id),
-            Some((instance, None)) => return Err(unknown_instance(instance)),
-        };
+        let new = StreamsGroup::new(Arc::clone(&id));
+        let group = StreamsGroup::find_or(&self.groups, &new, joins, self.config.groups_max)?;
+        let member_id: Arc<str> = request.member_id.as_str().into();
+        let caller = Caller { id: &member_id, instance: request.instance_id.as_deref(), joins };
+        if joins {
+            self.check_capacity(group, &caller, self.config.streams.size_max)?;
+        }
+        if let Some(old) = group.replaced_by(&caller)? {
+            group.replace(old, &member_id, fx);
+            self.timelines.tell(now, &id, caller.returned(old, &context));
+            let body = GroupRequestBody::StreamsGroupHeartbeat(Box::new(request));
+            self.again(token, GroupRequest { context, body }, fx);
+            return Ok(());
+        }
         let owned = owned_tasks(&request);
-        match member {
-            Some(member) if !joins => {
-                check_epoch(&member.assignment, request.member_epoch, owned.as_ref())?;
-            }
-            None if !joins => return Err(group.no_member(&member_id)),
-            Some(_) | None => {}
-        }
+        let member = group.check_member(&caller, request.member_epoch, |own| {
+            owned.as_ref().is_some_and(|owned| is_subset(owned, &own.assigned))
+        })?;
         if let Some(topology) = &request.topology {
             group.check_topology(topology, &self.topics, fx)?;
         }
-        if let (Some(configured), Some(owned)) = (&group.configured, &owned) {
+        if let (Some(configured), Some(owned)) = (&group.protocol.configured, &owned) {
             check_tasks(configured, owned)?;
         }
         let before = member.cloned().unwrap_or_default();
         let metadata = said(&before.metadata, member.is_none(), &context, &request);
         let mut status = Vec::new();
-        if let Some(plan) = &group.plan
+        if let Some(plan) = &group.protocol.plan
             && metadata.topology_epoch < plan.topology.epoch
         {
             let detail = format!(
@@ -254,13 +183,7 @@ impl GroupShard {
             before,
         };
         if member.is_none() {
-            let joined = Happening::Joined {
-                member: Arc::clone(&member_id),
-                client: Arc::clone(&metadata.client_id),
-                host: Arc::clone(&metadata.client_host),
-                instance: metadata.instance_id.clone(),
-            };
-            self.timelines.tell(now, &id, joined);
+            self.timelines.tell(now, &id, caller.joined(&context));
         }
         if member.is_none() || metadata != beat.before.metadata {
             fx.records.push(StreamsRecord::Member(member_id, Some(metadata)).write(&id));
@@ -283,8 +206,8 @@ impl GroupShard {
                 Stage::Epoch => {
                     group.heard(&mut beat);
                     let delay = config.initial_rebalance_delay(&image, &beat.group);
-                    if beat.was_empty && !delay.is_zero() && group.delay.is_none() {
-                        group.delay = Some(now.clock + delay);
+                    if beat.was_empty && !delay.is_zero() && group.protocol.delay.is_none() {
+                        group.protocol.delay = Some(now.clock + delay);
                     }
                     let configs = config.assignment_configs(&image, &beat.group);
                     let renewed = group.renew_epoch(&mut self.topics, configs, beat.is_changed, fx);
@@ -321,13 +244,7 @@ impl GroupShard {
                 Stage::Answer => {
                     // The last member that had to change may have what it is to have.
                     if self.timelines.is_rebalancing(&beat.group) && group.state() == "Stable" {
-                        let stable = Happening::Stable {
-                            generation: group.epoch(),
-                            members: group.member_count(),
-                            assignor: ASSIGNOR.into(),
-                            took_ms: millis(self.timelines.rebalancing_for(now, &beat.group)),
-                        };
-                        self.timelines.tell(now, &beat.group, stable);
+                        group.tell_stable(now, ASSIGNOR, &mut self.timelines);
                     }
                     let token = beat.token;
                     let answer = self.answer_streams_beat(now, beat);
@@ -354,8 +271,9 @@ impl GroupShard {
         let Some(group) = streams_mut(&mut self.groups, &beat.group) else {
             return failed(ErrorCode::UnknownServerError.into());
         };
-        let Some(member) = group.member(&beat.member).cloned() else {
-            return failed(group.no_member(&beat.member));
+        let member = match group.identify(&beat.member, None) {
+            Ok(member) => member.clone(),
+            Err(refused) => return failed(refused),
         };
         group.timers.touch(&beat.member, now.clock + session);
         let Member { metadata, assignment } = &member;
@@ -364,13 +282,13 @@ impl GroupShard {
         if metadata.user_endpoint != beat.before.metadata.user_endpoint
             || (has_moved && metadata.user_endpoint.is_some())
         {
-            group.endpoint_epoch = group.endpoint_epoch.saturating_add(1);
+            group.protocol.endpoint_epoch = group.protocol.endpoint_epoch.saturating_add(1);
         }
-        let endpoints = (group.endpoint_epoch != beat.endpoint_epoch)
+        let endpoints = (group.protocol.endpoint_epoch != beat.endpoint_epoch)
             .then(|| group.endpoints(&beat.member, &self.topics));
         if beat.is_new {
             // Kafka keeps no count before a group has its first record.
-            group.endpoint_epoch = 0;
+            group.protocol.endpoint_epoch = 0;
         }
         let mut response = StreamsGroupHeartbeatResponse {
             member_id: text(&beat.member),
@@ -378,7 +296,7 @@ impl GroupShard {
             heartbeat_interval_ms: interval,
             acceptable_recovery_lag: config.acceptable_recovery_lag(image, &beat.group),
             task_offset_interval_ms: config.task_offset_interval_ms(image, &beat.group),
-            endpoint_information_epoch: group.endpoint_epoch,
+            endpoint_information_epoch: group.protocol.endpoint_epoch,
             partitions_by_user_endpoint: endpoints,
             ..StreamsGroupHeartbeatResponse::default()
         };
@@ -398,13 +316,13 @@ impl GroupShard {
             status.push(Status { status_code, status_detail: text(detail) });
         };
         let mut missing = Vec::new();
-        if let Some(configured) = &group.configured {
+        if let Some(configured) = &group.protocol.configured {
             missing.extend(configured.missing.values().cloned());
             if let Some(problem) = &configured.problem {
                 tell(problem.status(), &problem.detail());
             }
         }
-        if let Some(by) = &group.shutdown_by {
+        if let Some(by) = &group.protocol.shutdown_by {
             tell(
                 SHUTDOWN_APPLICATION,
                 &format!(
@@ -487,7 +405,7 @@ impl StreamsGroup {
         topics: &Topics,
         fx: &mut Fx,
     ) -> Result<(), Refused> {
-        let Some(plan) = &self.plan else {
+        let Some(plan) = &self.protocol.plan else {
             let topology = Arc::new(topology.clone());
             configure(&Plan::new(Arc::clone(&topology)), 0, topics)?;
             fx.records.push(StreamsRecord::Topology(Some(topology)).write(&self.id));
@@ -517,7 +435,7 @@ impl StreamsGroup {
         if offsets.is_none() && ends.is_none() {
             return;
         }
-        let known = self.offsets.entry(Arc::clone(&beat.member)).or_default();
+        let known = self.protocol.offsets.entry(Arc::clone(&beat.member)).or_default();
         if let Some(offsets) = offsets {
             known.offsets = offsets;
         }
@@ -534,9 +452,10 @@ impl StreamsGroup {
         is_due: bool,
         fx: &mut Fx,
     ) -> Result<(), Refused> {
-        let Some(plan) = &self.plan else { return Ok(()) };
+        let Some(plan) = &self.protocol.plan else { return Ok(()) };
         let metadata_hash = topics.hash(plan.required.iter());
-        let known = self.configured.as_ref().filter(|known| known.metadata_hash == metadata_hash);
+        let known =
+            self.protocol.configured.as_ref().filter(|known| known.metadata_hash == metadata_hash);
         let configured = match known {
             Some(known) => Arc::clone(known),
             None => Arc::new(configure(plan, metadata_hash, topics)?),
@@ -549,26 +468,13 @@ impl StreamsGroup {
             assignment_configs: configs,
             description_epochs: self.epoch.as_ref().map_or([-1; 2], |e| e.description_epochs),
         };
-        self.configured = Some(configured);
+        self.protocol.configured = Some(configured);
         if is_due || self.epoch.as_ref() != Some(&next) {
             let next = GroupEpoch { epoch: next.epoch.saturating_add(1), ..next };
             tracing::debug!(group = %self.id, epoch = next.epoch, "started streams group rebalance");
             fx.records.push(StreamsRecord::Epoch(Some(next)).write(&self.id));
         }
         Ok(())
-    }
-
-    /// A static member came back under another id: it takes the place of what it was.
-    fn replace(&self, old: &Arc<str>, member: &Member, new: &Arc<str>, fx: &mut Fx) {
-        let mut put = |record: StreamsRecord| fx.records.push(record.write(&self.id));
-        put(StreamsRecord::Assignment(Arc::clone(old), None));
-        put(StreamsRecord::Target(Arc::clone(old), None));
-        put(StreamsRecord::Member(Arc::clone(old), None));
-        put(StreamsRecord::Member(Arc::clone(new), Some(member.metadata.clone())));
-        put(StreamsRecord::Target(Arc::clone(new), Some(self.target(old))));
-        let assignment =
-            MemberAssignment { epoch: 0, previous_epoch: 0, ..member.assignment.clone() };
-        put(StreamsRecord::Assignment(Arc::clone(new), Some(assignment)));
     }
 
     /// Whose state can be asked for where; the member's own comes last.
@@ -594,7 +500,7 @@ impl StreamsGroup {
         tasks: impl IntoIterator<Item = &'a Task>,
         topics: &Topics,
     ) -> Vec<TopicPartition> {
-        let Some(configured) = &self.configured else { return Vec::new() };
+        let Some(configured) = &self.protocol.configured else { return Vec::new() };
         let mut found = Vec::new();
         for (part, partitions) in by_subtopology(tasks) {
             let sources = configured.parts.get(part).into_iter().flat_map(|part| &part.sources);
@@ -613,11 +519,4 @@ impl StreamsGroup {
 pub(super) fn task_ids<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<TaskIds> {
     let parts = by_subtopology(tasks).into_iter();
     parts.map(|(part, partitions)| TaskIds { subtopology_id: text(part), partitions }).collect()
-}
-
-fn unreleased(member: &str, instance: &str, owner: &str) -> Refused {
-    let message = format!(
-        "Static member {member} with instance id {instance} cannot join the group because the instance id is owned by {owner} member."
-    );
-    Refused::new(ErrorCode::UnreleasedInstanceId, message)
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_protocol::protocol::StrBytes;
-use protocol_compat::ErrorCode;
 use protocol_compat::codec::streams::{
     KeyValue, StreamsGroupHeartbeatRequest as Request, TaskIds, TaskOffset,
 };
@@ -12,29 +11,17 @@ use protocol_compat::ids::PartitionIndex;
 
 use super::LEAVE_STATIC;
 use super::topology::{Configured, check};
-use crate::group::records::streams::{MemberAssignment, MemberMetadata, OwnedTasks, Task, Tasks};
+use crate::group::modern::heartbeat::{check_ids, invalid};
+use crate::group::records::streams::{MemberMetadata, OwnedTasks, Task, Tasks};
 use crate::group::{Refused, RequestContext};
 
 /// Offsets of states that are kept of one member (Kelda's own bound): they only help to choose who gets a task.
 const OFFSETS_MAX: usize = 10_000;
 
-pub(super) fn invalid(message: impl Into<String>) -> Refused {
-    Refused::new(ErrorCode::InvalidRequest, message)
-}
-
 /// What no heartbeat may say, whatever the group is.
 pub(super) fn check_request(request: &Request) -> Result<(), Refused> {
-    let blank = |text: Option<&str>| text.is_some_and(|text| text.trim().is_empty());
-    for (value, name) in [
-        (Some(&*request.member_id), "MemberId"),
-        (Some(&*request.group_id), "GroupId"),
-        (request.instance_id.as_deref(), "InstanceId"),
-        (request.rack_id.as_deref(), "RackId"),
-    ] {
-        if blank(value) {
-            return Err(invalid(format!("{name} can't be empty.")));
-        }
-    }
+    let (instance, rack) = (request.instance_id.as_deref(), request.rack_id.as_deref());
+    check_ids(&request.member_id, &request.group_id, instance, rack)?;
     let tasks = [
         (&request.active_tasks, "ActiveTasks"),
         (&request.standby_tasks, "StandbyTasks"),
@@ -124,29 +111,11 @@ pub(super) fn offsets(wire: Option<&[TaskOffset]>) -> Result<Option<BTreeMap<Tas
     Ok(Some(offsets))
 }
 
-/// Whether a member is in the epoch that it says: its own, or the one before if the answer with its own may have been lost.
-pub(super) fn check_epoch(
-    own: &MemberAssignment,
-    epoch: i32,
-    owned: Option<&Tasks>,
-) -> Result<(), Refused> {
-    let OwnedTasks { active, standby, warmup } = own.assigned.as_ref();
-    let has_no_more = |owned: &Tasks| {
-        owned.active.iter().all(|task| active.contains_key(task))
-            && owned.standby.is_subset(standby)
-            && owned.warmup.is_subset(warmup)
-    };
-    let lost_answer = || epoch == own.previous_epoch && owned.is_some_and(has_no_more);
-    if epoch == own.epoch || (epoch < own.epoch && lost_answer()) {
-        return Ok(());
-    }
-    let than = if epoch > own.epoch { "greater" } else { "smaller" };
-    let message = format!(
-        "The streams group member has a {than} member epoch ({epoch}) than the one known by the group coordinator ({}). \
-         The member must abandon all its partitions and rejoin.",
-        own.epoch
-    );
-    Err(Refused::new(ErrorCode::FencedMemberEpoch, message))
+/// Whether every owned task is assigned.
+pub(super) fn is_subset(owned: &Tasks, assigned: &OwnedTasks) -> bool {
+    owned.active.iter().all(|task| assigned.active.contains_key(task))
+        && owned.standby.is_subset(&assigned.standby)
+        && owned.warmup.is_subset(&assigned.warmup)
 }
 
 /// What a member says of itself; what it leaves out is as before.

@@ -1,13 +1,9 @@
 //! The target assignment: made for all members at once, at most once in an interval.
 
-use std::sync::Arc;
-
 use super::StreamsGroup;
 use super::assign::{Worker, assign};
 use super::config::STANDBY_REPLICAS;
 use crate::group::Fx;
-use crate::group::records::consumer::TargetEpoch;
-use crate::group::records::streams::StreamsRecord;
 use crate::shard::Now;
 
 /// Why there is no newer target assignment yet, in Kafka's words.
@@ -17,15 +13,13 @@ impl StreamsGroup {
     /// Makes a target assignment, if one is due and may be made now: records what has changed for whom, and that it holds for the
     /// group's epoch.
     pub(super) fn assign_if_due(&self, now: Now, interval_ms: i64, fx: &mut Fx) -> Delay {
-        if self.delay.is_some() {
+        if self.protocol.delay.is_some() {
             return Some("Assignment delayed due to the configured initial rebalance delay.");
         }
         if self.target_epoch() >= self.epoch() {
             return None;
         }
-        let last = self.target_epoch.map_or(0, |target| target.timestamp);
-        // An interval of 0 also helps where the clock was set back.
-        if last != 0 && interval_ms != 0 && now.wall.0 < last.saturating_add(interval_ms) {
+        if !self.may_assign(now, interval_ms) {
             return Some("Assignment delayed due to the configured assignment interval.");
         }
         self.assign(now, fx);
@@ -40,21 +34,15 @@ impl StreamsGroup {
             .map(|(id, member)| Worker {
                 process: &member.metadata.process_id,
                 owned: &member.assignment.assigned,
-                offsets: self.offsets.get(id).map(|known| &known.offsets),
+                offsets: self.protocol.offsets.get(id).map(|known| &known.offsets),
             })
             .collect();
         // While topics are missing there are no tasks.
-        let ready = self.configured.as_ref().filter(|configured| configured.problem.is_none());
+        let ready =
+            self.protocol.configured.as_ref().filter(|configured| configured.problem.is_none());
         let none = Default::default();
         let parts = ready.map_or(&none, |configured| &configured.parts);
         let targets = assign(&workers, parts, replicas.unwrap_or(0));
-        for ((id, _), target) in self.members().zip(targets) {
-            if self.targets.get(id).is_none_or(|before| **before != target) {
-                let record = StreamsRecord::Target(Arc::clone(id), Some(Arc::new(target)));
-                fx.records.push(record.write(&self.id));
-            }
-        }
-        let epoch = TargetEpoch { epoch: self.epoch(), timestamp: now.wall.0 };
-        fx.records.push(StreamsRecord::TargetEpoch(Some(epoch)).write(&self.id));
+        self.write(self.target_records(now, targets), fx);
     }
 }
