@@ -255,7 +255,9 @@ impl Sources<'_> {
     fn group(&self, own: Option<&ConfigMap>) -> Vec<ConfigEntry> {
         definition::group()
             .iter()
-            .filter(|known| !known.is_internal)
+            .filter(|known| {
+                !known.is_internal || own.is_some_and(|map| map.get(known.name).is_some())
+            })
             .map(|known| {
                 let set = own.and_then(|map| map.get(known.name)).map(ToString::to_string);
                 let broker_name = match known.name {

@@ -1,6 +1,5 @@
 //! What consumers of share groups do with one partition, on the core that owns it: take records, acknowledge, let go.
 
-use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,8 +27,6 @@ use crate::partition::{Partition, Place};
 use crate::replica::waiters::PollRef;
 use crate::runtime::placement::CoreId;
 
-/// How often a partition is read anew because others were faster.
-const TRIES_MAX: usize = 8;
 /// Bytes of a slice that are read at once to find its batches.
 const WALK_BYTES: usize = 16 << 10;
 
@@ -103,21 +100,15 @@ pub(super) async fn try_take(
 ) -> Result<Taken, ErrorCode> {
     let (partition, held) = watch(core, take).await?;
     let is_next = held.queue.borrow_mut().admit(ticket);
-    for _ in 0..TRIES_MAX {
-        let Some(from) = fetch_offset(core, &partition, &held) else { break };
-        if !is_next {
-            held.has_yielded.set(true);
-            break;
-        }
-        let Some(read) = read_batches(core, &partition, &held, take, from).await? else { break };
-        if !is_first && read.ends.first().is_some_and(|end| *end > take.max_bytes) {
-            break;
-        }
-        if let ControlFlow::Break(taken) = acquire(core, &held, take, from, read) {
-            return Ok(taken);
-        }
+    let nothing = Taken::nothing(ErrorCode::None);
+    let Some(from) = fetch_offset(core, &partition, &held) else { return Ok(nothing) };
+    if !is_next {
+        held.has_yielded.set(true);
+        return Ok(nothing);
     }
-    Ok(Taken::nothing(ErrorCode::None))
+    let read = read_batches(core, &partition, &held, take, from).await?;
+    let fits = |read: &Batches| is_first || read.ends.first() <= Some(&take.max_bytes);
+    Ok(read.filter(fits).and_then(|read| acquire(core, &held, take, from, read)).unwrap_or(nothing))
 }
 
 /// The bytes that wait for the group, or `take.max_bytes` if one read does not return them all.
@@ -200,30 +191,27 @@ async fn read_batches(
     Ok(Some(Batches { slice, all, ends, aborted, has_more }))
 }
 
-/// Continues if another request acquired the records while the log was read.
 fn acquire(
     core: &Rc<Core>,
     held: &Rc<Held>,
     take: &Take,
     from: i64,
     read: Batches,
-) -> ControlFlow<Taken> {
+) -> Option<Taken> {
     let (now, limits) = (core.now(), held.limits(core));
     let mut machine = held.machine.borrow_mut();
     let locked = machine.acquire(now, &take.member, from, &read.all, take.wanted, &limits);
-    if locked.is_empty() && machine.next_offset(&limits) != Some(from) {
-        return ControlFlow::Continue(());
-    }
     let acquired = machine.archive_aborted(&locked, &read.aborted);
+    let has_advanced = machine.next_offset(&limits) != Some(from);
     drop(machine);
     if acquired != locked {
         held.write(core);
-        // A long poll continues after the aborted records.
+    }
+    if acquired.is_empty() && has_advanced {
+        // A long poll continues after records that are aborted, compacted or taken by another member.
         wake(core, &take.key);
     }
-    let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
-        return ControlFlow::Break(Taken::nothing(ErrorCode::None));
-    };
+    let (first, last) = (acquired.first()?, acquired.last()?);
     core.shares.note(now + limits.lock);
     // The response omits the batches before and after the acquired ranges.
     let begun = |offset| read.all.partition_point(|batch| batch.first <= offset);
@@ -231,7 +219,7 @@ fn acquire(
     let start = size_of(begun(first.first).saturating_sub(1)).unwrap_or(0);
     let end = size_of(begun(last.last)).unwrap_or(read.slice.len);
     let slice = LogSlice { pos: read.slice.pos + u64::from(start), len: end - start, ..read.slice };
-    ControlFlow::Break(Taken { error: ErrorCode::None, slice: Some(slice), acquired })
+    Some(Taken { error: ErrorCode::None, slice: Some(slice), acquired })
 }
 
 /// Reads the batches of a partition that a share group sees.

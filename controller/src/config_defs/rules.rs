@@ -66,6 +66,11 @@ pub fn validate_group(
             _ => {}
         }
     }
+    let name = "streams.task.offset.interval.ms";
+    let min = bound("group.streams.min.task.offset.interval.ms", 15_000);
+    if matches!(values.get(name), Some(Value::Number(value)) if *value < min) {
+        return Err(Refusal::config(format!("{name} must be greater than or equal to {min}")));
+    }
     for kind in ["consumer", "share", "streams"] {
         let session_name = format!("{kind}.session.timeout.ms");
         let heartbeat_name = format!("{kind}.heartbeat.interval.ms");

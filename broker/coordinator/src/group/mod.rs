@@ -337,9 +337,7 @@ impl GroupShard {
             }
             GroupRequestBody::SyncGroup(request) => (&request.group_id, ErrorCode::UnknownMemberId),
             GroupRequestBody::Heartbeat(request) => (&request.group_id, ErrorCode::UnknownMemberId),
-            GroupRequestBody::LeaveGroup(request) => {
-                (&request.group_id, ErrorCode::UnknownMemberId)
-            }
+
             _ => return None,
         };
         matches!(self.groups.get(id.as_str()), Some(Group::Share(_))).then_some(code)

@@ -34,8 +34,8 @@ const CONSUMER: &str = "consumer";
 pub(crate) struct JoinAnswer {
     pub(super) session_timeout: Duration,
     protocol: Arc<str>,
-    /// The member replaces the last member of the consumer protocol.
-    pub(super) downgrades: bool,
+    /// The generation of the classic group, if this join downgrades the group.
+    pub(super) downgrade: Option<i32>,
 }
 
 /// The answer to a member that is in the group.
@@ -170,6 +170,7 @@ impl GroupShard {
             && group
                 .members()
                 .all(|(id, member)| *id == member_id || member.metadata.classic.is_some());
+        let downgrade = downgrades.then(|| group.epoch());
         let beat = Beat {
             token,
             group: id,
@@ -182,7 +183,7 @@ impl GroupShard {
             is_new: member.is_none(),
             assignor,
             before: Arc::clone(&before.assignment.assigned),
-            answer: Answer::Join(Box::new(JoinAnswer { session_timeout, protocol, downgrades })),
+            answer: Answer::Join(Box::new(JoinAnswer { session_timeout, protocol, downgrade })),
         };
         self.beat(now, beat, fx);
         Ok(())

@@ -147,13 +147,14 @@ impl ConsumerGroup {
     pub(super) fn downgrade(
         &self,
         now: Now,
+        generation: i32,
         leaving: &[Arc<str>],
         topics: &Topics,
         fx: &mut Fx,
     ) -> ClassicGroup {
         self.put_tombstones(fx);
         let mut group = ClassicGroup::new(Arc::clone(&self.id), 0);
-        group.generation = self.epoch();
+        group.generation = generation;
         group.protocol_type = Some("consumer".into());
         group.become_state(State::Stable, now.wall.0);
         for (id, member) in self.members().filter(|(id, _)| !leaving.contains(id)) {

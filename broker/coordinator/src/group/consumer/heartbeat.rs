@@ -253,7 +253,9 @@ impl GroupShard {
                     Stage::Target
                 }
                 // The classic group rebalances instead of computing a target assignment.
-                Stage::Target if beat.downgrades() && group.target_epoch() < group.epoch() => {
+                Stage::Target
+                    if beat.downgrade().is_some() && group.target_epoch() < group.epoch() =>
+                {
                     Stage::Answer
                 }
                 Stage::Target => {
@@ -299,8 +301,9 @@ impl GroupShard {
             let assignor = group.assignor(&self.config.consumer.assignors);
             group.tell_stable(now, assignor.name(), &mut self.timelines);
         }
-        if beat.downgrades() {
-            self.downgraded.insert(beat.group, group.downgrade(now, &[], &self.topics, fx));
+        if let Some(generation) = beat.downgrade() {
+            self.downgraded
+                .insert(beat.group, group.downgrade(now, generation, &[], &self.topics, fx));
             if group.target_epoch() < group.epoch() {
                 fx.next.push(Continuation::Downgraded { group: id });
             } else {
@@ -361,8 +364,8 @@ impl Beat {
         &self.group
     }
 
-    fn downgrades(&self) -> bool {
-        matches!(&self.answer, Answer::Join(join) if join.downgrades)
+    fn downgrade(&self) -> Option<i32> {
+        if let Answer::Join(join) = &self.answer { join.downgrade } else { None }
     }
 
     /// Why the group is assigned anew.

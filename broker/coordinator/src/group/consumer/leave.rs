@@ -62,7 +62,10 @@ impl GroupShard {
     ) {
         let Some(group) = consumer(&self.groups, id) else { return };
         if self.becomes_classic(group, members) {
-            self.downgraded.insert(Arc::clone(id), group.downgrade(now, members, &self.topics, fx));
+            self.downgraded.insert(
+                Arc::clone(id),
+                group.downgrade(now, group.epoch(), members, &self.topics, fx),
+            );
             fx.replies_when_committed.extend(answer);
             fx.next.push(Continuation::Downgraded { group: Arc::clone(id) });
             return;

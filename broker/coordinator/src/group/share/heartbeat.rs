@@ -131,7 +131,9 @@ impl GroupShard {
             next.renew_epoch(&mut self.topics, is_due);
             let interval = self.config.share.assignment_interval_ms(self.topics.image(), &id);
             next.assign(&self.topics, interval);
-            next.follow(&member_id, &self.topics);
+            if own.epoch != next.group.target_epoch() || next.group.epoch() != group.epoch() {
+                next.follow(&member_id, &self.topics);
+            }
             // As in Kafka, the next heartbeat assigns the partitions that this one initialized.
             next.keep(kept);
             if let Some(own) = next.group.member(&member_id).map(|member| &member.assignment) {

@@ -72,7 +72,7 @@ fn fetch(s: &mut Sequence, group: &str, caller: &Identity) -> Result<()> {
         entry
     });
     let topics = s.chance(50).then_some(topics);
-    let member = Some(&caller.id).filter(|id| !id.is_empty());
+    let member = Some(&caller.id).filter(|id| !id.is_empty() || caller.epoch >= 0);
     let request = json!({
         "GroupId": group, "Topics": topics, "RequireStable": s.chance(50),
         "Groups": [{"GroupId": group, "MemberId": member, "MemberEpoch": caller.epoch, "Topics": topics}],

@@ -103,11 +103,11 @@ impl Group {
             }
             _ => {
                 let topics = topics::each(s, |s, topic| {
-                    let index = topic.partition(s).max(0);
+                    let index = s.rng.i32(0..topic.partitions);
                     let end = topic.end_offsets.get(index as usize).copied().unwrap_or(0);
                     let partition =
                         json!({"PartitionIndex": index, "StartOffset": s.rng.i64(0..=end)});
-                    json!({"TopicName": topic.name, "Partitions": [partition]})
+                    json!({"TopicName": topic.name, "Partitions": [partition, {"PartitionIndex": 99}]})
                 });
                 s.call_any("AlterShareGroupOffsets", json!({"GroupId": group, "Topics": topics}))?
             }

@@ -26,7 +26,8 @@ struct Session {
 pub(super) struct Consumers {
     sessions: [Session; 2],
     initialized: Vec<Partition>,
-    fetched: Vec<Partition>,
+    /// Each with the log start offset at the time of the fetch.
+    fetched: Vec<(Partition, i64)>,
     retired: Vec<Partition>,
 }
 
@@ -45,12 +46,12 @@ impl Consumers {
     }
 
     pub(super) fn has_fetched(&self, partition: &Partition) -> bool {
-        self.fetched.contains(partition)
+        self.fetched.iter().any(|(it, _)| it == partition)
     }
 
     /// After a reset of offsets Kafka continues from its cached state, and Kelda does not.
     pub(super) fn retire_fetched(&mut self) {
-        self.retired.clone_from(&self.fetched);
+        self.retired = self.fetched.iter().map(|(it, _)| it.clone()).collect();
         self.initialized.clear();
         self.sessions = Default::default();
     }
@@ -97,6 +98,11 @@ impl Consumers {
     fn fetch(&mut self, s: &mut Sequence, member: usize) -> Result<()> {
         let Some(first) = self.initialized.first() else { return Ok(()) };
         let partition = if s.chance(60) { first.clone() } else { s.pick(&self.initialized) };
+        let start = log_start(s, &partition)?;
+        if self.fetched.iter().any(|(it, before)| *it == partition && *before < start) {
+            // With records in flight, Kafka delivers the deleted part of the log's first batch.
+            return Ok(());
+        }
         let previous = self.sessions[member].partition.iter().filter(|it| **it != partition);
         let forgotten: Value = previous
             .map(|(topic, index)| json!({"TopicId": topic, "Partitions": [index]}))
@@ -122,7 +128,7 @@ impl Consumers {
                 ));
             }
             session.partition = Some(partition.clone());
-            self.fetched.push(partition);
+            self.fetched.push((partition, start));
         }
         Ok(())
     }
@@ -158,14 +164,20 @@ impl Consumers {
     }
 }
 
+/// The log start offset, or -1 if the topic is deleted.
+fn log_start(s: &mut Sequence, (id, index): &Partition) -> Result<i64> {
+    let Some(topic) = s.topics.iter().find(|it| it.id == *id) else { return Ok(-1) };
+    let earliest = json!({"PartitionIndex": index, "Timestamp": -2});
+    let topics = json!([{"Name": topic.name, "Partitions": [earliest]}]);
+    let response = s.call("ListOffsets", 1, json!({"ReplicaId": -1, "Topics": topics}))?;
+    Ok(int(&response["Topics"][0]["Partitions"][0]["Offset"]))
+}
+
 /// Skips logs that have lost records, which Kafka counts as lag until its start offset passes them.
 fn compare_lag(s: &mut Sequence, (id, index): &Partition) -> Result<()> {
     let topic = s.topics.iter().find(|it| it.id == *id && it.has_equal_sizes);
     let Some(name) = topic.map(|it| it.name.clone()) else { return Ok(()) };
-    let earliest =
-        json!({"Name": name, "Partitions": [{"PartitionIndex": index, "Timestamp": -2}]});
-    let response = s.call("ListOffsets", 7, json!({"ReplicaId": -1, "Topics": [earliest]}))?;
-    if response["Topics"][0]["Partitions"][0]["Offset"] != 0 {
+    if log_start(s, &(id.clone(), *index))? != 0 {
         return Ok(());
     }
     let topic = json!({"TopicName": name, "Partitions": [index]});

@@ -99,8 +99,6 @@ impl Application {
         if request["MemberEpoch"] == 0 {
             add_join_fields(&mut request, &format!("p{index}"), &self.topology);
             request["Topology"]["Epoch"] = s.mostly(1, &[0, 2]).into();
-            request["UserEndpoint"] =
-                json!(s.chance(30).then(|| json!({"Host": "h", "Port": index})));
             request["ClientTags"] = s.pick(&[json!([]), json!([{"Key": "zone", "Value": "a"}])]);
         } else if s.chance(75) {
             for role in ROLES {
@@ -119,6 +117,18 @@ impl Application {
             })?;
             s.sync_metadata()?;
             s.call("Metadata", 9, request)?;
+        }
+        let is_ready = response["ErrorCode"] == 0 && items(&response["Status"]).is_empty();
+        if is_ready && member.identity.epoch > 0 && s.chance(8) {
+            // The member leaves again, because Kafka fails every heartbeat while a member has an
+            // endpoint and the topology is not ready.
+            for epoch in [std::mem::take(&mut member.identity.epoch), -1] {
+                let request = json!({
+                    "GroupId": s.name(STREAMS), "MemberId": member.identity.id,
+                    "MemberEpoch": epoch, "UserEndpoint": {"Host": "h", "Port": index},
+                });
+                s.call_any("StreamsGroupHeartbeat", request)?;
+            }
         }
         if response["ActiveTasks"].is_array() {
             member.tasks = response;
