@@ -9,14 +9,14 @@ use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::is_message_set;
-use protocol_compat::batch::produce::{ProduceRules, check};
+use protocol_compat::batch::produce::{ProduceRules, check, check_framing};
 use protocol_compat::ids::PartitionIndex;
 use storage::log::Appended;
 
 use crate::coordination::transactions::{Entry, verification};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
-use crate::partition::outcome::{AppendTarget, place_error, refuse, refuse_records};
+use crate::partition::outcome::{AppendTarget, place_error, refuse, reject, reject_records};
 use crate::partition::{self, Incoming, Partition, Place, Topic};
 use crate::replica::Acks;
 use crate::replication::alter_partition;
@@ -104,7 +104,7 @@ fn append_part(
     let topic = &partition.topic;
     core.count(topic, Flow::ProduceRequests, 1);
     if acks == Acks::All && partition.isr_count.get() < partition.min_isr() {
-        refuse(core, topic, target, ErrorCode::NotEnoughReplicas.into());
+        reject(core, partition, target, ErrorCode::NotEnoughReplicas.into());
         return;
     }
     if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
@@ -112,21 +112,26 @@ fn append_part(
         refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());
         return;
     }
-    let size = records.len();
-    let incoming = if is_message_set(&records, rules.api_version) {
-        Incoming::Messages { records, rules: *rules }
-    } else {
-        match check(records, rules, &mut core.unpacker.borrow_mut()) {
-            Ok(batch) => Incoming::Batch(batch),
-            Err(error) => return refuse_records(core, topic, target, size, error),
-        }
+    let (size, version) = (records.len(), rules.api_version);
+    if is_message_set(&records, version) {
+        return take(core, partition, Incoming::Messages { records, rules: *rules }, acks, target);
+    }
+    let checked = check(records.clone(), rules, &mut core.unpacker.borrow_mut());
+    let header = match &checked {
+        Ok(batch) => batch.header,
+        Err(_) => match check_framing(&records, version) {
+            Ok((header, _)) => header,
+            Err(error) => return refuse(core, topic, target, error.into()),
+        },
     };
-    let header = match &incoming {
-        Incoming::Batch(batch) if batch.header.attributes.is_transactional() => batch.header,
-        Incoming::Batch(_) | Incoming::Messages { .. } => {
-            return take(core, partition, incoming, acks, target);
-        }
+    // As in Kafka, an invalid batch also adds its partition to the transaction.
+    let append = move |core: &Rc<Core>, partition: &Rc<Partition>, target| match checked {
+        Ok(batch) => take(core, partition, Incoming::Batch(batch), acks, target),
+        Err(error) => reject_records(core, partition, target, size, error),
     };
+    if !header.attributes.is_transactional() {
+        return append(core, partition, target);
+    }
     let Some(id) = transactional_id else {
         refuse(core, topic, target, ErrorCode::TransactionalIdAuthorizationFailed.into());
         return;
@@ -136,13 +141,31 @@ fn append_part(
         producer_id: header.producer_id,
         epoch: header.producer_epoch,
     };
-    let version = rules.api_version;
     let entry = if version >= ADDS_PARTITIONS_SINCE { Entry::Add } else { Entry::Verify };
+    if !partition.replica.borrow().log().knows_producer(who.producer_id) {
+        // Under transaction version 2, each transaction starts at sequence 0.
+        let sequence = if entry == Entry::Add { 0 } else { header.base_sequence };
+        partition.first_sequences.borrow_mut().note(who.producer_id, who.epoch, sequence);
+    }
     let entered = Rc::clone(partition);
     verification::enter(core, partition, &who, entry, move |core, admitted| match admitted {
-        Ok(_) => take(core, &entered, incoming, acks, target),
+        Ok(_) => append(core, &entered, target),
         Err(code) => refuse(core, &entered.topic, target, not_admitted(version, code)),
     });
+}
+
+/// The error for one partition of a request with invalid `acks`, in the order of Kafka's checks.
+pub(crate) fn invalid_acks(
+    topic: &Topic,
+    index: PartitionIndex,
+    records: &[u8],
+    version: i16,
+) -> ProduceError {
+    match (topic.place(index), check_framing(records, version)) {
+        (Place::Absent, _) => ErrorCode::UnknownTopicOrPartition.into(),
+        (_, Err(error)) if !is_message_set(records, version) => error.into(),
+        _ => ErrorCode::InvalidRequiredAcks.into(),
+    }
 }
 
 /// What a producer is told whose records are in no transaction.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use controller::image::ConfigsImage;
 use controller::image::configs::{ConfigMap, ConfigResource, ConfigResourceKind};
+use protocol_compat::mentions::distinct;
 
 use super::definition::{self, Definition, Dynamic, ResourceDefinition, Visibility};
 use super::settings::Settings;
@@ -309,7 +310,7 @@ fn resource_entry(
 ) -> ConfigEntry {
     let own = set.map(|value| SynonymEntry {
         name: known.name.to_owned(),
-        value: Some(value.to_owned()),
+        value: shown(value, known.kind),
         source,
     });
     let synonyms: Vec<_> = own.into_iter().chain(behind.unwrap_or_default()).collect();
@@ -339,13 +340,15 @@ fn is_sensitive(name: &str) -> bool {
 fn shown(value: &str, kind: ConfigType) -> Option<String> {
     match kind {
         ConfigType::Password => None,
-        ConfigType::List => Some(valid::items(value).collect::<Vec<_>>().join(",")),
+        ConfigType::List => Some(distinct(valid::items(value).collect(), |it| *it).join(",")),
         ConfigType::Boolean => Some(value.trim().to_ascii_lowercase()),
+        ConfigType::Double => Some(
+            value.trim().parse::<f64>().map_or_else(|_| value.to_owned(), |it| format!("{it:?}")),
+        ),
         ConfigType::String
         | ConfigType::Int
         | ConfigType::Short
         | ConfigType::Long
-        | ConfigType::Double
         | ConfigType::Class => Some(value.trim().to_owned()),
     }
 }

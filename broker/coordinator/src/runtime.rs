@@ -580,11 +580,15 @@ impl<S: Shard> Slot<S> {
     ) {
         let Some(mut step) = self.gathering.take() else { return };
         let batch = build(&step.records, step.transaction, now.wall, config.compression);
-        step.records = Vec::new();
+        let records = std::mem::take(&mut step.records);
         let append = step.append;
         self.in_flight_bytes += step.size_bytes;
         self.in_flight.push_back(step);
         match batch {
+            Ok(batch) if batch.len() > config.batch_bytes_max && S::is_size_limited(&records) => {
+                tracing::warn!(%partition, size = batch.len(), "rejected coordinator request: its batch exceeds max.message.bytes");
+                self.failed(now, partition, config, append, ErrorCode::UnknownServerError, out);
+            }
             Ok(batch) => {
                 let leader_epoch = self.leader_epoch;
                 out.push(Action::Append { partition, append, leader_epoch, batch });

@@ -198,6 +198,11 @@ pub trait Shard {
 
     /// Turns a reply that waited for its records into the one for their failure.
     fn fail(response: Self::Response, code: ErrorCode) -> Self::Response;
+
+    /// Whether a batch of these records is rejected if it exceeds `max.message.bytes`.
+    fn is_size_limited(_records: &[CoordinatorRecord]) -> bool {
+        false
+    }
 }
 
 /// A record of the log cannot be read.

@@ -67,7 +67,8 @@ fn delete(
     (offset, deadline): (i64, Instant),
 ) -> Pin<Box<dyn Future<Output = Result<i64, ErrorCode>>>> {
     Box::pin(async move {
-        if !partition.topic.config().log.cleanup_policy.delete {
+        let policy = partition.topic.config().log.cleanup_policy;
+        if policy.compact && !policy.delete {
             return Err(ErrorCode::PolicyViolation);
         }
         partition.high_watermark_known().await?;

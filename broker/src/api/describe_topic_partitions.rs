@@ -56,10 +56,15 @@ pub fn handle(
         match image.topics().by_name(&name) {
             _ if page.left == 0 => page.cursor(&name, skip),
             Some(topic) => page.add(core, context, &image, topic, skip),
-            None if is_valid_name(&name) => {
-                page.topics.push(failed(&name, ErrorCode::UnknownTopicOrPartition));
+            None => {
+                let code = if is_valid_name(&name) {
+                    ErrorCode::UnknownTopicOrPartition
+                } else {
+                    ErrorCode::InvalidTopicException
+                };
+                page.topics
+                    .push(failed(&name, code).with_topic_authorized_operations(TOPIC_OPERATIONS));
             }
-            None => page.topics.push(failed(&name, ErrorCode::InvalidTopicException)),
         }
         if page.next.is_some() {
             break;

@@ -20,6 +20,7 @@ use crate::fetch::long_poll::read_enough;
 use crate::fetch::messages::{BATCHES_SINCE, read_messages};
 use crate::fetch::read::{Read, ReadRules};
 use crate::fetch::session::{Context, Planned};
+use crate::net::addresses::is_inter_broker;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::context::FETCH;
 use crate::net::pending_produce::without_storage_error;
@@ -48,30 +49,47 @@ pub async fn handle(
     let version = header.api_version;
     let request = FetchRequest::parse(version, body)
         .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version}: {error}")))?;
-    // Limits are for clients.
-    let limits = limits.filter(|_| request.replica_id.is_none_or(|id| id.0 < 0));
+    // Any client can send a replica id, so the listener counts as well.
+    let limits = limits.filter(|_| {
+        request.replica_id.is_none_or(|id| id.0 < 0)
+            || !is_inter_broker(core.config(), &connection.peer.listener)
+    });
     let place = connection.reserve();
     let opened = core.sessions.borrow_mut().open(version, &request, core.now());
+    let mut withheld = None;
     let (mut response, reads) = match opened {
         Ok((context, planned)) => {
-            // Kafka refuses what goes over a quota and reads it again later; here no more is read than there is.
             let most = limits.map_or(u32::MAX, |limits| limits.fetch_max_bytes(core.now()));
             let max_bytes = most.min(core.config().fetch_max_bytes);
-            answer(core, connection, version, &request, max_bytes, context, &planned).await
+            let reads = read(core, connection, version, &request, max_bytes, &planned).await;
+            withheld = limits.and_then(|limits| {
+                let size_bytes = reads.iter().map(|read| u64::from(read.size_bytes())).sum();
+                limits.admit_fetch(monotonic(), size_bytes).err()
+            });
+            match withheld {
+                None => answer(core, connection, version, &request, context, &planned, reads),
+                Some(_) => (throttled(context), Vec::new()),
+            }
         }
         Err(code) => (empty(code), Vec::new()),
     };
+    let encode = |response: &FetchResponse| {
+        encode(version, header.correlation_id, response)
+            .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))
+    };
+    let mut chunks = encode(&response)?;
     if let Some(limits) = limits {
         let now = monotonic();
-        let size_bytes = reads.iter().map(|read| u64::from(read.size_bytes())).sum();
-        let wait = limits.fetched(now, size_bytes).max(limits.worked(now));
-        response.throttle_time_ms = quota::millis(wait);
-        connection.mute(now, wait);
+        let wait = withheld.unwrap_or_else(|| limits.fetched(now, framing_bytes(&chunks)));
+        let wait = wait.max(limits.worked(now));
+        if !wait.is_zero() {
+            response.throttle_time_ms = quota::millis(wait);
+            chunks = encode(&response)?;
+            connection.mute(now, wait);
+        }
     }
     core.counters.told(FETCH, core.now(), response.error_code, 1);
     core.counters.mark_fetch(request.replica_id.is_some_and(|id| id.0 >= 0));
-    let chunks = encode(version, header.correlation_id, &response)
-        .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))?;
     connection.complete(core, place, |out| {
         for chunk in chunks {
             match chunk {
@@ -90,6 +108,25 @@ pub async fn handle(
     Ok(())
 }
 
+/// The size of a response without its records.
+fn framing_bytes(chunks: &[Chunk]) -> u64 {
+    let size = |chunk: &Chunk| match chunk {
+        Chunk::Bytes(bytes) => bytes.len() as u64,
+        Chunk::Records(_) => 0,
+    };
+    chunks.iter().map(size).sum()
+}
+
+/// A response over the quota is empty (KIP-219), because a client can escape a muted connection by
+/// opening another one. The session does not record what was withheld.
+fn throttled(context: Context) -> FetchResponse {
+    let session_id = match context {
+        Context::Incremental { id } => id,
+        Context::Sessionless | Context::Full => 0,
+    };
+    FetchResponse { session_id, ..empty(ErrorCode::None) }
+}
+
 fn empty(error_code: ErrorCode) -> FetchResponse {
     FetchResponse {
         throttle_time_ms: 0,
@@ -101,15 +138,14 @@ fn empty(error_code: ErrorCode) -> FetchResponse {
     }
 }
 
-async fn answer(
+async fn read(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     version: i16,
     request: &FetchRequest,
     max_bytes: u32,
-    context: Context,
     planned: &[Planned],
-) -> (FetchResponse, Vec<Read>) {
+) -> Vec<Read> {
     let max_bytes = u32::try_from(request.max_bytes).unwrap_or(0).min(max_bytes);
     let rules = ReadRules {
         read_committed: request.isolation_level == 1,
@@ -146,6 +182,19 @@ async fn answer(
         .iter()
         .map(|planned| u32::try_from(planned.partition.partition_max_bytes).unwrap_or(0));
     trim(&mut reads, limits, max_bytes);
+    reads
+}
+
+fn answer(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    version: i16,
+    request: &FetchRequest,
+    context: Context,
+    planned: &[Planned],
+    mut reads: Vec<Read>,
+) -> (FetchResponse, Vec<Read>) {
+    let is_follower = request.replica_id.is_some_and(|id| id.0 >= 0);
     let mut partitions: Vec<_> = planned
         .iter()
         .zip(&mut reads)
@@ -155,7 +204,6 @@ async fn answer(
     let session_id = match context {
         Context::Sessionless => 0,
         Context::Full => {
-            let is_follower = rules.follower.is_some();
             let mut sessions = core.sessions.borrow_mut();
             sessions.begin(version, planned, &partitions, is_follower, core.now())
         }
@@ -167,9 +215,10 @@ async fn answer(
             id
         }
     };
-    match rules.follower {
-        None => count(core, &planned_out, &partitions),
-        Some(_) => count_replicated(core, &planned_out, &partitions),
+    if is_follower {
+        count_replicated(core, &planned_out, &partitions);
+    } else {
+        count(core, &planned_out, &partitions);
     }
     let mut response = FetchResponse {
         throttle_time_ms: 0,

@@ -88,7 +88,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 c.respond(list_offsets::handle_before(c.core, c.decode(body)?, &wanted).await)
             })
         }),
-        Api::Metadata => on!(|c, r| metadata::handle(c.core, &c.context(), r).await),
+        Api::Metadata => on!(|c, r| metadata::respond(c.core, &c.context(), c.limits, r).await),
         Api::OffsetCommit => on!(|c, r| offsets::commit(c.core, &c.context(), r).await),
         Api::OffsetFetch => on!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
         Api::FindCoordinator => on!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await),

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{OffsetsBefore, OffsetsBeforeResponse};
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex, Timestamp};
-use protocol_compat::mentions::repeated;
+use protocol_compat::mentions::{distinct, repeated};
 use storage::log::Beginning;
 
 use crate::core::Core;
@@ -24,6 +24,9 @@ use crate::fetch::remote_offsets;
 use crate::net::context::Context;
 use crate::partition::Partition;
 use crate::partition::each_partition::{on_partition, on_partition_in};
+
+/// The replica id of consumers. The isolation level applies only to them.
+const CONSUMER: i32 = -1;
 
 /// Whether a version knows a special timestamp; all versions know times.
 fn is_known(timestamp: i64, version: i16) -> bool {
@@ -61,18 +64,19 @@ pub async fn handle(
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in topic.partitions {
+        for partition in distinct(topic.partitions, |partition| partition.partition_index) {
             let epoch = partition.current_leader_epoch;
             let asked = Asked {
                 timestamp: partition.timestamp,
-                epoch: (context.version >= 4 && epoch >= 0).then_some(LeaderEpoch(epoch)),
-                read_committed: request.isolation_level == 1,
+                epoch: (context.version >= 4 && epoch != -1).then_some(LeaderEpoch(epoch)),
+                read_committed: request.isolation_level == 1 && request.replica_id.0 == CONSUMER,
             };
             let index = PartitionIndex(partition.partition_index);
-            let found = if !is_known(asked.timestamp, context.version) {
-                Err(ErrorCode::UnsupportedVersion)
-            } else if !repeated.is_empty() && repeated.contains(&(topic.name.clone(), index.0)) {
+            let found = if !repeated.is_empty() && repeated.contains(&(topic.name.clone(), index.0))
+            {
                 Err(ErrorCode::InvalidRequest)
+            } else if !is_known(asked.timestamp, context.version) {
+                Err(ErrorCode::UnsupportedVersion)
             } else {
                 on_partition_in(core, &topic.name, (index, asked.epoch), asked, find_boxed).await
             };

@@ -1,5 +1,6 @@
 //! Metadata (3), v0 to v13. KIP-4 (auto-creation), KIP-430 (operations), KIP-516 (topic ids).
 
+use std::collections::HashSet;
 use std::rc::Rc;
 
 use controller::MetadataImage;
@@ -22,11 +23,22 @@ use crate::core::Core;
 pub use crate::kraft::auto_create::{create, create_dead_letter_topic, create_own};
 use crate::net::addresses;
 use crate::net::context::Context;
+use crate::quota::ClientLimits;
+use crate::runtime::clock::monotonic;
 
-/// Answers a request.
+/// Handles a request of a client without quotas.
 pub async fn handle(
     core: &Rc<Core>,
     context: &Context,
+    request: MetadataRequest,
+) -> MetadataResponse {
+    respond(core, context, None, request).await
+}
+
+pub(super) async fn respond(
+    core: &Rc<Core>,
+    context: &Context,
+    limits: Option<&ClientLimits>,
     mut request: MetadataRequest,
 ) -> MetadataResponse {
     let version = context.version;
@@ -36,9 +48,12 @@ pub async fn handle(
         None => true,
         Some(topics) => version == 0 && topics.is_empty(),
     };
-    if !all && (request.allow_auto_topic_creation || version < 4) {
-        create_missing(core, context, request.topics.as_deref().unwrap_or_default()).await;
-    }
+    let missing = match &request.topics {
+        Some(asked) if request.allow_auto_topic_creation || version < 4 => {
+            create_missing(core, context, limits, asked).await
+        }
+        _ => HashSet::new(),
+    };
     replaced(core, |name| {
         let mut asked = request.topics.iter().flatten();
         all || asked.any(|topic| {
@@ -59,12 +74,11 @@ pub async fn handle(
         }
     } else {
         for asked in request.topics.unwrap_or_default() {
-            topics.push(describe_asked(core, &image, asked, context));
+            topics.push(describe_asked(core, &image, asked, &missing, context));
         }
     }
-    for topic in &mut topics {
-        topic.topic_authorized_operations =
-            if topic.error_code == 0 { topic_operations } else { OPERATIONS_NOT_ASKED };
+    for topic in topics.iter_mut().filter(|it| it.error_code != ErrorCode::UnknownTopicId.code()) {
+        topic.topic_authorized_operations = topic_operations;
     }
     let ask_cluster = (8..=10).contains(&version) && request.include_cluster_authorized_operations;
     let own = BrokerId(core.shared.node_id().0);
@@ -117,13 +131,14 @@ fn describe_asked(
     core: &Core,
     image: &MetadataImage,
     asked: MetadataRequestTopic,
+    missing: &HashSet<TopicName>,
     context: &Context,
 ) -> MetadataResponseTopic {
     let by_id = !asked.topic_id.is_nil();
     let topic = match &asked.name {
         _ if by_id => image.topics().by_id(TopicId(asked.topic_id)),
-        Some(name) => image.topics().by_name(name),
-        None => None,
+        Some(name) if !missing.contains(name) => image.topics().by_name(name),
+        _ => None,
     };
     if let Some(topic) = topic {
         return describe(core, image, topic, context);
@@ -243,11 +258,18 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Creates the topics that are named and not there, as `auto.create.topics.enable` says, and waits until they can be used:
-/// Kafka answers an error and has the client ask again; ours gets its partitions at once.
-async fn create_missing(core: &Rc<Core>, context: &Context, asked: &[MetadataRequestTopic]) {
+/// Auto-creates the requested topics that do not exist, and returns their names.
+///
+/// As in Kafka, the response reports them as unknown. It is sent after their creation, so the
+/// client's first retry succeeds.
+async fn create_missing(
+    core: &Rc<Core>,
+    context: &Context,
+    limits: Option<&ClientLimits>,
+    asked: &[MetadataRequestTopic],
+) -> HashSet<TopicName> {
     if !core.config().auto_create_topics_enable {
-        return;
+        return HashSet::new();
     }
     let image = core.image();
     let missing: Vec<&TopicName> = asked
@@ -256,7 +278,13 @@ async fn create_missing(core: &Rc<Core>, context: &Context, asked: &[MetadataReq
         .filter_map(|topic| topic.name.as_ref())
         .filter(|name| is_valid_name(name) && image.topics().by_name(name).is_none())
         .collect();
-    create(core, Some(context), missing.into_iter()).await;
+    let quota = limits.and_then(ClientLimits::mutation);
+    let partitions = f64::from(core.config().num_partitions);
+    let allowed = missing.iter().copied().filter(|name| {
+        is_internal(name) || quota.is_none_or(|it| it.charge_in_time(monotonic(), partitions))
+    });
+    create(core, Some(context), allowed).await;
+    missing.into_iter().cloned().collect()
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub async fn handle(
         for partition in topic.partitions {
             let current = partition.current_leader_epoch;
             let asked = Asked {
-                current: (current >= 0).then_some(LeaderEpoch(current)),
+                current: (current != -1).then_some(LeaderEpoch(current)),
                 epoch: LeaderEpoch(partition.leader_epoch),
             };
             let index = PartitionIndex(partition.partition);

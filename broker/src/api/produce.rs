@@ -26,7 +26,7 @@ use crate::net::link;
 use crate::partition::{Place, Topic};
 #[doc(hidden)]
 pub use crate::produce::append_own;
-use crate::produce::{Sent, append_at, rules};
+use crate::produce::{Sent, append_at, invalid_acks, rules};
 use crate::quota::ClientLimits;
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
@@ -129,8 +129,9 @@ pub fn handle(
                     pending.set(core, at, Err(error.clone()));
                     continue;
                 }
-                (Ok(_), None) => {
-                    pending.set(core, at, Err(ErrorCode::InvalidRequiredAcks.into()));
+                (Ok(topic), None) => {
+                    let records = part.records.unwrap_or_default();
+                    pending.set(core, at, Err(invalid_acks(topic, part.index, &records, version)));
                     continue;
                 }
                 (Ok(topic), Some(acks)) => (topic, acks),

@@ -25,6 +25,7 @@ pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u3
         }
         if allowed == 0 {
             read.slice = None;
+            read.aborted.iter_mut().for_each(Vec::clear);
             continue;
         }
         slice.len = allowed;

@@ -105,6 +105,11 @@ async fn convert(
                 return;
             }
         };
+        let is_first = *room >= rules.max_bytes as usize;
+        if !is_first && set.bytes.len() > *room {
+            // Messages can be larger than the batch that they come from.
+            return;
+        }
         if !set.bytes.is_empty() {
             if let Some(topic) = core.partitions.topic(&planned.topic) {
                 core.count(&topic, Flow::FetchConversions, set.count);

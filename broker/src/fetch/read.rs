@@ -414,16 +414,22 @@ fn read_once(
     let max = u32::try_from(asked.partition_max_bytes).unwrap_or(0).min(rules.max_bytes);
     let slice = log.read(asked.fetch_offset, max, end, true)?;
     if rules.read_committed {
-        let aborted =
-            if slice.len > 0 { aborted(log, asked.fetch_offset, end)? } else { Vec::new() };
-        read.aborted = Some(aborted);
+        read.aborted = Some(aborted(log, asked.fetch_offset, &slice)?);
     }
     read.slice = (slice.len > 0).then_some(slice);
     Ok(read)
 }
 
-fn aborted(log: &mut Log, from: Offset, end: Offset) -> Result<Vec<AbortedTransaction>, ReadError> {
-    let list = log.aborted_transactions(from, end)?;
+/// The aborted transactions that overlap a slice.
+fn aborted(
+    log: &mut Log,
+    from: Offset,
+    slice: &LogSlice,
+) -> Result<Vec<AbortedTransaction>, ReadError> {
+    if slice.len == 0 {
+        return Ok(Vec::new());
+    }
+    let list = log.aborted_transactions(from, log.offset_after(slice)?)?;
     Ok(list
         .into_iter()
         .map(|aborted| AbortedTransaction {

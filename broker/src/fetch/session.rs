@@ -84,15 +84,6 @@ struct Session {
 
 impl Session {
     fn update(&mut self, request: &FetchRequest) {
-        if !request.forgotten.is_empty() {
-            // All in one pass: taking one out of the order moves all that follow.
-            let mut forgotten = HashSet::new();
-            for topic in &request.forgotten {
-                let key = TopicKey::owned(&topic.topic);
-                forgotten.extend(topic.partitions.iter().map(|index| (key.clone(), *index)));
-            }
-            self.partitions.retain(|place, _| !forgotten.contains(place));
-        }
         for span in &request.topics {
             let topic = TopicKey::owned(&span.topic);
             for partition in request.partitions.get(span.partitions.clone()).unwrap_or_default() {
@@ -112,6 +103,15 @@ impl Session {
                         served: false,
                     });
             }
+        }
+        if !request.forgotten.is_empty() {
+            // All in one pass: taking one out of the order moves all that follow.
+            let mut forgotten = HashSet::new();
+            for topic in &request.forgotten {
+                let key = TopicKey::owned(&topic.topic);
+                forgotten.extend(topic.partitions.iter().map(|index| (key.clone(), *index)));
+            }
+            self.partitions.retain(|place, _| !forgotten.contains(place));
         }
     }
 
@@ -185,11 +185,11 @@ impl Sessions {
         }
         let id = request.session_id;
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if session.uses_topic_ids != (version >= TOPIC_IDS_VERSION) {
-            return Err(ErrorCode::FetchSessionTopicIdError);
-        }
         if session.epoch != request.session_epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
+        }
+        if session.uses_topic_ids != (version >= TOPIC_IDS_VERSION) {
+            return Err(ErrorCode::FetchSessionTopicIdError);
         }
         session.update(request);
         if !request.partitions.is_empty() && self.partition_count() > PARTITIONS_MAX {
@@ -199,7 +199,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if session.partitions.is_empty() {
             self.sessions.remove(&id);
-            return Ok((Context::Sessionless, Vec::new()));
+            return Ok((Context::Sessionless, plan(request)));
         }
         session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
         session.last_used = now;

@@ -5,6 +5,7 @@
 
 pub mod append_queue;
 pub mod each_partition;
+mod first_sequences;
 pub mod moves;
 pub(crate) mod offline;
 pub(crate) mod outcome;
@@ -33,7 +34,7 @@ use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Durability, LogIo
 
 use self::append_queue::{AppendQueue, Turn};
 use self::moves::Move;
-use self::outcome::{AppendTarget, refuse, refuse_records};
+use self::outcome::{AppendTarget, refuse, reject, reject_records};
 use crate::core::Core;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
@@ -116,6 +117,7 @@ pub struct Partition {
     pub replica_count: Cell<usize>,
     /// The machine.
     pub replica: RefCell<Replica<(AppendTarget, Appended)>>,
+    pub(crate) first_sequences: RefCell<first_sequences::FirstSequences>,
     slot: u32,
     queue: RefCell<AppendQueue<QueuedAppend>>,
     /// Where it is moving to.
@@ -348,6 +350,7 @@ impl Partitions {
             replica_count: Cell::new(0),
             replica: RefCell::new(replica),
             slot: u32::try_from(at).expect("fewer partitions than u32 counts"),
+            first_sequences: RefCell::default(),
             queue: RefCell::default(),
             moving: RefCell::default(),
             dirty: Cell::new(false),
@@ -626,8 +629,17 @@ fn append_now(
     let size = batch.bytes.len() as u64;
     let count = u64::try_from(batch.header.records_count).unwrap_or(0);
     let mut replica = partition.replica.borrow_mut();
+    let producer = batch.header.producer_id;
+    if partition.first_sequences.borrow().is_ahead(producer, batch.header.base_sequence)
+        && replica.isr().is_some()
+        && !replica.log().knows_producer(producer)
+    {
+        drop(replica);
+        return reject(core, partition, target, ErrorCode::OutOfOrderSequenceNumber.into());
+    }
     match replica.append(batch, acks, core.wall_clock()) {
         Ok((appended, wait)) => {
+            partition.first_sequences.borrow_mut().appended(producer);
             core.count(&partition.topic, Flow::MessagesIn, count);
             core.count(&partition.topic, Flow::BytesIn, size);
             match wait {
@@ -651,7 +663,7 @@ fn append_now(
             if matches!(error, storage::log::AppendError::Directory(_)) {
                 tracing::debug!(partition = %partition.name(), %error, "append rejected");
             }
-            refuse(core, &partition.topic, target, ProduceError::from_append(&error));
+            reject(core, partition, target, ProduceError::from_append(&error));
             return;
         }
     }
@@ -712,7 +724,7 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
             append_now(core, &partition, batch, acks, target);
         }
         Ok(Ok(None)) => target.finish(core, Ok(NOTHING_APPENDED)),
-        Ok(Err(error)) => refuse_records(core, &partition.topic, target, size, error),
+        Ok(Err(error)) => reject_records(core, &partition, target, size, error),
         Err(_) => target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into())),
     }
     run_queue(core, &partition);

@@ -6,10 +6,11 @@ use std::rc::Rc;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchError;
+use protocol_compat::ids::Offset;
 use storage::log::Appended;
 use tokio::sync::oneshot;
 
-use super::{Place, Topic};
+use super::{Partition, Place, Topic};
 use crate::core::Core;
 use crate::net::pending_produce::{PendingProduce, ProduceError};
 use crate::runtime::placement::CoreId;
@@ -48,10 +49,19 @@ impl AppendTarget {
 
     /// Tells the outcome.
     pub fn finish(self, core: &Rc<Core>, result: Result<Appended, ProduceError>) {
+        self.deliver(core, result, None);
+    }
+
+    fn deliver(
+        self,
+        core: &Rc<Core>,
+        result: Result<Appended, ProduceError>,
+        log_start: Option<Offset>,
+    ) {
         match self {
-            Self::Local { pending, at } => pending.set(core, at, result),
+            Self::Local { pending, at } => complete(core, &pending, at, result, log_start),
             Self::Remote { core: to, request, at } => {
-                core.remote.push_outcome(to, Outcome { request, at, result });
+                core.remote.push_outcome(to, Outcome { request, at, result, log_start });
                 core.turn.wake();
             }
             Self::Own(waiting) => {
@@ -67,6 +77,8 @@ pub struct Outcome {
     request: u64,
     at: u32,
     result: Result<Appended, ProduceError>,
+    /// The log start offset that accompanies an error.
+    log_start: Option<Offset>,
 }
 
 /// Requests of this core that wait for other cores, and what this core has to tell others.
@@ -110,7 +122,7 @@ impl RemoteProduces {
 }
 
 fn receive_outcomes(core: &Rc<Core>, outcomes: Vec<Outcome>) {
-    for Outcome { request, at, result } in outcomes {
+    for Outcome { request, at, result, log_start } in outcomes {
         let pending = {
             let mut waiting = core.remote.waiting.borrow_mut();
             let Some((pending, parts)) = waiting.get_mut(&request) else { continue };
@@ -121,8 +133,50 @@ fn receive_outcomes(core: &Rc<Core>, outcomes: Vec<Outcome>) {
             }
             pending
         };
-        pending.set(core, at, result);
+        complete(core, &pending, at, result, log_start);
     }
+}
+
+fn complete(
+    core: &Rc<Core>,
+    pending: &Rc<PendingProduce>,
+    at: u32,
+    result: Result<Appended, ProduceError>,
+    log_start: Option<Offset>,
+) {
+    if let Some(log_start) = log_start
+        && let Some(partition) = pending.response.borrow_mut().partitions.get_mut(at as usize)
+    {
+        partition.log_start_offset = log_start.0;
+    }
+    pending.set(core, at, result);
+}
+
+/// [`refuse_records`] for records that reached their partition.
+pub(crate) fn reject_records(
+    core: &Rc<Core>,
+    partition: &Partition,
+    target: AppendTarget,
+    size_bytes: usize,
+    error: BatchError,
+) {
+    if error.code == ErrorCode::MessageTooLarge {
+        core.count(&partition.topic, Flow::BytesRejected, size_bytes as u64);
+    }
+    reject(core, partition, target, error.into());
+}
+
+/// [`refuse`] for records that reached their partition. A failed request gets the log start offset,
+/// from which a producer can tell whether retention has removed its earlier batches.
+pub(crate) fn reject(
+    core: &Rc<Core>,
+    partition: &Partition,
+    target: AppendTarget,
+    error: ProduceError,
+) {
+    let log_start = count_error(core, &partition.topic, error.code)
+        .then(|| partition.replica.borrow().log().log_start_offset());
+    target.deliver(core, Err(error), log_start);
 }
 
 /// Tells that so many bytes were not taken for what is in them.
@@ -142,18 +196,27 @@ pub fn refuse_records(
 /// Tells that records were not taken, and counts it as Kafka does: what a client could not know before is no failure of its
 /// request.
 pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: ProduceError) {
-    match error.code {
+    count_error(core, topic, error.code);
+    target.finish(core, Err(error));
+}
+
+/// Returns whether the error counts as a failed request.
+fn count_error(core: &Core, topic: &Topic, code: ErrorCode) -> bool {
+    match code {
         ErrorCode::UnknownTopicOrPartition
         | ErrorCode::NotLeaderOrFollower
         | ErrorCode::MessageTooLarge
         | ErrorCode::RecordListTooLarge
-        | ErrorCode::KafkaStorageError => {}
+        | ErrorCode::KafkaStorageError => false,
         ErrorCode::CorruptMessage => {
             core.counters.invalid_crc.set(core.counters.invalid_crc.get() + 1);
+            false
         }
-        _ => core.count(topic, Flow::FailedProduceRequests, 1),
+        _ => {
+            core.count(topic, Flow::FailedProduceRequests, 1);
+            true
+        }
     }
-    target.finish(core, Err(error));
 }
 
 /// The code for a partition that is not led on this core.

@@ -52,7 +52,7 @@ fn time_to_fill(level: f64, rate: f64) -> Duration {
 pub enum Kind {
     /// Bytes of Produce requests.
     Produce,
-    /// Bytes of records in answers to Fetch.
+    /// Bytes of Fetch responses.
     Fetch,
     /// Seconds of a core's time.
     Request,
@@ -167,6 +167,22 @@ impl Limit {
         is_in_time
     }
 
+    /// Charges `amount` if it fits. Otherwise charges nothing and returns the throttle time.
+    fn try_charge(&self, now: Instant, amount: f64) -> Result<(), Duration> {
+        let mut state = self.lock();
+        let wait = match &mut state.allowance {
+            Allowance::Window(window) => window.wait_for(now, amount),
+            Allowance::Bucket(bucket) => bucket.wait(now),
+        };
+        if !wait.is_zero() {
+            state.waits.record(now, wait.as_secs_f64());
+            return Err(wait.max(Duration::from_millis(1)));
+        }
+        state.allowance.charge(now, amount);
+        state.used.record(now, amount);
+        Ok(())
+    }
+
     /// How long until it is not overdrawn.
     pub fn wait(&self, now: Instant) -> Duration {
         self.lock().allowance.wait(now)
@@ -206,6 +222,12 @@ impl ClientLimits {
     /// Counts a Produce request; how long the client is to wait.
     pub fn produced(&self, now: Instant, size_bytes: usize) -> Duration {
         self.produce.as_ref().map_or(Duration::ZERO, |limit| limit.charge(now, size_bytes as f64))
+    }
+
+    /// Charges the records of a Fetch response, or returns the throttle time if the quota does not
+    /// allow sending them.
+    pub(crate) fn admit_fetch(&self, now: Instant, size_bytes: u64) -> Result<(), Duration> {
+        self.fetch.as_ref().map_or(Ok(()), |limit| limit.try_charge(now, size_bytes as f64))
     }
 
     /// Counts an answer to Fetch; how long the client is to wait.

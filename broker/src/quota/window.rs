@@ -99,6 +99,14 @@ impl Window {
         self.wait(now)
     }
 
+    /// How long until `amount` fits into the window. An amount that is larger than the whole window
+    /// waits only until the quota is no longer exceeded, because it would otherwise wait forever.
+    pub(super) fn wait_for(&mut self, now: Instant, amount: f64) -> Duration {
+        let span = self.steps.step * self.steps.steps_max.saturating_sub(1);
+        let can_fit = amount <= self.rate * span.as_secs_f64();
+        time_to_fill(self.level(now) - if can_fit { amount } else { 0.0 }, self.rate)
+    }
+
     /// Whether nothing of it is in use.
     pub fn is_full(&mut self, now: Instant) -> bool {
         self.forget(now);

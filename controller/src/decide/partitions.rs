@@ -20,6 +20,13 @@ use crate::log_report::sends_reports;
 /// Most partitions that one request may add.
 const PARTITIONS_MAX: usize = 10_000;
 
+/// Topics whose partition count must never change, with the state that they store.
+const COORDINATOR_TOPICS: [(&str, &str); 3] = [
+    ("__consumer_offsets", "groups and committed offsets"),
+    ("__transaction_state", "transactions"),
+    ("__share_group_state", "share partitions"),
+];
+
 /// A partition that does not exist yet.
 #[derive(Clone, Debug)]
 pub(crate) struct NewPartition {
@@ -219,6 +226,15 @@ fn create_one(
             format!(
                 "The topic {name} currently has {now} partition(s); {} would not be an increase.",
                 request.count
+            ),
+        ));
+    }
+    if let Some((_, state)) = COORDINATOR_TOPICS.iter().find(|(topic, _)| *topic == name) {
+        return Err(refusal(
+            ErrorCode::InvalidTopicException,
+            format!(
+                "Cannot add partitions to {name}: coordinators locate {state} by hashing over the \
+                 partition count, so the existing {state} would be lost."
             ),
         ));
     }

@@ -122,6 +122,9 @@ fn alter_one(
     entry: &EntryData,
     unknown_hosts: &BTreeSet<String>,
 ) -> Result<Vec<MetadataRecord>, RequestError> {
+    if !repeated(entry.ops.iter().map(|operation| operation.key.as_str())).is_empty() {
+        return Err(invalid(format!("Duplicate quota key for entity {}", java_text(entity))));
+    }
     let keys = keys_of(entity, unknown_hosts)?;
     let now = context.image.client_quotas().of(entity);
     let parts: Vec<_> = entity
@@ -131,7 +134,6 @@ fn alter_one(
             entity_name: name.clone(),
         })
         .collect();
-    // Of a quota that is named twice the last word counts.
     let operations: BTreeMap<&str, &OpData> =
         entry.ops.iter().map(|operation| (operation.key.as_str(), operation)).collect();
     let mut records = Vec::new();

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, TopicId, Uuid};
+use protocol_compat::mentions::repeated;
 
 use super::partitions::{self, NewPartition};
 use super::{Context, Decision, UNKNOWN_TOPIC_ID_TEXT, UNKNOWN_TOPIC_TEXT, names, text};
@@ -325,23 +326,27 @@ pub(crate) fn delete(
     });
     let wanted: Vec<_> = request.topics.iter().cloned().chain(old).collect();
     let enabled = context.settings.switch("delete.topic.enable", true);
-    let mut times = BTreeMap::new();
-    for key in wanted.iter().filter_map(|state| resolve(context, state).ok().map(TopicImage::id)) {
-        *times.entry(key).or_insert(0) += 1;
-    }
+    // An unknown topic can be a duplicate too.
+    let key_of = |state: &DeleteTopicState| match resolve(context, state) {
+        Ok(topic) => Some((None, topic.id().0)),
+        Err(error) if error.code() == ErrorCode::InvalidRequest => None,
+        Err(_) => Some((state.name.clone(), state.topic_id)),
+    };
+    let keys: Vec<_> = wanted.iter().map(|state| key_of(state).filter(|_| enabled)).collect();
+    let duplicates = repeated(keys.iter().flatten());
     let mut told = BTreeSet::new();
     let mut records = Vec::new();
     let mut response = DeleteTopicsResponse::default();
-    for state in &wanted {
+    for (state, key) in wanted.iter().zip(&keys) {
         let result = if enabled {
             resolve(context, state)
         } else {
             Err(RequestError::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled."))
         };
         let result = match result {
-            Ok(topic) if times.get(&topic.id()) > Some(&1) => {
+            _ if key.as_ref().is_some_and(|key| duplicates.contains(key)) => {
                 // One row for all its mentions.
-                if !told.insert(topic.id()) {
+                if !told.insert(key) {
                     continue;
                 }
                 let what = if state.name.is_some() {

@@ -282,7 +282,9 @@ fn each_node_tells_of_the_cluster_and_a_record_is_read_from_any() {
         let answer = client.call(1, &DescribeClusterRequest::default().with_endpoint_type(1));
         assert_eq!(answer.brokers.len(), 3, "{answer:?}");
         // O09: a topic that is made by asking.
-        let made = client.metadata(9, &[&unique("fresh")], true);
+        let fresh = unique("fresh");
+        assert_eq!(client.metadata(9, &[&fresh], true).topics[0].error_code, 3);
+        let made = client.metadata(9, &[&fresh], true);
         let partition = &made.topics[0].partitions[0];
         assert!(partition.error_code == 0 && partition.leader_id.0 > 0, "{made:?}");
         // A follower hears with the next records, or after half a second, that they are committed.

@@ -132,7 +132,7 @@ fn o08_topics_by_id_from_version_12_on() {
 #[test]
 fn o09_a_topic_made_by_asking_has_a_leader_soon() {
     let mut client = connect();
-    // Errors are final for some clients; but Apache Kafka begins with one.
+    // Kelda has created the topic by the time of its first response.
     let retriable = if Kind::selected() == Kind::Kafka { &[0, 3, 5][..] } else { &[0] };
     for version in VERSIONS {
         let name = unique("o09");
@@ -146,7 +146,11 @@ fn o09_a_topic_made_by_asking_has_a_leader_soon() {
             (topic.error_code == 0).then_some(())
         });
         assert!(led.is_some());
-        assert!(codes.iter().all(|code| retriable.contains(code)), "version {version}: {codes:?}");
+        assert_eq!(codes[0], 3, "version {version}");
+        assert!(
+            codes[1..].iter().all(|code| retriable.contains(code)),
+            "version {version}: {codes:?}"
+        );
         assert_eq!(client.produce(&name, 0, Batch::value("x").bytes()).error_code, 0);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use integration::harness::Kind;
 use integration::harness::wait_for;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::{Client, create_topic};
@@ -127,4 +128,17 @@ fn o54_delete_records_moves_the_start() {
     assert_eq!(client.list_offset(7, &topic, 0, -2).offset, 10);
     assert_eq!(client.delete_records(&topic, 7, 1).0, 3, "unknown partition");
     assert_eq!(client.produce(&topic, 0, at(&[1_000])).base_offset, 10);
+}
+
+#[test]
+fn max_timestamp_in_a_partly_deleted_batch() {
+    let mut client = connect();
+    let topic = create_topic(&mut client, "partly-deleted", 1);
+    let batch = Batch::of([9, 3, 5].map(|at| Record::value("v").at(at)).into());
+    assert_eq!(client.produce(&topic, 0, batch.bytes()).error_code, 0);
+    assert_eq!(client.delete_records(&topic, 0, 1), (0, 1));
+    let found = client.list_offset(7, &topic, 0, -3);
+    // Kafka returns the deleted record; see docs/compat.md.
+    let expected = if Kind::selected() == Kind::Kafka { (0, 9) } else { (2, 5) };
+    assert_eq!((found.offset, found.timestamp), expected);
 }

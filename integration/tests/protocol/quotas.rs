@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use integration::harness::{Broker, wait_for};
+use integration::harness::{Broker, Kind, free_port_pair, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{fetch_request, produce_request, text, topic_name};
 use integration::wire::{Client, create_topic, unique};
@@ -37,7 +37,7 @@ pub(crate) fn set(client: &mut Client, kind: &str, name: &str, quota: &str, valu
     assert!(binds.is_some(), "{quota} of {name} never binds");
 }
 
-fn alter(client: &mut Client, kind: &str, name: &str, quota: &str, value: Option<f64>) {
+pub(crate) fn alter(client: &mut Client, kind: &str, name: &str, quota: &str, value: Option<f64>) {
     let entity =
         EntityData::default().with_entity_type(text(kind)).with_entity_name(Some(text(name)));
     let operation = OpData::default()
@@ -226,4 +226,102 @@ fn an_address_makes_so_many_connections_in_a_second() {
     set(&mut connect(), "ip", &source.to_string(), quota, None);
     let mut client = Client::connect_from(source, Broker::shared()).expect("accepted");
     client.call(0, &ApiVersionsRequest::default());
+}
+
+/// A topic with one batch of 81 KB, and a client id that may fetch at this rate.
+fn limited_consumer(client: &mut Client, rate: f64) -> (String, String) {
+    let topic = create_topic(client, "quota-empty", 1);
+    assert_eq!(client.produce(&topic, 0, Batch::value(&"v".repeat(81_000)).bytes()).error_code, 0);
+    let name = unique("limited");
+    set(client, "client-id", &name, "consumer_byte_rate", Some(rate));
+    (topic, name)
+}
+
+#[test]
+fn a_fetch_over_the_quota_is_empty_on_every_connection() {
+    let (topic, name) = limited_consumer(&mut connect(), 10_000.0);
+    let request = fetch_request(&topic, 0, 0).with_session_epoch(0);
+    let first = connect().named(&name).call(12, &request);
+    assert_eq!((first.throttle_time_ms, first.responses.len()), (0, 1));
+    for _ in 0..3 {
+        let response = connect().named(&name).call(12, &request);
+        assert!(response.throttle_time_ms > 0 && response.responses.is_empty());
+        assert_eq!((response.error_code, response.session_id), (0, 0));
+    }
+    // A replica id does not help a client that is not a replica.
+    let response = connect().named(&name).call(12, &request.with_replica_id(7.into()));
+    assert_eq!(response.responses[0].partitions[0].error_code, 6);
+}
+
+#[test]
+fn a_session_continues_after_an_empty_throttled_response() {
+    let (topic, name) = limited_consumer(&mut connect(), 14_000.0);
+    let mut client = connect().named(&name);
+    let request = fetch_request(&topic, 0, 0).with_session_epoch(0);
+    let session = client.call(12, &request).session_id;
+    let request = request.with_session_id(session).with_topics(Vec::new());
+    let throttled = client.call(12, &request.clone().with_session_epoch(1));
+    assert!(throttled.throttle_time_ms > 0 && throttled.responses.is_empty());
+    assert_eq!(throttled.session_id, session);
+    set(&mut connect(), "client-id", &name, "consumer_byte_rate", None);
+    let response = client.call(12, &request.with_session_epoch(2));
+    assert!(
+        response.responses[0].partitions[0].records.as_ref().is_some_and(|it| it.len() > 81_000)
+    );
+}
+
+#[test]
+fn a_batch_larger_than_the_quota_window_is_sent_at_most_once() {
+    let (topic, name) = limited_consumer(&mut connect(), 1000.0);
+    let topics = [(); 2].map(|()| {
+        let response = connect().named(&name).call(12, &fetch_request(&topic, 0, 0));
+        assert!(response.throttle_time_ms > 60_000);
+        response.responses.len()
+    });
+    // Kafka never sends it; see docs/compat.md.
+    assert_eq!(topics, [usize::from(Kind::selected() == Kind::Kelda), 0]);
+}
+
+/// Kafka exempts the request; see docs/compat.md.
+#[test]
+fn a_replica_id_is_not_exempt_on_a_client_listener() {
+    let mut broker = Broker::start_kind(Kind::Kelda, &[]);
+    broker.stop();
+    let listeners =
+        format!("PLAINTEXT://{},INTERNAL://127.0.0.1:{}", broker.address(), free_port_pair());
+    broker.set("listeners", &format!("{listeners},CONTROLLER://{}", broker.controller()));
+    broker.set("advertised.listeners", &listeners);
+    broker.set(
+        "listener.security.protocol.map",
+        "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT",
+    );
+    broker.set("inter.broker.listener.name", "INTERNAL");
+    broker.start_again();
+    let mut client = broker.connect().named("claimant");
+    alter(&mut client, "client-id", "claimant", "consumer_byte_rate", Some(1.0));
+    let request = fetch_request("any", 0, 0).with_replica_id(2.into());
+    assert!(client.call(12, &request).throttle_time_ms > 0);
+}
+
+#[test]
+fn acks_0_counts_for_the_producer_quota() {
+    let topic = create_topic(&mut connect(), "quota-acks-0", 1);
+    let mut client = bound("producer_byte_rate", for_a_megabyte(10.5));
+    let start = Instant::now();
+    client.send(9, &produce_request(&topic, 0, 0, megabyte())).expect("sends");
+    client.call(0, &ApiVersionsRequest::default());
+    assert!(start.elapsed() >= Duration::from_millis(490), "{:?}", start.elapsed());
+}
+
+#[test]
+fn auto_creation_counts_for_the_mutation_quota() {
+    let mut client = bound("controller_mutation_rate", 0.001);
+    let exists = |name: &str| connect().metadata(12, &[name], false).topics[0].error_code == 0;
+    let (first, second) = (unique("auto"), unique("auto"));
+    client.metadata(12, &[&first], true);
+    assert!(wait_for(Duration::from_secs(60), || exists(&first).then_some(())).is_some());
+    assert_eq!(client.metadata(12, &[&second], true).topics[0].error_code, 3);
+    // The controller handles requests in order.
+    create_topic(&mut connect(), "later", 1);
+    assert!(!exists(&second));
 }

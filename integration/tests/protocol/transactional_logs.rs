@@ -359,3 +359,24 @@ fn offsets_of_a_transaction_are_refused_in_the_words_of_the_version() {
         assert_eq!(producer.end_at(&mut client, 4, false).0, 0);
     }
 }
+
+#[test]
+fn a_second_batch_cannot_overtake_the_first_one_of_a_new_producer() {
+    let mut client = connect();
+    let topic = create_topic(&mut client, "overtake", 1);
+    for (generation, version) in [(First, 11), (Second, 12)] {
+        let mut producer = Transactional::new(&mut client, "overtake", generation);
+        if generation == First {
+            assert_eq!(producer.produce(&mut client, version, &topic, 0, "first").error_code, 120);
+            assert_eq!(producer.add(&mut client, 3, &[(&topic, &[0])]), [0]);
+        }
+        let mut ahead = producer.clone();
+        ahead.sequences.insert((topic.clone(), 0), 1);
+        let rejected = ahead.produce(&mut client, version, &topic, 0, "second");
+        assert_eq!((rejected.error_code, rejected.log_start_offset), (45, 0));
+        producer.write(&mut client, &topic, 0, "first");
+        producer.write(&mut client, &topic, 0, "second");
+        producer.end(&mut client, true);
+    }
+    assert_eq!(client.read_committed(&topic, 0), ["first", "second", "first", "second"]);
+}

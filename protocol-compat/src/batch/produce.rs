@@ -35,7 +35,7 @@ fn in_place_max(codec: Codec) -> usize {
 pub struct ProduceRules {
     /// Version of the Produce request: zstd is only understood from 7 on.
     pub api_version: i16,
-    /// `max.message.bytes`: size of the batch as sent.
+    /// `max.message.bytes`: size of the batch as sent, and as stored after recompression.
     pub max_message_bytes: usize,
     /// `message.timestamp.type`.
     pub timestamp_type: TimestampType,
@@ -94,28 +94,15 @@ pub fn check(
     rules: &ProduceRules,
     unpacker: &mut Unpacker,
 ) -> Result<CheckedBatch, BatchError> {
-    let version = rules.api_version;
-    let batch_end = one_batch(&records, version)?;
-    let header = BatchHeader::parse(&records)?;
-    let codec = header.attributes.codec().ok_or_else(|| {
-        invalid(format!("unknown compression type id: {}", header.attributes.0 & 7))
-    })?;
-    if codec == Codec::Zstd && version < ZSTD_SINCE {
-        return Err(BatchError::new(
-            ErrorCode::UnsupportedCompressionType,
-            format!(
-                "Produce requests with version {version} are not allowed to use ZStandard compression"
-            ),
-        ));
-    }
+    let (header, codec) = check_framing(&records, rules.api_version)?;
     if header.base_offset.0 != 0 {
         return Err(invalid(format!(
             "The baseOffset of the record batch in the append should be 0, but it is {}",
             header.base_offset
         )));
     }
-    if batch_end > rules.max_message_bytes {
-        return Err(too_large(batch_end, rules));
+    if records.len() > rules.max_message_bytes {
+        return Err(too_large(records.len(), rules));
     }
     if !header.crc_matches(&records) {
         return Err(corrupt(format!(
@@ -147,6 +134,29 @@ pub fn check(
     Ok(CheckedBatch { bytes, header, unfinished: is_unfinished.then_some(*rules) })
 }
 
+/// The first step of [`check`], which does not depend on the topic: `records` must be exactly one
+/// batch, in a format and codec that this Produce version allows.
+///
+/// # Errors
+/// Kafka reports these before it checks `acks` or the transaction.
+#[inline]
+pub fn check_framing(records: &[u8], version: i16) -> Result<(BatchHeader, Codec), BatchError> {
+    one_batch(records, version)?;
+    let header = BatchHeader::parse(records)?;
+    let codec = header.attributes.codec().ok_or_else(|| {
+        invalid(format!("unknown compression type id: {}", header.attributes.0 & 7))
+    })?;
+    if codec == Codec::Zstd && version < ZSTD_SINCE {
+        return Err(BatchError::new(
+            ErrorCode::UnsupportedCompressionType,
+            format!(
+                "Produce requests with version {version} are not allowed to use ZStandard compression"
+            ),
+        ));
+    }
+    Ok((header, codec))
+}
+
 /// Does what [`check`] has left: looks into the records, and gives them the topic's codec. Offsets, timestamps, headers and the
 /// producer's stamp stay. Costs CPU: not on a core.
 ///
@@ -163,6 +173,9 @@ pub fn finish(batch: CheckedBatch) -> Result<CheckedBatch, BatchError> {
     }
     if let Some(target) = rules.target_compression.filter(|target| target.codec != codec) {
         bytes = assemble(header, target, &body)?;
+        if bytes.len() > rules.max_message_bytes {
+            return Err(too_large(bytes.len(), &rules));
+        }
         header = BatchHeader::parse(&bytes)?;
     }
     Ok(CheckedBatch { bytes, header, unfinished: None })
@@ -318,7 +331,7 @@ pub(super) fn check_records(
         }
         if rules.compacted && record.key.is_none() {
             refuse(index, format_args!("Compacted topic cannot accept message without key"));
-        } else if check_times && timestamp >= 0 && (timestamp < earliest || timestamp > latest) {
+        } else if check_times && timestamp != -1 && (timestamp < earliest || timestamp > latest) {
             code = ErrorCode::InvalidTimestamp;
             refuse(
                 index,

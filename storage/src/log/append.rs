@@ -78,9 +78,7 @@ impl Log {
         let mut log_append_time = None;
         let mut head = [0; BATCH_OVERHEAD_BYTES];
         let mut head_bytes = PREFIX_BYTES;
-        if self.config.timestamp_type == TimestampType::LogAppendTime
-            && !header.attributes.is_control()
-        {
+        if self.config.timestamp_type == TimestampType::LogAppendTime {
             log_append_time = Some(append.now);
             head = rewrite_log_append_time(&batch.header, &batch.bytes, append.now);
             head_bytes = BATCH_OVERHEAD_BYTES;

@@ -411,6 +411,12 @@ impl Log {
         self.producers.oldest_transaction()
     }
 
+    /// Whether the log has state for a producer, against which it checks sequence numbers.
+    #[must_use]
+    pub fn knows_producer(&self, producer: ProducerId) -> bool {
+        self.producers.contains(producer)
+    }
+
     /// Producers that the log remembers, by id.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerView> {

@@ -185,15 +185,22 @@ impl LookupJob {
         }
         // It lies beyond what may be seen: the largest of the visible batches is looked for.
         let mut max = Timestamp(-1);
-        self.walk(view, 0, |header, _| {
-            max = max.max(header.max_timestamp);
-            Ok(None)
+        self.walk(view, 0, |header, bytes| {
+            if header.base_offset >= self.log_start {
+                max = max.max(header.max_timestamp);
+                return Ok(None);
+            }
+            // The header's maximum may be that of a deleted record.
+            self.find_record(header, &bytes()?, |timestamp| {
+                max = max.max(timestamp);
+                false
+            })
         })?;
         if max.0 < 0 {
             return Ok(None);
         }
         self.walk(view, 0, |header, bytes| {
-            if header.max_timestamp != max {
+            if header.max_timestamp < max {
                 return Ok(None);
             }
             self.find_record(header, &bytes()?, |timestamp| timestamp == max)
@@ -233,7 +240,7 @@ impl LookupJob {
         &self,
         header: &BatchHeader,
         bytes: &Bytes,
-        is_right: impl Fn(Timestamp) -> bool,
+        mut is_right: impl FnMut(Timestamp) -> bool,
     ) -> io::Result<Option<TimestampOffset>> {
         let invalid = |error: &dyn std::fmt::Display| {
             io::Error::new(io::ErrorKind::InvalidData, error.to_string())

@@ -196,6 +196,10 @@ impl Producers {
         self.producers.iter().filter_map(last).collect()
     }
 
+    pub(super) fn contains(&self, id: ProducerId) -> bool {
+        self.producers.contains_key(&id)
+    }
+
     /// Whether a producer has a transaction open, in this epoch.
     pub(super) fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
         let producer = self.producers.get(&id).filter(|producer| producer.epoch == epoch);

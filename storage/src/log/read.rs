@@ -69,6 +69,12 @@ struct Found {
     header: BatchHeader,
 }
 
+impl Found {
+    fn end(&self) -> u64 {
+        self.position + self.header.batch_size() as u64
+    }
+}
+
 impl Log {
     /// The bytes from the batch that holds `from` up to `end` (an exclusive offset: high watermark, last
     /// stable offset or log end), at most `max_bytes`; with `min_one_batch` the first batch is whole even
@@ -215,6 +221,36 @@ impl Log {
         Ok(walk(segment, self.written, file, start, end)?.map(|found| found.position))
     }
 
+    /// The offset after the last complete batch of a slice that [`Self::read`] has just returned.
+    /// Never blocks.
+    ///
+    /// # Errors
+    /// Cold, corrupt, or a failing disk.
+    pub fn offset_after(&self, slice: &LogSlice) -> Result<Offset, ReadError> {
+        let Some(segment) = self.segments.iter().rfind(|it| it.files.is_log(&slice.file)) else {
+            return Ok(self.written);
+        };
+        let end = slice.pos + u64::from(slice.len);
+        let mut hints = self.hints.list.iter().flatten();
+        if let Some(hint) =
+            hints.find(|hint| hint.segment == segment.base && u64::from(hint.position) == end)
+        {
+            return Ok(hint.offset);
+        }
+        let indexed = match segment.memory() {
+            Some(index) => {
+                index.before_position(end.saturating_sub(1)).map_or(0, |it| u64::from(it.position))
+            }
+            None => search_index_file(segment, &|entry| u64::from(entry.position) >= end)?,
+        };
+        let is_last = |batch: &Found| batch.end() >= end;
+        Ok(match walk_until(segment, self.written, &slice.file, indexed.max(slice.pos), is_last)? {
+            Some(batch) if batch.end() == end => batch.header.next_offset(),
+            Some(partial) => partial.header.base_offset,
+            None => self.written,
+        })
+    }
+
     /// Aborted transactions that have records between `from` and `end`, for Fetch with READ_COMMITTED. Never blocks.
     ///
     /// # Errors
@@ -237,8 +273,9 @@ impl Log {
                     &on_disk
                 }
             };
-            for entry in aborted {
-                if entry.last_offset >= from && entry.first_offset < end {
+            // Entries are in the order of their markers.
+            for entry in &aborted[aborted.partition_point(|entry| entry.last_offset < from)..] {
+                if entry.first_offset < end {
                     list.push(AbortedTransaction {
                         producer_id: entry.producer_id,
                         first_offset: entry.first_offset,
@@ -264,22 +301,26 @@ fn log_file(segment: &Segment) -> Result<FileRef, ReadError> {
 /// Where to begin walking for `offset`: the position of the last index entry at or before it.
 fn floor_position(segment: &Segment, offset: Offset) -> Result<u64, ReadError> {
     let relative = segment.relative(offset);
-    match &segment.index {
-        Index::Memory(index) => {
-            Ok(index.floor(relative).map_or(0, |point| u64::from(point.position)))
+    match segment.memory() {
+        Some(index) => Ok(index.floor(relative).map_or(0, |point| u64::from(point.position))),
+        None => search_index_file(segment, &|entry| entry.relative_offset > relative),
+    }
+}
+
+/// The position of the last entry in the segment's index file that is not after the target.
+fn search_index_file(
+    segment: &Segment,
+    is_after: &dyn Fn(&OffsetIndexEntry) -> bool,
+) -> Result<u64, ReadError> {
+    let Index::Files { points: points @ 1.., .. } = segment.index else { return Ok(0) };
+    let (file, points) =
+        segment.files.index(points).ok_or_else(|| cold(segment, ColdPart::Index))?;
+    match search_index(segment, &file, points, is_after) {
+        // The file changed or has left the page cache. Reopening verifies it.
+        Err(error) if needs_reopening(&error) && segment.files.close_index() => {
+            Err(cold(segment, ColdPart::Index))
         }
-        Index::Files { points: 0, .. } => Ok(0),
-        Index::Files { points, .. } => {
-            let (file, points) =
-                segment.files.index(*points).ok_or_else(|| cold(segment, ColdPart::Index))?;
-            match search_index(segment, &file, points, relative) {
-                // The file changed or has left the page cache. Reopening verifies it.
-                Err(error) if needs_reopening(&error) && segment.files.close_index() => {
-                    Err(cold(segment, ColdPart::Index))
-                }
-                found => found,
-            }
-        }
+        found => found,
     }
 }
 
@@ -298,7 +339,7 @@ fn search_index(
     segment: &Segment,
     file: &FileRef,
     points: u32,
-    relative: u32,
+    is_after: &dyn Fn(&OffsetIndexEntry) -> bool,
 ) -> Result<u64, ReadError> {
     let mut buffer = [0; INDEX_CHUNK as usize * offset_index::ENTRY_BYTES];
     // All before `low` are at or before the offset; all from `high` on are after it.
@@ -315,7 +356,7 @@ fn search_index(
             else {
                 break;
             };
-            if entry.relative_offset > relative {
+            if is_after(&entry) {
                 high = first + u32::try_from(number).unwrap_or(0);
                 break;
             }
@@ -331,8 +372,18 @@ fn walk(
     segment: &Segment,
     log_end: Offset,
     file: &FileRef,
-    mut position: u64,
+    position: u64,
     offset: Offset,
+) -> Result<Option<Found>, ReadError> {
+    walk_until(segment, log_end, file, position, |batch| batch.header.last_offset() >= offset)
+}
+
+fn walk_until(
+    segment: &Segment,
+    log_end: Offset,
+    file: &FileRef,
+    mut position: u64,
+    is_wanted: impl Fn(&Found) -> bool,
 ) -> Result<Option<Found>, ReadError> {
     let end = u64::from(segment.written);
     let mut buffer = [0; WALK_BYTES];
@@ -348,10 +399,11 @@ fn walk(
         }
         let at = usize::try_from(position - start).unwrap_or(len);
         let header = parse_header(segment, &buffer[at..len], position)?;
-        if header.last_offset() >= offset {
-            return Ok(Some(Found { position, header }));
+        let batch = Found { position, header };
+        if is_wanted(&batch) {
+            return Ok(Some(batch));
         }
-        position += header.batch_size() as u64;
+        position = batch.end();
     }
     Ok(None)
 }

@@ -736,6 +736,12 @@ impl Shard for GroupShard {
     fn fail(response: GroupResponse, code: ErrorCode) -> GroupResponse {
         api::fail(response, code)
     }
+
+    /// Only offset commits: rejecting a large assignment would stall its group.
+    fn is_size_limited(batch: &[CoordinatorRecord]) -> bool {
+        let last = batch.last().filter(|record| record.value.is_some());
+        last.is_some_and(|it| matches!(records::read(&it.key, None), Ok(Record::Offset { .. })))
+    }
 }
 
 #[cfg(any(test, feature = "testkit"))]

@@ -282,6 +282,9 @@ impl TxnShard {
         let begun = match self.known.get_mut(id) {
             None => by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall)),
             Some(Known { transaction, .. }) if transaction.state.is_ending() => return None,
+            Some(known) if by.expected.is_some_and(|it| !known.transaction.has_id_of(it)) => {
+                return Some(TxnResponse::Failed(ErrorCode::ProducerFenced));
+            }
             Some(Known { transaction, .. }) if transaction.state == State::Ongoing => {
                 tracing::info!(transactional_id = %id, "fenced previous producer: aborting its transaction");
                 let fenced = transaction.fenced(now.wall);

@@ -226,12 +226,8 @@ impl Transaction {
         last_epoch: Option<ProducerEpoch>,
         now: Timestamp,
     ) -> Result<Option<Self>, ErrorCode> {
-        let is_known = |expected: Producer| {
-            expected.id == self.producer.id
-                || (Some(expected.id) == self.previous_id && expected.is_exhausted())
-        };
         let producer = match by.expected {
-            Some(expected) if !is_known(expected) => return Err(ErrorCode::ProducerFenced),
+            Some(expected) if !self.has_id_of(expected) => return Err(ErrorCode::ProducerFenced),
             // Its last call was carried out, and it never heard so.
             Some(expected)
                 if expected.epoch != self.producer.epoch && Some(expected.epoch) == last_epoch =>
@@ -253,6 +249,12 @@ impl Transaction {
         begun.partitions.clear();
         begun.started = None;
         Ok(Some(begun))
+    }
+
+    /// Whether this transactional id has the producer's id, or had it until its epochs ran out.
+    pub(super) fn has_id_of(&self, producer: Producer) -> bool {
+        producer.id == self.producer.id
+            || (Some(producer.id) == self.previous_id && producer.is_exhausted())
     }
 
     /// The producer ends its transaction. Up to version 1 a retry cannot be told from the end of the next transaction.

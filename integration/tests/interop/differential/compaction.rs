@@ -13,6 +13,9 @@ use super::{configs, fetch, items, produce};
 pub(super) fn compact(s: &mut Sequence) -> Result<()> {
     let topic = topics::existing(s);
     let partition = s.pick(&[0, 0, topic.partitions - 1]);
+    let timestamp = produce::timestamp(s);
+    let duplicate = append(s, &topic, partition, timestamp)?;
+    append(s, &topic, partition, timestamp)?;
     let log = fetch::whole_log(s, &topic, partition)?;
     if log["LastStableOffset"] != log["HighWatermark"] {
         // The cleaner would wait for the open transaction, and then race with later operations.
@@ -21,9 +24,6 @@ pub(super) fn compact(s: &mut Sequence) -> Result<()> {
     for known in s.topics.iter_mut().filter(|known| known.name == topic.name) {
         known.has_equal_sizes = false;
     }
-    let timestamp = produce::timestamp(s);
-    let duplicate = append(s, &topic, partition, timestamp)?;
-    append(s, &topic, partition, timestamp)?;
 
     let policy = s.pick(&["compact", "compact,delete"]);
     let retention = s.pick(&[None, Some("0")]);

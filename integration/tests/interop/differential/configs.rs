@@ -96,7 +96,8 @@ fn alter(s: &mut Sequence, name: &str) -> Result<()> {
         config["ConfigOperation"] = s.mostly(operation, &[2, 3]).into();
     }
     let resource = json!({"ResourceType": TOPIC, "ResourceName": name, "Configs": configs});
-    let resources = vec![resource; s.mostly(1, &[0, 2])];
+    // Kafka never responds to an AlterConfigs request with a duplicate resource.
+    let resources = vec![resource; s.mostly(1, if is_incremental { &[0, 2] } else { &[0] })];
     let request = json!({"Resources": resources, "ValidateOnly": s.chance(15)});
     s.call_any(if is_incremental { "IncrementalAlterConfigs" } else { "AlterConfigs" }, request)?;
     s.sync_metadata()

@@ -139,7 +139,9 @@ pub(super) fn list_offsets(s: &mut Sequence) -> Result<()> {
         let mut indexes = topic.some_partitions(s);
         indexes.extend(s.chance(3).then_some(indexes[0]));
         let partitions = indexes.into_iter().map(|index| {
-            let special = [-1, -1, -2, -2, -3, -3, -3, -4, -5, -6, -7, 0, 1_700_000_000_000];
+            // Kafka finds the maximum timestamp among deleted records too.
+            let max = if topic.has_deleted_records { -2 } else { -3 };
+            let special = [-1, -1, -2, -2, max, max, max, -4, -5, -6, -7, 0, 1_700_000_000_000];
             let timestamp = if s.chance(40) { produce::timestamp(s) } else { s.pick(&special) };
             json!({"PartitionIndex": index, "CurrentLeaderEpoch": leader_epoch(s), "Timestamp": timestamp})
         });

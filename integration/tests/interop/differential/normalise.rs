@@ -5,6 +5,7 @@ use integration::wire::batch::now_ms;
 use serde_json::Value;
 
 use super::schema::ZERO_UUID;
+use super::{int, items};
 
 /// The start of every name that a sequence creates.
 pub(super) const NAME_PREFIX: &str = "seq-";
@@ -86,6 +87,8 @@ impl Normaliser {
     pub(super) fn normalise(&mut self, api: &str, response: &mut Value) {
         if let ("Fetch", Some(Value::Array(topics))) = (api, response.get_mut("Responses")) {
             merge_topics(topics);
+            let partitions = topics.iter_mut().filter_map(|it| it["Partitions"].as_array_mut());
+            partitions.flatten().for_each(drop_later_aborts);
         }
         self.sort("", response);
         let now = now_ms();
@@ -167,9 +170,18 @@ fn merge_topics(topics: &mut Vec<Value>) {
     for topic in std::mem::take(topics) {
         let earlier = topics.iter_mut().find(|other| key_fields(other).eq(key_fields(&topic)));
         match earlier.and_then(|earlier| earlier["Partitions"].as_array_mut()) {
-            Some(partitions) => partitions.extend_from_slice(super::items(&topic["Partitions"])),
+            Some(partitions) => partitions.extend_from_slice(items(&topic["Partitions"])),
             None => topics.push(topic),
         }
+    }
+}
+
+/// A broker may list aborted transactions that start after the returned records. Which ones Kafka
+/// lists depends on its offset index, and consumers ignore them.
+fn drop_later_aborts(partition: &mut Value) {
+    let last_batch = items(&partition["Records"]).last().map_or(-1, |it| int(&it["BaseOffset"]));
+    if let Some(aborted) = partition["AbortedTransactions"].as_array_mut() {
+        aborted.retain(|transaction| int(&transaction["FirstOffset"]) <= last_batch);
     }
 }
 

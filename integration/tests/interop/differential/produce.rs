@@ -5,7 +5,7 @@ use integration::harness::wait_for;
 use integration::wire::batch::{CONTROL, now_ms};
 use serde_json::{Value, json};
 
-use super::sequence::{MAIN, Sequence, TIMEOUT};
+use super::sequence::{Sequence, TIMEOUT};
 use super::topics::{self, TIMEOUT_MS, Topic};
 use super::{int, items};
 
@@ -94,9 +94,9 @@ pub(super) fn plain(s: &mut Sequence) -> Result<()> {
     let version = s.version("Produce");
     let request = json!({"Acks": acks, "TimeoutMs": TIMEOUT_MS, "TopicData": data});
     if acks == 0 {
-        // There is no response. The next request shows whether an error closed the connection.
-        s.send(MAIN, "Produce", version, request)?;
-        s.call("Metadata", 1, json!({"Topics": []}))?;
+        // There is no response, and an error closes the connection.
+        s.send("acks-0", "Produce", version, request)?;
+        s.compare_closure("acks-0")?;
     } else {
         send(s, version, request)?;
     }

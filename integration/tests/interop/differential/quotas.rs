@@ -42,7 +42,12 @@ pub(super) fn step(s: &mut Sequence) -> Result<()> {
                 call_once(s, &client, "Produce", request)?;
                 produce::await_clock_tick();
             }
-            1 => call_once(s, &client, "Fetch", fetch::request(&topic, 0, &json!(0)))?,
+            1 => {
+                // Unlike Kafka, Kelda sends one response that is larger than the quota window.
+                let request = fetch::request(&topic, 0, &json!(0));
+                s.prime_kelda(&client, "Fetch", &request)?;
+                call_once(s, &client, "Fetch", request)?;
+            }
             _ => {
                 let entry =
                     json!({"Name": topic.name, "Count": topic.partitions + 1, "Assignments": null});

@@ -25,7 +25,7 @@ fn encode_batch(batch: &Value) -> Result<Vec<u8>> {
     for (index, record) in (0..).zip(records) {
         let mut body = vec![0];
         put_varint(&mut body, int(&record["Timestamp"]) - int(&records[0]["Timestamp"]));
-        put_varint(&mut body, record["OffsetDelta"].as_i64().unwrap_or(index));
+        put_varint(&mut body, index);
         put_text(&mut body, &record["Key"]);
         put_text(&mut body, &record["Value"]);
         let headers = items(&record["Headers"]);

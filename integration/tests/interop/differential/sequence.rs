@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::codec::Format;
 use super::compare::{Difference, compare};
-use super::endpoint::{Endpoint, Route};
+use super::endpoint::{CLOSED, Endpoint, Route};
 use super::normalise::{NAME_PREFIX, visit};
 use super::runner::Run;
 use super::topics::Topic;
@@ -167,6 +167,48 @@ impl Sequence {
         let response = poll(&mut self.kafka, &route, &request, &condition).context("Kafka")?;
         poll(&mut self.kelda, &route, &request, &condition).context("Kelda")?;
         Ok(response)
+    }
+
+    /// [`Self::call`], but retries on each broker for as long as it returns the error `retriable`.
+    pub(super) fn call_retrying(
+        &mut self,
+        api: &str,
+        version: i16,
+        request: Value,
+        retriable: i16,
+    ) -> Result<Value> {
+        let Pending { route, request, number, correlation_ids } =
+            self.send(MAIN, api, version, request)?;
+        let is_final = |response: &Value| response["ErrorCode"] != retriable;
+        let finish = |endpoint: &mut Endpoint, id| match endpoint.receive(&route, id)? {
+            response if is_final(&response) => Ok(response),
+            _ => poll(endpoint, &route, &request, &is_final),
+        };
+        let kafka = finish(&mut self.kafka, correlation_ids[0]).context("Kafka")?;
+        let kelda = finish(&mut self.kelda, correlation_ids[1]).context("Kelda")?;
+        self.check(&Pending { route, request, number, correlation_ids }, kafka, &kelda)
+    }
+
+    /// Sends a request to Kelda alone and ignores the response.
+    pub(super) fn prime_kelda(
+        &mut self,
+        connection: &str,
+        api: &str,
+        request: &Value,
+    ) -> Result<()> {
+        let route = self.route(connection, api, *self.run.apis[api].versions.end())?;
+        self.kelda.call(&route, request).map(|_| self.kelda.disconnect(connection))
+    }
+
+    /// Checks that both brokers close a connection, or neither. Kelda handles Produce requests
+    /// concurrently, so it may respond to later requests before a failure closes the connection.
+    pub(super) fn compare_closure(&mut self, connection: &str) -> Result<()> {
+        let (route, request) = (self.route(connection, "Metadata", 1)?, json!({}));
+        if self.kafka.call(&route, &request)? == CLOSED {
+            return poll(&mut self.kelda, &route, &request, &|it| it == CLOSED).map(drop);
+        }
+        ensure!(self.kelda.call(&route, &request)? != CLOSED, "only Kelda closed {connection}");
+        Ok(())
     }
 
     /// Repeats a read until the brokers agree. Reports the difference if they never do.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::schema::ZERO_UUID;
 use super::sequence::Sequence;
-use super::{configs, int, items};
+use super::{configs, fetch, int, items};
 
 pub(super) const TIMEOUT_MS: i32 = 60_000;
 
@@ -24,11 +24,19 @@ pub(super) struct Topic {
     /// False once a broker may have compressed a batch itself. Compressors differ in the size of
     /// their output, so a byte limit could then cut the two logs at different batches.
     pub(super) has_equal_sizes: bool,
+    pub(super) has_deleted_records: bool,
 }
 
 impl Topic {
     fn new(name: String, id: Value) -> Self {
-        Self { name, id, partitions: 1, end_offsets: Vec::new(), has_equal_sizes: true }
+        Self {
+            name,
+            id,
+            partitions: 1,
+            end_offsets: Vec::new(),
+            has_equal_sizes: true,
+            has_deleted_records: false,
+        }
     }
 
     /// An offset that is usually in the log.
@@ -74,7 +82,7 @@ pub(super) fn each(
 
 fn any_name(s: &mut Sequence) -> String {
     let suffix = s.pick(&NAMES);
-    let invalid = [String::new(), "..".to_owned(), s.name("a b"), s.name(&"x".repeat(249))];
+    let invalid = [".".to_owned(), "..".to_owned(), s.name("a b"), s.name(&"x".repeat(249))];
     s.mostly(s.name(suffix), &invalid)
 }
 
@@ -183,11 +191,19 @@ fn delete(s: &mut Sequence) -> Result<()> {
 }
 
 pub(super) fn delete_records(s: &mut Sequence) -> Result<()> {
-    let topics = each(s, |s, topic| {
-        let index = topic.partition(s);
-        let partition = json!({"PartitionIndex": index, "Offset": topic.offset(s, index)});
-        json!({"Name": topic.name, "Partitions": [partition]})
-    });
+    let topic = any(s);
+    let index = topic.partition(s);
+    let mut offset = topic.offset(s, index);
+    // Within a batch of an open transaction, Kafka's last stable offset stays below the log start.
+    let log = fetch::whole_log(s, &topic, index)?;
+    if (int(&log["LastStableOffset"]) + 1..int(&log["HighWatermark"])).contains(&offset) {
+        offset = -1;
+    }
+    for known in s.topics.iter_mut().filter(|known| known.name == topic.name) {
+        known.has_deleted_records = true;
+    }
+    let partition = json!({"PartitionIndex": index, "Offset": offset});
+    let topics = json!([{"Name": topic.name, "Partitions": [partition]}]);
     s.call_any("DeleteRecords", json!({"Topics": topics, "TimeoutMs": TIMEOUT_MS})).map(drop)
 }
 

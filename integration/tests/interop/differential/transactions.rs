@@ -51,11 +51,8 @@ impl Producer {
             "ProducerId": id, "ProducerEpoch": epoch,
         });
         let version = s.version("InitProducerId");
-        let mut response = s.call("InitProducerId", version, request.clone())?;
-        if response["ErrorCode"] == CONCURRENT_TRANSACTIONS {
-            self.await_markers(s)?;
-            response = s.call("InitProducerId", version, request)?;
-        }
+        let response =
+            s.call_retrying("InitProducerId", version, request, CONCURRENT_TRANSACTIONS)?;
         self.adopt(&response);
         Ok(())
     }
@@ -77,23 +74,41 @@ impl Producer {
         s.call("AddPartitionsToTxn", version, request).map(drop)
     }
 
+    /// Whether a sequence number may go backwards. Kafka remembers the lowest one that it has seen
+    /// outside a transaction, and then rejects the producer's valid batches until the next epoch.
+    fn may_rewind(&self, s: &mut Sequence, topic: &Value, partition: &Value) -> Result<bool> {
+        let request = json!({"Topics": [{"Name": topic, "PartitionIndexes": [partition]}]});
+        let response = s.call("DescribeProducers", 0, request)?;
+        let mut active = items(&response["Topics"][0]["Partitions"][0]["ActiveProducers"]).iter();
+        Ok(self.transactional_id.is_none()
+            || active.any(|it| it["ProducerId"] == self.id && it["CurrentTxnStartOffset"] != -1))
+    }
+
     fn write(&mut self, s: &mut Sequence) -> Result<()> {
         let topic = topics::any(s);
         let partition = topic.partition(s);
         let mut batch = produce::batch(s);
         let mut version = s.version("Produce");
+        let is_irregular =
+            s.chance(10) && self.may_rewind(s, &json!(topic.name), &json!(partition))?;
         if self.transactional_id.is_some() {
             version = if self.is_v2 { s.rng.i16(12..=13) } else { version.min(11) };
             if !self.is_v2 && s.chance(90) {
                 self.add_partitions(s, &json!([{"Name": topic.name, "Partitions": [partition]}]))?;
             }
-            if s.chance(98) {
+            if !is_irregular || s.chance(70) {
                 batch["Attributes"] = (int(&batch["Attributes"]) | i64::from(TRANSACTIONAL)).into();
             }
         }
         let (id, epoch) = self.identity(s);
+        // A batch of a future epoch leaves the same trace in Kafka as one that rewinds.
+        let epoch = if self.transactional_id.is_some() { epoch.min(self.epoch) } else { epoch };
         let next = self.sequences.entry((topic.name.clone(), partition)).or_default();
-        let sequence = s.mostly(*next, &[0, *next + 1, *next - 1]);
+        let sequence = if is_irregular {
+            s.pick(&[0, *next, *next - 1])
+        } else {
+            s.mostly(*next, &[*next + 1])
+        };
         batch["ProducerId"] = id;
         batch["ProducerEpoch"] = epoch.into();
         batch["BaseSequence"] = sequence.into();
@@ -101,7 +116,7 @@ impl Producer {
         request["TransactionalId"] = json!(self.transactional_id);
         self.sent.push((version, request.clone()));
         if produce::send(s, version, request)?["ErrorCode"] == 0 {
-            *next = sequence + items(&batch["Records"]).len() as i64;
+            *next = (*next).max(sequence + items(&batch["Records"]).len() as i64);
         }
         Ok(())
     }
@@ -152,7 +167,13 @@ pub(super) fn step(s: &mut Sequence) -> Result<()> {
         6..18 => describe(s, &producer)?,
         18..25 if !producer.sent.is_empty() => {
             let (version, request) = s.pick(&producer.sent);
-            produce::send(s, version, request)?;
+            let (topic, data) =
+                (&request["TopicData"][0], &request["TopicData"][0]["PartitionData"][0]);
+            if int(&data["Records"][0]["ProducerEpoch"]) < producer.epoch
+                || producer.may_rewind(s, &topic["Name"], &data["Index"])?
+            {
+                produce::send(s, version, request)?;
+            }
         }
         25..45 if is_transactional => producer.end(s)?,
         45..48 if is_transactional => {

@@ -447,3 +447,47 @@ fn ends_of_epochs_and_sizes_of_logs_are_told() {
     assert_eq!((answer.get_i64(), answer.get_i64(), answer.get_i8()), (size, 0, 0));
     assert!(answer.is_empty());
 }
+
+/// The body of a Fetch v3 request for the first two partitions of a topic.
+fn fetch_two(topic: &str, max_bytes: i32) -> Vec<u8> {
+    let partitions =
+        [0_i32, 1].map(|index| of(&[&index.to_be_bytes(), &[0; 8], &max_bytes.to_be_bytes()]));
+    let head = [-1, 0, 1, max_bytes].map(i32::to_be_bytes).concat();
+    of(&[&head, &array(&[of(&[&string(topic), &array(&partitions)])])])
+}
+
+#[test]
+fn down_converted_messages_count_for_the_limit_and_the_quota() {
+    let mut client = connect();
+    let topic = create_topic_with(&mut client, "old-limits", 2, &[("compression.type", "gzip")]);
+    // Each message gets a checksum, which does not compress.
+    let batch = Batch::of((0..300).map(|at| Record::value("").at(at)).collect()).bytes();
+    for partition in 0..2 {
+        assert_eq!(client.produce(&topic, partition, batch.clone()).error_code, 0);
+    }
+    let full = ask(&mut client, 1, 3, &fetch_two(&topic, 1 << 20)).len();
+    let limit = full * 3 / 4;
+    let limited = ask(&mut client, 1, 3, &fetch_two(&topic, limit as i32)).len();
+    // Kafka 3.9 applies the limit before the conversion, and so exceeds it.
+    assert!(limited <= limit || Kind::selected() == Kind::Kafka, "{limited} of {limit} bytes");
+
+    let name = unique("old-quota");
+    super::quotas::alter(&mut client, "client-id", &name, "consumer_byte_rate", Some(100.0));
+    let is_empty = || {
+        let mut response = ask(&mut connect().named(&name), 1, 3, &fetch_two(&topic, 1 << 20));
+        (response.get_i32() > 0 && response.get_i32() == 0).then_some(())
+    };
+    assert!(wait_for(Duration::from_secs(60), is_empty).is_some());
+}
+
+#[test]
+fn up_converted_messages_must_fit_max_message_bytes() {
+    let mut client = connect();
+    let topic = create_topic_with(&mut client, "old-size", 1, &[("max.message.bytes", "1000")]);
+    let mut message = of(&[&[0, 0], &(-1_i32).to_be_bytes(), &960_i32.to_be_bytes(), &[0; 960]]);
+    let mut crc = flate2::Crc::new();
+    crc.update(&message);
+    message = of(&[&[0; 8], &974_i32.to_be_bytes(), &crc.sum().to_be_bytes(), &message]);
+    assert!(message.len() < 1000);
+    assert_eq!(produce(&mut client, 1, &topic, &message).0, 10);
+}
