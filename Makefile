@@ -129,6 +129,13 @@ $(BUILD_DIR)/released/%/kelda:
 	mv $(@D)/source/target/debug/kelda $@
 	rm -rf $(@D)/source
 
+# Compares the responses of Apache Kafka and Kelda to seeded request sequences: docs/compat.md.
+# SEQUENCES=17 replays one seed and prints its requests and responses.
+SEQUENCES ?= 0-2000
+.PHONY: differential
+differential:
+	KELDA_TEST_SEQUENCES=$(SEQUENCES) integration/test.sh --workspace --test interop -- --nocapture differential::kelda_responds
+
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000
 recreate-loop:

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kafka_protocol::messages::ApiKey;
 
+use crate::differences::intended;
 use crate::harness::{Kind, repository, run};
 
 /// Installing a client may take minutes on a bare machine.
@@ -185,14 +186,14 @@ fn tools() -> Result<String> {
     let names: BTreeSet<_> = commands.iter().filter_map(|line| line.split(' ').next()).collect();
     let names: Vec<_> = names.into_iter().map(|name| format!("`{name}`")).collect();
     let mut text = format!(
-        "\n## Kafka's command line tools\n\n\
-         {} commands of the tools of Kafka 4.4.0 give the same output and exit code on both brokers \
-         ([what they say](../integration/tests/data/tools.txt)): {}.\n\nBut for these lines:\n\n",
+        "\n## Kafka's command-line tools\n\n\
+         {} invocations of the Kafka 4.4.0 tools give the same output and exit code on both brokers \
+         ([transcript](../integration/tests/data/tools.txt)): {}.\n\nOnly these lines differ:\n\n",
         commands.len(),
         names.join(", ")
     );
     for ToolDifference { only, line, why } in tool_differences()? {
-        writeln!(text, "- {only:?} alone: `{}`. {why}", line.trim())?;
+        writeln!(text, "- {only:?} only: `{}`. {why}", line.trim())?;
     }
     Ok(text)
 }
@@ -215,7 +216,7 @@ pub fn not_served() -> Result<Vec<(Vec<i16>, String)>> {
 /// The part of the page about APIs that are missing.
 fn missing() -> Result<String> {
     let mut text = String::from(
-        "\n## What is not served\n\nOf what Apache Kafka 4.4.0 advertises Kelda serves every API in every version, but for:\n\n",
+        "\n## Unsupported APIs\n\nKelda supports every version of every API that Apache Kafka 4.4.0 advertises, except:\n\n",
     );
     for (keys, why) in not_served()? {
         let name = |key| ApiKey::try_from(key).ok().context("a key").map(|api| format!("{api:?}"));
@@ -225,6 +226,44 @@ fn missing() -> Result<String> {
     Ok(text)
 }
 
+/// The part of the page about the differential test.
+fn differences() -> Result<String> {
+    let mut text =
+        String::from("\n## Intended differences\n\n| Subject | Difference |\n| --- | --- |\n");
+    for row in intended()? {
+        writeln!(text, "| {} | {} |", row.subject, row.description)?;
+    }
+    text.push_str(
+        "\n## Differential test\n\n\
+         The differential test sends the same seeded request sequences to one Kafka 4.4.0 node and \
+         to one Kelda node with three cores. Sequences use random API versions and both valid and \
+         invalid arguments. They combine transactions, idempotence, compaction, compression, fetch \
+         sessions, offset lookups, record deletion, quotas, dynamic configs, topic recreation and \
+         groups. They do not cover replication, restarts or timeouts.\n\n\
+         Whole responses are compared, including the decompressed records. The comparison ignores \
+         generated ids, clock readings, the length of a throttle time, the order of sets, and \
+         partial batches and aborted transactions after the last complete batch. Any other \
+         difference fails the test unless \
+         [the table above](../integration/tests/data/differences.tsv) has a pattern for it. \
+         Sequences avoid the listed differences that have no pattern.\n\n\
+         ```sh\n\
+         make differential                # seeds 0 to 1999; make test runs the first 40\n\
+         make differential SEQUENCES=17   # one seed, printing every request and response\n\
+         ```\n",
+    );
+    Ok(text)
+}
+
+/// Turns a client's reason for skipping a check, such as "it has no zstd", into a sentence.
+fn note(reason: &str) -> String {
+    match reason.split_once(' ') {
+        Some(("it", rest)) => format!("The client {rest}."),
+        Some(("its", rest)) => format!("The {rest}."),
+        Some(("no", rest)) => format!("No {rest}."),
+        _ => format!("{reason}."),
+    }
+}
+
 /// `docs/compat.md`, of what is recorded.
 ///
 /// # Errors
@@ -232,11 +271,13 @@ fn missing() -> Result<String> {
 pub fn page() -> Result<String> {
     let clients = clients()?;
     let mut text = String::from(
-        "# Clients that work\n\n\
-         Stock clients, each run against Kelda and against Apache Kafka 4.4.0 with the same checks \
-         ([integration/compat](../integration/compat/README.md)). This page is written from what they printed: \
-         `make compat-docs`. `make test` runs all of them.\n\n\
-         | | client | version that ran |\n| --- | --- | --- |\n",
+        "# Compatibility with Apache Kafka\n\n\
+         This page lists the tested clients and tools, the unsupported APIs and the intended \
+         differences from Apache Kafka 4.4.0. `make compat-docs` generates it from test data.\n\n\
+         ## Clients\n\n\
+         The [compatibility suite](../integration/compat/README.md) runs the same checks with each \
+         unmodified client against Kelda and Kafka. `make test` runs it against Kelda.\n\n\
+         | | Client | Tested version |\n| --- | --- | --- |\n",
     );
     let mut both = Vec::new();
     for (client, number) in clients.iter().zip(1..) {
@@ -245,7 +286,7 @@ pub fn page() -> Result<String> {
         writeln!(text, "| {number} | {} | {} |", client.title, kelda.version)?;
         both.push((kelda, kafka));
     }
-    text.push_str("\n✓ is right on both brokers; a letter is what cannot be done, and why.\n\n| |");
+    text.push_str("\n✓ means that the check passes on both brokers. A letter refers to a note below the table.\n\n| |");
     for number in 1..=clients.len() {
         write!(text, " {number} |")?;
     }
@@ -268,10 +309,13 @@ pub fn page() -> Result<String> {
             let cell = match (&kelda.features[at].1, &kafka.features[at].1) {
                 (Said::Ok, Said::Ok) => "✓".to_owned(),
                 (Said::Ok, Said::Unsupported(why)) => {
-                    format!("✓ {}", letter(format!("right on Kelda alone: {why}"))?)
+                    format!(
+                        "✓ {}",
+                        letter(format!("{} The check passes only on Kelda.", note(why)))?
+                    )
                 }
                 (Said::Unsupported(why), Said::Unsupported(same)) if why == same => {
-                    letter(why.clone())?.to_string()
+                    letter(note(why))?.to_string()
                 }
                 (kelda, kafka) => format!("{kelda:?}, on Apache Kafka {kafka:?}"),
             };
@@ -279,11 +323,12 @@ pub fn page() -> Result<String> {
         }
         text.push('\n');
     }
-    writeln!(text, "\n{notes}\n## What counts as done\n")?;
+    writeln!(text, "\n{notes}\n### Checks\n")?;
     for (feature, meaning) in features()? {
         writeln!(text, "- **{feature}**: {meaning}")?;
     }
     text.push_str(&tools()?);
     text.push_str(&missing()?);
+    text.push_str(&differences()?);
     Ok(text)
 }

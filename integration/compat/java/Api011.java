@@ -70,7 +70,7 @@ class Api011 implements Api {
             return get(admin.describeConfigs(Collections.singleton(resource(topic))).all()).get(resource(topic)).get(name).value();
         } catch (ExecutionException failure) {
             if (!(failure.getCause() instanceof UnsupportedVersionException)) throw failure;
-            throw new Unsupported("it asks by DescribeConfigs version 0, which Kafka 4.0 has dropped (KIP-896)");
+            throw new Unsupported("it sends DescribeConfigs v0, which Kafka 4.0 removed (KIP-896)");
         }
     }
 
