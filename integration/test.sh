@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 flags=(--locked --features "integration/live,integration/kafka")
 # A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(clients/|interop/|tools/(kafka_tools|cli)$|faults/hostile_load$)'
+busy='^(clients/|cluster/settings$|interop/|tools/(kafka_tools|cli)$|faults/hostile_load$)'
 # These jobs need a minimum throughput or have sub-second sessions. No busy job runs beside them.
 sensitive='^(cluster/replication|protocol/(classic|quotas))$'
 # These jobs start first, so that the run does not end with one long job.

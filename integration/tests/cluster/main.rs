@@ -5,4 +5,5 @@ mod chaos;
 mod pipeline;
 mod replicas;
 mod replication;
+mod settings;
 mod voters;

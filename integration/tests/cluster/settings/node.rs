@@ -1,0 +1,94 @@
+//! A node's identity, directories, threads and monitoring.
+
+use std::fs::{self, File};
+use std::io::Write;
+
+use anyhow::{Result, ensure};
+use integration::harness::http;
+use integration::wire::router::{create_request, delete_request};
+use kafka_protocol::ResponseError::{TopicDeletionDisabled, UnknownTopicOrPartition};
+use rustix::fs::{CWD, Mode, OFlags};
+
+use super::rig::{Rig, equal, rejected, stays, until};
+use super::{Case, case};
+
+pub(super) fn cases() -> Vec<Case> {
+    vec![
+        case("kelda.stall.timeout.ms=500", reports_a_blocked_core).unstarted(),
+        case("node.id=7", is_node_7).given("controller.quorum.voters=").unstarted(),
+        case("broker.id=7", is_node_7)
+            .given("controller.quorum.voters= node.id=$UNSET")
+            .unstarted(),
+        case("broker.rack=east kelda.cluster.id=mine", |rig| {
+            let metadata = rig.client().metadata(12, &[], false);
+            equal(metadata.brokers[0].rack.as_deref(), Some("east"))?;
+            equal(metadata.cluster_id.as_deref(), Some("mine"))
+        }),
+        case("log.dirs=$DATA/a metadata.log.dir=$DATA/b", |rig| {
+            exists(rig, "a/t-0")?;
+            exists(rig, "b/__cluster_metadata-0")
+        }),
+        case("log.dir=$DATA/a", |rig| exists(rig, "a/t-0")).given("log.dirs=$UNSET"),
+        case("config.providers=file", |rig| exists(rig, "1/t-0"))
+            .given("log.dirs=$DATA/${file:server.properties:node.id}")
+            .given(
+                "config.providers.file.class=\
+                 org.apache.kafka.common.config.provider.FileConfigProvider",
+            ),
+        case("kelda.cores=2 kelda.pool.threads=13", |rig| {
+            until(|| (rig.threads("core-"), rig.threads("pool-")) == (2, 13))
+        }),
+        case("kelda.engine=plain", |rig| {
+            let mut open =
+                fs::read_dir(rig.proc("fd"))?.flatten().flat_map(|fd| fs::read_link(fd.path()));
+            equal(open.find(|file| file.to_string_lossy().contains("io_uring")), None)
+        }),
+        case(
+            "kelda.log.format=json kelda.admin.listener=$SPARE kelda.metrics.dialects=none",
+            |rig| {
+                serde_json::from_str::<serde_json::Value>(
+                    rig.node().log().lines().next().unwrap_or(""),
+                )?;
+                let page = http::get(&rig.spare, "/metrics")?.body;
+                ensure!(page.contains("\nkelda_") && !page.contains("\nkafka_"));
+                Ok(())
+            },
+        ),
+        case("auto.create.topics.enable=false delete.topic.enable=false", |rig| {
+            rejected(
+                rig.call(5, &delete_request("t")).responses[0].error_code,
+                TopicDeletionDisabled,
+            )?;
+            stays(500, || {
+                rig.client().metadata(12, &["new"], true).topics[0].error_code
+                    == UnknownTopicOrPartition.code()
+            })
+        }),
+    ]
+}
+
+fn exists(rig: &Rig, path: &str) -> Result<()> {
+    ensure!(rig.node().data().join(path).exists(), "{path} is missing");
+    Ok(())
+}
+
+fn is_node_7(rig: &mut Rig) -> Result<()> {
+    rig.cluster.start_all();
+    equal(rig.client().metadata(12, &[], false).brokers[0].node_id.0, 7)
+}
+
+/// Blocks a core by letting it log to a full pipe.
+fn reports_a_blocked_core(rig: &mut Rig) -> Result<()> {
+    let path = rig.node().data().with_file_name("broker.log");
+    rustix::fs::mkfifoat(CWD, &path, Mode::RWXU)?;
+    let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut pipe = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
+    rig.cluster.node(1).spawn();
+    fs::remove_file(path)?;
+    rig.cluster.node(1).wait_until_served();
+    let readiness = || http::get(rig.cluster.pages(1), "/readyz");
+    until(|| readiness().is_ok_and(|it| it.status == 200))?;
+    while pipe.write(&[0; 16]).is_ok() {}
+    rig.client().send(7, &create_request("t", &[&[1]], &[]))?;
+    until(|| readiness().is_ok_and(|it| it.status == 503 && it.body.contains("500 ms")))
+}
