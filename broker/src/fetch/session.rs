@@ -335,10 +335,10 @@ fn must_answer(cached: &mut Cached, answer: &FetchPartitionResponse) -> bool {
         cached.log_start_offset = answer.log_start_offset;
         must = true;
     }
-    if answer.preferred_read_replica >= 0 {
+    if answer.preferred_read_replica >= 0 || answer.diverging_epoch.is_some() {
         must = true;
     }
-    if answer.error_code != ErrorCode::None || answer.diverging_epoch.is_some() {
+    if answer.error_code != ErrorCode::None {
         // When the error is over, the partition is told again.
         cached.high_watermark = -1;
         must = true;

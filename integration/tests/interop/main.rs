@@ -2,6 +2,7 @@
 
 mod cluster;
 mod compaction;
+mod differential;
 mod handover;
 mod metadata_handover;
 mod metrics;

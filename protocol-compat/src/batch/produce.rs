@@ -141,7 +141,7 @@ pub fn check(
 /// Kafka reports these before it checks `acks` or the transaction.
 #[inline]
 pub fn check_framing(records: &[u8], version: i16) -> Result<(BatchHeader, Codec), BatchError> {
-    one_batch(records, version)?;
+    let size = first_batch_size(records, version)?;
     let header = BatchHeader::parse(records)?;
     let codec = header.attributes.codec().ok_or_else(|| {
         invalid(format!("unknown compression type id: {}", header.attributes.0 & 7))
@@ -153,6 +153,11 @@ pub fn check_framing(records: &[u8], version: i16) -> Result<(BatchHeader, Codec
                 "Produce requests with version {version} are not allowed to use ZStandard compression"
             ),
         ));
+    }
+    if records.len() > size {
+        return Err(invalid(format!(
+            "Produce requests with version {version} are only allowed to contain exactly one record batch per partition"
+        )));
     }
     Ok((header, codec))
 }
@@ -221,8 +226,8 @@ fn restamped(
     rewritten.into()
 }
 
-/// The size of the only batch; anything else has Kafka's words.
-fn one_batch(records: &[u8], version: i16) -> Result<usize, BatchError> {
+/// The size of the first batch, which must be complete and have magic 2.
+fn first_batch_size(records: &[u8], version: i16) -> Result<usize, BatchError> {
     let none = || {
         invalid(format!(
             "Produce requests with version {version} must have at least one record batch per partition"
@@ -250,11 +255,6 @@ fn one_batch(records: &[u8], version: i16) -> Result<usize, BatchError> {
     if size < BATCH_OVERHEAD_BYTES {
         return Err(corrupt(format!(
             "Found invalid record size {size}: a batch has at least {BATCH_OVERHEAD_BYTES} bytes"
-        )));
-    }
-    if records.len() > size {
-        return Err(invalid(format!(
-            "Produce requests with version {version} are only allowed to contain exactly one record batch per partition"
         )));
     }
     Ok(size)

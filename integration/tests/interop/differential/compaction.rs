@@ -23,6 +23,7 @@ pub(super) fn compact(s: &mut Sequence) -> Result<()> {
     }
     for known in s.topics.iter_mut().filter(|known| known.name == topic.name) {
         known.has_equal_sizes = false;
+        known.is_compacted = true;
     }
 
     let policy = s.pick(&["compact", "compact,delete"]);

@@ -143,6 +143,9 @@ pub(super) fn list_offsets(s: &mut Sequence) -> Result<()> {
             let max = if topic.has_deleted_records { -2 } else { -3 };
             let special = [-1, -1, -2, -2, max, max, max, -4, -5, -6, -7, 0, 1_700_000_000_000];
             let timestamp = if s.chance(40) { produce::timestamp(s) } else { s.pick(&special) };
+            // Kafka stops at a segment whose matching records were deleted or are in empty batches.
+            let may_stop = topic.is_compacted && (topic.has_deleted_records || !s.producers.is_empty());
+            let timestamp = if may_stop && (timestamp >= 0 || timestamp == -3) { -1 } else { timestamp };
             json!({"PartitionIndex": index, "CurrentLeaderEpoch": leader_epoch(s), "Timestamp": timestamp})
         });
         json!({"Name": topic.name, "Partitions": partitions.collect::<Value>()})

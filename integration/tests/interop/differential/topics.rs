@@ -25,6 +25,7 @@ pub(super) struct Topic {
     /// their output, so a byte limit could then cut the two logs at different batches.
     pub(super) has_equal_sizes: bool,
     pub(super) has_deleted_records: bool,
+    pub(super) is_compacted: bool,
 }
 
 impl Topic {
@@ -36,6 +37,7 @@ impl Topic {
             end_offsets: Vec::new(),
             has_equal_sizes: true,
             has_deleted_records: false,
+            is_compacted: false,
         }
     }
 
