@@ -247,7 +247,6 @@ pub async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Byte
 mod tests {
     use std::sync::Mutex;
 
-    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 

@@ -4,6 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
+use protocol_compat::wire;
+
+const VERSION: i16 = 0;
 
 /// A principal, such as `User:alice`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,28 +24,24 @@ impl Principal {
 
     /// Kafka's `DefaultPrincipalData`, which an Envelope request carries.
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = vec![0, 0];
-        for text in [&self.kind, &self.name] {
-            let mut length = text.len() + 1;
-            while length >= 0x80 {
-                out.push(length as u8 | 0x80);
-                length >>= 7;
-            }
-            out.push(length as u8);
-            out.extend(text.as_bytes());
-        }
-        out.extend([u8::from(self.is_token_authenticated), 0]);
-        out.into()
+        wire::encode(VERSION, true, |out| {
+            out.put(&VERSION)?;
+            out.put(&self.kind)?;
+            out.put(&self.name)?;
+            out.put(&self.is_token_authenticated)?;
+            out.tag_count(0);
+            Ok(())
+        })
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes.strip_prefix(&[0, 0])?;
-        let mut text = || {
-            let varint = rest.split_off(..=rest.iter().take(3).position(|byte| *byte < 0x80)?)?;
-            let length = varint.iter().rfold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
-            StrBytes::from_utf8(rest.split_off(..length.checked_sub(1)?)?.to_vec().into()).ok()
-        };
-        Some(Self { kind: text()?, name: text()?, is_token_authenticated: *rest.first()? != 0 })
+        let mut reader =
+            wire::Reader::new(bytes.strip_prefix(&VERSION.to_be_bytes())?, VERSION, true);
+        Some(Self {
+            kind: reader.get("type").ok()?,
+            name: reader.get("name").ok()?,
+            is_token_authenticated: reader.get("token_authenticated").ok()?,
+        })
     }
 }
 
