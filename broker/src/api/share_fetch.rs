@@ -221,7 +221,8 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
     let mut waiting = Vec::new();
     let mut failed = Acked::new();
     for (place, batches) in acks {
-        let batches = match batches {
+        let unknown = AckError { code: ErrorCode::UnknownTopicId, message: None };
+        let batches = match core.partitions.topic_by_id(place.0).ok_or(unknown).and(batches) {
             Ok(batches) => batches,
             Err(error) => {
                 failed.insert(place, error);

@@ -168,7 +168,7 @@ impl GroupShard {
             member: Arc::clone(&member_id),
             stage: Stage::Epoch,
             owned,
-            is_changed: member.is_none() || needs_assignment(&before.metadata, &metadata),
+            is_changed: member.is_none() || needs_assignment(&before.metadata, &metadata, &request),
             joins,
             is_new: group.epoch.is_none(),
             was_empty: group.member_count() == 0,

@@ -162,8 +162,12 @@ pub(super) fn said(
 }
 
 /// Whether tasks are to be assigned anew since a member is not what it was. For static members only what matters counts.
-pub(super) fn needs_assignment(before: &MemberMetadata, after: &MemberMetadata) -> bool {
-    if after.instance_id.is_none() {
+pub(super) fn needs_assignment(
+    before: &MemberMetadata,
+    after: &MemberMetadata,
+    request: &Request,
+) -> bool {
+    if request.instance_id.is_none() {
         return before != after;
     }
     before.topology_epoch != after.topology_epoch
