@@ -143,7 +143,10 @@ async fn fetch(
     let mut answers = Vec::new();
     let mut taken = taken.into_iter();
     for place in &places {
-        let taken = taken.next();
+        let taken = taken.next().or_else(|| {
+            let is_unknown = core.partitions.topic_by_id(place.0).is_none();
+            is_unknown.then(|| Taken::nothing(ErrorCode::UnknownTopicId))
+        });
         let has_news = taken.as_ref().is_some_and(|taken| {
             let has_failed = taken.error != ErrorCode::None;
             let is_due = core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);

@@ -17,7 +17,10 @@ impl GroupShard {
         };
         self.groups
             .values()
-            .filter(|group| passes(&filter.states, group.state()))
+            .filter(|group| {
+                passes(&filter.states, group.state())
+                    || (group.state() == "NotReady" && passes(&filter.states, "not_ready"))
+            })
             .filter(|group| passes(&filter.types, group.kind().name()))
             .map(|group| ListedGroup {
                 group_id: Arc::clone(group.id()),

@@ -29,7 +29,7 @@ pub mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use controller::{MetadataDelta, MetadataImage};
@@ -379,7 +379,11 @@ impl Shard for GroupShard {
         match body {
             GroupRequestBody::JoinGroup(request) => {
                 let id = request.group_id.to_string();
-                match self.groups.get(id.as_str()) {
+                // `join` rejects an invalid session timeout, which must not convert the group.
+                let bounds = self.config.session_timeout_min..=self.config.session_timeout_max;
+                let timeout =
+                    Duration::from_millis(request.session_timeout_ms.try_into().unwrap_or(0));
+                match self.groups.get(id.as_str()).filter(|_| bounds.contains(&timeout)) {
                     Some(Group::Consumer(group)) if group.member_count() == 0 => {
                         group.put_tombstones(fx);
                         let body = GroupRequestBody::JoinGroup(request);

@@ -105,7 +105,14 @@ impl GroupShard {
         let knows_epochs = context.api_version >= if request.transaction.is_some() { 6 } else { 9 };
         let count = self.groups.len();
         if let Some(group) = self.groups.get_mut(id) {
-            let checked = group.check_commit(now, context, request);
+            let checked = group.check_commit(now, context, request).or_else(|_| {
+                // A partition whose metadata is too large fails alone, whoever owns it.
+                let (mut valid, limit) = (request.clone(), self.config.offset_metadata_max);
+                for topic in &mut valid.topics {
+                    topic.partitions.retain(|it| it.metadata.encode_utf16().count() <= limit);
+                }
+                group.check_commit(now, context, &valid)
+            });
             return checked.map_err(|code| match code {
                 ErrorCode::StaleMemberEpoch if !knows_epochs => ErrorCode::IllegalGeneration,
                 code => code,

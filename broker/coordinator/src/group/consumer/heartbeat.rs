@@ -161,6 +161,16 @@ impl GroupShard {
         let id: Arc<str> = request.group_id.as_str().into();
         let joins = request.member_epoch == 0;
         if joins && matches!(self.groups.get(&id), Some(Group::Classic(_))) {
+            // An invalid regular expression must not upgrade the group.
+            if let Some(regex) =
+                request.subscribed_topic_regex.as_deref().filter(|it| !it.is_empty())
+            {
+                let Some(matched) = matched else {
+                    self.match_topics_for(now, token, context, request, fx);
+                    return Ok(());
+                };
+                matched.resolved(regex)?;
+            }
             self.upgrade(now, &id, fx)?;
             let body = GroupRequestBody::ConsumerGroupHeartbeat(request);
             self.again(token, GroupRequest { context, body }, fx);

@@ -14,7 +14,7 @@ pub(super) fn step(s: &mut Sequence) -> Result<()> {
     let (group, kind) = (s.pick(&GROUPS), s.pick(&KINDS));
     match s.rng.u32(..10) {
         0 | 1 => {
-            let states = ["Stable", "empty", "Reconciling", "PreparingRebalance", "NotReady", "x"];
+            let states = ["Stable", "empty", "Reconciling", "PreparingRebalance", "not_ready", "x"];
             let types = ["classic", "Consumer", "share", "streams", "x"];
             let request = json!({
                 "StatesFilter": states.into_iter().filter(|_| s.chance(15)).collect::<Value>(),

@@ -26,12 +26,14 @@ pub(super) fn step(s: &mut Sequence, group: &str, caller: &Identity) -> Result<(
 }
 
 fn commit(s: &mut Sequence, group: &str, caller: &Identity) -> Value {
+    // If a commit creates a group and writes nothing, Kafka shows the group at some later time.
+    let long = if caller.epoch < 0 { 4096 } else { 4097 };
     let topics = topics::each(s, |s, topic| {
         let partitions = topic.some_partitions(s).into_iter().map(|index| {
             json!({
                 "PartitionIndex": index, "CommittedOffset": topic.offset(s, index),
                 "CommittedLeaderEpoch": s.pick(&[-1, 0, 7]),
-                "CommittedMetadata": s.mostly(Some(2), &[None, Some(4097)]).map(|n| "m".repeat(n)),
+                "CommittedMetadata": s.mostly(Some(2), &[None, Some(long)]).map(|n| "m".repeat(n)),
             })
         });
         json!({"Name": topic.name, "TopicId": topic.id, "Partitions": partitions.collect::<Value>()})

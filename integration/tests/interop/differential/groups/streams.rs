@@ -22,6 +22,8 @@ struct Member {
     identity: Identity,
     /// The last response that had tasks.
     tasks: Value,
+    /// The id that the source topic had then.
+    source: Option<Value>,
     endpoint_epoch: Value,
 }
 
@@ -41,9 +43,12 @@ pub(super) fn add_join_fields(request: &mut Value, process: &str, topology: &Val
     }
 }
 
-/// Kafka lists the missing topics of a status in hash order.
-fn sort_topics(response: &mut Value) {
+/// Kafka checks and lists internal topics in hash order.
+fn sort_topics(response: &mut Value, internal_topics: usize) {
     for status in items_mut(&mut response["Status"]) {
+        if internal_topics > 1 && text(&status["StatusDetail"]).starts_with("Existing topic") {
+            status["StatusDetail"] = "Existing topic".into();
+        }
         if let Some((reason, names)) = text(&status["StatusDetail"]).split_once("missing: ") {
             let mut names: Vec<_> = names.split(", ").collect();
             names.sort_unstable();
@@ -87,11 +92,18 @@ impl Application {
         for index in 0..2 {
             let instance = s.chance(30).then(|| format!("i{index}"));
             let identity = Identity { id: format!("m{index}"), instance, epoch: 0 };
-            self.members.push(Member { identity, tasks: Value::Null, endpoint_epoch: json!(-1) });
+            self.members.push(Member {
+                identity,
+                tasks: Value::Null,
+                source: None,
+                endpoint_epoch: json!(-1),
+            });
         }
     }
 
     fn heartbeat(&mut self, s: &mut Sequence, index: usize) -> Result<()> {
+        let name = &self.topology["Subtopologies"][0]["SourceTopics"][0];
+        let source = s.topics.iter().find(|it| *name == it.name).map(|it| it.id.clone());
         let member = &mut self.members[index];
         let mut request = member.identity.heartbeat(s, STREAMS);
         request["EndpointInformationEpoch"] = member.endpoint_epoch.clone();
@@ -100,14 +112,21 @@ impl Application {
             add_join_fields(&mut request, &format!("p{index}"), &self.topology);
             request["Topology"]["Epoch"] = s.mostly(1, &[0, 2]).into();
             request["ClientTags"] = s.pick(&[json!([]), json!([{"Key": "zone", "Value": "a"}])]);
-        } else if s.chance(75) {
+        } else if s.chance(75) && member.source == source {
+            // Kafka would reject tasks that a recreated topic no longer has.
             for role in ROLES {
                 request[role] = member.tasks[role].clone();
             }
         }
         let version = s.version("StreamsGroupHeartbeat");
-        let response = s.call_reduced("StreamsGroupHeartbeat", version, request, sort_topics)?;
+        let response = s.call_reduced("StreamsGroupHeartbeat", version, request, |it| {
+            sort_topics(it, self.internal_topics.len())
+        })?;
         member.identity.update(&response);
+        if response["MemberEpoch"] == -1 {
+            // Kafka keeps the target assignment of a departed member id.
+            member.identity.id.push('+');
+        }
         member.endpoint_epoch = response["EndpointInformationEpoch"].clone();
         if items(&response["Status"]).iter().any(|it| it["StatusCode"] == MISSING_INTERNAL_TOPICS) {
             let names: Value = self.internal_topics.iter().map(|it| json!({"Name": it})).collect();
@@ -129,9 +148,10 @@ impl Application {
                 });
                 s.call_any("StreamsGroupHeartbeat", request)?;
             }
+            member.identity.id.push('+');
         }
         if response["ActiveTasks"].is_array() {
-            member.tasks = response;
+            (member.tasks, member.source) = (response, source);
         }
         Ok(())
     }
