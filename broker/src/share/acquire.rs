@@ -146,6 +146,8 @@ fn fetch_offset(core: &Rc<Core>, partition: &Partition, held: &Rc<Held>) -> Opti
 struct Batches {
     slice: LogSlice,
     all: Vec<ReadBatch>,
+    /// The batches that have records for consumers.
+    data: Vec<ReadBatch>,
     /// The position in the slice at which each batch ends.
     ends: Vec<u32>,
     /// The batches that the group's isolation level hides.
@@ -173,6 +175,7 @@ async fn read_batches(
         report_io(core, partition, error).err().unwrap_or(ErrorCode::KafkaStorageError)
     })?;
     let (mut all, mut ends, mut transactional) = (Vec::new(), Vec::new(), Vec::new());
+    let mut data = Vec::new();
     for (header, end) in headers {
         let batch = ReadBatch {
             first: header.base_offset.0,
@@ -182,13 +185,16 @@ async fn read_batches(
         if header.attributes.is_transactional() {
             transactional.push((batch, header.producer_id.0));
         }
+        if !batch.is_control && header.records_count > 0 {
+            data.push(batch);
+        }
         all.push(batch);
         ends.push(end);
     }
     let aborted = aborted_batches(&transactional, read.aborted.unwrap_or_default());
     let end = if read_committed { read.last_stable_offset } else { read.high_watermark };
     let has_more = all.last().is_some_and(|batch| batch.last + 1 < end);
-    Ok(Some(Batches { slice, all, ends, aborted, has_more }))
+    Ok(Some(Batches { slice, all, data, ends, aborted, has_more }))
 }
 
 fn acquire(
@@ -201,7 +207,8 @@ fn acquire(
     let (now, limits) = (core.now(), held.limits(core));
     let mut machine = held.machine.borrow_mut();
     let locked = machine.acquire(now, &take.member, from, &read.all, take.wanted, &limits);
-    let acquired = machine.archive_aborted(&locked, &read.aborted);
+    let mut acquired = machine.archive_aborted(&locked, &read.aborted);
+    machine.archive_empty(&mut acquired, &read.data);
     let has_advanced = machine.next_offset(&limits) != Some(from);
     drop(machine);
     if acquired != locked {
@@ -282,7 +289,7 @@ fn headers(
             break;
         }
         let new = header.next_offset().0
-            - *first_new.get_or_insert(header.base_offset.0.max(in_flight_end));
+            - *first_new.get_or_insert_with(|| header.base_offset.0.max(in_flight_end));
         found.push((header, u32::try_from(end).unwrap_or(u32::MAX)));
         if new >= records_max {
             break;

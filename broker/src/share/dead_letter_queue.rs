@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kelda_config::dynamic;
 use kelda_coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
 use kelda_coordinator::share::ShareKey;
-use kelda_coordinator::share_partition::DeadBatch;
+use kelda_coordinator::share_partition::{Cause, DeadBatch};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{
     BATCH_OVERHEAD_BYTES, BatchBuilder, BatchError, BatchIter, BatchOptions, NewRecord, Record,
@@ -99,13 +99,15 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
         key: key.clone(),
         dead,
         batch_bytes_max: topic.config().max_message_bytes,
+        has_copies: copies_dead_letters(&image, &key.group),
         unfolded_bytes_max: core.config().socket_request_max_bytes,
     };
-    let has_copies = copies_dead_letters(&image, &key.group);
+
     let mut next = dead.first;
     while next <= dead.last {
         let mut slice = None;
-        if has_copies {
+        // A range that ran out of deliveries can include transaction markers.
+        if letters.has_copies || dead.cause == Cause::Deliveries {
             let read = read_from(core, key, next, READ_BYTES, false).await;
             // A replica that stays online, for example without a free descriptor, has no successor.
             let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
@@ -189,6 +191,8 @@ struct Letters {
     batch_bytes_max: usize,
     /// Of what one batch of the log may unfold to.
     unfolded_bytes_max: usize,
+    /// Whether a letter includes the key and value of its record.
+    has_copies: bool,
 }
 
 impl Letters {
@@ -205,7 +209,10 @@ impl Letters {
         let numbers = [self.key.partition.0.to_string(), self.dead.delivery_count.to_string()];
         let mut full = Vec::new();
         let mut batch = BatchBuilder::new(BatchOptions::default());
-        for offset in from..end {
+        let headers = BatchIter::new(log).map_while(Result::ok).map(|batch| batch.header);
+        let markers: Vec<_> =
+            headers.filter(|it| it.attributes.is_control()).map(|it| it.base_offset.0).collect();
+        for offset in (from..end).filter(|offset| markers.binary_search(offset).is_err()) {
             let place = offset.to_string();
             let headers = [
                 ("__dlq.errors.topic", &*self.topic),
@@ -235,7 +242,9 @@ impl Letters {
             }
             batch.push(letter)?;
         }
-        full.push(batch.build()?);
+        if batch.count() > 0 {
+            full.push(batch.build()?);
+        }
         Ok((full, end))
     }
 
@@ -246,7 +255,7 @@ impl Letters {
         for batch in BatchIter::new(log).map_while(Result::ok) {
             end = Some(batch.header.next_offset().0);
             let bytes = log.slice(batch.position..batch.position + batch.bytes.len());
-            if batch.header.attributes.is_control() {
+            if batch.header.attributes.is_control() || !self.has_copies {
                 continue;
             }
             let Ok(list) = records(&bytes, self.unfolded_bytes_max) else { continue };
@@ -273,7 +282,6 @@ mod tests {
     use protocol_compat::ids::{Offset, TopicId, Uuid};
 
     use super::*;
-    use kelda_coordinator::share_partition::Cause;
 
     fn letters(first: i64, last: i64, batch_bytes_max: usize) -> Letters {
         Letters {
@@ -286,6 +294,7 @@ mod tests {
             dead: DeadBatch { first, last, delivery_count: 2, cause: Cause::Rejected },
             batch_bytes_max,
             unfolded_bytes_max: 1 << 20,
+            has_copies: true,
         }
     }
 

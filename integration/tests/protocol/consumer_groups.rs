@@ -456,5 +456,6 @@ fn a_repeated_topic_name_does_not_hide_a_subscription_change() {
     let mut a = Member::new(&unique("cg-twice"), "a", &["cg-twice-x", "cg-twice-y"]);
     assert_eq!((a.beat(), a.epoch), (0, 2));
     let names = vec![topic_name("cg-twice-x"); 2];
-    assert_eq!(a.send(&a.request().with_subscribed_topic_names(Some(names))).member_epoch, 3);
+    assert_eq!(a.send(&a.request().with_subscribed_topic_names(Some(names))).error_code, 0);
+    assert_eq!(describe(&mut a.client, &a.group).group_epoch, 3);
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use integration::harness::wait_for;
+use integration::harness::{Kind, wait_for};
 use integration::wire::batch::{Batch, Record};
+use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_topic, create_topic_with};
 use protocol_compat::batch::{BatchIter, records};
 
@@ -148,4 +149,24 @@ fn a_queue_that_takes_no_letters_holds_nobody_up() {
     }
     let topics = a.client.metadata(12, &["dlq.dl-nowhere"], false).topics;
     assert_eq!(topics[0].error_code, 3);
+}
+
+#[test]
+fn a_transaction_marker_leaves_no_letter() {
+    let (mut a, topic) = reader("dl-marker");
+    let queue = create_topic_with(&mut a.client, "dlq.dl", 1, &ENABLE);
+    configure(&mut a.client, &a.group, &[(NAME, &queue), ("share.delivery.count.limit", "2")]);
+    let mut producer = Transactional::new(&mut a.client, "dl", Generation::Second);
+    producer.write(&mut a.client, &topic, 0, "x");
+    producer.end(&mut a.client, true);
+    a.client.produce(&topic, 0, plain(1));
+    a.join();
+    for delivery in 1..=2 {
+        assert_eq!(a.take(&[]), [(0, 2, delivery)]);
+        assert_eq!(a.say(&[(0, 2, &[2])]), (0, None));
+    }
+    let expected: &[&str] =
+        if Kind::selected() == Kind::Kafka { &["0", "1", "2"] } else { &["0", "2"] };
+    let found = letters(&mut a.client, &queue, 0, expected.len());
+    assert_eq!(found.iter().map(|letter| &*letter.2[2]).collect::<Vec<_>>(), expected);
 }

@@ -77,8 +77,14 @@ fn abort(member: &mut Member, topic: &str, count: usize) {
 fn read_committed_skips_aborted_records_and_stops_at_open_transactions() {
     let (mut a, topic) = member(&[("share.isolation.level", "read_committed")]);
     abort(&mut a, &topic, 100);
-    assert_eq!(a.take(&[]), [(100, 100, 1)], "only the marker");
-    assert_eq!((a.say(&[(100, 100, GAP)]).0, lag(&mut a)), (0, 0));
+    if Kind::selected() == Kind::Kafka {
+        assert_eq!(a.take(&[]), [(100, 100, 1)], "only the marker");
+        assert_eq!(a.say(&[(100, 100, GAP)]).0, 0);
+    } else {
+        // librdkafka would never acknowledge a marker that is delivered alone.
+        assert_eq!(ranges(&fetch(&mut a, |it| it.min_bytes = 0)), []);
+    }
+    wait_for(LIMIT, || (lag(&mut a) == 0).then_some(())).expect("no lag");
 
     let [mut x, mut y] = [Generation::First, Generation::Second]
         .map(|generation| Transactional::new(&mut a.client, "sf", generation));

@@ -100,7 +100,7 @@ impl SharePartition {
         let mut at = head.first.max(self.start);
         while left > 0 {
             let next = self.available(at, last).next();
-            at = next.map_or(self.end.max(at), |range| range.first);
+            at = next.map_or_else(|| self.end.max(at), |range| range.first);
             if at > last {
                 break;
             }
@@ -164,6 +164,20 @@ impl SharePartition {
         }
         self.move_start();
         committed
+    }
+
+    /// Archives and removes the ranges that overlap none of the batches with records (`data`).
+    /// librdkafka never acknowledges a response without records, which would stall the partition.
+    pub fn archive_empty(&mut self, acquired: &mut Vec<Acquired>, data: &[ReadBatch]) {
+        acquired.retain(|range| {
+            let next = data.get(data.partition_point(|batch| batch.last < range.first));
+            let has_data = next.is_some_and(|batch| batch.first <= range.last);
+            if !has_data {
+                self.bring(range.first, range.last, &State::Archived);
+            }
+            has_data
+        });
+        self.move_start();
     }
 
     /// The available ranges from `first` to `last`, each with its next delivery count.

@@ -87,8 +87,6 @@ impl Normaliser {
     pub(super) fn normalise(&mut self, api: &str, response: &mut Value) {
         if let ("Fetch", Some(Value::Array(topics))) = (api, response.get_mut("Responses")) {
             merge_topics(topics);
-            let partitions = topics.iter_mut().filter_map(|it| it["Partitions"].as_array_mut());
-            partitions.flatten().for_each(drop_later_aborts);
         }
         self.sort("", response);
         let now = now_ms();
@@ -176,12 +174,31 @@ fn merge_topics(topics: &mut Vec<Value>) {
     }
 }
 
-/// A broker may list aborted transactions that start after the returned records. Which ones Kafka
-/// lists depends on its offset index, and consumers ignore them.
-fn drop_later_aborts(partition: &mut Value) {
-    let last_batch = items(&partition["Records"]).last().map_or(-1, |it| int(&it["BaseOffset"]));
-    if let Some(aborted) = partition["AbortedTransactions"].as_array_mut() {
-        aborted.retain(|transaction| int(&transaction["FirstOffset"]) <= last_batch);
+/// Narrows two intended differences of Fetch responses to the requests in which they may occur.
+///
+/// Kafka lists aborted transactions beyond the returned records, depending on its offset index.
+/// Kelda may list those too, but others only if `MaxBytes` cut the records after they were read.
+pub(super) fn align_fetch(request: &Value, kafka: &mut Value, kelda: &mut Value) {
+    fn partitions(response: &mut Value) -> impl Iterator<Item = &mut Value> {
+        let topics =
+            response.get_mut("Responses").and_then(Value::as_array_mut).into_iter().flatten();
+        topics.filter_map(|topic| topic["Partitions"].as_array_mut()).flatten()
+    }
+    let may_be_cut = request["MaxBytes"].as_i64().is_some_and(|limit| limit < 1 << 16);
+    let has_session = request["SessionId"].is_string();
+    for (kafka, kelda) in partitions(kafka).zip(partitions(kelda)) {
+        if !has_session && kafka["ErrorCode"] != kelda["ErrorCode"] && kelda["ErrorCode"] == 100 {
+            kelda["ErrorCode"] = "100 without a session".into();
+        }
+        let last = items(&kafka["Records"]).last().map_or(-1, |it| int(&it["BaseOffset"]));
+        let listed = items(&kafka["AbortedTransactions"]).to_vec();
+        for aborted in
+            [kafka, kelda].into_iter().filter_map(|it| it["AbortedTransactions"].as_array_mut())
+        {
+            aborted.retain(|it| {
+                int(&it["FirstOffset"]) <= last || !(may_be_cut || listed.contains(it))
+            });
+        }
     }
 }
 

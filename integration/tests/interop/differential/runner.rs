@@ -73,7 +73,8 @@ pub(super) fn run(kafka: &str, kelda: &str, tag: &str, seeds: &[u64]) -> Result<
 fn run_sequence(s: &mut Sequence) {
     let mut workload = Workload::default();
     let outcome = workload.run(s);
-    match outcome.and(workload.clean_up(s)) {
+    let cleaned = workload.clean_up(s);
+    match outcome.and(cleaned) {
         Err(error) if !error.is::<Diverged>() => {
             let message = format!("{error:#}");
             s.fail(format!("error: {message:.32}"), &message);

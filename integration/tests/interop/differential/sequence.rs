@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::codec::Format;
 use super::compare::{Difference, compare};
 use super::endpoint::{CLOSED, Endpoint, Route};
-use super::normalise::{NAME_PREFIX, visit};
+use super::normalise::{NAME_PREFIX, align_fetch, visit};
 use super::runner::Run;
 use super::topics::Topic;
 use super::transactions::Producer;
@@ -108,12 +108,10 @@ impl Sequence {
         reduce: impl Fn(&mut Value),
     ) -> Result<Value> {
         let pending = self.send(MAIN, api, version, request)?;
-        let [kafka, kelda] = pending.correlation_ids;
-        let mut kafka = self.kafka.receive(&pending.route, kafka).context("Kafka")?;
-        let mut kelda = self.kelda.receive(&pending.route, kelda).context("Kelda")?;
-        reduce(&mut kafka);
-        reduce(&mut kelda);
-        self.check(&pending, kafka, &kelda)
+        self.receive_adjusted(pending, |kafka, kelda| {
+            reduce(kafka);
+            reduce(kelda);
+        })
     }
 
     /// [`Self::call`] in a random version.
@@ -142,9 +140,22 @@ impl Sequence {
 
     /// Reads and compares the responses, and returns Kafka's.
     pub(super) fn receive(&mut self, pending: Pending) -> Result<Value> {
+        self.receive_adjusted(pending, |_, _| {})
+    }
+
+    /// [`Self::receive`] that first passes Kafka's and Kelda's response to `adjust`.
+    pub(super) fn receive_adjusted(
+        &mut self,
+        pending: Pending,
+        adjust: impl FnOnce(&mut Value, &mut Value),
+    ) -> Result<Value> {
         let [kafka, kelda] = pending.correlation_ids;
-        let kafka = self.kafka.receive(&pending.route, kafka).context("Kafka")?;
-        let kelda = self.kelda.receive(&pending.route, kelda).context("Kelda")?;
+        let mut kafka = self.kafka.receive(&pending.route, kafka).context("Kafka")?;
+        let mut kelda = self.kelda.receive(&pending.route, kelda).context("Kelda")?;
+        if pending.route.name == "Fetch" {
+            align_fetch(&pending.request, &mut kafka, &mut kelda);
+        }
+        adjust(&mut kafka, &mut kelda);
         self.check(&pending, kafka, &kelda)
     }
 
@@ -253,6 +264,7 @@ impl Sequence {
 
     /// Records a failure of this sequence.
     pub(super) fn fail(&self, kind: String, example: &str) {
+        eprintln!("seed {}: {kind}", self.seed);
         let example = example.replace(&self.prefix, "");
         self.run.report().failures.entry(kind).or_default().entry(self.seed).or_insert(example);
     }

@@ -122,7 +122,9 @@ impl<P: Protocol> ModernGroup<P> {
         if groups.contains_key(&new.id) {
             Self::find(groups, &new.id)
         } else if joins {
-            (groups.len() < groups_max).then_some(new).ok_or(ErrorCode::PolicyViolation.into())
+            (groups.len() < groups_max)
+                .then_some(new)
+                .ok_or_else(|| ErrorCode::PolicyViolation.into())
         } else {
             let message = format!("{:?} group {} not found.", P::KIND, new.id);
             Err(Refused::new(ErrorCode::GroupIdNotFound, message))

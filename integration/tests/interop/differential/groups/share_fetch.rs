@@ -4,6 +4,7 @@
 //! them are still loading or locked by the previous request.
 
 use anyhow::Result;
+use integration::wire::batch::CONTROL;
 use serde_json::{Value, json};
 
 use super::{SHARE, Sequence, int, items, topics};
@@ -33,6 +34,45 @@ pub(super) struct Consumers {
 
 fn topic_entries((topic, index): &Partition, batches: &Value) -> Value {
     json!([{"TopicId": topic, "Partitions": [{"PartitionIndex": index, "AcknowledgementBatches": batches}]}])
+}
+
+/// Kafka fails a `read_committed` fetch whose start offset is inside an aborted batch.
+fn has_failed(response: &Value) -> bool {
+    response["Responses"][0]["Partitions"][0]["ErrorCode"] == -1
+}
+
+/// Removes from Kafka's response the acquired ranges without records, which Kelda archives.
+/// Returns the topics of a request that acknowledges them as gaps.
+fn take_empty_ranges(kafka: &mut Value, kelda: &Value) -> Option<Value> {
+    let topic = kafka["Responses"][0]["TopicId"].clone();
+    let partition = kafka.pointer_mut("/Responses/0/Partitions/0")?;
+    let batches = items(&partition["Records"]).to_vec();
+    let (kept, empty): (Vec<_>, Vec<_>) =
+        items(&partition["AcquiredRecords"]).iter().cloned().partition(|range| {
+            batches.iter().any(|it| {
+                int(&it["Attributes"]) & i64::from(CONTROL) == 0
+                    && !items(&it["Records"]).is_empty()
+                    && int(&it["BaseOffset"]) <= int(&range["LastOffset"])
+                    && int(&it["BaseOffset"]) + int(&it["LastOffsetDelta"])
+                        >= int(&range["FirstOffset"])
+            })
+        });
+    empty.first()?;
+    let begun =
+        |offset: &Value| batches.partition_point(|it| int(&it["BaseOffset"]) <= int(offset));
+    let start = kept.first().map_or(0, |it| begun(&it["FirstOffset"]).saturating_sub(1));
+    let end = kept.last().map_or(0, |it| begun(&it["LastOffset"]));
+    partition["Records"] = json!(batches[start..end]);
+    partition["AcquiredRecords"] = json!(kept);
+    let index = int(&partition["PartitionIndex"]);
+    if kept.is_empty() && items(&kelda["Responses"]).is_empty() {
+        kafka["Responses"] = json!([]);
+    }
+    let gaps = empty.iter().map(|range| {
+        let (first, last) = (&range["FirstOffset"], &range["LastOffset"]);
+        json!({"FirstOffset": first, "LastOffset": last, "AcknowledgeTypes": [0]})
+    });
+    Some(topic_entries(&(topic, index), &gaps.collect()))
 }
 
 impl Consumers {
@@ -90,8 +130,29 @@ impl Consumers {
         request["MemberId"] = id.as_str().into();
         request["ShareSessionEpoch"] = if s.chance(3) { 999 } else { session.epoch }.into();
         let pending = s.send(&id, api, version, request)?;
-        let response = s.receive(pending)?;
+        let mut gaps = None;
+        let response = s.receive_adjusted(pending, |kafka, kelda| {
+            gaps = take_empty_ranges(kafka, kelda);
+            if has_failed(kafka)
+                && api == "ShareFetch"
+                && kelda["Responses"][0]["Partitions"][0]["ErrorCode"].as_i64().unwrap_or(0) == 0
+            {
+                kelda["Responses"] = kafka["Responses"].clone();
+            }
+        })?;
         session.epoch += i64::from(response["ErrorCode"] == 0);
+        if let Some(topics) = gaps {
+            // Kelda has archived these offsets already, and only advances its session epoch.
+            let request = json!({
+                "GroupId": s.name(SHARE), "MemberId": id, "ShareSessionEpoch": session.epoch,
+                "Topics": topics,
+            });
+            let pending = s.send(&id, "ShareAcknowledge", 1, request)?;
+            s.receive_adjusted(pending, |kafka, kelda| {
+                kelda["Responses"] = kafka["Responses"].clone()
+            })?;
+            session.epoch += 1;
+        }
         Ok(response)
     }
 
@@ -129,6 +190,9 @@ impl Consumers {
             }
             session.partition = Some(partition.clone());
             self.fetched.push((partition, start));
+        }
+        if has_failed(&response) {
+            self.retire_fetched();
         }
         Ok(())
     }

@@ -153,6 +153,21 @@ impl Application {
         if response["ActiveTasks"].is_array() {
             (member.tasks, member.source) = (response, source);
         }
+        self.avoid_tie(s, index)
+    }
+
+    /// Removes a member if both have the same standby task. Kafka would promote one by hash order.
+    fn avoid_tie(&mut self, s: &mut Sequence, index: usize) -> Result<()> {
+        let [a, b] =
+            [0, 1].map(|at| items(&self.members[at].tasks["StandbyTasks"][0]["Partitions"]));
+        if a.iter().any(|task| b.contains(task)) {
+            let Member { identity, tasks, .. } = &mut self.members[index];
+            let request =
+                json!({"GroupId": s.name(STREAMS), "MemberId": identity.id, "MemberEpoch": -1});
+            s.call_any("StreamsGroupHeartbeat", request)?;
+            (identity.epoch, *tasks) = (0, Value::Null);
+            identity.id.push('+');
+        }
         Ok(())
     }
 
