@@ -98,11 +98,14 @@ impl Consumers {
 
     pub(super) fn step(&mut self, s: &mut Sequence) -> Result<()> {
         let member = s.pick(&[0, 0, 1]);
-        let session = &mut self.sessions[member];
-        if session.partition.take_if(|(id, _)| s.topics.iter().all(|it| it.id != *id)).is_some() {
-            // Kafka cannot remove a deleted topic from a session.
-            session.epoch = 0;
+        for session in &mut self.sessions {
+            if session.partition.take_if(|(id, _)| s.topics.iter().all(|it| it.id != *id)).is_some()
+            {
+                // Kafka cannot remove a deleted topic from a session.
+                session.epoch = 0;
+            }
         }
+        let session = &self.sessions[member];
         if !session.acquired.is_empty() && s.chance(60) {
             self.acknowledge(s, member)
         } else if session.acquired.is_empty() && s.chance(5) {
