@@ -34,6 +34,7 @@ impl Providers<'_> {
     /// Replaces the references in a setting's value.
     pub(crate) fn expand(&self, name: &str, mut value: &str) -> Result<String, String> {
         let known = definition::find_prefixed(name);
+        let is_used = known.is_some_and(|known| known.without_effect.is_none());
         let mut expanded = String::new();
         while let Some((before, rest)) = value.split_once("${")
             && let Some((reference, after)) = rest.split_once('}')
@@ -41,17 +42,16 @@ impl Providers<'_> {
             expanded.push_str(before);
             match (reference.split_once(':'), known) {
                 (Some((provider, target)), _)
-                    if self.settings.list("config.providers").any(|it| it == provider) =>
+                    if self.settings.list("config.providers").any(|it| it == provider)
+                        && (is_used || self.is_built_in(provider)) =>
                 {
                     let (path, key) = target.split_once(':').unwrap_or(("", target));
                     expanded.push_str(&self.resolve(provider, path, key)?);
                 }
-                (Some(_), Some(_)) => {
+                (Some(_), _) if is_used => {
                     return Err("the provider is not listed in config.providers".to_owned());
                 }
-                (None, Some(known))
-                    if known.kind != ConfigType::Password && known.without_effect.is_none() =>
-                {
+                (None, Some(known)) if known.kind != ConfigType::Password && is_used => {
                     return Err("a reference needs a provider, as in ${env:NAME}".to_owned());
                 }
                 // Passwords and the settings of other programs may contain such text.
@@ -60,6 +60,10 @@ impl Providers<'_> {
             value = after;
         }
         Ok(expanded + value)
+    }
+
+    fn is_built_in(&self, provider: &str) -> bool {
+        self.settings.text(&format!("{PREFIX}{provider}.class")).starts_with(PACKAGE)
     }
 
     fn resolve(&self, provider: &str, path: &str, key: &str) -> Result<String, String> {
@@ -172,6 +176,8 @@ mod tests {
             ("${file:~/in/p:r}", "${env:A}"),
             ("${dir:~/in:f}", "hunter2"),
             ("$a${b}${c", "$a${b}${c"),
+            ("a${b:c}", "a${b:c}"),
+            ("${vault:a:b}", "${vault:a:b}"),
         ] {
             let config = load(&format!("ssl.key.password={value}")).expect(value);
             assert_eq!(config.settings.text("ssl.key.password"), expected);
@@ -202,7 +208,7 @@ mod tests {
             ("node.id=${dir:~/in:f}", "/in:f}: expected"),
             ("listeners=${dir:~/in:f}", "[hidden] is not NAME://HOST:PORT"),
             ("controller.quorum.voters=${dir:~/in:f}", "[hidden] is not ID@HOST:PORT"),
-            ("ssl.key.password=${hunter2:x}", "not listed in config.providers"),
+            ("ssl.key.password=hunter2${env:NONE}", "NONE is not set"),
         ] {
             let error = load(setting).expect_err(setting);
             assert!(error.contains(cause) && !error.contains("hunter2"), "{setting}: {error}");

@@ -293,6 +293,14 @@ fn formatted_dirs<'a>(name: &str, value: &'a str) -> impl Iterator<Item = &'a st
     valid::items(value).filter(move |dir| is_dirs && Path::new(dir).join(META_PROPERTIES).exists())
 }
 
+/// The default log directory, if it holds data and the directories of this setting hold none.
+fn abandoned_default(name: &str, value: &str) -> Option<&'static str> {
+    let is_empty = name.starts_with("log.")
+        && !value.contains("${")
+        && formatted_dirs(name, value).next().is_none();
+    formatted_dirs(name, definition::find("log.dir")?.default?).find(|_| is_empty)
+}
+
 fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
     let bytes = std::fs::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
@@ -321,7 +329,19 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
         }])
     })?;
     let mut layer = Layer { name: "file", ..Layer::default() };
+    let first_line_has_bom = bytes.starts_with("\u{feff}".as_bytes());
+    let is_utf16 = bytes.contains(&0);
     for mut entry in entries {
+        let was_ignored = is_utf16 || (first_line_has_bom && entry.line == 1);
+        if was_ignored && let Some(old) = abandoned_default(&entry.name, &entry.value) {
+            return Err(unreadable(format!(
+                "Kelda 0.1.0 ignored {} in a file of this encoding, and ./{old} holds data: move \
+                 that directory to {}, or save the file as UTF-8 without a byte order mark to \
+                 start empty",
+                entry.name,
+                shown(&entry.value)
+            )));
+        }
         let origin = Origin::File { path: Arc::clone(&path), line: entry.line };
         let name = shown(&entry.name).to_owned();
         // Kafka and earlier releases read UTF-8 as ISO-8859-1, and named their directories so.

@@ -89,12 +89,22 @@ fn own_replicas(core: &Core, setting: &str) -> i16 {
     if !core.config().is_alone {
         return wanted;
     }
-    let brokers = core.image().brokers().filter(|broker| broker.is_active()).count();
+    let brokers = active_brokers(core);
     wanted.min(i16::try_from(brokers.max(1)).unwrap_or(i16::MAX))
 }
 
 fn own_min_isr(core: &Core, setting: &str) -> String {
+    let config = core.config();
+    // Kafka's default of 2 assumes three replicas. With two, either broker would stop all writes.
+    let is_default = config.settings.explicit_value(setting).is_none();
+    if is_default && config.is_alone && active_brokers(core) < 3 {
+        return "1".to_owned();
+    }
     own_replicas(core, setting).to_string()
+}
+
+fn active_brokers(core: &Core) -> usize {
+    core.image().brokers().filter(|broker| broker.is_active()).count()
 }
 
 /// Not compacted: each record of it says what has changed since the one before.

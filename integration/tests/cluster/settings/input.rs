@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -48,6 +49,28 @@ fn a_node_keeps_its_data_when_its_files_change_encoding() -> Result<()> {
         until(|| client.try_offset("t", 0, -1).is_ok_and(|end| end == 1))?;
         ensure!(fs::read(&meta)? == identity, "meta.properties was treated as damaged");
     }
+    Ok(())
+}
+
+#[test]
+fn data_in_the_default_directory_is_not_abandoned_after_an_upgrade() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let format = |bytes: &[u8]| {
+        fs::write(directory.path().join("p"), bytes)?;
+        let mut command = Command::new(build_kelda());
+        command.arg0("kafka-storage").current_dir(&directory);
+        command
+            .args(["format", "-g", "-c", "p", "-t", "5L6g3nShT-eMCtK--X86sw", "--standalone"])
+            .output()
+    };
+    ensure!(format(b"")?.status.success());
+    let [utf16, _, _, bom] = encodings("log.dirs=data\n");
+    for bytes in [&utf16, &bom] {
+        let error = String::from_utf8(format(bytes)?.stderr)?;
+        ensure!(error.contains("./kelda-data holds data"), "{error}");
+    }
+    fs::rename(directory.path().join("kelda-data"), directory.path().join("data"))?;
+    ensure!(format(&bom)?.status.success());
     Ok(())
 }
 
