@@ -145,7 +145,13 @@ fn append_part(
     if !partition.replica.borrow().log().knows_producer(who.producer_id) {
         // Under transaction version 2, each transaction starts at sequence 0.
         let sequence = if entry == Entry::Add { 0 } else { header.base_sequence };
-        partition.first_sequences.borrow_mut().note(who.producer_id, who.epoch, sequence);
+        let leader_epoch = partition.replica.borrow().leader_epoch();
+        partition.first_sequences.borrow_mut().note(
+            leader_epoch,
+            who.producer_id,
+            who.epoch,
+            sequence,
+        );
     }
     let entered = Rc::clone(partition);
     verification::enter(core, partition, &who, entry, move |core, admitted| match admitted {

@@ -137,7 +137,8 @@ impl ActiveController {
     ) -> Option<Q::Response> {
         let row = api_table::find(Q::KEY)?;
         let newest = row.request_max.min(row.response_max);
-        let version = asked.version.unwrap_or(newest).clamp(row.crate_min, newest);
+        let version =
+            asked.version.unwrap_or(newest).max(row.crate_min).max(row.flexible_since).min(newest);
         super::envelope::send(&self.links.as_ref()?.way(Q::KEY, to)?, version, request).await
     }
 

@@ -4,6 +4,7 @@
 //! cannot send the request under the broker's own principal by mistake.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
@@ -13,6 +14,9 @@ use protocol_compat::{ErrorCode, codec};
 use super::active::Forwarded;
 use crate::net::context::RequestContext;
 use crate::net::link::{Link, header_of, open_answer};
+
+/// The caller retries a rejected Envelope, because the next active controller may accept it.
+const REJECTED_BACKOFF: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 struct Origin {
@@ -69,6 +73,7 @@ async fn forward(link: &Link, origin: Origin, version: i16, body: Bytes) -> Opti
         ErrorCode::NotController => None,
         code => {
             log_failure(&code.name());
+            tokio::time::sleep(REJECTED_BACKOFF).await;
             None
         }
     }
