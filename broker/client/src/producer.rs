@@ -114,15 +114,16 @@ impl Sender {
     }
 
     /// Sends what `parse` makes of each line. What comes before a line that is none is sent, too.
-    pub fn send_lines(
+    pub fn send_lines<L: Into<Option<Line>>>(
         &mut self,
         mut input: Lines<impl Read>,
-        mut parse: impl FnMut(&[u8]) -> Result<Line, CliError>,
+        mut parse: impl FnMut(&[u8]) -> Result<L, CliError>,
     ) -> Result<(), CliError> {
         while let Some(line) = input.next() {
             let line = line.map_err(|error| CliError::Failed(format!("standard input: {error}")));
-            match line.and_then(|line| parse(&line)) {
-                Ok(record) => self.take(record)?,
+            match line.and_then(|line| parse(&line)).map(Into::into) {
+                Ok(Some(record)) => self.take(record)?,
+                Ok(None) => {}
                 Err(error) => return self.flush().and(Err(error)),
             }
             if self.options.one_by_one || input.is_drained() {

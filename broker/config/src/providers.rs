@@ -59,6 +59,9 @@ impl Providers<'_> {
             }
             value = after;
         }
+        if is_used && value.contains("${") {
+            return Err("a reference has no closing brace".to_owned());
+        }
         Ok(expanded + value)
     }
 
@@ -88,8 +91,8 @@ impl Providers<'_> {
                 Ok(text.trim_end_matches(['\r', '\n']).to_owned())
             }
             _ => Err(format!(
-                "{class} must be {PACKAGE}EnvVarConfigProvider, FileConfigProvider or \
-                 DirectoryConfigProvider"
+                "{class} must be the full name of a built-in provider: {PACKAGE} followed by \
+                 EnvVarConfigProvider, FileConfigProvider or DirectoryConfigProvider"
             )),
         }
     }
@@ -194,6 +197,7 @@ mod tests {
             ("log.dirs=${env:AB}", "AB does not match"),
             ("log.dirs=${env:p:A}", "expected ${env:VARIABLE}"),
             ("log.dirs=${A}", "needs a provider"),
+            ("log.dirs=${env:A", "no closing brace"),
             ("log.dirs=${other:A}", "not listed in config.providers"),
             ("log.dirs=${vault:a:b}", "config.providers.vault.class must be"),
             ("log.dirs=${file:~/in/p}", "expected ${file:PATH:KEY}"),

@@ -1,5 +1,6 @@
 //! Loads a node's configuration for a command.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use kelda_client::error::CliError;
@@ -9,6 +10,9 @@ use kelda_config::{BrokerConfig, ConfigError};
 pub fn load(file: Option<&Path>, overrides: &[String]) -> Result<BrokerConfig, CliError> {
     BrokerConfig::load(file, overrides).map_err(|error| match error {
         ConfigError::Override(_) => CliError::Usage(error.to_string()),
+        ConfigError::Read { ref source, .. } if source.kind() == ErrorKind::InvalidData => {
+            CliError::Failed(error.to_string())
+        }
         ConfigError::Read { .. } => CliError::NotFound(error.to_string()),
         ConfigError::Invalid(_) => CliError::Failed(format!("invalid configuration:\n{error}")),
     })

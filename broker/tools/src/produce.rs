@@ -106,8 +106,15 @@ impl Produce {
     fn send(&self, sender: &mut Sender, headers: &[Header]) -> Result<(), CliError> {
         if self.files.is_empty() {
             let lines = if self.raw { Lines::raw } else { Lines::text };
-            return sender
-                .send_lines(lines(std::io::stdin().lock()), |line| Ok(self.line(line, headers)));
+            let keeps_blank_lines = self.raw || self.key_delimiter.is_none();
+            return sender.send_lines(lines(std::io::stdin().lock()), |line| {
+                Ok((keeps_blank_lines || !line.is_empty()).then(|| self.line(line, headers)))
+            });
+        }
+        if self.key_delimiter.is_some() {
+            eprintln!(
+                "kelda: -K is ignored because each file is one record; for lines, use < FILE"
+            );
         }
         for path in &self.files {
             let value = std::fs::read(path)

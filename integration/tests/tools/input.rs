@@ -46,7 +46,7 @@ fn produce(options: &str, inputs: &[impl AsRef<[u8]>]) -> Result<Vec<u8>> {
 #[test]
 fn saved_text_gives_the_same_records() -> Result<()> {
     // In UTF-16, U+010A and U+0A05 contain the byte of a line feed.
-    let forms = saved_forms("\u{10a}\u{a05}\u{100}\t😀\ngone\t\nk\ta\rb\n");
+    let forms = saved_forms("\u{10a}\u{a05}\u{100}\t😀\ngone\t\n\nk\ta\rb\n\n");
     let expected = "\u{10a}\u{a05}\u{100}=😀(4)gone=(-1)k=a\rb(3)".repeat(forms.len());
     assert_eq!(String::from_utf8(produce(r"-Z -K \t", &forms)?)?, expected);
     assert_eq!(produce("-q", &[&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xe9\n"])?, b"=\xe9(1)");

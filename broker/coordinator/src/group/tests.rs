@@ -555,7 +555,7 @@ fn member_ids_that_nobody_uses_take_places_until_they_are_out_of_time() {
             .with_rebalance_timeout_ms(30_000)
             .with_protocol_type(text("consumer"))
             .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
-        let now = Now { clock: now.clock + std::time::Duration::from_millis(after_ms), ..now };
+        let now = Now { clock: now.clock + Duration::from_millis(after_ms), ..now };
         let mut fx = Fx::default();
         shard.tick(now, &mut fx);
         let context = RequestContext { api_version: 9, ..RequestContext::default() };

@@ -176,6 +176,14 @@ impl Cluster {
 
     /// All groups of all brokers, by name.
     pub(crate) fn list(&mut self) -> Result<Vec<Listed>, CliError> {
+        match self.list_once() {
+            // By now the controller has fenced a hung broker, and its groups have moved.
+            Err(CliError::TimedOut(_)) => self.list_once(),
+            listed => listed,
+        }
+    }
+
+    fn list_once(&mut self) -> Result<Vec<Listed>, CliError> {
         let brokers = MetadataRequest::default().with_topics(Some(Vec::new()));
         let brokers = self.bootstrap()?.call(&brokers)?.brokers;
         let mut groups = Vec::new();
