@@ -15,8 +15,9 @@ flags=(--locked --features "integration/live,integration/kafka")
 # A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
 busy='^(clients/|cluster/settings$|interop/|tools/(kafka_tools|cli)$|faults/hostile_load$)'
-# These jobs need a minimum throughput or have sub-second sessions. No busy job runs beside them.
-sensitive='^(cluster/replication|protocol/(classic|quotas))$'
+# These jobs need a minimum throughput, sub-second sessions or steady free disk space.
+# No busy job runs beside them.
+sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'
 # These jobs start first, so that the run does not end with one long job.
 long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|cluster/chaos)$'
 # These tests run a second time, on brokers with three cores.

@@ -233,6 +233,10 @@ fn producers_are_refused_while_little_space_is_left_and_all_else_goes_on() {
     }
     // A gibibyte each way, so that others who use the disk do not matter.
     const STEP: u64 = 1 << 30;
+    // The run on three cores is another process, and its ballast fills the same disk.
+    let lock =
+        std::fs::File::create(std::env::temp_dir().join("kelda-ballast.lock")).expect("a file");
+    lock.lock().expect("a lock");
     let stat = rustix::fs::statvfs(std::env::temp_dir()).expect("a file system");
     let usable = stat.f_bavail * stat.f_frsize;
     let mark = usable.saturating_sub(STEP).to_string();
