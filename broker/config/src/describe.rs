@@ -336,15 +336,27 @@ fn is_sensitive(name: &str) -> bool {
     known_of(name).is_none_or(|known| known.kind == ConfigType::Password)
 }
 
+/// Formats a number as Java's `Double.toString` does.
+fn java_double(value: f64) -> String {
+    if value.is_infinite() {
+        return value.to_string().replace("inf", "Infinity");
+    }
+    if value == 0.0 || (1e-3..1e7).contains(&value.abs()) {
+        return format!("{value:?}");
+    }
+    let text = format!("{value:E}");
+    if text.contains('.') { text } else { text.replace('E', ".0E") }
+}
+
 /// A value as Kafka shows it once it is parsed; `None` for secrets.
 fn shown(value: &str, kind: ConfigType) -> Option<String> {
     match kind {
         ConfigType::Password => None,
         ConfigType::List => Some(distinct(valid::items(value).collect(), |it| *it).join(",")),
         ConfigType::Boolean => Some(value.trim().to_ascii_lowercase()),
-        ConfigType::Double => Some(
-            value.trim().parse::<f64>().map_or_else(|_| value.to_owned(), |it| format!("{it:?}")),
-        ),
+        ConfigType::Double => {
+            Some(value.trim().parse::<f64>().map_or_else(|_| value.to_owned(), java_double))
+        }
         ConfigType::String
         | ConfigType::Int
         | ConfigType::Short
