@@ -442,6 +442,25 @@ fn standby_replicas_change_while_the_group_runs() {
 }
 
 #[test]
+fn the_first_assignment_after_raising_standby_replicas_has_standby_tasks() {
+    let mut a = begin("sg-raise", 2);
+    let mut b = Member::new(&a.group, "b", &a.topology);
+    until(&mut [&mut a, &mut b], &[(1, 0), (1, 0)]);
+    let configs =
+        [("streams.assignment.interval.ms", "3000"), ("streams.num.standby.replicas", "1")];
+    configure(&mut a.client, &a.group, &configs);
+    let assigned = wait_for(LIMIT, || {
+        assert_eq!(b.beat(), 0);
+        // Every heartbeat reports no tasks.
+        a.active.clear();
+        a.said = None;
+        assert_eq!(a.beat(), 0);
+        a.last.standby_tasks.is_some().then_some((a.active.len(), a.standby.len()))
+    });
+    assert_eq!(assigned, Some((1, 1)));
+}
+
+#[test]
 fn o73_epochs_fence_members_and_commits() {
     let mut a = begin("sg-fence", 1);
     let group = a.group.clone();

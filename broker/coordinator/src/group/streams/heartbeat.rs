@@ -306,7 +306,16 @@ impl GroupShard {
                 || owned.standby != assigned.standby
                 || owned.warmup != assigned.warmup
         };
-        if beat.joins || has_moved || beat.owned.as_ref().is_some_and(lacks) {
+        let needs_resend =
+            group.protocol.resend.remove(&beat.member) || beat.owned.as_ref().is_some_and(lacks);
+        let is_new = beat.joins || has_moved;
+        if needs_resend && !is_new && group.target_epoch() < group.epoch() {
+            // The member would take its old tasks for the result of the pending rebalance.
+            let mut resend = std::mem::take(&mut group.protocol.resend);
+            resend.retain(|id| group.member(id).is_some());
+            resend.insert(Arc::clone(&beat.member));
+            group.protocol.resend = resend;
+        } else if is_new || needs_resend {
             response.active_tasks = Some(task_ids(assigned.active.keys()));
             response.standby_tasks = Some(task_ids(&assigned.standby));
             response.warmup_tasks = Some(task_ids(&assigned.warmup));

@@ -20,7 +20,7 @@ mod said;
 mod target;
 pub mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,11 +35,11 @@ use super::records::streams::{
     GroupEpoch, MemberAssignment, MemberMetadata, MemberState, StreamsRecord, Task, Tasks,
 };
 use crate::shard::CoordinatorRecord;
+use topology::{Configured, Plan};
 
 pub(crate) use describe::undescribed;
 pub(crate) use heartbeat::failed as heartbeat_failed;
 pub use heartbeat::{Beat, StreamsAnswer};
-use topology::{Configured, Plan};
 
 /// Why members have no tasks, or not all, while the topics are not right. With Kafka's text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +82,8 @@ pub struct Streams {
     offsets: BTreeMap<Arc<str>, TaskOffsets>,
     /// Until when the first members wait for others.
     delay: Option<Instant>,
+    /// Members that get their tasks again once the pending target assignment is computed.
+    resend: BTreeSet<Arc<str>>,
     /// Who has asked all members to end.
     shutdown_by: Option<Arc<str>>,
     /// Grows with what members are told of each other's endpoints.
