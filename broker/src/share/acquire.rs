@@ -90,6 +90,19 @@ async fn watch(core: &Rc<Core>, take: &Take) -> Result<(Rc<Partition>, Rc<Held>)
     Ok((partition, held))
 }
 
+fn load_in_background(core: &Rc<Core>, key: &ShareKey) -> Result<(), ErrorCode> {
+    let partition = place(core, key.topic, key.partition)?;
+    if core.shares.loading.borrow_mut().insert(key.clone()) {
+        let (core, key) = (Rc::clone(core), key.clone());
+        tokio::task::spawn_local(async move {
+            // The next request that starts with this partition retries and reports a failure.
+            let _ = open(&core, &partition, &key).await;
+            core.shares.loading.borrow_mut().remove(&key);
+        });
+    }
+    Ok(())
+}
+
 /// Acquires records in queue order. Only the first records of a response (`is_first`) may exceed
 /// `take.max_bytes`.
 pub(super) async fn try_take(
@@ -98,6 +111,11 @@ pub(super) async fn try_take(
     ticket: Option<&Ticket>,
     is_first: bool,
 ) -> Result<Taken, ErrorCode> {
+    if !is_first && !core.shares.held.borrow().contains_key(&take.key) {
+        // A response that has records does not wait for the share coordinator.
+        load_in_background(core, &take.key)?;
+        return Ok(Taken::nothing(ErrorCode::None));
+    }
     let (partition, held) = watch(core, take).await?;
     let is_next = held.queue.borrow_mut().admit(ticket);
     let nothing = Taken::nothing(ErrorCode::None);

@@ -22,7 +22,7 @@ pub use self::{acquire as take, dead_letter_queue as letters};
 pub use kelda_coordinator::share_partition as partition;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -42,6 +42,8 @@ pub struct Shares {
     pub sessions: RefCell<Sessions>,
     /// Share partitions whose partitions are here.
     held: RefCell<BTreeMap<ShareKey, Rc<Held>>>,
+    /// Share partitions that load in the background.
+    loading: RefCell<BTreeSet<ShareKey>>,
     /// No lock ends before.
     next: Cell<Option<Instant>>,
     /// Records by what consumers said of them.

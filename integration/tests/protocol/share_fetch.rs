@@ -180,6 +180,20 @@ fn partitions_share_the_limits_of_a_request() {
 }
 
 #[test]
+fn a_first_fetch_does_not_wait_for_every_partition_to_load() {
+    let (mut a, _) = reader("sf");
+    let topic = create_topic(&mut a.client, "sf", 2);
+    a.topics = vec![topic.clone()];
+    a.join();
+    for partition in 0..2 {
+        a.client.produce(&topic, partition, records(50));
+    }
+    let mut fetched = [(); 2].map(|()| ranges(&fetch(&mut a, |_| ())));
+    fetched.sort();
+    assert_eq!(fetched, [[(0, 0, 49)], [(1, 0, 49)]]);
+}
+
+#[test]
 fn only_the_first_batch_may_exceed_max_bytes() {
     let (mut a, _) = reader("sf");
     let topic = create_topic(&mut a.client, "sf", 3);
