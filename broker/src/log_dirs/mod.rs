@@ -218,7 +218,8 @@ impl Directories {
             match directory.space.refresh(space, mark) {
                 Some(true) => tracing::error!(
                     %path, usable_bytes = space.usable,
-                    "low disk space (kelda.low.space.bytes): rejecting Produce requests and \
+                    "low disk space: too little space is free (kelda.low.space.bytes); \
+                     rejecting Produce requests and \
                      pausing replication"
                 ),
                 Some(false) => tracing::info!(
