@@ -245,7 +245,8 @@ fn differences() -> Result<String> {
          partial batches and aborted transactions after the last complete batch. Any other \
          difference fails the test unless \
          [the table above](../integration/tests/data/differences.tsv) has a pattern for it. \
-         Sequences avoid the listed differences that have no pattern.\n\n\
+         Sequences avoid the listed differences that have no pattern. The test does not cover \
+         replication or forwarding, and its share sessions hold one partition at a time.\n\n\
          ```sh\n\
          make differential                # seeds 0 to 1999; make test runs the first 40\n\
          make differential SEQUENCES=17   # one seed, printing every request and response\n\
