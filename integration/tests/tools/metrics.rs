@@ -225,7 +225,8 @@ fn dialects_stand_beside_each_other_with_the_same_numbers() {
 #[test]
 fn connections_are_told_by_the_software_of_their_clients() {
     let observed = Observed::start();
-    let (mut named, _silent) = (observed.broker.connect(), observed.broker.connect());
+    let (mut named, mut unnamed) = (observed.broker.connect(), observed.broker.connect());
+    assert_eq!(unnamed.call(0, &ApiVersionsRequest::default()).error_code, 0);
     let request = ApiVersionsRequest::default()
         .with_client_software_name(text("librdkafka"))
         .with_client_software_version(text("2.16.0"));
