@@ -158,6 +158,8 @@ public class Transactions {
                     say("Reassigned", "\"process\":" + process);
                     committed.forEach(consumer::seek);
                 } else {
+                    // Without the flush, the producer's EndTxn request can overtake its records.
+                    producer.flush();
                     producer.commitTransaction();
                     close("Committed");
                     committed.putAll(position);

@@ -31,6 +31,14 @@ pub fn put(address: &str, path: &str, json: &str) -> std::io::Result<HttpAnswer>
     ask(address, &format!("PUT {path}"), json)
 }
 
+/// Sends a POST request without a body to a path of HOST:PORT.
+///
+/// # Errors
+/// There is no response, or it is not HTTP.
+pub fn post(address: &str, path: &str) -> std::io::Result<HttpAnswer> {
+    ask(address, &format!("POST {path}"), "")
+}
+
 fn ask(address: &str, what: &str, json: &str) -> std::io::Result<HttpAnswer> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;

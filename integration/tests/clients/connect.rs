@@ -35,14 +35,31 @@ heartbeat.interval.ms=500
 scheduled.rebalance.max.delay.ms=0
 ";
 
-/// The workers of a connector's tasks that run.
-fn workers_of(worker: &str, connector: &str) -> BTreeSet<String> {
+fn tasks_of(worker: &str, connector: &str) -> Vec<Value> {
     let answer = http::get(worker, &format!("/connectors/{connector}/status"));
     let status: Option<Value> =
         answer.ok().and_then(|answer| serde_json::from_str(&answer.body).ok());
-    let tasks = status.as_ref().and_then(|status| status["tasks"].as_array());
-    let running = tasks.into_iter().flatten().filter(|task| task["state"] == "RUNNING");
+    status.and_then(|status| status["tasks"].as_array().cloned()).unwrap_or_default()
+}
+
+/// The workers of a connector's tasks that run.
+fn workers_of(worker: &str, connector: &str) -> BTreeSet<String> {
+    let running = tasks_of(worker, connector).into_iter().filter(|task| task["state"] == "RUNNING");
     running.map(|task| task["worker_id"].to_string()).collect()
+}
+
+/// Restarts the source tasks that have lost a race inside the Java producer.
+///
+/// Its sender thread looks for unsent batches before it locks the request queue. If it is preempted
+/// there, EndTxn overtakes every record, and a broker must reject the commit of an empty transaction.
+fn restart_after_early_commit(worker: &str) {
+    for task in tasks_of(worker, "source") {
+        let trace = task["trace"].as_str().unwrap_or_default();
+        if trace.contains("Failed to flush offsets") && trace.contains("InvalidTxnStateException") {
+            // The caller retries if a rebalance is in progress.
+            let _ = http::post(worker, &format!("/connectors/source/tasks/{}/restart", task["id"]));
+        }
+    }
 }
 
 /// What the sink has written of a partition.
@@ -82,7 +99,10 @@ fn every_row_comes_once_though_a_worker_is_killed() {
     let await_rows = |count: usize| {
         let rows =
             || (0..PARTITIONS).map(|p| written(folder.path(), p).lines().count()).sum::<usize>();
-        let there = wait_for(LIMIT, || (rows() >= count).then_some(()));
+        let there = (0..LIMIT.as_secs() / 5).find_map(|_| {
+            restart_after_early_commit(&worker);
+            wait_for(Duration::from_secs(5), || (rows() >= count).then_some(()))
+        });
         assert!(there.is_some(), "{} of {count} rows are written", rows());
     };
     set("source", &source("100"));

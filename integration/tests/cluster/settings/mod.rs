@@ -19,14 +19,17 @@ mod rig;
 mod share;
 mod transactions;
 
+
 use std::sync::Mutex;
-use std::time::Instant;
 use std::{env, panic, thread};
 
 use anyhow::{Result, anyhow};
 use kelda_config::{definition, reference};
 
 use self::rig::Rig;
+
+
+
 
 /// Runs overlap because most of them wait for a timer.
 const WORKERS: usize = 16;
@@ -198,9 +201,7 @@ fn every_setting_has_its_effect() {
     let work = || {
         let runs = std::iter::from_fn(|| queue.lock().ok()?.next());
         let failures = runs.filter_map(|(label, case, omitted)| {
-            let (start, result) = (Instant::now(), case.run(omitted));
-            println!("{:5.1} s {label}", start.elapsed().as_secs_f64());
-            result.err().map(|error| format!("\nFAILED {label}: {error:#}"))
+            case.run(omitted).err().map(|error| format!("\nFAILED {label}: {error:#}"))
         });
         failures.collect::<String>()
     };

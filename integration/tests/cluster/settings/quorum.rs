@@ -1,14 +1,20 @@
 //! The metadata quorum and its log.
 
-use std::net::TcpListener;
 
-use anyhow::Result;
+use std::net::{TcpListener, TcpStream};
+use std::io::Read;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
 use integration::harness::Broker;
 use integration::wire::Client;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, IncrementalAlterConfigsRequest};
 
-use super::rig::{GROUP, Rig, accept, change, equal, stays, takes_at_least, until};
+use super::rig::{GROUP, Rig, accept, change, equal, stays, takes_at_least, until, TIMEOUT};
 use super::{Case, case};
+
+
+
 
 const LOG: &str = "__cluster_metadata-0";
 const COMBINED: &str = "process.roles=broker,controller";
@@ -19,16 +25,15 @@ const SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots=1";
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
-        // New voters wait one election timeout for a voter that does not respond.
-        case("controller.quorum.election.timeout.ms=3000", |rig| {
-            let _silent = TcpListener::bind(&rig.spare)?;
-            takes_at_least(3000, || {
-                rig.cluster.start_all();
-                Ok(())
-            })
+        // A voter asks again only after its round of voting has timed out.
+        case("controller.quorum.election.timeout.ms=600000", |rig| {
+            let peer = TcpListener::bind(&rig.spare)?;
+            rig.cluster.node(1).spawn();
+            let mut silent = accept(&peer)?;
+            ensure!(receives_vote(&mut silent, TIMEOUT), "the node sent no Vote request");
+            equal(receives_vote(&mut silent, Duration::from_secs(2)), false)
         })
-        .given(&format!("{COMBINED} {TWO_VOTERS},3@$SPARE"))
-        .nodes(2)
+        .given(FAILING_PEER)
         .unstarted(),
         case("controller.quorum.fetch.timeout.ms=600000", |rig| {
             rig.cluster.start_all();
@@ -95,6 +100,19 @@ pub(super) fn cases() -> Vec<Case> {
             rolls(rig)
         }),
     ]
+}
+
+/// Whether a Vote request arrives before the connection is closed or idle for `timeout`.
+fn receives_vote(stream: &mut TcpStream, timeout: Duration) -> bool {
+    let mut next_frame = || {
+        stream.set_read_timeout(Some(timeout))?;
+        let mut size = [0; 4];
+        stream.read_exact(&mut size)?;
+        let mut frame = vec![0; u32::from_be_bytes(size) as usize];
+        stream.read_exact(&mut frame).map(|()| frame)
+    };
+    let key = (ApiKey::Vote as i16).to_be_bytes();
+    std::iter::from_fn(|| next_frame().ok()).any(|frame| frame.starts_with(&key))
 }
 
 /// Plays a voter that closes every connection, until the node has tried `count` times.
