@@ -7,6 +7,7 @@
 //! Every request enters through `admit`: on a broker listener, on a controller listener, or inside
 //! an Envelope.
 
+
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -24,13 +25,16 @@ use crate::core::Core;
 use crate::kraft::codes::Codes;
 use crate::kraft::envelope;
 use crate::net::connection::{CloseReason, Connection, Peer};
-#[doc(hidden)]
-pub use crate::net::context::{FETCH, PRODUCE};
 use crate::net::context::{RequestContext, spec_of};
 use crate::net::principal::Principal;
-use crate::net::{addresses, link};
+use crate::net::addresses;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
+
+
+
+#[doc(hidden)]
+pub use crate::net::context::{FETCH, PRODUCE};
 
 /// Only brokers send AddPartitionsToTxn from this version on (KIP-890).
 const VERIFICATION_SINCE: i16 = 4;
@@ -74,14 +78,6 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
 fn is_exempt(core: &Core, request: &RequestContext<'_>) -> bool {
     let is_inter_broker = match request.spec.api {
         Api::AddPartitionsToTxn => request.version() >= VERIFICATION_SINCE,
-        // A stopping broker hands over records that it has already charged to their producers.
-        Api::Produce => {
-            request.header.client_id.as_deref() == Some(link::CLIENT_ID)
-                && core.image().brokers().any(|broker| {
-                    broker.in_controlled_shutdown
-                        && (!broker.fenced || core.departed.has(broker.id, core.now()))
-                })
-        }
         _ => request.spec.access == Access::InterBroker,
     };
     is_inter_broker

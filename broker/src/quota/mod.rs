@@ -219,6 +219,11 @@ impl ClientLimits {
         self.generation == generation && self.client == client
     }
 
+    /// Whether a quota can throttle this client's Produce requests.
+    pub(crate) fn apply_to_produce(&self) -> bool {
+        self.produce.is_some() || self.request.is_some()
+    }
+
     /// Counts a Produce request; how long the client is to wait.
     pub fn produced(&self, now: Instant, size_bytes: usize) -> Duration {
         self.produce.as_ref().map_or(Duration::ZERO, |limit| limit.charge(now, size_bytes as f64))

@@ -5,6 +5,7 @@
 //! answer (KIP-951) at a moment when they have nothing else under way: librdkafka would wait up to a second for that. Those that have no
 //! such moment hear in the end that this broker does not lead. Connections end last: a client without any would begin anew.
 
+
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -24,12 +25,15 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::core::Core;
-use crate::net::nodes;
+use crate::net::{nodes, link};
 use crate::net::pending_produce::ProduceError;
 use crate::partition::outcome::AppendTarget;
 use crate::partition::{Partition, Topic};
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
+
+
+
 
 /// Versions that a broker of any release 4 takes, and that have compact fields.
 const VERSIONS: std::ops::RangeInclusive<i16> = 9..=12;
@@ -219,8 +223,11 @@ async fn on_all<F: Future<Output = ()> + 'static>(
 
 async fn settle(core: Rc<Core>) {
     let mut busy = handed_over(&core);
-    let queues =
-        busy.iter().map(|partition| ((partition.topic.id, partition.index), Queue::default()));
+    // The next leader cannot tell this broker from a client, and would apply a default quota to
+    // the records of all producers together. They get NOT_LEADER_OR_FOLLOWER instead, as from Kafka.
+    let has_failed = core.shared.quotas.of(link::CLIENT_ID, core.now()).apply_to_produce();
+    let queue = || Queue { has_failed, ..Queue::default() };
+    let queues = busy.iter().map(|partition| ((partition.topic.id, partition.index), queue()));
     core.handover.queues.borrow_mut().extend(queues);
     core.handover.is_on.set(true);
     let began = monotonic();
