@@ -28,6 +28,9 @@ const WALK_BYTES: usize = 4096;
 /// What is brought into memory at a time for a cold reader.
 const COLD_BYTES: u32 = 1 << 20;
 
+/// A smaller slice has every batch that fits, because a partial batch at its end costs little.
+const TRIMMED_FROM_BYTES: u32 = 16 << 10;
+
 /// Where a batch begins.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Boundary {
@@ -128,6 +131,7 @@ impl Log {
                 next = Some(found.header.next_offset());
             }
         } else if next.is_none()
+            && len >= TRIMMED_FROM_BYTES
             && let Some(index) = segment.memory()
             && let Some(point) = index.before_position(found.position + u64::from(len))
             && u64::from(point.position) >= found.position + u64::from(len - len / 4)

@@ -19,7 +19,6 @@ mod rig;
 mod share;
 mod transactions;
 
-
 use std::sync::Mutex;
 use std::{env, panic, thread};
 
@@ -27,9 +26,6 @@ use anyhow::{Result, anyhow};
 use kelda_config::{definition, reference};
 
 use self::rig::Rig;
-
-
-
 
 /// Runs overlap because most of them wait for a timer.
 const WORKERS: usize = 16;

@@ -1,8 +1,7 @@
 //! The metadata quorum and its log.
 
-
-use std::net::{TcpListener, TcpStream};
 use std::io::Read;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -10,11 +9,8 @@ use integration::harness::Broker;
 use integration::wire::Client;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, IncrementalAlterConfigsRequest};
 
-use super::rig::{GROUP, Rig, accept, change, equal, stays, takes_at_least, until, TIMEOUT};
+use super::rig::{GROUP, Rig, TIMEOUT, accept, change, equal, stays, takes_at_least, until};
 use super::{Case, case};
-
-
-
 
 const LOG: &str = "__cluster_metadata-0";
 const COMBINED: &str = "process.roles=broker,controller";

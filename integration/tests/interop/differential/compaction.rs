@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 
 use super::sequence::Sequence;
 use super::topics::{self, Topic};
-use super::{configs, fetch, items, produce};
+use super::{configs, fetch, int, items, produce};
+
+/// The attribute of a control batch.
+const CONTROL: i64 = 0x20;
 
 pub(super) fn compact(s: &mut Sequence) -> Result<()> {
     let topic = topics::existing(s);
@@ -19,6 +22,12 @@ pub(super) fn compact(s: &mut Sequence) -> Result<()> {
     let log = fetch::whole_log(s, &topic, partition)?;
     if log["LastStableOffset"] != log["HighWatermark"] {
         // The cleaner would wait for the open transaction, and then race with later operations.
+        return Ok(());
+    }
+    let is_marker = |batch: &Value| int(&batch["Attributes"]) & CONTROL != 0;
+    let may_have_markers = topic.is_compacted || items(&log["Records"]).iter().any(is_marker);
+    if log["LogStartOffset"] != 0 && may_have_markers {
+        // Kafka's cleaner takes aborted batches below the log start for committed ones.
         return Ok(());
     }
     for known in s.topics.iter_mut().filter(|known| known.name == topic.name) {

@@ -138,7 +138,9 @@ impl Application {
             s.call("Metadata", 9, request)?;
         }
         let is_ready = response["ErrorCode"] == 0 && items(&response["Status"]).is_empty();
-        if is_ready && member.identity.epoch > 0 && s.chance(8) {
+        // A new standby task may cause a tie, which `avoid_tie` must remove before the next assignment.
+        let may_tie = !items(&response["StandbyTasks"]).is_empty();
+        if is_ready && member.identity.epoch > 0 && s.chance(8) && !may_tie {
             // The member leaves again, because Kafka fails every heartbeat while a member has an
             // endpoint and the topology is not ready.
             for epoch in [std::mem::take(&mut member.identity.epoch), -1] {
