@@ -7,7 +7,6 @@
 //! Every request enters through `admit`: on a broker listener, on a controller listener, or inside
 //! an Envelope.
 
-
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -24,14 +23,12 @@ use super::handlers::{Handled, Handling, OnBroker, handler};
 use crate::core::Core;
 use crate::kraft::codes::Codes;
 use crate::kraft::envelope;
+use crate::net::addresses;
 use crate::net::connection::{CloseReason, Connection, Peer};
 use crate::net::context::{RequestContext, spec_of};
 use crate::net::principal::Principal;
-use crate::net::addresses;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
-
-
 
 #[doc(hidden)]
 pub use crate::net::context::{FETCH, PRODUCE};

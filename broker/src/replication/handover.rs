@@ -5,7 +5,6 @@
 //! answer (KIP-951) at a moment when they have nothing else under way: librdkafka would wait up to a second for that. Those that have no
 //! such moment hear in the end that this broker does not lead. Connections end last: a client without any would begin anew.
 
-
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
@@ -25,15 +24,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::core::Core;
-use crate::net::{nodes, link};
 use crate::net::pending_produce::ProduceError;
+use crate::net::{link, nodes};
 use crate::partition::outcome::AppendTarget;
 use crate::partition::{Partition, Topic};
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
-
-
-
 
 /// Versions that a broker of any release 4 takes, and that have compact fields.
 const VERSIONS: std::ops::RangeInclusive<i16> = 9..=12;
