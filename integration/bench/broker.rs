@@ -20,17 +20,25 @@ pub(crate) enum Kind {
     PageCache,
     /// Kelda as it is by default: on the disk first.
     Fsync,
+    /// The default without io_uring, as in most containers.
+    Plain,
 }
 
 impl Kind {
-    pub(crate) const ALL: &'static [Self] = &[Self::Kafka, Self::PageCache, Self::Fsync];
+    pub(crate) const ALL: &'static [Self] =
+        &[Self::Kafka, Self::Fsync, Self::Plain, Self::PageCache];
+
+    pub(crate) fn is_durable(self) -> bool {
+        matches!(self, Self::Fsync | Self::Plain)
+    }
 
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         Ok(match text {
             "kafka" => Self::Kafka,
             "page-cache" => Self::PageCache,
             "fsync" => Self::Fsync,
-            _ => bail!("{text}: expected kafka, page-cache or fsync"),
+            "plain" => Self::Plain,
+            _ => bail!("{text}: expected kafka, fsync, plain or page-cache"),
         })
     }
 
@@ -38,7 +46,8 @@ impl Kind {
         match self {
             Self::Kafka => "Apache Kafka 4.4.0",
             Self::PageCache => "Kelda, page cache",
-            Self::Fsync => "Kelda, fsync",
+            Self::Fsync => "Kelda, default",
+            Self::Plain => "Kelda, no io_uring",
         }
     }
 
@@ -47,6 +56,7 @@ impl Kind {
             Self::Kafka => "kafka",
             Self::PageCache => "kelda-page-cache",
             Self::Fsync => "kelda-fsync",
+            Self::Plain => "kelda-fsync-plain",
         }
     }
 }
@@ -139,6 +149,14 @@ impl Broker {
         Ok(())
     }
 
+    pub(crate) fn data(&self) -> PathBuf {
+        self.directory.join("data")
+    }
+
+    pub(crate) fn is_jvm(&self) -> bool {
+        self.kind == Kind::Kafka
+    }
+
     /// Where clients find it.
     pub(crate) fn bootstrap(&self) -> String {
         format!("127.0.0.1:{}", self.port)
@@ -162,16 +180,22 @@ impl Broker {
         let mut command = match self.kind {
             Kind::Kafka => {
                 let mut command = Command::new(kafka_script());
+                // A compiler thread that exits would take its CPU time out of `compiler_cpu_seconds`.
+                command.env("KAFKA_OPTS", "-XX:-UseDynamicNumberOfCompilerThreads");
                 command.arg("run").arg(&self.directory);
                 command
             }
-            Kind::PageCache | Kind::Fsync => {
-                let durability = if self.kind == Kind::Fsync { "fsync" } else { "page-cache" };
+            Kind::PageCache | Kind::Fsync | Kind::Plain => {
+                let durability = if self.kind.is_durable() { "fsync" } else { "page-cache" };
                 let mut command = Command::new(&self.kelda);
                 command.arg("serve");
                 for value in [
                     format!("listeners=PLAINTEXT://127.0.0.1:{}", self.port),
-                    format!("log.dirs={}", self.directory.join("data").display()),
+                    format!("log.dirs={}", self.data().display()),
+                    format!(
+                        "kelda.engine={}",
+                        if self.kind == Kind::Plain { "plain" } else { "auto" }
+                    ),
                     format!("kelda.durability={durability}"),
                     format!("kelda.admin.listener={}", if self.is_alone() { ADMIN } else { "" }),
                 ]
@@ -259,11 +283,21 @@ impl Broker {
     /// CPU seconds that it has used.
     pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
-        let (_, fields) = stat.rsplit_once(')').context("/proc/PID/stat")?;
-        let times = fields.split_whitespace().skip(11).take(2);
-        let ticks: f64 = times.filter_map(|field| field.parse::<f64>().ok()).sum();
-        Ok(ticks / 100.0)
+        Ok(cpu_seconds(&stat))
     }
+}
+
+/// The CPU time in the `stat` file of a process or thread.
+fn cpu_seconds(stat: &str) -> f64 {
+    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+    times.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / 100.0
+}
+
+/// The CPU time of a JVM's JIT compiler threads; 0 for another process.
+pub(crate) fn compiler_cpu_seconds(pid: u32) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let stats = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+    stats.filter(|stat| stat.contains(" CompilerThre")).map(|stat| cpu_seconds(&stat)).sum()
 }
 
 impl Drop for Broker {

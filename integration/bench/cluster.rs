@@ -4,6 +4,38 @@ use std::time::Instant;
 
 use crate::broker::{Broker, Kind};
 use crate::loads::Session;
+use crate::produce::{Workload, workload};
+
+pub(crate) const WORKLOADS: &[Workload] = &[
+    Workload {
+        connections: 3,
+        ..workload(
+            "cluster",
+            "three nodes, 6 partitions, 150 per batch, 3 x 5",
+            6,
+            "produce -r 150",
+        )
+    },
+    Workload {
+        connections: 3,
+        ..workload(
+            "cluster-300",
+            "three nodes, 300 partitions, 50 per request, 10 per batch, 3 x 5",
+            300,
+            "produce -r 10 --partitions-per-request 50",
+        )
+    },
+    Workload {
+        connections: 3,
+        in_flight: 0,
+        ..workload(
+            "cluster-paced",
+            "three nodes, 300 requests/s of 10 records",
+            3,
+            "paced --rate 100 -r 10",
+        )
+    },
+];
 
 impl Session<'_> {
     /// All three write each record. CPU time and memory are those of all together.
@@ -14,23 +46,12 @@ impl Session<'_> {
         for broker in &mut brokers {
             broker.wait_until_it_answers(start)?;
         }
-        let pids = brokers.iter().map(|broker| Ok(broker.pid()?.to_string()));
-        let pids = pids.collect::<anyhow::Result<Vec<_>>>()?.join(",");
-        let (seconds, warm_up) = match (kind, self.options.is_quick) {
-            (_, true) => (3.0, 3.0),
-            (Kind::Kafka, false) => (8.0, 20.0),
-            _ => (8.0, 2.0),
-        };
-        let most = &["produce", "-r", "150", "-a", "all", "-n", "3", "-i", "5", "-p", "3"];
-        let paced = &["paced", "-n", "3", "--rate", "100", "-r", "10", "-a", "all", "-p", "3"];
-        self.bench_on(&pids, warm_up, most)?;
-        let found = self.bench_on(&pids, seconds, most)?;
-        self.note_from("cluster.records", &found, "/broker/records_per_cpu_s")?;
-        self.bench_on(&pids, warm_up, paced)?;
-        let found = self.bench_on(&pids, seconds, paced)?;
-        self.note_from("cluster.p99", &found, "/latency_ms/p99")?;
-        let memory = brokers.iter().map(Broker::resident_mb).sum::<anyhow::Result<f64>>()?;
-        self.note("cluster.memory", memory);
+        let pids = brokers.iter().map(Broker::pid).collect::<anyhow::Result<Vec<_>>>()?;
+        for load in WORKLOADS {
+            if self.options.wants(load.name) {
+                self.produce(kind, &pids, load)?;
+            }
+        }
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn produce(
     broker: &Broker,
     topic: &str,
     records: u64,
-    properties: &[&str],
+    options: &[&str],
 ) -> anyhow::Result<(f64, f64)> {
     let (bootstrap, records) = (broker.bootstrap(), records.to_string());
     let mut arguments = vec![
@@ -48,10 +48,7 @@ pub(crate) fn produce(
         "--bootstrap-server",
         &bootstrap,
     ];
-    if !properties.is_empty() {
-        arguments.push("--command-property");
-        arguments.extend(properties);
-    }
+    arguments.extend(options);
     let before = broker.cpu_seconds()?;
     let text = run("org.apache.kafka.tools.ProducerPerformance", &arguments)?;
     let cpu = broker.cpu_seconds()? - before;

@@ -257,7 +257,7 @@ fn left_at(gaps: &[f64], all: f64, share: f64) -> f64 {
 }
 
 /// A quantile in thousandths.
-fn quantile_ms(mut times: Vec<Duration>, thousandths: usize) -> f64 {
+pub(crate) fn quantile_ms(mut times: Vec<Duration>, thousandths: usize) -> f64 {
     times.sort_unstable();
     let at = (times.len() * thousandths / 1000).min(times.len().saturating_sub(1));
     times.get(at).map_or(0.0, |time| time.as_secs_f64() * 1e3)

@@ -8,273 +8,10 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::broker::{Broker, Kind};
-use crate::{Options, groups, java};
-
-/// One number of the table.
-#[derive(Debug)]
-pub(crate) struct Metric {
-    /// Load and number, such as `produce-500.records`.
-    pub(crate) id: &'static str,
-    /// The load, for people.
-    pub(crate) load: &'static str,
-    /// The number, for people.
-    pub(crate) what: &'static str,
-    /// Whether more is better.
-    pub(crate) is_more_better: bool,
-    /// What Kelda is to reach with page-cache durability.
-    pub(crate) goal: f64,
-}
-
-const fn metric(
-    id: &'static str,
-    load: &'static str,
-    what: &'static str,
-    is_more_better: bool,
-    goal: f64,
-) -> Metric {
-    Metric { id, load, what, is_more_better, goal }
-}
-
-/// All numbers, in the order of the table. Records hold 100 bytes unless said.
-pub(crate) const METRICS: &[Metric] = &[
-    metric(
-        "produce-500.records",
-        "500 per batch, acks=1, 2 connections x 5 in flight",
-        "records per CPU-second",
-        true,
-        6.5e6,
-    ),
-    metric(
-        "produce-150.records",
-        "150 per batch, acks=all, 2 x 5",
-        "records per CPU-second",
-        true,
-        5e6,
-    ),
-    metric("produce-150.rate", "150 per batch, acks=all, 2 x 5", "records per second", true, 0.0),
-    metric("produce-150.p999", "150 per batch, acks=all, 2 x 5", "p99.9 ms", false, 3.0),
-    metric(
-        "produce-1.requests",
-        "1 per batch, acks=1, 2 x 20",
-        "requests per CPU-second",
-        true,
-        100e3,
-    ),
-    metric("single.requests", "1 per batch, acks=all, 2 x 1", "requests per second", true, 25e3),
-    metric("single.p999", "1 per batch, acks=all, 2 x 1", "p99.9 ms", false, 0.6),
-    metric(
-        "multi.requests",
-        "10 per batch, 3 partitions per request, acks=all, 2 x 5",
-        "requests per CPU-second",
-        true,
-        50e3,
-    ),
-    metric("paced.p99", "4 x 500 requests/s of 10 records, acks=all", "p99 ms", false, 0.4),
-    metric("paced.p999", "4 x 500 requests/s of 10 records, acks=all", "p99.9 ms", false, 1.2),
-    metric(
-        "paced.cpu",
-        "4 x 500 requests/s of 10 records, acks=all",
-        "CPU seconds in 5 s",
-        false,
-        0.4,
-    ),
-    metric("lz4.records", "lz4, 500 per batch, acks=1, 2 x 5", "records per CPU-second", true, 6e6),
-    metric(
-        "fetch-1m.mb",
-        "fetch from page cache, 1 MiB per partition",
-        "MB per CPU-second",
-        true,
-        3500.0,
-    ),
-    metric(
-        "fetch-64k.mb",
-        "fetch from page cache, 64 KiB per partition",
-        "MB per CPU-second",
-        true,
-        1900.0,
-    ),
-    metric(
-        "fetch-committed.mb",
-        "fetch with read_committed, 1 MiB per partition",
-        "MB per CPU-second",
-        true,
-        0.0,
-    ),
-    metric(
-        "ping.requests",
-        "ApiVersions ping-pong, 2 connections",
-        "requests per CPU-second",
-        true,
-        100e3,
-    ),
-    metric("java-produce.cpu", "Java ProducerPerformance, 5 M records", "CPU seconds", false, 1.2),
-    metric(
-        "java-single.rate",
-        "Java ProducerPerformance, batch.size=1, 300 k",
-        "requests per second",
-        true,
-        35e3,
-    ),
-    metric(
-        "java-single.cpu",
-        "Java ProducerPerformance, batch.size=1, 300 k",
-        "CPU seconds",
-        false,
-        2.0,
-    ),
-    metric("java-consume.cpu", "Java ConsumerPerformance, 11 M records", "CPU seconds", false, 0.4),
-    metric(
-        "commits.requests",
-        "100 consumers commit an offset each, 100 x 1",
-        "commits per CPU-second",
-        true,
-        0.0,
-    ),
-    metric(
-        "transactions.cpu",
-        "10 producers, one record per transaction",
-        "transactions per CPU-second",
-        true,
-        0.0,
-    ),
-    metric(
-        "transactions.rate",
-        "10 producers, one record per transaction",
-        "transactions per second",
-        true,
-        0.0,
-    ),
-    metric(
-        "streams.mean",
-        "Kafka Streams, exactly once, commits every 100 ms, end to end",
-        "mean ms",
-        false,
-        0.0,
-    ),
-    metric(
-        "streams.p99",
-        "Kafka Streams, exactly once, commits every 100 ms, end to end",
-        "p99 ms",
-        false,
-        0.0,
-    ),
-    metric(
-        "storm.join",
-        "1,000 members in 10 classic groups",
-        "s until stable, all join at once",
-        false,
-        0.0,
-    ),
-    metric(
-        "storm.churn",
-        "1,000 members in 10 classic groups",
-        "s until stable, all members replaced",
-        false,
-        0.0,
-    ),
-    metric(
-        "storm.cpu",
-        "1,000 members in 10 classic groups",
-        "CPU seconds, initial join and five replacements",
-        false,
-        0.0,
-    ),
-    metric(
-        "consumer-storm.join",
-        "1,000 members in 10 consumer groups",
-        "s until stable, all join at once",
-        false,
-        0.0,
-    ),
-    metric(
-        "consumer-storm.churn",
-        "1,000 members in 10 consumer groups",
-        "s until stable, all members replaced",
-        false,
-        0.0,
-    ),
-    metric(
-        "consumer-storm.cpu",
-        "1,000 members in 10 consumer groups",
-        "CPU seconds, initial join and five replacements",
-        false,
-        0.0,
-    ),
-    metric(
-        "stream.p99",
-        "100,000 records/s of 1 KiB, acks=all, with concurrent reads",
-        "p99 ms",
-        false,
-        3.0,
-    ),
-    metric(
-        "start.ms",
-        "start on an empty directory",
-        "ms to the first Metadata response",
-        false,
-        20.0,
-    ),
-    metric("memory.idle", "memory after startup", "MB", false, 12.0),
-    metric("memory.after", "memory after these workloads", "MB", false, 50.0),
-    metric(
-        "restart.s",
-        "restart after kill -9, 8 GB in 20 partitions",
-        "s until ready",
-        false,
-        0.3,
-    ),
-    metric(
-        "offsets.restart",
-        "restart after kill -9, 1 M committed offsets",
-        "s until all groups are served",
-        false,
-        1.0,
-    ),
-    metric(
-        "cluster.records",
-        "three brokers, three replicas: 150 per batch, acks=all, 3 x 5",
-        "records per CPU-second, all brokers",
-        true,
-        0.0,
-    ),
-    metric(
-        "cluster.p99",
-        "three brokers, three replicas: 3 x 100 requests/s of 10 records, acks=all",
-        "p99 ms",
-        false,
-        0.0,
-    ),
-    metric(
-        "cluster.memory",
-        "three brokers, after these workloads",
-        "MB, all brokers",
-        false,
-        200.0,
-    ),
-    metric("connections.memory", "10,000 idle connections", "additional MB", false, 0.0),
-    metric("connections.p99-alone", "500 requests/s from one client", "p99 ms", false, 0.0),
-    metric("connections.p99", "500 requests/s with 10,000 idle connections", "p99 ms", false, 0.0),
-    metric(
-        "many.create",
-        "5,000 partitions, created in one request",
-        "s until all are served",
-        false,
-        0.0,
-    ),
-    metric("many.memory", "5,000 partitions, written to and read", "MB", false, 0.0),
-    metric("many.idle", "5,000 partitions, idle", "% of a core", false, 1.0),
-    metric("many.metrics", "5,000 partitions, GET /metrics", "ms", false, 50.0),
-    metric(
-        "many.restart",
-        "5,000 partitions, restart after kill -9",
-        "s until all are served",
-        false,
-        1.0,
-    ),
-];
+use crate::{Options, cluster, groups, java, produce};
 
 /// Numbers of one broker: one a round.
-type Values = BTreeMap<&'static str, Vec<f64>>;
+type Values = BTreeMap<String, Vec<f64>>;
 
 pub(crate) struct Session<'a> {
     pub(crate) options: &'a Options,
@@ -292,6 +29,9 @@ pub(crate) fn run_all(options: &Options, kind: Kind, values: &mut Values) -> any
     let idle = session.broker.resident_mb()?;
     session.note("memory.idle", idle);
     session.warm_up(kind)?;
+    for load in produce::WORKLOADS {
+        session.try_produce(kind, load)?;
+    }
     for load in LOADS {
         if !options.wants(load.name) {
             continue;
@@ -309,7 +49,8 @@ pub(crate) fn run_all(options: &Options, kind: Kind, values: &mut Values) -> any
     {
         eprintln!("  restart: failed: {error:#}");
     }
-    session.broker.stop()?;
+    session.try_produce(kind, &produce::WIDEST)?;
+    session.broker.empty()?;
     session.many(kind)
 }
 
@@ -319,6 +60,9 @@ struct Load {
 }
 
 const LOADS: &[Load] = &[
+    Load { name: "cold", run: |session| session.cold() },
+    Load { name: "keyed-librdkafka", run: |session| session.keyed_librdkafka() },
+    Load { name: "keyed-java", run: |session| session.keyed_java() },
     Load {
         name: "produce-500",
         run: |session| {
@@ -398,6 +142,7 @@ const LOADS: &[Load] = &[
         name: "fetch-1m",
         run: |session| {
             let found = session.bench(&["fetch", "--partition-max-bytes", "1048576", "-n", "2"])?;
+            session.note_from("fetch-1m.rate", &found, "/mb_per_s")?;
             session.note_from("fetch-1m.mb", &found, "/broker/mb_per_cpu_s")
         },
     },
@@ -467,8 +212,12 @@ const LOADS: &[Load] = &[
         run: |session| {
             session.topic("java-single")?;
             let records = session.scaled(300_000);
-            let (rate, cpu) =
-                java::produce(&session.broker, "java-single", records, &["batch.size=1"])?;
+            let (rate, cpu) = java::produce(
+                &session.broker,
+                "java-single",
+                records,
+                &["--command-property", "batch.size=1"],
+            )?;
             session.note("java-single.rate", rate);
             session.note("java-single.cpu", session.unscaled(cpu));
             Ok(())
@@ -500,14 +249,14 @@ const LOADS: &[Load] = &[
 ];
 
 impl Session<'_> {
-    pub(crate) fn note(&mut self, id: &'static str, value: f64) {
+    pub(crate) fn note(&mut self, id: &str, value: f64) {
         eprintln!("  {id:<24} {value:.3}");
-        self.values.entry(id).or_default().push(value);
+        self.values.entry(id.to_owned()).or_default().push(value);
     }
 
     pub(crate) fn note_from(
         &mut self,
-        id: &'static str,
+        id: &str,
         found: &Value,
         pointer: &str,
     ) -> anyhow::Result<()> {
@@ -559,7 +308,7 @@ impl Session<'_> {
         arguments: &[&str],
     ) -> anyhow::Result<Value> {
         let seconds = seconds.to_string();
-        let warm_up = if self.options.is_quick { "1" } else { "2" };
+        let warm_up = &self.warm_up_seconds().to_string();
         let mut all = vec!["bench"];
         all.extend(arguments);
         all.extend(["--pid", pids, "-d", &seconds, "-w", warm_up, "--quiet", "--json"]);
@@ -571,12 +320,25 @@ impl Session<'_> {
         serde_json::from_str(&text).with_context(|| text.clone())
     }
 
+    pub(crate) fn warm_up_seconds(&self) -> f64 {
+        if self.options.is_quick { 1.0 } else { 2.0 }
+    }
+
+    fn try_produce(&mut self, kind: Kind, load: &produce::Workload) -> anyhow::Result<()> {
+        if self.options.wants(load.name)
+            && let Err(error) = self.produce(kind, &[self.broker.pid()?], load)
+        {
+            eprintln!("  {}: failed: {error:#}", load.name);
+        }
+        Ok(())
+    }
+
     /// A JVM compiles what runs often: it is measured only after it had the time.
     fn warm_up(&self, kind: Kind) -> anyhow::Result<()> {
         let seconds = match (kind, self.options.is_quick) {
             (Kind::Kafka, false) => 8.0,
             (Kind::Kafka, true) => 3.0,
-            _ => 1.0,
+            _ => return Ok(()),
         };
         for load in [
             &["produce", "-r", "150", "-a", "all"][..],
@@ -640,7 +402,7 @@ impl Session<'_> {
             }
         }
         self.broker.stop()?;
-        if self.options.wants("cluster")
+        if cluster::WORKLOADS.iter().any(|load| self.options.wants(load.name))
             && let Err(error) = self.cluster(kind)
         {
             eprintln!("  cluster: failed: {error:#}");

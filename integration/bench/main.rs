@@ -3,6 +3,8 @@
 //! ```text
 //!   broker.rs   starts and stops the brokers, one at a time, each on an empty directory
 //!   loads.rs    what is measured, and the loads that measure it
+//!   produce.rs  acks=all workloads      cold.rs   reads from the disk      stock.rs   stock clients
+//!   metrics.rs  the rows of the report      device.rs   bare durable writes
 //!   java.rs     Kafka's own performance tools as loads      many.rs   thousands of partitions and connections
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
@@ -15,13 +17,18 @@
 mod bare;
 mod broker;
 mod cluster;
+mod cold;
+mod device;
 mod groups;
 mod java;
 mod limits;
 mod loads;
 mod many;
+mod metrics;
 mod plot;
+mod produce;
 mod report;
+mod stock;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,7 +51,7 @@ struct Options {
 }
 
 const USAGE: &str =
-    "usage: bench [--quick] [--rounds N] [--brokers kafka,page-cache,fsync] [--loads NAME,...]
+    "usage: bench [--quick] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
              [--kelda BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
@@ -92,7 +99,7 @@ impl Options {
 }
 
 /// Values of each metric, one a round, for each broker.
-type Results = BTreeMap<Kind, BTreeMap<&'static str, Vec<f64>>>;
+type Results = BTreeMap<Kind, BTreeMap<String, Vec<f64>>>;
 
 fn main() -> anyhow::Result<()> {
     let options = Options::parse(std::env::args().skip(1))?;

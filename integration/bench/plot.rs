@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::Results;
 use crate::broker::Kind;
-use crate::loads::METRICS;
+use crate::metrics::METRICS;
 use crate::report::ratio;
 
 const LABELS: f64 = 470.0;
@@ -12,7 +12,7 @@ const BARS: f64 = 470.0;
 const ROW: f64 = 30.0;
 const TOP: f64 = 64.0;
 /// Ratios at the ends of the scale.
-const LEAST: f64 = 0.25;
+const LEAST: f64 = 0.0625;
 const MOST: f64 = 256.0;
 
 fn x(ratio: f64) -> f64 {
@@ -20,14 +20,14 @@ fn x(ratio: f64) -> f64 {
     LABELS + BARS * (clamped / LEAST).ln() / (MOST / LEAST).ln()
 }
 
-/// Bars of both durabilities for every number that both brokers have.
+/// Bars of both disk engines for every number that both brokers have.
 pub(crate) fn ratios(results: &Results) -> String {
     let rows: Vec<_> = METRICS
         .iter()
         .map(|metric| {
-            (metric, ratio(results, Kind::PageCache, metric), ratio(results, Kind::Fsync, metric))
+            (metric, ratio(results, Kind::Fsync, metric), ratio(results, Kind::Plain, metric))
         })
-        .filter(|(_, page_cache, fsync)| page_cache.is_some() || fsync.is_some())
+        .filter(|(_, default, plain)| default.is_some() || plain.is_some())
         .collect();
     let bottom = TOP + ROW * f64::from(u32::try_from(rows.len()).unwrap_or(0));
     let (width, height) = (LABELS + BARS + 60.0, bottom + 16.0);
@@ -35,9 +35,7 @@ pub(crate) fn ratios(results: &Results) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n<rect width=\"{width}\" height=\"{height}\" fill=\"#fff\"/>\n<text x=\"12\" y=\"24\" font-size=\"16\" font-weight=\"bold\">How many times better than Apache Kafka 4.4.0</text>\n",
     );
     for (at, (name, colour)) in
-        [("page cache, as Kafka", "#2a78b5"), ("fsync, Kelda's default", "#e08a2c")]
-            .iter()
-            .enumerate()
+        [(Kind::Fsync.title(), "#2a78b5"), (Kind::Plain.title(), "#e08a2c")].iter().enumerate()
     {
         let left = LABELS + 190.0 * f64::from(u32::try_from(at).unwrap_or(0));
         let _ = writeln!(
@@ -56,7 +54,7 @@ pub(crate) fn ratios(results: &Results) -> String {
         );
         tick *= 4.0;
     }
-    for (at, (metric, page_cache, fsync)) in rows.into_iter().enumerate() {
+    for (at, (metric, default, plain)) in rows.into_iter().enumerate() {
         let y = TOP + ROW * f64::from(u32::try_from(at).unwrap_or(0));
         let _ = writeln!(
             svg,
@@ -68,7 +66,7 @@ pub(crate) fn ratios(results: &Results) -> String {
             y + 25.0,
             escape(metric.what),
         );
-        for (ratio, colour, down) in [(page_cache, "#2a78b5", 4.0), (fsync, "#e08a2c", 15.0)] {
+        for (ratio, colour, down) in [(default, "#2a78b5", 4.0), (plain, "#e08a2c", 15.0)] {
             let Some(ratio) = ratio else { continue };
             let (from, to) = (x(1.0).min(x(ratio)), x(1.0).max(x(ratio)));
             let _ = writeln!(

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::broker::Kind;
 use crate::limits::Limits;
-use crate::loads::{METRICS, Metric};
+use crate::metrics::{METRICS, Metric, workloads};
 use crate::{Options, Results, plot};
 
 /// Writes what was measured so far.
@@ -43,79 +43,79 @@ pub(crate) fn median(results: &Results, kind: Kind, id: &str) -> Option<f64> {
 
 /// How many times better than Kafka.
 pub(crate) fn ratio(results: &Results, kind: Kind, metric: &Metric) -> Option<f64> {
-    let kafka = median(results, Kind::Kafka, metric.id)?;
-    let other = median(results, kind, metric.id)?;
+    let kafka = median(results, Kind::Kafka, &metric.id)?;
+    let other = median(results, kind, &metric.id)?;
     let ratio = if metric.is_more_better { other / kafka } else { kafka / other.max(1e-6) };
     ratio.is_finite().then_some(ratio)
 }
 
 fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) -> String {
-    let mut text = String::from("# Benchmarks: Kelda and Apache Kafka\n\n");
-    let _ = writeln!(
-        text,
-        "`make bench{}` generated this page. Values are medians of {rounds} {}. In each round, \
-         every broker runs all workloads alone, starting from an empty directory and after a \
-         warm-up. The order of the brokers rotates. The load generator ([`kelda \
-         bench`](../../broker/tools/src/bench/mod.rs)) and Kafka's Java tools share the CPUs with \
-         the broker. CPU time counts only the broker process.\n\nKafka uses the settings of its \
-         start script and does not sync before it acknowledges. Kelda runs twice: with \
-         `kelda.durability=page-cache`, which matches Kafka, and with its default, `fsync`, where \
-         `acks=all` waits for fdatasync. The initial rebalance delay is disabled on both \
-         brokers.\n",
-        if options.is_quick { " BENCH=--quick" } else { "" },
-        if rounds == 1 { "round" } else { "rounds" },
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    let mut text = format!(
+        "# Benchmark results\n\n`make bench BENCH='{}'` generated this page. Values are medians of \
+         {rounds} round(s). The [method](method.md) explains the workloads.\n\n\
+         **Kelda syncs to disk before it acknowledges `acks=all`, and Kafka does not.** Each ratio \
+         is to Kafka in the same run. Above 1 Kelda is better; its losses are bold.\n\n",
+        arguments.join(" "),
     );
     if options.is_quick {
-        text.push_str("**A quick run**: workloads are shorter, and the Java tools and the restart use a quarter of the records (CPU seconds are scaled up). The results are only indicative.\n\n");
+        text += "**A quick run**: Kafka was not warmed up, so the ratios are only indicative.\n\n";
     }
-    let _ = writeln!(text, "## Machine\n\nMeasured in the same run: {}.\n", limits.summary());
-    text.push_str("## Results\n\n![Ratios to Apache Kafka](ratios.svg)\n\n");
-    text.push_str("| Workload | Measure | Apache Kafka 4.4.0 | Kelda, page cache | Ratio | Kelda, fsync (default) | Ratio | Goal |\n");
-    text.push_str("| --- | --- | ---: | ---: | ---: | ---: | ---: | --- |\n");
-    for metric in METRICS {
-        let value = |kind| median(results, kind, metric.id).map_or_else(|| "-".to_owned(), number);
-        let times = |kind| {
-            ratio(results, kind, metric)
-                .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.1}x"))
-        };
-        let _ = writeln!(
-            text,
-            "| {} | {} | {} | {} | {} | {} | {} | {} |",
-            metric.load,
-            metric.what,
-            value(Kind::Kafka),
-            value(Kind::PageCache),
-            times(Kind::PageCache),
-            value(Kind::Fsync),
-            times(Kind::Fsync),
-            goal(results, limits, metric),
-        );
-    }
-    text.push_str("\nA ratio above 1 means that Kelda is better, and below 1 that Kafka is. `2 x 5` means 2 connections with 5 requests in flight each. Goals apply to `page-cache`, except that the goal for 1 KiB records applies to `fsync`. [results.json](results.json) has the values of each round.\n");
-    text
+    let _ = writeln!(text, "Machine: {}.\n\n## Ratios to Kafka\n", limits.summary());
+    let kinds: Vec<_> = Kind::ALL.iter().copied().filter(|it| results.contains_key(it)).collect();
+    let rows = METRICS.iter().map(|metric| {
+        let cells = kinds.iter().map(|kind| cell(results, *kind, metric)).collect();
+        (metric.load, metric.what, cells)
+    });
+    text += &table(&kinds, rows);
+    text += "\n## What the disk allows\n\nEach cell has Kelda's value, and that of the \
+             [bare disk](method.md#the-disk) with the same bytes in flight.\n\n";
+    text += &device_table(results);
+    text + "\n![Ratios to Apache Kafka](ratios.svg)\n\n[results.json](results.json) has every round.\n"
 }
 
-fn goal(results: &Results, limits: &Limits, metric: &Metric) -> String {
-    if metric.goal == 0.0 {
-        return String::new();
+fn cell(results: &Results, kind: Kind, metric: &Metric) -> Option<String> {
+    let value = number(median(results, kind, &metric.id)?);
+    Some(match ratio(results, kind, metric).filter(|_| kind != Kind::Kafka) {
+        None => value,
+        Some(ratio @ ..0.995) => format!("{value} (**{ratio:.2}**)"),
+        Some(ratio) => format!("{value} ({ratio:.2})"),
+    })
+}
+
+fn device_table(results: &Results) -> String {
+    let kinds = [Kind::Fsync, Kind::Plain];
+    let throughputs = workloads().map(|load| (load.name, load.title, "mb", "MB per second"));
+    let others = [
+        ("cold", "fetch from the disk", "mb", "MB per second"),
+        ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "median ms"),
+    ];
+    let rows = throughputs.chain(others).map(|(name, title, measure, what)| {
+        let cell = |kind| {
+            let own = median(results, kind, &format!("{name}.{measure}"))?;
+            let bare = median(results, kind, &format!("{name}.device-{measure}"))?;
+            Some(format!("{} / {} = {:.0}%", number(own), number(bare), 100.0 * own / bare))
+        };
+        (title, what, kinds.map(cell).into())
+    });
+    table(&kinds, rows)
+}
+
+/// A workload, a measure and a cell for each broker.
+type Row = (&'static str, &'static str, Vec<Option<String>>);
+
+/// Omits the rows without a value.
+fn table(kinds: &[Kind], rows: impl Iterator<Item = Row>) -> String {
+    let titles: Vec<_> = kinds.iter().map(|kind| kind.title()).collect();
+    let (titles, rule) = (titles.join(" | "), " ---: |".repeat(kinds.len()));
+    let mut text = format!("| Workload | Measure | {titles} |\n| --- | --- |{rule}\n");
+    let mut previous = "";
+    for (load, what, cells) in rows.filter(|(.., cells)| cells.iter().any(Option::is_some)) {
+        let cells: Vec<_> = cells.iter().map(|cell| cell.as_deref().unwrap_or("-")).collect();
+        let load = if std::mem::replace(&mut previous, load) == load { "" } else { load };
+        let _ = writeln!(text, "| {load} | {what} | {} |", cells.join(" | "));
     }
-    let kind = if metric.id == "stream.p99" { Kind::Fsync } else { Kind::PageCache };
-    let verdict = match median(results, kind, metric.id) {
-        None => "",
-        Some(value) if metric.is_more_better && value >= metric.goal => " reached",
-        Some(value) if !metric.is_more_better && value <= metric.goal => " reached",
-        Some(_) => " **missed**",
-    };
-    let bound = match metric.id {
-        "ping.requests" => limits.bare_answers_per_cpu_s,
-        "fetch-64k.mb" => limits.bare_64k_mb_per_cpu_s,
-        "produce-150.p999" => {
-            let (goal, stood) = (number(metric.goal), number(limits.standstill_p999_ms));
-            return format!("{goal}{verdict}; scheduling stall {stood}");
-        }
-        _ => return format!("{}{verdict}", number(metric.goal)),
-    };
-    format!("{}{verdict}; bare epoll server {}", number(metric.goal), number(bound))
+    text
 }
 
 /// Three digits that mean something.
@@ -143,7 +143,7 @@ mod tests {
                 let base = 10.0 * (at + 1.0);
                 let value =
                     if metric.is_more_better { base * factor } else { base / factor / (at + 1.0) };
-                values.insert(metric.id, vec![value * 3.0, value, value]);
+                values.insert(metric.id.clone(), vec![value * 3.0, value, value]);
             }
         }
         results
@@ -153,7 +153,7 @@ mod tests {
     fn medians_and_ratios_count_in_the_right_direction() {
         let results = results();
         let metric = |id| METRICS.iter().find(|metric| metric.id == id).expect("known");
-        assert_eq!(median(&results, Kind::Kafka, "produce-500.records"), Some(10.0));
+        assert_eq!(median(&results, Kind::Kafka, "wide-100.rate"), Some(10.0));
         assert_eq!(ratio(&results, Kind::PageCache, metric("produce-500.records")), Some(6.0));
         let later = ratio(&results, Kind::PageCache, metric("start.ms")).expect("both are there");
         assert!(later > 1.0, "less is better: {later}");
@@ -164,7 +164,7 @@ mod tests {
     fn the_picture_is_whole() {
         let svg = plot::ratios(&results());
         assert!(svg.starts_with("<svg") && svg.ends_with("</svg>\n"));
-        assert_eq!(svg.matches("6.0x").count(), METRICS.len());
+        assert_eq!(svg.matches("x</text>").count(), METRICS.len() + 7);
         if let Some(path) = std::env::var_os("UPDATE_PICTURE") {
             std::fs::write(path, svg).expect("written");
         }
