@@ -71,7 +71,7 @@ bench:
 # Power losses at random moments of random loads, random lives of a compacted log, random histories of transactions, replicas and
 # quorums under faults: every seed is a run of its own, and always the same one.
 sim: sim-brokers
-	KELDA_SEEDS=$(SEEDS) $(CARGO) test --release --locked -p storage -- power_loss compaction_model
+	KELDA_SEEDS=$(SEEDS) $(CARGO) test --release --locked -p storage -- power_loss journal_crash compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p broker --lib -- transactions_are_atomic replica::sim
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p controller --lib -- quorums_agree controllers_fail_over
 

@@ -249,6 +249,9 @@ pub struct Pace {
     pub idle_calls: u32,
 }
 
+/// How many logs below the threshold are checkpointed after [`Pace::idle_calls`].
+const SMALL_LOGS_MAX: usize = 128;
+
 impl Default for Pace {
     fn default() -> Self {
         Self { total_bytes: 128 << 20, log_bytes_min: 4 << 20, idle_calls: 30 }
@@ -262,15 +265,13 @@ impl Pace {
         let mut dirty: Vec<&mut Log> = logs.filter(|log| log.unscanned_bytes() > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);
         let threshold = share.max(self.log_bytes_min);
-        let all = call.is_multiple_of(self.idle_calls.max(1));
-        let mut count = 0;
-        for log in &mut dirty {
-            if all || log.unscanned_bytes() >= threshold {
-                log.request_checkpoint();
-                count += 1;
-            }
-        }
-        count
+        // A checkpoint takes several syncs, so the largest logs take turns.
+        dirty.sort_by_cached_key(|log| std::cmp::Reverse(log.unscanned_bytes()));
+        let large = dirty.partition_point(|log| log.unscanned_bytes() >= threshold);
+        let small = if call.is_multiple_of(self.idle_calls.max(1)) { SMALL_LOGS_MAX } else { 0 };
+        dirty.truncate(large + small);
+        dirty.iter_mut().for_each(|log| log.request_checkpoint());
+        dirty.len()
     }
 }
 

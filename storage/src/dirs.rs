@@ -24,6 +24,7 @@ use crate::disk::{FileSystem, OpenMode};
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
 use crate::format::{clean_shutdown, partition_metadata};
+use crate::journal::replay;
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
 use crate::log::truncate::Prefix;
@@ -253,13 +254,15 @@ impl LogDir {
             remove().map_err(|cause| failed("removal of", &mark_path, cause))?;
         }
         let in_cache = kept_page_cache(&*fs, &path)?;
+        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
+        was_clean &= !replay::run(&*fs, &path, &checkpoints)?;
         let mut unrecovered = BTreeSet::new();
         if !was_clean {
             // A process that was killed may have made partitions whose names are not durable yet.
             fs.sync_dir(&path).map_err(|cause| failed("sync of", &path, cause))?;
             unrecovered = current_partitions(&*fs, &path)?;
         }
-        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
+
         Ok(Self {
             fs,
             path,
@@ -715,6 +718,7 @@ impl LogDir {
             state.open.union(&state.unrecovered).count()
         };
         if open == 0 {
+            replay::remove(&*self.fs, &self.path)?;
             let path = self.path.join(names::CLEAN_SHUTDOWN);
             let text = clean_shutdown::encode(broker_epoch);
             let write = || {

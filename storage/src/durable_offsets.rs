@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+use protocol_compat::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 
 use crate::dirs::failed;
 use crate::disk::{FileRef, FileSystem, OpenMode};
@@ -32,6 +32,8 @@ pub(crate) struct Recorded {
     pub(crate) topic_id: TopicId,
     pub(crate) generation: u64,
     pub(crate) offsets: Offsets,
+    /// The log reaches this offset once the journals are replayed.
+    pub(crate) journaled: Offset,
 }
 
 /// The current offsets of one log, which its core updates without a lock.
@@ -40,6 +42,7 @@ pub(crate) struct SharedOffsets {
     topic_id: TopicId,
     generation: AtomicU64,
     offsets: [AtomicI64; 4],
+    journaled: AtomicI64,
     /// Shared by all logs of the directory.
     changed: Arc<AtomicBool>,
 }
@@ -49,7 +52,18 @@ impl SharedOffsets {
         // The generation is read first and written last, so a new one never has old offsets.
         let generation = self.generation.load(SeqCst);
         let offsets = Offsets::from_array(self.offsets.each_ref().map(|it| it.load(SeqCst)));
-        Recorded { topic_id: self.topic_id, generation, offsets }
+        let journaled = Offset(self.journaled.load(SeqCst));
+        Recorded { topic_id: self.topic_id, generation, offsets, journaled }
+    }
+
+    /// The topic id, and the generation of the manifest on disk.
+    pub(crate) fn identity(&self) -> (TopicId, u64) {
+        (self.topic_id, self.generation.load(SeqCst))
+    }
+
+    pub(crate) fn set_journaled(&self, offset: Offset) {
+        self.journaled.store(offset.0, SeqCst);
+        self.touch();
     }
 
     pub(crate) fn raise(&self, offsets: Offsets) {
@@ -65,7 +79,7 @@ impl SharedOffsets {
         for (shared, offset) in self.offsets.iter().zip(offsets.to_array()) {
             shared.store(offset, SeqCst);
         }
-        self.touch();
+        self.set_journaled(Offset(0));
     }
 
     pub(crate) fn set_generation(&self, generation: u64) {
@@ -135,6 +149,7 @@ impl DurableOffsets {
             topic_id: recorded.topic_id,
             generation: AtomicU64::new(recorded.generation),
             offsets: recorded.offsets.to_array().map(AtomicI64::new),
+            journaled: AtomicI64::new(recorded.journaled.0),
             changed: Arc::clone(&self.changed),
         })
     }
@@ -142,6 +157,22 @@ impl DurableOffsets {
     pub(crate) fn register(&self, partition: TopicPartition, offsets: Arc<SharedOffsets>) {
         lock(&self.state).logs.insert(partition, offsets);
         self.changed.store(true, SeqCst);
+    }
+
+    /// Adds what a journal says about the current generation of a log.
+    pub(crate) fn merge(&self, partition: TopicPartition, mut recorded: Recorded) {
+        if let Some(known) = self.get(&partition).filter(|it| it.generation == recorded.generation)
+        {
+            recorded = Recorded { journaled: known.journaled.max(recorded.journaled), ..known };
+        }
+        self.register(partition, self.share(recorded));
+    }
+
+    /// From now on, the segments must hold what was journaled.
+    pub(crate) fn journals_replayed(&self) {
+        for shared in lock(&self.state).logs.values() {
+            shared.raise(Offsets { flushed: shared.get().journaled, ..Offsets::default() });
+        }
     }
 
     pub(crate) fn get(&self, partition: &TopicPartition) -> Option<Recorded> {
@@ -215,10 +246,10 @@ impl DurableOffsets {
 
 fn encode_line(sequence: u64, partition: &TopicPartition, recorded: &Recorded) -> String {
     let TopicPartition { topic, partition } = partition;
-    let Recorded { topic_id, generation, offsets } = recorded;
+    let Recorded { topic_id, generation, offsets, journaled } = recorded;
     let offsets = offsets.encode();
     checked_line::encode(&format!(
-        "{sequence} {topic} {partition} {topic_id} {generation} {offsets}"
+        "{sequence} {topic} {partition} {topic_id} {generation} {offsets} {journaled}"
     ))
 }
 
@@ -226,5 +257,6 @@ fn parse_line(mut fields: Fields<'_>) -> Option<(TopicPartition, Recorded)> {
     let topic = fields.take::<String>()?.into();
     let partition = TopicPartition { topic, partition: PartitionIndex(fields.take()?) };
     let (topic_id, generation) = (fields.take()?, fields.take()?);
-    Some((partition, Recorded { topic_id, generation, offsets: Offsets::parse(&mut fields)? }))
+    let (offsets, journaled) = (Offsets::parse(&mut fields)?, fields.offset().unwrap_or_default());
+    Some((partition, Recorded { topic_id, generation, offsets, journaled }))
 }

@@ -6,6 +6,7 @@ pub mod dirs;
 pub mod disk;
 mod durable_offsets;
 pub mod format;
+pub mod journal;
 pub mod log;
 #[doc(hidden)]
 pub mod mutation;

@@ -18,6 +18,8 @@ pub enum Safeguard {
     CheckpointOrder,
     /// A node whose disk or core is stalled gives up leadership.
     StallDetection,
+    /// A record counts as durable only after the write of its journal frame has completed.
+    JournalAcknowledgement,
 }
 
 thread_local! {

@@ -40,6 +40,7 @@ use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
 use crate::net::software::Programs;
 use crate::net::{CloseReason, Connection};
+use crate::partition::journals::Journals;
 use crate::partition::moves::Moves;
 use crate::partition::outcome::{AppendTarget, RemoteProduces};
 use crate::partition::{Partitions, Topic};
@@ -119,6 +120,7 @@ pub struct Core {
     pub counters: Counters,
     /// Answers to ApiVersions.
     pub api_versions: RefCell<api_versions::Answers>,
+    pub(crate) journals: Journals,
     image: RefCell<Arc<MetadataImage>>,
     engine: RefCell<Box<dyn Engine>>,
     connection_numbers: Cell<u64>,
@@ -147,6 +149,7 @@ impl Core {
         Rc::new(Self {
             id,
             partitions: Partitions::default(),
+            journals: Journals::new(id, &shared),
             coordinators: Coordinators::new(&shared.config),
             share_coordinators: Coordinators::of_shares(&shared.config),
             txn_coordinators: Coordinators::of_transactions(&shared.config),
@@ -294,8 +297,11 @@ impl Core {
                 any = true;
             }
             for completion in completions.drain(..) {
-                self.partitions.io_done(self, completion);
+                if let Some(completion) = self.journals.io_done(self, completion) {
+                    self.partitions.io_done(self, completion);
+                }
             }
+            any |= self.journals.start_all(self);
             if !any {
                 break;
             }

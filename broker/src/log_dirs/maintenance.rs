@@ -14,6 +14,8 @@ use crate::runtime::log_limiter::Quiet;
 
 /// How far the recorded durable offsets may lag behind the logs.
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
+/// A write lists every changed log, so each of these many logs adds one interval.
+const LOGS_PER_INTERVAL: usize = 500;
 
 /// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
 pub async fn checkpoint_regularly(core: Rc<Core>) {
@@ -90,7 +92,10 @@ async fn record_durable_offsets(core: Rc<Core>) {
             };
             let _ = core.shared.pool.call(write).await;
         }
-        tokio::time::sleep(DURABLE_OFFSETS_INTERVAL).await;
+        let logs = core.shared.directories.all().map(|it| it.partitions.load(Ordering::Relaxed));
+        let steps =
+            u32::try_from(logs.sum::<usize>().div_ceil(LOGS_PER_INTERVAL)).unwrap_or(u32::MAX);
+        tokio::time::sleep(DURABLE_OFFSETS_INTERVAL * steps.clamp(1, 50)).await;
     }
 }
 

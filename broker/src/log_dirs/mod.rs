@@ -20,6 +20,7 @@ use storage::copy::{CopyError, LogCopy};
 use storage::dirs::{DirError, FoundPartition, LogDir};
 use storage::disk::FileSystem;
 use storage::format::names::{PartitionDirKind, future_partition_dir};
+use storage::journal::Journal;
 use storage::log::{DirectoryFailed, Log, LogConfig, LogError};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -115,6 +116,10 @@ impl OpenError {
 }
 
 impl Directory {
+    pub(crate) fn new_journal<O>(&self, max_bytes: u64) -> Journal<O> {
+        Journal::new(&self.log_dir, max_bytes, Uuid::new_v4())
+    }
+
     /// Its id.
     #[must_use]
     pub fn id(&self) -> DirectoryId {

@@ -6,6 +6,8 @@
 pub mod append_queue;
 pub mod each_partition;
 mod first_sequences;
+pub(crate) mod journals;
+mod log_io;
 pub mod moves;
 pub(crate) mod offline;
 pub(crate) mod outcome;
@@ -29,8 +31,8 @@ use protocol_compat::batch::{BatchError, BatchHeader};
 use protocol_compat::hot::TopicRef;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
 use storage::checkpointer::LogPositions;
-use storage::disk::{Completion, Done, Op, Ticket};
-use storage::log::{Appended, CleaningOutcome, DirectoryFailed, Durability, LogIo, LogJobDone};
+use storage::disk::{Completion, Done};
+use storage::log::{Appended, CleaningOutcome, DirectoryFailed, LogJobDone};
 
 use self::append_queue::{AppendQueue, Turn};
 use self::moves::Move;
@@ -387,7 +389,7 @@ impl Partitions {
         let any = !dirty.is_empty();
         for partition in dirty {
             partition.dirty.set(false);
-            start_io(core, &partition);
+            log_io::start_io(core, &partition);
         }
         any
     }
@@ -414,7 +416,8 @@ impl Partitions {
                 replica.log_mut().sync_done(result)
             } else {
                 partition.activity(core).writes.complete();
-                replica.log_mut().write_done(result)
+                let log = replica.log_mut();
+                log.write_done(result).map(|()| core.journals.append(&partition, log))
             }
         };
         self.after(core, &partition, outcome);
@@ -445,6 +448,7 @@ impl Partitions {
             }
             Err(error) => fail(core, partition, &error),
         }
+        log_io::sync_if_offline(core, partition);
         partition.stepped.notify_waiters();
     }
 
@@ -497,10 +501,11 @@ impl Partitions {
         loop {
             let notified = partition.stepped.notified();
             {
-                let replica = partition.replica.borrow();
+                let mut replica = partition.replica.borrow_mut();
                 if replica.is_offline() {
                     return None;
                 }
+                replica.log_mut().release_journal();
                 if replica.log().is_idle() {
                     break;
                 }
@@ -533,6 +538,7 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
     let key = (partition.topic.id, partition.index);
     core.partitions.failed.borrow_mut().insert(key, Rc::clone(partition));
     offline::failed(core, partition, error);
+    log_io::sync_if_offline(core, partition);
     if core.shared.directories.failure(partition.directory).is_none() {
         // The log's descriptors may be what the process lacks.
         let core = Rc::clone(core);
@@ -551,48 +557,6 @@ pub fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
     let waiting = partition.queue.borrow_mut().refuse();
     for append in waiting {
         append.target.finish(core, Err(code.into()));
-    }
-}
-
-/// Carries out what the log asks for.
-fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
-    let mut replica = partition.replica.borrow_mut();
-    if replica.is_offline() {
-        return;
-    }
-    let ticket = u64::from(partition.slot) << 1;
-    while let Some(io) = replica.log_mut().next_io() {
-        partition.in_flight.update(|count| count + 1);
-        match io {
-            LogIo::Write { file, pos, chunks } => {
-                partition.activity(core).writes.start();
-                core.submit(Ticket(ticket), Op::Write { file, pos, chunks });
-            }
-            LogIo::Sync { file } => {
-                partition
-                    .is_sync_awaited
-                    .set(replica.log().config().durability == Durability::Fsync);
-                partition.sync_activity(core).start();
-                core.submit(Ticket(ticket | 1), Op::SyncData { file });
-            }
-            LogIo::Job(job) => {
-                let mailbox = core.shared.mailbox(core.id).clone();
-                let slot = partition.slot;
-                let is_slow = job.is_slow();
-                let watched = (!is_slow).then(|| Arc::clone(partition.activity(core)));
-                let run = move || {
-                    watched.iter().for_each(|disk| disk.jobs.start());
-                    let done = job.run();
-                    watched.iter().for_each(|disk| disk.jobs.complete());
-                    mailbox.answer(move |core| core.partitions.job_done(core, slot, done));
-                };
-                if is_slow {
-                    core.shared.pool.spawn_slow(run);
-                } else {
-                    core.shared.pool.spawn(run);
-                }
-            }
-        }
     }
 }
 

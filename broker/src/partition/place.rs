@@ -264,7 +264,8 @@ async fn open_at(
     let directories = Arc::clone(&core.shared.directories);
     let opened = core.shared.pool.call(move || directories.open_partition(&request)).await;
     match opened {
-        Ok(Ok((directory, log))) => {
+        Ok(Ok((directory, mut log))) => {
+            core.journals.attach(&mut log);
             let place = (directory, core.shared.directories.space(directory));
             let partition = core.partitions.put(topic, index, place, Replica::new(log));
             core.partitions.mark_dirty(core, &partition);

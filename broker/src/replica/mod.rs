@@ -1,7 +1,7 @@
 //! A partition as this broker has it, leader or follower: positions, who waits for them, what the high watermark is.
 //!
 //! A machine without IO: [`Replica`] owns the [`Log`], whose work its shell ([`crate::partition`]) carries out. What a replica has for
-//! sure is `flushed` under durability `fsync`, `written` under `page-cache`: so much of it counts for the high watermark, its own or,
+//! sure is `durable` under durability `fsync`, `written` under `page-cache`: so much of it counts for the high watermark, its own or,
 //! by its fetches, its leader's ([`isr`]).
 
 pub mod controlled;
@@ -212,7 +212,7 @@ impl<T> Replica<T> {
     }
 
     fn needs_sync(&self) -> bool {
-        self.log.config().durability == Durability::Fsync && self.log.flushed() < self.log.staged()
+        self.log.config().durability == Durability::Fsync && self.log.durable() < self.log.staged()
     }
 
     /// Appends a batch. `Ok` with a waiter that comes back later in `released` by [`Replica::progress`], or at once where
@@ -257,7 +257,7 @@ impl<T> Replica<T> {
 
     fn want_sync(&mut self) {
         if self.log.config().durability == Durability::Fsync {
-            self.log.request_sync();
+            self.log.request_durability();
         }
     }
 
@@ -281,7 +281,7 @@ impl<T> Replica<T> {
     #[must_use]
     pub fn own_end(&self) -> Offset {
         match self.log.config().durability {
-            Durability::Fsync => self.log.flushed(),
+            Durability::Fsync => self.log.durable(),
             Durability::PageCache => self.log.written(),
         }
     }

@@ -66,6 +66,7 @@ pub async fn run(core: Rc<Core>) {
             let ratio = idle.as_secs_f64() / since.as_secs_f64();
             counters.idle.set(f64::midpoint(counters.idle.get(), ratio));
             tick_logs(&core);
+            core.journals.tick(&core);
             crate::replication::alter_partition::tick(&core);
             close_idle(&core);
             close_overdue(&core);

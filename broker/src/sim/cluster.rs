@@ -101,6 +101,7 @@ impl Cluster {
             format!("advertised.listeners=PLAINTEXT://{broker}"),
             format!("log.dirs={}", log_dirs.join(",")),
             format!("kelda.cores={}", random::within(1..5)),
+            format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
         let settings = Settings::load(None, [], &settings).expect("known settings");
         BrokerConfig::of(settings).expect("valid settings")

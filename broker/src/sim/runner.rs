@@ -19,13 +19,14 @@ const DISABLE: &str = "KELDA_SIM_DISABLE";
 /// Only a deadlock or an endless loop takes this much real time.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
 
-const SAFEGUARDS: [Safeguard; 6] = [
+const SAFEGUARDS: [Safeguard; 7] = [
     Safeguard::TopicIdentity,
     Safeguard::CrashElection,
     Safeguard::EmptyVoter,
     Safeguard::DamageDetection,
     Safeguard::CheckpointOrder,
     Safeguard::StallDetection,
+    Safeguard::JournalAcknowledgement,
 ];
 
 /// The safeguards that an environment variable names, with commas between them, or `all`.

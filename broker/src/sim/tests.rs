@@ -34,6 +34,7 @@ fn is_symptom(safeguard: storage::mutation::Safeguard, violation: &str) -> bool 
         DamageDetection => &["is lost", "returned", "a transaction that was", "replicas are wrong"],
         CheckpointOrder => &["deleted records returned", "a transaction that was"],
         StallDetection => &["a hung disk keeps leading"],
+        JournalAcknowledgement => &["is lost", "below the high watermark"],
     };
     symptoms.iter().any(|symptom| violation.contains(symptom))
 }

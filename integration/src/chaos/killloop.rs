@@ -12,14 +12,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use kafka_protocol::messages::DeleteTopicsRequest;
 
 use crate::chaos::lanes::{Driven, Lane, Target, drive, producer_id, read_everything, settle};
 use crate::harness::{Broker, LoopDisk, wait_for};
 use crate::history::{Rules, Verdict, check};
-use crate::wire::create_topic;
+use crate::wire::batch::{Batch, Record};
+use crate::wire::requests::topic_name;
+use crate::wire::{await_leaders, create_named, create_topic};
 
 const PARTITIONS: i32 = 3;
 const PRODUCERS: u32 = 2;
+const RECREATED: &str = "recreated";
 /// Rounds between two readings of everything.
 const CHECK_EVERY: u32 = 20;
 
@@ -38,7 +42,8 @@ pub struct Outcomes {
     pub verdicts: BTreeSet<Verdict>,
 }
 
-/// Kills a broker `rounds` times; `seed` gives the moments. With a disk, its power is cut each time.
+/// Kills a broker `rounds` times; `seed` gives the moments. With a disk, its power is cut each time,
+/// just after a topic was recreated, and the broker restarts with another core count and journal size.
 ///
 /// # Errors
 /// The broker does not come back, or answers what it must not.
@@ -66,7 +71,7 @@ pub fn run(
         }
     }
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut events = Vec::new();
+    let (mut events, mut replays) = (Vec::new(), 0);
     let mut outcomes = Outcomes {
         rounds,
         acked: 0,
@@ -94,6 +99,7 @@ pub fn run(
             .then_some(())
         });
         ensure!(loaded.is_some(), "round {round}: too few answers");
+        let recreated = disk.map(|_| recreate(&broker, round)).transpose()?;
         match disk {
             None => broker.kill(),
             Some(disk) => {
@@ -103,6 +109,9 @@ pub fn run(
                 disk.cut();
                 broker.kill();
                 disk.restore();
+                broker.set("kelda.cores", &random.u8(1..=4).to_string());
+                broker.set("kelda.journal.bytes", &(1_u32 << random.u8(18..=24)).to_string());
+                broker.clear_log();
             }
         }
         let begin = Instant::now();
@@ -115,13 +124,22 @@ pub fn run(
         }
         broker.start_again();
         outcomes.restart_max = outcomes.restart_max.max(begin.elapsed());
+        if let Some(expected) = recreated {
+            let mut client = broker.connect();
+            await_leaders(&mut client, RECREATED, 1);
+            let found = client.read_committed(RECREATED, 0);
+            ensure!(found == expected, "round {round}: the recreated topic has {found:?}");
+            let is_restored =
+                broker.has_logged("restored_bytes=") && !broker.has_logged("restored_bytes=0");
+            replays += u32::from(is_restored);
+        }
         if round % CHECK_EVERY == 0 || round == rounds {
             settle(&mut lanes, &target, &mut events, &resent)?;
             let mut history = events.clone();
             history.extend(read_everything(&target, PARTITIONS)?);
             outcomes.verdicts = check(&history, Rules { idempotent: true, dense: true });
             eprintln!(
-                "round {round}: {} records, {} faults",
+                "round {round}: {} records, {} faults, {replays} starts needed the journal",
                 events.len(),
                 outcomes.verdicts.len()
             );
@@ -135,4 +153,21 @@ pub fn run(
     outcomes.resent = resent.load(Ordering::Relaxed);
     broker.stop();
     Ok(outcomes)
+}
+
+/// Recreates a topic twice, so that the journal has entries of both. Returns the last one's values.
+fn recreate(broker: &Broker, round: u32) -> Result<Vec<String>> {
+    let (mut client, mut values) = (broker.connect(), Vec::new());
+    for count in [5, 3] {
+        let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(RECREATED)]);
+        client.call(5, &delete.with_timeout_ms(30_000));
+        create_named(&mut client, RECREATED, 1, &[]);
+        values = (0..count).map(|index| format!("{round} {count} {index}")).collect();
+        for value in &values {
+            let response =
+                client.produce(RECREATED, 0, Batch::of(vec![Record::value(value)]).bytes());
+            ensure!(response.error_code == 0, "round {round}: {response:?}");
+        }
+    }
+    Ok(values)
 }

@@ -17,6 +17,9 @@ pub(crate) enum Role {
     Primary,
 }
 
+/// The page cache survives the crashes of the matrix, so no record depends on the journal.
+const JOURNAL: &str = ".kelda_journal";
+
 /// Files that are named after an offset, by extension, and all others by name.
 const ROLES: &[(&str, Role)] = &[
     ("log", Role::Primary),
@@ -37,6 +40,7 @@ const ROLES: &[(&str, Role)] = &[
     (".kafka_cleanshutdown", Role::Derived),
     (".kelda_checkpoint", Role::Derived),
     (".kelda_durable_offsets", Role::Derived),
+    (JOURNAL, Role::Derived),
     (".kelda_manifest.deleted", Role::Derived),
     (".kelda_probe", Role::Derived),
     ("kelda-identity", Role::Derived),
@@ -81,6 +85,8 @@ pub(crate) fn classify(data: &Path) -> Result<BTreeMap<(String, Role), Vec<PathB
                 .rfind(|it| it.parent() == file.parent() && it.extension() == file.extension());
             let age = if newest == Some(file) { "newest" } else { "older" };
             (extension, relative.with_file_name(format!("{age}.{extension}")))
+        } else if name(file).starts_with(JOURNAL) {
+            (JOURNAL, JOURNAL.into())
         } else {
             (name(file), relative.to_owned())
         };

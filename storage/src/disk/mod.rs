@@ -15,6 +15,7 @@ pub mod probe;
 pub mod sim;
 #[cfg(test)]
 mod suite;
+mod synchronous;
 pub mod uring;
 
 use std::any::Any;
@@ -85,6 +86,11 @@ pub trait File: Any + Send + Sync + Debug {
 
     /// The descriptor, for zero-copy sending and for the ring. A simulated file has none.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
+
+    /// Whether a write waits until it is durable. An engine never runs such a write in place.
+    fn is_synchronous(&self) -> bool {
+        false
+    }
 }
 
 /// A shared handle: slices on their way to a socket keep their file open after its deletion.
@@ -128,6 +134,15 @@ pub trait FileSystem: Send + Sync + Debug {
     /// What the disk reports.
     fn open_uncached(&self, path: &Path) -> io::Result<FileRef> {
         self.open(path, OpenMode::Read)
+    }
+
+    /// Creates a file whose writes are durable when they return, and bypass the page cache where
+    /// that is possible. Their positions, sizes and memory must be aligned to 4 KiB.
+    ///
+    /// # Errors
+    /// What the disk reports.
+    fn open_synchronous(&self, path: &Path) -> io::Result<FileRef> {
+        Ok(Arc::new(synchronous::Synchronous(self.open(path, OpenMode::Truncate)?)))
     }
 
     /// Entries of a directory, ordered by name. Names that are not UTF-8 are left out.

@@ -21,6 +21,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::cachestat::cached_pages;
 use super::{DirEntry, File, FileRef, FileSystem, OpenMode};
+use crate::format::journal::{BLOCK, aligned_start};
 
 mod engine;
 
@@ -66,6 +67,20 @@ impl FileSystem for PlainFs {
     fn open_uncached(&self, path: &Path) -> io::Result<FileRef> {
         let mut file = PlainFile::open(path, OpenMode::Read)?;
         file.is_direct = rustix::fs::fcntl_setfl(&file.file, rustix::fs::OFlags::DIRECT).is_ok();
+        Ok(Arc::new(file))
+    }
+
+    fn open_synchronous(&self, path: &Path) -> io::Result<FileRef> {
+        let mut file = PlainFile::open_with(path, OpenMode::Truncate, libc::O_DSYNC)?;
+        file.is_direct = rustix::fs::fcntl_setfl(&file.file, rustix::fs::OFlags::DIRECT).is_ok();
+        // Only a write shows whether the file system accepts the alignment.
+        let zeros = [0; 2 * BLOCK];
+        match file.file.write_all_at(&zeros[aligned_start(&zeros)..][..BLOCK], 0) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                rustix::fs::fcntl_setfl(&file.file, rustix::fs::OFlags::empty())?;
+            }
+            written => written?,
+        }
         Ok(Arc::new(file))
     }
 
@@ -149,6 +164,7 @@ pub struct PlainFile {
     nowait: AtomicBool,
     /// Whether `O_DIRECT` was set, so that reads must be aligned.
     is_direct: bool,
+    is_synchronous: bool,
 }
 
 impl PlainFile {
@@ -157,8 +173,12 @@ impl PlainFile {
     /// # Errors
     /// What the system reports.
     pub fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
+        Self::open_with(path, mode, 0)
+    }
+
+    fn open_with(path: &Path, mode: OpenMode, flags: i32) -> io::Result<Self> {
         let mut options = fs::OpenOptions::new();
-        options.read(true).mode(FILE_MODE).custom_flags(libc::O_NOFOLLOW);
+        options.read(true).mode(FILE_MODE).custom_flags(libc::O_NOFOLLOW | flags);
         match mode {
             OpenMode::Read => {}
             OpenMode::ReadWrite => {
@@ -171,7 +191,12 @@ impl PlainFile {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Self { file: options.open(path)?, nowait: AtomicBool::new(true), is_direct: false })
+        Ok(Self {
+            file: options.open(path)?,
+            nowait: AtomicBool::new(true),
+            is_direct: false,
+            is_synchronous: flags & libc::O_DSYNC != 0,
+        })
     }
 
     /// Reads the aligned blocks around a range, and copies the range out.
@@ -267,7 +292,16 @@ impl File for PlainFile {
     }
 
     fn write_all_at(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
-        write_chunks(self.file.as_fd(), chunks, pos)
+        match chunks {
+            [chunk] if self.is_synchronous || chunk.len() <= STEP_BYTES => {
+                self.file.write_all_at(chunk, pos)
+            }
+            _ => write_chunks(self.file.as_fd(), chunks, pos),
+        }
+    }
+
+    fn is_synchronous(&self) -> bool {
+        self.is_synchronous
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -6,6 +6,7 @@
 pub(crate) mod checked_line;
 pub mod clean_shutdown;
 pub mod epoch_checkpoint;
+pub(crate) mod journal;
 pub(crate) mod manifest;
 pub mod marker;
 pub mod meta_properties;

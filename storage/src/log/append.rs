@@ -188,7 +188,7 @@ impl Log {
         if let Some(limit) = self.config.flush_messages {
             self.unflushed_records += i64::from(header.last_offset_delta).unsigned_abs() + 1;
             if self.unflushed_records >= limit {
-                self.request_sync();
+                self.request_durability();
             }
         }
     }

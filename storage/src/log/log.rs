@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! log_start <= last_stable_offset <= high_watermark <= written (log end) <= staged
-//!                                          flushed <= written
+//!                               flushed <= durable <= written
 //!                       recovery_point <= flushed
 //! ```
 
@@ -17,6 +17,7 @@ use super::clean::Compaction;
 use super::epochs::Epochs;
 use super::evidence::Evidence;
 use super::jobs::Unsynced;
+use super::journaled::Journaled;
 use super::load::{self, Loaded};
 use super::producers::Producers;
 use super::read::{Boundary, Hints};
@@ -107,6 +108,7 @@ pub struct Log {
     pub(super) staged_total: u64,
     pub(super) recovery_mark: u64,
 
+    pub(super) journaled: Journaled,
     pub(super) front: Front,
     /// Position that the sync in flight reaches.
     pub(super) syncing: Option<Offset>,
@@ -208,6 +210,7 @@ impl Log {
             recovery_point: durable,
             staged_total: loaded.unscanned_bytes,
             recovery_mark: 0,
+            journaled: Journaled::default(),
             front: Front::Idle,
             syncing: None,
             sync_wanted: (durable < end).then_some((durable, end)),
@@ -237,7 +240,8 @@ impl Log {
         let graveyard = std::mem::take(&mut self.graveyard).reloaded();
         let identity = self.identity.take();
         let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
-        let new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
+        let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
+        new.journaled.is_enabled = self.journaled.is_enabled;
         *self = new;
         self.identity = identity;
         (self.graveyard, self.compaction) = (graveyard, compaction);
@@ -330,7 +334,7 @@ impl Log {
         self.written
     }
 
-    /// Offset after the last record that is durable.
+    /// Offset after the last record in a synced segment. See also [`Log::durable`].
     #[must_use]
     pub fn flushed(&self) -> Offset {
         self.flushed
@@ -454,7 +458,7 @@ impl Log {
         if let (Some(flush_ms), Some(since)) = (self.config.flush_ms, self.unflushed_since)
             && now.0.saturating_sub(since.0) >= flush_ms
         {
-            self.request_sync();
+            self.request_durability();
         }
         let expiration_ms = self.config.producer_id_expiration_ms;
         if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX) {
@@ -520,6 +524,7 @@ impl Log {
         };
         self.stop_cleaning();
         self.staging.clear();
+        self.journaled.cancel();
         self.saves.clear();
         self.checkpoint_wanted = false;
         self.sync_wanted = None;

@@ -16,6 +16,7 @@ mod error;
 pub(crate) mod evidence;
 mod io;
 mod jobs;
+mod journaled;
 mod load;
 #[allow(clippy::module_inception, reason = "the main type of this directory")]
 mod log;

@@ -79,7 +79,8 @@ pub(super) struct Locked<'a> {
 impl Tracker {
     pub(crate) fn new(home: Home, topic_id: TopicId, evidence: &Evidence) -> Arc<Self> {
         let generation = evidence.manifest.as_ref().map_or(0, |manifest| manifest.generation);
-        let recorded = Recorded { topic_id, generation, offsets: evidence.offsets };
+        let recorded =
+            Recorded { topic_id, generation, offsets: evidence.offsets, journaled: Offset(0) };
         let offsets = home.checkpoints.durable().share(recorded);
         let manifest = evidence.manifest.clone().unwrap_or_else(|| {
             let earlier = home.checkpoints.durable().get(&home.partition);

@@ -18,7 +18,7 @@ use crate::format::names::LOG_SUFFIX;
 const SECTOR_BYTES: usize = 512;
 
 impl HeaderRules {
-    pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.epochs.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|at| self.epochs[at].epoch)
     }

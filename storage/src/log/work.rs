@@ -58,12 +58,13 @@ impl Log {
         }
         if self.staging.next_segment() == Some(self.writing.0) {
             let mut unit = self.staging.pop()?;
-            self.add_zeros(&mut unit);
-            self.front = Front::Write {
-                end: unit.end,
-                segment: unit.segment,
-                bytes: u32::try_from(unit.bytes).unwrap_or(u32::MAX),
-            };
+            let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
+            if self.is_journaling() {
+                self.keep_for_journal(&unit, bytes);
+            } else {
+                self.add_zeros(&mut unit);
+            }
+            self.front = Front::Write { end: unit.end, segment: unit.segment, bytes };
             return Some(LogIo::Write {
                 file: self.writing.1.clone(),
                 pos: u64::from(unit.position),
@@ -71,6 +72,11 @@ impl Log {
             });
         }
         let next = self.segments.iter().rev().take_while(|segment| !segment.created).last()?;
+        if self.journaled.is_pinned() {
+            // Replay restores only the newest segment.
+            self.release_journal();
+            return None;
+        }
         let files = next.files.clone();
         let unsynced = self.unsynced_before_gaps();
         self.front = Front::Job;
@@ -232,6 +238,11 @@ impl Log {
         if self.front != Front::Idle || busy || !self.drop_cleaning() {
             return None;
         }
+        if self.journaled.is_pinned() {
+            // The truncation invalidates all journal entries of this log, also those that it keeps.
+            self.release_journal();
+            return self.next_sync();
+        }
         // Stays set until the job has ended, so that appends are refused.
         let cut = self.cut?;
         self.front = Front::Job;
@@ -293,6 +304,7 @@ impl Log {
             return Ok(());
         }
         self.flushed = self.flushed.max(target);
+        self.advance_durable();
         self.publish_offsets();
         if let Some((low, high)) = self.sync_wanted {
             self.sync_wanted = (high > self.flushed)
@@ -370,7 +382,7 @@ impl Log {
             return;
         }
         self.sync_wanted = Some(match self.sync_wanted {
-            Some((low, high)) => (low, high.max(upto)),
+            Some((low, high)) => (low.min(upto), high.max(upto)),
             None => (upto, upto),
         });
     }
@@ -474,6 +486,7 @@ impl Log {
     /// Takes no more work: the directory failed.
     fn die(&mut self, error: DirectoryFailed) -> DirectoryFailed {
         self.staging.clear();
+        self.journaled.fail(&error);
         self.sync_wanted = None;
         self.saves.clear();
         self.dead.get_or_insert(error).clone()

@@ -5,6 +5,7 @@ use prometheus::{
     Registry, TextEncoder,
 };
 use storage::disk::probe::EngineReport;
+use storage::journal::JournalStats;
 
 use super::quorum::Quorum;
 
@@ -33,6 +34,7 @@ pub struct Metrics {
     /// What the quorum thread does.
     pub quorum: Quorum,
     pub(crate) scrub: ScrubMetrics,
+    pub(crate) journal: JournalMetrics,
     engine: GaugeVec,
 }
 
@@ -62,6 +64,9 @@ impl Metrics {
             &["engine", "reason", "file_system"],
         )?;
         registry.register(Box::new(engine.clone()))?;
+        let journal_size =
+            IntGauge::new("kelda_journal_size_bytes", "Disk space of the journals.")?;
+        registry.register(Box::new(journal_size.clone()))?;
         let info = Opts::new("kelda_build_info", "Version, cluster id and node id.")
             .const_label("version", env!("CARGO_PKG_VERSION"))
             .const_label("cluster_id", cluster_id)
@@ -103,6 +108,18 @@ impl Metrics {
             scrape_seconds,
             quorum: Quorum::default(),
             scrub: ScrubMetrics::new(&registry)?,
+            journal: JournalMetrics {
+                frames: counter("kelda_journal_writes_total", "Durable writes to the journals.")?,
+                written: counter(
+                    "kelda_journal_written_bytes_total",
+                    "Bytes written to the journals.",
+                )?,
+                bypassed: counter(
+                    "kelda_journal_bypassed_bytes_total",
+                    "Bytes of records that were made durable by a sync of their segment.",
+                )?,
+                size: journal_size,
+            },
             engine,
             registry,
         })
@@ -158,5 +175,22 @@ impl ScrubMetrics {
             )?,
             last_pass,
         })
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct JournalMetrics {
+    frames: IntCounter,
+    written: IntCounter,
+    bypassed: IntCounter,
+    size: IntGauge,
+}
+
+impl JournalMetrics {
+    pub(crate) fn add(&self, stats: JournalStats) {
+        self.frames.inc_by(stats.frames);
+        self.written.inc_by(stats.written_bytes);
+        self.bypassed.inc_by(stats.bypassed_bytes);
+        self.size.add(stats.allocated_bytes.cast_signed());
     }
 }

@@ -72,7 +72,8 @@ impl Engine for TimedEngine {
     fn flush(&mut self) {
         for (ticket, op) in self.queued.drain(..) {
             let process = Process::current();
-            let is_in_place = self.writes_in_place && matches!(op, Op::Write { .. });
+            let is_in_place = self.writes_in_place
+                && matches!(&op, Op::Write { file, .. } if !file.is_synchronous());
             let mut operation = process.disk.engine();
             operation.submit(ticket, op);
             operation.flush();

@@ -32,6 +32,13 @@ pub(super) fn cases() -> Vec<Case> {
                 rig.write([record(1)]).is_ok()
                     && durable_offsets(rig).iter().any(|(flushed, committed)| flushed < committed)
             })
+        })
+        .given("kelda.journal.bytes=0"),
+        case("kelda.journal.bytes=65536", |rig| {
+            until(|| {
+                rig.write([record(1)]).is_ok() && rig.metric("kelda_journal_writes_total") > 20.0
+            })?;
+            equal(rig.metric("kelda_journal_size_bytes"), 65536.0)
         }),
         case("log.flush.offset.checkpoint.interval.ms=1000", checkpoints).given(RARE_CHECKPOINTS),
         case("log.flush.start.offset.checkpoint.interval.ms=1000", checkpoints)

@@ -54,6 +54,7 @@ impl PlainEngine {
     /// Gives work to the helpers; answers it in place when not one thread can be started.
     fn help(&mut self, jobs: Vec<Job>) {
         let mut state = self.shared.lock();
+        let count = jobs.len();
         state.jobs.extend(jobs);
         let missing = state.jobs.len().saturating_sub(state.idle);
         drop(state);
@@ -73,7 +74,7 @@ impl PlainEngine {
             Arc::clone(&self.shared).work();
             self.shared.lock().closed = false;
         } else {
-            self.shared.work.notify_all();
+            (0..count.min(WORKERS_MAX)).for_each(|_| self.shared.work.notify_one());
         }
     }
 }
@@ -87,6 +88,9 @@ impl Engine for PlainEngine {
         let mut jobs = Vec::new();
         for (ticket, op) in self.queued.drain(..) {
             match op {
+                Op::Write { file, pos, chunks } if file.is_synchronous() => {
+                    jobs.push(Job { ticket, work: Work::Write { file, pos, chunks } });
+                }
                 Op::Write { file, pos, chunks } => {
                     let result = file.write_all_at(&chunks, pos).map(|()| Done::Written);
                     self.ended.push(Completion { ticket, result });
@@ -163,6 +167,7 @@ struct Job {
 #[derive(Debug)]
 enum Work {
     Sync(FileRef),
+    Write { file: FileRef, pos: u64, chunks: Vec<Bytes> },
     Read { file: FileRef, pos: u64, buf: Vec<u8> },
 }
 
@@ -170,6 +175,9 @@ impl Work {
     fn run(self) -> io::Result<Done> {
         match self {
             Self::Sync(file) => file.sync_data().map(|()| Done::Synced),
+            Self::Write { file, pos, chunks } => {
+                file.write_all_at(&chunks, pos).map(|()| Done::Written)
+            }
             Self::Read { file, pos, mut buf } => {
                 let count = file.read_at(&mut buf, pos)?;
                 buf.truncate(count);

@@ -147,7 +147,7 @@ impl RingEngine {
     fn start(&mut self, ticket: Ticket, op: Op, in_place: bool) {
         let (file, work) = match op {
             Op::Write { file, pos, chunks } => {
-                if in_place || file.fd().is_none() {
+                if (in_place && !file.is_synchronous()) || file.fd().is_none() {
                     let result = self.write_in_place(&*file, &chunks, pos);
                     self.ended.push(Completion { ticket, result: result.map(|()| Done::Written) });
                     return;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid};
 
-pub use self::inspect::Inspection;
 use self::inspect::{Inspector, Piece};
 use super::evidence::{self, Evidence};
 use super::jobs::failed;
@@ -23,7 +22,10 @@ use crate::format::names::{
     self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, TMP_SUFFIX,
 };
 use crate::format::partition_metadata;
+use crate::journal::replay;
 use crate::small_files;
+
+pub use self::inspect::Inspection;
 
 /// A log directory as a tool sees it. Opening it leaves the clean-shutdown marker in place.
 #[derive(Debug)]
@@ -43,16 +45,21 @@ impl OfflineDir {
     pub fn read(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.to_owned())?);
         let in_cache = dirs::kept_page_cache(&*fs, path)?;
+        if replay::find(&*fs, path)?.is_empty() {
+            checkpoints.durable().journals_replayed();
+        }
         Ok(Self { fs, path: path.to_owned(), checkpoints, in_cache, lock: None })
     }
 
-    /// Opens a log directory for repairs, and keeps brokers out until it is dropped.
+    /// Opens a log directory for repairs, replays its journals, and keeps brokers out until it is dropped.
     ///
     /// # Errors
     /// A broker uses the directory, or the disk fails.
     pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let lock = Some(Lock::take(&*fs, path)?);
-        Ok(Self { lock, ..Self::read(fs, path)? })
+        let this = Self { lock, ..Self::read(fs, path)? };
+        replay::run(&*this.fs, path, &this.checkpoints)?;
+        Ok(this)
     }
 
     /// The partition directories that exist or that a checkpoint names, except the metadata log.

@@ -6,6 +6,7 @@ mod compaction_crash;
 mod compaction_model;
 mod damage;
 mod directory_crash;
+mod journal_crash;
 mod node;
 mod power_loss;
 mod recovery;

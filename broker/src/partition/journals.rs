@@ -1,0 +1,124 @@
+//! The shell around a core's journals, of which each log directory has one.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use protocol_compat::ids::DirectoryId;
+use storage::disk::{Completion, Ticket};
+use storage::journal::{GrowJob, Journal, JournalIo};
+use storage::log::{DirectoryFailed, Log};
+
+use super::{Partition, progress};
+use crate::core::Core;
+use crate::core::shared::Shared;
+use crate::health::watchdog::DiskActivity;
+use crate::runtime::placement::CoreId;
+
+/// A ticket holds a write id in this many bits, and above them the journal's index plus one.
+const ID_BITS: u32 = 48;
+
+#[derive(Debug)]
+struct Hosted {
+    directory: DirectoryId,
+    activity: Arc<DiskActivity>,
+    journal: RefCell<Journal<Weak<Partition>>>,
+}
+
+impl Hosted {
+    fn fail(&self, core: &Core, error: &DirectoryFailed) {
+        core.shared.take_directory_offline(self.directory, error);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Journals(Vec<Hosted>);
+
+impl Journals {
+    pub(crate) fn new(core: CoreId, shared: &Shared) -> Self {
+        let total = shared.config.settings.int("kelda.journal.bytes").unsigned_abs();
+        let max_bytes = total / shared.placement.count() as u64;
+        let hosted = shared.directories.all().filter(|_| total > 0).map(|directory| Hosted {
+            directory: directory.id(),
+            activity: shared.progress.disk(core, directory.id()),
+            journal: RefCell::new(directory.new_journal(max_bytes)),
+        });
+        Self(hosted.collect())
+    }
+
+    pub(super) fn attach(&self, log: &mut Log) {
+        if !self.0.is_empty() {
+            log.use_journal();
+        }
+    }
+
+    /// Journals the write that a partition's log has just completed.
+    pub(super) fn append(&self, partition: &Rc<Partition>, log: &mut Log) {
+        if let Some(hosted) = self.0.iter().find(|it| it.directory == partition.directory) {
+            hosted.journal.borrow_mut().append(log, || Rc::downgrade(partition));
+        }
+    }
+
+    /// Starts the work of all journals. Returns false if there was none.
+    pub(crate) fn start_all(&self, core: &Core) -> bool {
+        let mut any = false;
+        for (index, hosted) in self.0.iter().enumerate() {
+            while let Some(io) = hosted.journal.borrow_mut().next_io() {
+                any = true;
+                match io {
+                    JournalIo::Write(id, op) => {
+                        hosted.activity.syncs.start();
+                        core.submit(Ticket(((index as u64 + 1) << ID_BITS) | id), op);
+                    }
+                    JournalIo::Release(partition) => {
+                        let Some(partition) = partition.upgrade() else { continue };
+                        partition.replica.borrow_mut().log_mut().release_journal();
+                        core.partitions.mark_dirty(core, &partition);
+                    }
+                    JournalIo::Grow(job) => grow(core, index, job),
+                }
+            }
+        }
+        any
+    }
+
+    /// Takes the completion of a journal write, or gives back the completion of another operation.
+    pub(crate) fn io_done(&self, core: &Rc<Core>, completion: Completion) -> Option<Completion> {
+        let Ticket(ticket) = completion.ticket;
+        let index = usize::try_from(ticket >> ID_BITS).ok().and_then(|it| it.checked_sub(1));
+        let Some(hosted) = index.map(|index| &self.0[index]) else { return Some(completion) };
+        hosted.activity.syncs.complete();
+        let id = ticket & ((1 << ID_BITS) - 1);
+        let done = hosted.journal.borrow_mut().write_done(id, completion.result.map(drop));
+        let owners = done.inspect_err(|error| hosted.fail(core, error)).ok()?;
+        for partition in owners.iter().filter_map(Weak::upgrade) {
+            if !partition.replica.borrow().is_offline() {
+                hosted.journal.borrow().acknowledge(partition.replica.borrow_mut().log_mut());
+                progress(core, &partition);
+                partition.stepped.notify_waiters();
+            }
+        }
+        None
+    }
+
+    /// Call about once a second.
+    pub(crate) fn tick(&self, core: &Core) {
+        for hosted in &self.0 {
+            core.shared.metrics.journal.add(hosted.journal.borrow_mut().tick());
+            core.turn.wake();
+        }
+    }
+}
+
+fn grow(core: &Core, index: usize, job: GrowJob) {
+    let mailbox = core.shared.mailbox(core.id).clone();
+    core.shared.pool.spawn(move || {
+        let grown = job.run();
+        mailbox.answer(move |core| {
+            let hosted = &core.journals.0[index];
+            let result = hosted.journal.borrow_mut().grown(grown);
+            result.unwrap_or_else(|error| hosted.fail(core, &error));
+            core.turn.wake();
+        });
+    });
+}

@@ -1,0 +1,269 @@
+//! The write-ahead journal of one core in one log directory (docs/journal.md).
+//!
+//! A log writes its batches to the segment without a sync, and hands them to [`Journal::append`].
+//! One durable write of a frame then covers every log of the core. [`Journal`] is a state machine:
+//! its shell performs what [`Journal::next_io`] returns, and reports the results.
+
+mod backlog;
+mod regions;
+pub(crate) mod replay;
+
+use std::collections::VecDeque;
+use std::io;
+
+use bytes::Bytes;
+use protocol_compat::ids::Uuid;
+
+use self::backlog::Backlog;
+pub(crate) use self::backlog::Pin;
+use self::regions::Regions;
+pub use self::regions::{GrowJob, Grown};
+use crate::dirs::{LogDir, failed};
+use crate::disk::Op;
+use crate::format::journal::{
+    BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, FrameHeader, MARKS,
+};
+use crate::log::{DirectoryFailed, Log};
+use crate::mutation::Safeguard;
+
+const FRAME_BYTES_MAX: usize = 1 << 20;
+/// Frames in memory. Producers that do not wait for the disk bypass the journal beyond this.
+const FRAMES_MAX: usize = 8;
+const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// A smaller frame collects more entries until the frames before it are durable.
+const CONCURRENT_FRAME_BYTES_MIN: usize = 256 << 10;
+/// Below this frame size, the metadata update of a first write would dominate its latency.
+const SMALL_FRAME_BYTES: usize = 64 << 10;
+/// The write id of a mark. Frames use their sequence.
+const MARK: u64 = 0;
+
+/// Work for the shell. `O` identifies a log.
+#[derive(Debug)]
+pub enum JournalIo<O> {
+    /// Submit the operation, and pass the id to [`Journal::write_done`].
+    Write(u64, Op),
+    /// Call [`Log::release_journal`] on this log.
+    Release(O),
+    /// Run the job on a pool thread, and pass its result to [`Journal::grown`].
+    Grow(GrowJob),
+}
+
+/// What a journal has done since the last [`Journal::tick`].
+#[derive(Clone, Copy, Default, Debug)]
+#[non_exhaustive]
+pub struct JournalStats {
+    /// Frames that were written.
+    pub frames: u64,
+    /// Their size, including padding.
+    pub written_bytes: u64,
+    /// Bytes of batches whose segment was synced instead.
+    pub bypassed_bytes: u64,
+    /// Bytes by which the file has grown.
+    pub allocated_bytes: u64,
+}
+
+#[derive(Debug)]
+struct Queued<O> {
+    position: u64,
+    builder: FrameBuilder,
+    owners: Vec<O>,
+}
+
+#[derive(Debug)]
+struct InFlight<O> {
+    /// `None` once the write has completed.
+    bytes: Option<Bytes>,
+    owners: Vec<O>,
+}
+
+/// A journal. `O` identifies a log to the shell.
+#[derive(Debug)]
+pub struct Journal<O> {
+    regions: Regions,
+    backlog: Backlog<O>,
+    /// The first sequence that is not durable. The frames in flight and the queued ones follow.
+    durable: u64,
+    in_flight: VecDeque<InFlight<O>>,
+    queued: VecDeque<Queued<O>>,
+    spare_memory: Vec<Vec<u8>>,
+    mean_frame_bytes: usize,
+    /// The first needed sequence according to the last durable mark, and to the mark in flight.
+    marked: u64,
+    marking: Option<u64>,
+    marks_written: usize,
+    is_idle: bool,
+    has_failed: bool,
+    stats: JournalStats,
+}
+
+impl<O> Journal<O> {
+    /// A journal of at most `max_bytes`. Its file is created after the first append.
+    #[must_use]
+    pub fn new(dir: &LogDir, max_bytes: u64, random: Uuid) -> Self {
+        Self {
+            regions: Regions::new(dir, max_bytes, random),
+            backlog: Backlog::default(),
+            durable: 1,
+            in_flight: VecDeque::new(),
+            queued: VecDeque::new(),
+            spare_memory: Vec::new(),
+            mean_frame_bytes: 0,
+            marked: 1,
+            marking: None,
+            marks_written: 0,
+            is_idle: false,
+            has_failed: false,
+            stats: JournalStats::default(),
+        }
+    }
+
+    /// Takes the write that [`Log::write_done`] has just completed. If the write is large or the
+    /// journal has no room, the log syncs its segment instead.
+    pub fn append(&mut self, log: &mut Log, owner: impl Fn() -> O) {
+        let Some((entry, batches, bytes)) = log.completed_write() else { return };
+        if log.prefers_own_sync() || self.push(&entry, batches, bytes).is_none() {
+            self.stats.bypassed_bytes += u64::from(bytes);
+            return log.bypass_journal();
+        }
+        self.is_idle = false;
+        let sequence = self.next_sequence() - 1;
+        let pin = || self.backlog.pin(owner(), sequence, self.regions.consumed_bytes());
+        if log.journaled(sequence, pin)
+            && let Some(frame) = self.queued.back_mut()
+        {
+            frame.owners.push(owner());
+        }
+        if Safeguard::JournalAcknowledgement.is_disabled() {
+            log.frames_durable(sequence + 1);
+        }
+    }
+
+    fn next_sequence(&self) -> u64 {
+        self.durable + (self.in_flight.len() + self.queued.len()) as u64
+    }
+
+    fn push(&mut self, entry: &Entry, batches: &[Bytes], bytes: u32) -> Option<()> {
+        if !self.queued.back().is_some_and(|frame| frame.builder.has_room(bytes)) {
+            let size = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + bytes as usize;
+            if self.in_flight.len() + self.queued.len() == FRAMES_MAX || size > FRAME_BYTES_MAX {
+                return None;
+            }
+            let (position, room) = self.regions.start_frame(self.next_sequence(), size)?;
+            let memory = self.spare_memory.pop().unwrap_or_default();
+            let builder = FrameBuilder::new(memory, room.min(FRAME_BYTES_MAX));
+            self.queued.push_back(Queued { position, builder, owners: Vec::new() });
+        }
+        let frame = self.queued.back_mut()?;
+        frame.builder.push(entry, batches, bytes);
+        self.regions.set_frame_size(frame.builder.padded_len());
+        Some(())
+    }
+
+    /// The next work for the shell. Call until `None`, after the appends of a turn.
+    pub fn next_io(&mut self) -> Option<JournalIo<O>> {
+        if self.has_failed {
+            return None;
+        }
+        self.backlog.drop_released();
+        let (consumed, capacity) = (self.regions.consumed_bytes(), self.regions.capacity_bytes());
+        let zeroes = self.mean_frame_bytes < SMALL_FRAME_BYTES;
+        self.next_frame()
+            .or_else(|| self.next_mark())
+            .or_else(|| self.regions.next_job(zeroes).map(JournalIo::Grow))
+            .or_else(|| self.backlog.next(consumed, capacity, self.is_idle).map(JournalIo::Release))
+    }
+
+    fn header(&self) -> FrameHeader {
+        let needed = self.backlog.oldest_sequence().unwrap_or(u64::MAX).min(self.durable);
+        let sequence = self.durable + self.in_flight.len() as u64;
+        FrameHeader { sequence, durable: self.durable, needed }
+    }
+
+    fn next_frame(&mut self) -> Option<JournalIo<O>> {
+        let size = self.queued.front()?.builder.padded_len();
+        let is_complete = self.queued.len() > 1 || size >= CONCURRENT_FRAME_BYTES_MIN;
+        if self.in_flight.len() >= if is_complete { FRAMES_IN_FLIGHT_MAX } else { 1 } {
+            return None;
+        }
+        let (header, file) = (self.header(), self.regions.file()?);
+        let Queued { position, builder, owners } = self.queued.pop_front()?;
+        let bytes = builder.finish(self.regions.salt(), header);
+        self.in_flight.push_back(InFlight { bytes: Some(bytes.clone()), owners });
+        self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
+        self.stats.frames += 1;
+        self.stats.written_bytes += size as u64;
+        let write = Op::Write { file, pos: position, chunks: vec![bytes] };
+        Some(JournalIo::Write(header.sequence, write))
+    }
+
+    /// A mark must be durable before a region is reused, or replay would miss the region's frames
+    /// and report damage.
+    fn next_mark(&mut self) -> Option<JournalIo<O>> {
+        let header = self.header();
+        let is_empty = self.is_idle && header.needed == self.durable && self.marked < self.durable;
+        if self.marking.is_some() || !(is_empty || self.regions.can_free(header.needed)) {
+            return None;
+        }
+        let (file, pos) = (self.regions.file()?, (self.marks_written % MARKS * BLOCK) as u64);
+        self.marking = Some(header.needed);
+        let bytes = FrameBuilder::new(Vec::new(), BLOCK).finish(self.regions.salt(), header);
+        Some(JournalIo::Write(MARK, Op::Write { file, pos, chunks: vec![bytes] }))
+    }
+
+    /// Takes the result of a write. Returns the logs to pass to [`Journal::acknowledge`].
+    ///
+    /// # Errors
+    /// The write failed. The journal does no more work, and its log directory must go offline.
+    pub fn write_done(
+        &mut self,
+        id: u64,
+        result: io::Result<()>,
+    ) -> Result<Vec<O>, DirectoryFailed> {
+        self.has_failed |= result.is_err();
+        result.map_err(|cause| failed("write to", self.regions.path(), cause))?;
+        if self.has_failed {
+            return Ok(Vec::new());
+        }
+        if let Some(needed) = self.marking.take_if(|_| id == MARK) {
+            (self.marked, self.marks_written) = (needed, self.marks_written + 1);
+            self.regions.free_before(needed);
+        }
+        let index = id.checked_sub(self.durable).and_then(|index| usize::try_from(index).ok());
+        if let Some(mut bytes) = index.and_then(|at| self.in_flight.get_mut(at)?.bytes.take()) {
+            bytes.clear();
+            self.spare_memory.push(bytes.into());
+        }
+        let mut owners = Vec::new();
+        while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.bytes.is_none()) {
+            self.durable += 1;
+            owners.append(&mut frame.owners);
+        }
+        Ok(owners)
+    }
+
+    /// Advances [`Log::durable`] over the log's entries in durable frames.
+    pub fn acknowledge(&self, log: &mut Log) {
+        log.frames_durable(self.durable);
+    }
+
+    /// Takes the result of a [`GrowJob`].
+    ///
+    /// # Errors
+    /// As for [`Journal::write_done`]. A lack of space or descriptors is not an error.
+    pub fn grown(&mut self, grown: Grown) -> Result<(), DirectoryFailed> {
+        let added = self.regions.grown(grown).inspect_err(|_| self.has_failed = true)?;
+        self.stats.allocated_bytes += added;
+        Ok(())
+    }
+
+    /// Call about once a second.
+    pub fn tick(&mut self) -> JournalStats {
+        self.is_idle = self.stats.frames == 0;
+        if self.is_idle {
+            self.spare_memory.clear();
+        }
+        self.backlog.tick();
+        self.regions.tick();
+        std::mem::take(&mut self.stats)
+    }
+}

@@ -1,0 +1,405 @@
+//! Several logs share journals while operations complete in any order. They are truncated,
+//! recreated and reopened, and the process ends at any step by a kill, a power loss, a failed sync,
+//! ENOSPC or EMFILE, also during replay. Each start has a new number of journals.
+//!
+//! `KELDA_SEEDS=10000 cargo test -p storage journal_crash` runs more seeds; `KELDA_SEED=17` one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use protocol_compat::batch::BatchIter;
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, Uuid};
+
+use super::node::{Fallible, Harm, NOW, ROOT, config, files_in, formatted, open_dir};
+use super::power_loss::{Dice, seeds};
+use super::testkit::{DIR, Spec, batch};
+use crate::dirs::LogDir;
+use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
+use crate::disk::{Engine, FileSystem, Op, OpenMode, Ticket};
+use crate::format::journal::{BLOCK, MARKS};
+use crate::format::names::{LOG_SUFFIX, MANIFEST};
+use crate::journal::{GrowJob, Journal, JournalIo, replay};
+use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
+
+const LOGS: usize = 3;
+
+/// What one log must contain.
+#[derive(Clone, Default)]
+struct Expected {
+    topic: u128,
+    epoch: i32,
+    /// The CRC of the batch at each offset.
+    batches: Vec<u32>,
+    acknowledged: Offset,
+}
+
+enum Submitted {
+    Write(usize),
+    Sync(usize),
+    Frame(usize, u64),
+}
+
+enum Job {
+    Log(usize, LogJob),
+    Grow(usize, GrowJob),
+}
+
+/// What outlives a process.
+struct World {
+    dice: Dice,
+    disk: SimDisk,
+    config: LogConfig,
+    expected: [Expected; LOGS],
+}
+
+struct Process<'a> {
+    world: &'a mut World,
+    dir: LogDir,
+    logs: Vec<Log>,
+    journals: Vec<Journal<usize>>,
+    engine: SimEngine,
+    submitted: BTreeMap<Ticket, Submitted>,
+    jobs: Vec<Job>,
+}
+
+fn name(log: usize) -> TopicPartition {
+    TopicPartition { topic: "t".into(), partition: PartitionIndex(log.try_into().expect("small")) }
+}
+
+impl World {
+    fn new(seed: u64, segment_bytes: u32) -> Self {
+        let config = LogConfig { segment_bytes, ..config() };
+        let expected = std::array::from_fn(|_| Expected { topic: 5, ..Expected::default() });
+        Self { dice: Dice::new(seed), disk: formatted(seed), config, expected }
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        self.dice.roll(end as u64).try_into().expect("small")
+    }
+
+    fn unique(&mut self) -> Uuid {
+        Uuid::from_u64_pair(1, self.dice.roll(u64::MAX))
+    }
+
+    fn open(&mut self, dir: &LogDir, at: usize) -> Fallible<Log> {
+        let topic = TopicId(Uuid::from_u128(self.expected[at].topic));
+        let mut log = match dir.open_log(&name(at), topic, self.config.clone(), self.unique(), NOW)
+        {
+            Err(LogError::Directory(failure)) => return Err(failure),
+            opened => opened.expect("a supported format").0,
+        };
+        log.use_journal();
+        let expected = &mut self.expected[at];
+        assert!(log.written() >= expected.acknowledged, "an acknowledged record is lost");
+        expected.batches.truncate(log.written().0.try_into().expect("small"));
+        Ok(log)
+    }
+
+    fn start(&mut self, cores: usize, journal_bytes: u64) -> Fallible<Process<'_>> {
+        self.disk.set_latency(Latency { write: 0..=2, sync: 0..=6, read: 0..=0 });
+        let dir = open_dir(&self.disk)?;
+        let logs = (0..LOGS).map(|at| self.open(&dir, at)).collect::<Fallible<_>>()?;
+        dir.recovered();
+        let journals =
+            (0..cores).map(|_| Journal::new(&dir, journal_bytes, self.unique())).collect();
+        let (engine, (submitted, jobs)) = (self.disk.engine(), Default::default());
+        Ok(Process { world: self, dir, logs, journals, engine, submitted, jobs })
+    }
+
+    /// Plans a fault within about `calls` calls.
+    fn arm(&mut self, calls: u64) {
+        let after = u32::try_from(self.dice.roll(calls / 3)).expect("small");
+        let (call, errno) = match self.dice.roll(8) {
+            0 => (Call::Open, libc::EMFILE),
+            1 => (Call::Write, libc::ENOSPC),
+            2 | 3 => (Call::Sync, libc::EIO),
+            _ => return self.disk.power_off_at(self.disk.changes() + self.dice.roll(calls)),
+        };
+        self.disk.inject(Fault { call, path_part: String::new(), after, times: 1, errno });
+    }
+
+    fn crash(&mut self, ended: Fallible) {
+        assert_eq!(ended.as_ref().err().and_then(|failure| failure.damage()), None);
+        self.disk = match self.dice.roll(4) {
+            0 => self.disk.kill(),
+            1 => self.disk.power_loss(PowerLoss::DropUnsynced),
+            _ => self.disk.power_loss(PowerLoss::Random),
+        };
+    }
+
+    fn journals(&self) -> Vec<String> {
+        replay::find(&self.disk, ROOT.as_ref()).expect("listed")
+    }
+}
+
+impl Process<'_> {
+    fn check_segments(&self) {
+        for (log, expected) in self.logs.iter().zip(&self.world.expected) {
+            let segments = files_in(&self.world.disk, log.dir(), LOG_SUFFIX);
+            let batches = segments.values().flat_map(|bytes| BatchIter::new(bytes));
+            let intact = batches.map_while(Result::ok).filter(|it| it.header.crc_matches(it.bytes));
+            assert_eq!(intact.map(|it| it.header.crc).collect::<Vec<_>>(), expected.batches);
+        }
+    }
+
+    fn submit(&mut self, what: Submitted, op: Op) {
+        let ticket = Ticket(self.submitted.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+        self.submitted.insert(ticket, what);
+        self.engine.submit(ticket, op);
+    }
+
+    fn start_work(&mut self) {
+        for at in 0..self.journals.len() {
+            while let Some(io) = self.journals[at].next_io() {
+                match io {
+                    JournalIo::Write(id, op) => self.submit(Submitted::Frame(at, id), op),
+                    JournalIo::Release(log) => self.logs[log].release_journal(),
+                    JournalIo::Grow(job) => self.jobs.push(Job::Grow(at, job)),
+                }
+            }
+        }
+        for at in 0..LOGS {
+            while let Some(io) = self.logs[at].next_io() {
+                match io {
+                    LogIo::Write { file, pos, chunks } => {
+                        self.submit(Submitted::Write(at), Op::Write { file, pos, chunks });
+                    }
+                    LogIo::Sync { file } => self.submit(Submitted::Sync(at), Op::SyncData { file }),
+                    LogIo::Job(job) => self.jobs.push(Job::Log(at, job)),
+                }
+            }
+        }
+    }
+
+    /// Returns whether there was any work.
+    fn turn(&mut self) -> Fallible<bool> {
+        self.start_work();
+        let is_busy = !self.submitted.is_empty() || !self.jobs.is_empty();
+        let (mut completions, cores) = (Vec::new(), self.journals.len());
+        self.engine.flush();
+        self.engine.reap(&mut completions);
+        for completion in completions {
+            let result = completion.result.map(drop);
+            match self.submitted.remove(&completion.ticket).expect("submitted") {
+                Submitted::Write(at) => {
+                    self.logs[at].write_done(result)?;
+                    self.journals[at % cores].append(&mut self.logs[at], || at);
+                }
+                Submitted::Sync(at) => self.logs[at].sync_done(result)?,
+                Submitted::Frame(at, id) => {
+                    for log in self.journals[at].write_done(id, result)? {
+                        self.journals[at].acknowledge(&mut self.logs[log]);
+                    }
+                }
+            }
+        }
+        let job = self.world.below(self.jobs.len() + 1);
+        match (job < self.jobs.len()).then(|| self.jobs.swap_remove(job)) {
+            Some(Job::Log(at, job)) => self.logs[at].job_done(job.run())?,
+            Some(Job::Grow(at, job)) => self.journals[at].grown(job.run())?,
+            None => {}
+        }
+        for (log, expected) in self.logs.iter().zip(&mut self.world.expected) {
+            if !log.is_cutting() {
+                expected.acknowledged = expected.acknowledged.max(log.durable());
+                expected.batches.truncate(log.staged().0.try_into().expect("small"));
+            }
+        }
+        Ok(is_busy)
+    }
+
+    fn finish_work(&mut self) -> Fallible {
+        while self.turn()? {}
+        assert!(self.logs.iter().all(|log| log.is_idle() && log.durable() == log.staged()));
+        Ok(())
+    }
+
+    fn append(&mut self, at: usize, value_bytes: usize) {
+        let fill = u8::try_from(1 + self.world.below(255)).expect("a byte");
+        let batch = batch(Spec { value_bytes, fill, ..Spec::default() });
+        let (crc, expected) = (batch.header.crc, &mut self.world.expected[at]);
+        let leader = LeaderAppend { leader_epoch: LeaderEpoch(expected.epoch), now: NOW };
+        if self.logs[at].stage(batch, leader).is_ok() {
+            self.logs[at].request_durability();
+            expected.batches.push(crc);
+        }
+    }
+
+    fn step(&mut self) -> Fallible {
+        let (at, size) = (self.world.below(LOGS), self.world.below(700));
+        match self.world.below(100) {
+            0..=69 => self.append(at, size),
+            // Larger than a region of a small journal.
+            70..=74 => self.append(at, 4500),
+            75..=76 => self.logs[at].request_checkpoint(),
+            77..=80 => self.dir.write_durable_offsets()?,
+            81 => self.dir.checkpoints().write()?,
+            82..=84 => self.journals.iter_mut().for_each(|journal| _ = journal.tick()),
+            85..=87 if !self.logs[at].is_cutting() => {
+                let end = self.logs[at].written().0 - self.world.dice.roll(5).cast_signed();
+                let (end, expected) = (Offset(end.max(0)), &mut self.world.expected[at]);
+                expected.acknowledged = expected.acknowledged.min(end);
+                expected.epoch += 1;
+                self.logs[at].truncate_to(end);
+            }
+            88..=89 => {
+                self.finish_work()?;
+                self.logs[at].last_sync().map_or(Ok(()), |job| job.run().into_result())?;
+                if size % 2 == 0 {
+                    let topic = self.world.expected[at].topic + 1;
+                    self.world.expected[at] = Expected { topic, ..Expected::default() };
+                    self.dir.mark_deleted(&[name(at)], || self.world.unique())?;
+                }
+                self.logs[at] = self.world.open(&self.dir, at)?;
+            }
+            _ => {}
+        }
+        if self.world.dice.chance(70) { self.turn().map(drop) } else { Ok(()) }
+    }
+
+    fn stop(mut self) -> Fallible {
+        self.finish_work()?;
+        for (at, log) in self.logs.into_iter().enumerate() {
+            self.dir.close_log(&name(at), log)?;
+        }
+        self.dir.close(1)
+    }
+
+    /// Appends to the first log, one frame at a time.
+    fn commit(&mut self, batches: usize) {
+        for _ in 0..batches {
+            self.append(0, 100);
+            self.finish_work().expect("durable");
+        }
+    }
+}
+
+fn run(seed: u64) {
+    let mut world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
+    for _ in 0..5 {
+        let tool = OfflineDir::read(Arc::new(world.disk.clone()), ROOT.as_ref()).expect("opened");
+        assert_eq!(tool.inspect(DIR.as_ref()).expect("read").damage, []);
+        let (cores, bytes) = (1 + world.below(3), 16 << (10 + world.below(4)));
+        let mut process = world.start(cores, bytes).expect("no record is lost or damaged");
+        process.check_segments();
+        process.world.arm(400);
+        let ended = (0..120).try_for_each(|_| process.step()).and_then(|()| process.stop());
+        world.crash(ended);
+        while world.dice.chance(30) {
+            world.arm(24);
+            let ended = world.start(1, 0).map(drop);
+            world.crash(ended);
+        }
+    }
+}
+
+#[test]
+fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
+    let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic = "an acknowledged record is lost"]
+fn an_early_acknowledgement_is_found() {
+    crate::mutation::Safeguard::JournalAcknowledgement.disable();
+    (0..60).for_each(run);
+}
+
+/// After a power loss, the first log has one batch in its segment and five in the journal.
+fn journaled_only() -> World {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(6);
+    assert_eq!((process.logs[0].flushed(), process.logs[0].durable()), (Offset(1), Offset(6)));
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    world
+}
+
+fn assert_damaged(world: &mut World) {
+    for _ in 0..2 {
+        let failure = world.start(1, 0).err().expect("the log does not open");
+        assert!(failure.damage().is_some(), "{failure}");
+        world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    }
+}
+
+#[test]
+fn a_damaged_frame_is_damage_to_the_log_that_needed_it() {
+    for byte in [0, 20, 40, 100, BLOCK + 5, 3 * BLOCK + 200] {
+        let mut world = journaled_only();
+        let path = format!("{ROOT}/{}", world.journals()[0]);
+        Harm::Flip(MARKS * BLOCK + byte).apply(&world.disk, path.as_ref());
+        assert_damaged(&mut world);
+    }
+}
+
+#[test]
+fn a_lost_journal_matters_only_if_the_page_cache_is_lost_too() {
+    for harm in [Harm::Remove, Harm::Truncate(3 * BLOCK)] {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = world.start(1, 1 << 20).expect("started");
+        process.commit(6);
+        process.dir.checkpoints().write().expect("written");
+        harm.apply(&world.disk, format!("{ROOT}/{}", world.journals()[0]).as_ref());
+        let killed = world.disk.kill();
+        world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+        assert_damaged(&mut world);
+        world.disk = killed;
+        world.start(1, 0).expect("started").check_segments();
+    }
+}
+
+#[test]
+fn replay_works_without_the_manifest() {
+    let mut world = journaled_only();
+    Harm::Remove.apply(&world.disk, format!("{DIR}/{MANIFEST}").as_ref());
+    world.start(1, 0).expect("started").check_segments();
+}
+
+#[test]
+fn replay_leaves_a_log_alone_that_another_broker_has_continued() {
+    let mut world = journaled_only();
+    let journal = format!("{ROOT}/{}", world.journals()[0]);
+    world.disk.rename(journal.as_ref(), "/hidden".as_ref()).expect("renamed");
+    (world.expected[0].acknowledged, world.expected[0].epoch) = (Offset(1), 1);
+    world.start(1, 0).expect("started").commit(2);
+    world.disk = world.disk.kill();
+    world.disk.rename("/hidden".as_ref(), journal.as_ref()).expect("renamed");
+    // Kafka removes the manifest when it loads the log.
+    Harm::Remove.apply(&world.disk, format!("{DIR}/{MANIFEST}").as_ref());
+    world.start(1, 0).expect("started").check_segments();
+    assert_eq!(world.expected[0].batches.len(), 3);
+}
+
+#[test]
+fn a_journal_of_a_later_version_stops_the_start() {
+    let disk = formatted(1);
+    disk.open(format!("{ROOT}/.kelda_journal-2").as_ref(), OpenMode::Create).expect("created");
+    assert!(open_dir(&disk).is_err_and(|it| it.to_string().contains("unknown journal format")));
+}
+
+#[test]
+fn a_journal_reuses_its_space_and_a_clean_stop_removes_it() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 64 << 10).expect("started");
+    process.commit(1);
+    let first = process.journals[0].tick();
+    process.commit(200);
+    let stats = process.journals[0].tick();
+    assert_eq!((stats.frames, stats.bypassed_bytes), (200, 0));
+    assert_eq!(first.allocated_bytes + stats.allocated_bytes, 64 << 10);
+    process.stop().expect("stopped");
+    assert_eq!(world.journals(), [""; 0]);
+}
+
+#[test]
+fn logs_sync_their_segments_if_the_disk_has_no_room_for_a_journal() {
+    let mut world = World::new(1, 1 << 20);
+    world.disk.set_capacity(Some(100_000));
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(6);
+    assert_eq!(process.logs[0].flushed(), Offset(6));
+    assert_eq!(world.journals(), [""; 0]);
+}
