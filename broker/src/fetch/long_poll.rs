@@ -11,6 +11,9 @@ use super::session::Planned;
 use crate::core::Core;
 use crate::replica::waiters::{Poll, PollRef};
 
+/// With more partitions, a second read of all costs more than watches that turn out to be unneeded.
+const PROBED_MAX: usize = 8;
+
 /// The watches of a long poll: over with it, also where its connection ends meanwhile.
 struct Watching<'a> {
     core: &'a Rc<Core>,
@@ -37,10 +40,14 @@ pub async fn read_enough(
     let mut until = std::pin::pin!(until);
     let mut reads = vec![Read::failed(ErrorCode::UnknownServerError); planned.len()];
     let all = 0..u32::try_from(planned.len()).unwrap_or(u32::MAX);
-    read(core, planned, all.clone(), rules, None, &mut reads).await;
-    if wait.is_zero() || planned.is_empty() || is_enough(&reads, min_bytes) {
-        return reads;
+    let is_probed = wait.is_zero() || planned.len() <= PROBED_MAX;
+    if is_probed {
+        read(core, planned, all.clone(), rules, None, &mut reads).await;
+        if wait.is_zero() || planned.is_empty() || is_enough(&reads, min_bytes) {
+            return reads;
+        }
     }
+    let rules = ReadRules { is_again: rules.is_again || is_probed, ..rules };
     let deadline = Instant::now() + wait;
     let poll = Rc::new(Poll::default());
     let number = core.polls.register(&poll);
@@ -48,6 +55,7 @@ pub async fn read_enough(
     let watching = Watching { core, planned, poll: &poll_for };
     // Watching begins with a read in the same step, so that nothing is missed in between.
     read(core, planned, all.clone(), rules, Some(&poll_for), &mut reads).await;
+    let rules = ReadRules { is_again: true, ..rules };
     while !is_enough(&reads, min_bytes) {
         let changed = tokio::select! {
             biased;

@@ -13,14 +13,15 @@ use storage::log::{Cold, Log, LogSlice, ReadError};
 
 use super::session::Planned;
 use crate::core::Core;
-#[doc(hidden)]
-pub use crate::partition::each_partition::{check_epoch, refusal};
 use crate::partition::read_error::{report, report_io};
-use crate::partition::{Partition, Place};
+use crate::partition::{Partition, Place, Topic};
 use crate::replica::waiters::PollRef;
 use crate::replication::alter_partition;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Flow;
+
+#[doc(hidden)]
+pub use crate::partition::each_partition::{check_epoch, refusal};
 
 /// A slice shorter than this is sent without asking whether it is in memory: a tail consumer's always is.
 const PROBE_MIN: u32 = 32 << 10;
@@ -137,13 +138,13 @@ pub async fn read(
     poll: Option<&PollFor>,
     reads: &mut [Read],
 ) {
-    // What is read again for news was counted before.
-    let is_first = poll.is_none() && !rules.is_again;
+    let mut previous: Option<(&TopicRef, Rc<Topic>)> = None;
     let mut remote: Vec<(CoreId, Vec<Part>)> = Vec::new();
     for at in numbers {
         let index = at as usize;
         let (Some(planned), true) = (planned.get(index), index < reads.len()) else { continue };
         let topic = match &planned.topic {
+            named if let Some((_, topic)) = previous.take_if(|(it, _)| *it == named) => Ok(topic),
             TopicRef::Name(name) => {
                 core.partitions.topic_by_name(name).ok_or(ErrorCode::UnknownTopicOrPartition)
             }
@@ -156,7 +157,8 @@ pub async fn read(
                 continue;
             }
         };
-        if is_first {
+        previous = Some((&planned.topic, Rc::clone(&topic)));
+        if !rules.is_again {
             core.count(&topic, Flow::FetchRequests, 1);
         }
         let asked = planned.partition;

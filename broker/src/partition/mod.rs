@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 use kelda_coordinator::group::lost::Removed;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::upgrade;
@@ -264,7 +265,7 @@ impl Partition {
 #[derive(Debug, Default)]
 pub struct Partitions {
     by_name: RefCell<HashMap<Arc<str>, Rc<Topic>>>,
-    by_id: RefCell<HashMap<TopicId, Rc<Topic>>>,
+    by_id: RefCell<HashMap<TopicId, Rc<Topic>, FixedState>>,
     /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
     slots: RefCell<Vec<Option<Rc<Partition>>>>,
     dirty: RefCell<Vec<Rc<Partition>>>,

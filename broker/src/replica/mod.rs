@@ -311,10 +311,9 @@ impl<T> Replica<T> {
     /// Returns whether the high watermark moved.
     pub fn progress(&mut self, released: &mut Vec<Released<T>>) -> bool {
         let moved = self.advance_high_watermark();
-        let mut waiters = Vec::new();
-        self.waiting_written.release(self.log.written(), &mut waiters);
-        self.waiting_committed.release(self.log.high_watermark(), &mut waiters);
-        released.extend(waiters.into_iter().map(|waiter| Released { waiter, result: Ok(()) }));
+        let written = self.waiting_written.passed(self.log.written());
+        let waiters = written.chain(self.waiting_committed.passed(self.log.high_watermark()));
+        released.extend(waiters.map(|waiter| Released { waiter, result: Ok(()) }));
         if moved {
             self.watchers.wake();
         }

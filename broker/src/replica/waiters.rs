@@ -31,11 +31,11 @@ impl<T> AppendWaiters<T> {
 
     /// Moves out, in order, everyone whose end the position has passed.
     pub fn release(&mut self, position: Offset, out: &mut Vec<T>) {
-        while self.queue.front().is_some_and(|(end, _)| *end <= position) {
-            if let Some((_, waiter)) = self.queue.pop_front() {
-                out.push(waiter);
-            }
-        }
+        out.extend(self.passed(position));
+    }
+
+    pub(super) fn passed(&mut self, position: Offset) -> impl Iterator<Item = T> {
+        std::iter::from_fn(move || Some(self.queue.pop_front_if(|(end, _)| *end <= position)?.1))
     }
 
     /// Moves out everyone: the log takes no more.

@@ -17,6 +17,8 @@ const PIECES_MAX: usize = 64;
 /// Below this a slice is read and sent with its neighbours: one system call less than sendfile
 /// (docs/decisions gives the measured threshold).
 const SENDFILE_MIN: u32 = 4096;
+/// Among several slices, each sendfile call also costs a `sendmsg` and a TCP segment.
+const SENDFILE_AMONG_MANY_MIN: u32 = 16 << 10;
 /// Up to so many bytes the socket is corked: what fits one segment of the loopback device.
 const CORK_MAX: usize = 64 << 10;
 /// Bytes handed to one sendfile call.
@@ -125,7 +127,10 @@ impl OutQueue {
         }
         while let Some(first) = self.pieces.front_mut() {
             let sent = match first {
-                Piece::Bytes(_) => self.send_bytes(socket)?,
+                Piece::Bytes(_) => {
+                    self.read_small_slices()?;
+                    self.send_bytes(socket)?
+                }
                 Piece::File { file, pos, len } if *len < SENDFILE_MIN || file.fd().is_none() => {
                     let bytes = read_slice(file, *pos, *len)?;
                     *first = Piece::Bytes(bytes);
@@ -145,6 +150,21 @@ impl OutQueue {
             self.tail = BytesMut::new();
         }
         Ok(Sent::All)
+    }
+
+    /// Reads the small slices at the front, so that one `sendmsg` covers many partitions.
+    fn read_small_slices(&mut self) -> io::Result<()> {
+        let below = if self.pieces.len() > 3 { SENDFILE_AMONG_MANY_MIN } else { SENDFILE_MIN };
+        for piece in self.pieces.iter_mut().take(PIECES_MAX) {
+            match piece {
+                Piece::Bytes(_) => {}
+                Piece::File { file, pos, len } if *len < below => {
+                    *piece = Piece::Bytes(read_slice(file, *pos, *len)?)
+                }
+                Piece::File { .. } => break,
+            }
+        }
+        Ok(())
     }
 
     fn has_bytes_after_a_slice(&self) -> bool {

@@ -162,7 +162,7 @@ pub(super) struct RawRecord {
 
 impl RawRecord {
     /// The record at `position`, and where the next one begins. All lengths are checked, those of the headers too.
-    #[inline]
+    #[inline(always)]
     pub(super) fn parse(body: &[u8], position: usize) -> Result<(Self, usize), BatchError> {
         let mut at = position;
         let size = read_varint(body, &mut at)?;
@@ -221,7 +221,7 @@ pub(super) fn corrupt(message: String) -> BatchError {
     BatchError::new(ErrorCode::CorruptMessage, message)
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn read_bytes(body: &[u8], at: &mut usize) -> Result<Option<Range<usize>>, BatchError> {
     let length = read_varint(body, at)?;
     if length < 0 {
@@ -241,43 +241,51 @@ pub(super) fn read_bytes(body: &[u8], at: &mut usize) -> Result<Option<Range<usi
     Ok(Some(start..end))
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn read_varint(body: &[u8], at: &mut usize) -> Result<i32, BatchError> {
-    // Most varints of a record are one byte.
-    if let Some(&byte) = body.get(*at)
-        && byte < 0x80
-    {
-        *at += 1;
-        return Ok(i32::from(byte >> 1) ^ -i32::from(byte & 1));
+    if let Some(value) = read_short_varint(body, at) {
+        return Ok(value);
     }
-    let raw = read_unsigned(body, at, 5)?;
+    let raw;
+    (raw, *at) = read_unsigned(body, *at, 5)?;
     let raw = u32::try_from(raw).map_err(|_| corrupt("varint exceeds 32 bits".to_owned()))?;
     Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed())
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn read_varlong(body: &[u8], at: &mut usize) -> Result<i64, BatchError> {
-    if let Some(&byte) = body.get(*at)
-        && byte < 0x80
-    {
-        *at += 1;
-        return Ok(i64::from(byte >> 1) ^ -i64::from(byte & 1));
+    if let Some(value) = read_short_varint(body, at) {
+        return Ok(value.into());
     }
-    let raw = read_unsigned(body, at, 10)?;
+    let raw;
+    (raw, *at) = read_unsigned(body, *at, 10)?;
     Ok((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed())
 }
 
-fn read_unsigned(body: &[u8], at: &mut usize, bytes_max: usize) -> Result<u64, BatchError> {
+/// Reads a varint of one or two bytes, as nearly all varints of a record are.
+#[inline(always)]
+fn read_short_varint(body: &[u8], at: &mut usize) -> Option<i32> {
+    let (raw, size) = match *body.get(*at..)? {
+        [low @ ..0x80, ..] => (i32::from(low), 1),
+        [low, high @ ..0x80, ..] => (i32::from(low & 0x7f) | (i32::from(high) << 7), 2),
+        _ => return None,
+    };
+    *at += size;
+    Some((raw >> 1) ^ -(raw & 1))
+}
+
+/// Returns the value and the position after it.
+#[cold]
+fn read_unsigned(body: &[u8], at: usize, bytes_max: usize) -> Result<(u64, usize), BatchError> {
     let mut value = 0_u64;
-    for (index, &byte) in body.get(*at..).unwrap_or_default().iter().take(bytes_max).enumerate() {
+    for (index, &byte) in body.get(at..).unwrap_or_default().iter().take(bytes_max).enumerate() {
         let shift = 7 * index;
         if shift == 63 && byte > 1 {
             break;
         }
         value |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            *at += index + 1;
-            return Ok(value);
+            return Ok((value, at + index + 1));
         }
     }
     Err(corrupt(format!("unterminated varint at {at}")))

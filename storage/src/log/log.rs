@@ -468,9 +468,7 @@ impl Log {
         self.ticks += 1;
         if self.ticks >= IDLE_TICKS {
             self.ticks = 0;
-            if self.front == Front::Idle {
-                self.staging.shrink();
-            }
+
             let sealed = self.segments.len().saturating_sub(1);
             for segment in &self.segments[..sealed] {
                 if segment.base < self.writing.0 {

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
 /// Batches below this are copied together.
@@ -14,8 +14,6 @@ const COPY_BELOW_BYTES: usize = 4096;
 const PIECES_MAX: usize = 1024;
 /// Bytes of one write, unless one batch is larger.
 pub(super) const WRITE_BYTES_MAX: usize = 4 << 20;
-/// What the copy buffer grows by: an idle partition must not hold much.
-const COPY_BUFFER_BYTES: usize = 8 << 10;
 
 /// One write to come.
 #[derive(Debug)]
@@ -34,8 +32,9 @@ pub(super) struct Unit {
 #[derive(Debug, Default)]
 pub(super) struct Staging {
     units: VecDeque<Unit>,
-    /// The end of the last unit: copied bytes not yet a piece of it.
-    copied: BytesMut,
+    /// The end of the last unit: copied bytes not yet a piece of it. The write takes the buffer, so an
+    /// idle log holds none and the next log reuses memory that is in the CPU cache.
+    copied: Vec<u8>,
     bytes: usize,
 }
 
@@ -79,15 +78,12 @@ impl Staging {
         unit.end = end;
         self.bytes += size;
         let copy = size < COPY_BELOW_BYTES;
-        let need = if copy { size } else { head.len() };
-        if self.copied.capacity() - self.copied.len() < need {
-            self.copied.reserve(need.max(COPY_BUFFER_BYTES));
-        }
+        self.copied.reserve(if copy { size } else { head.len() });
         self.copied.extend_from_slice(head);
         if copy {
             self.copied.extend_from_slice(&rest);
         } else {
-            unit.chunks.push(self.copied.split().freeze());
+            unit.chunks.push(std::mem::take(&mut self.copied).into());
             unit.chunks.push(rest);
         }
     }
@@ -107,19 +103,12 @@ impl Staging {
         *self = Self::default();
     }
 
-    /// Frees the copy buffer of a log that has been quiet.
-    pub(super) fn shrink(&mut self) {
-        if self.units.is_empty() {
-            self.copied = BytesMut::new();
-        }
-    }
-
     /// Makes the copied bytes a piece of the last unit.
     fn seal(&mut self) {
         if !self.copied.is_empty()
             && let Some(unit) = self.units.back_mut()
         {
-            unit.chunks.push(self.copied.split().freeze());
+            unit.chunks.push(std::mem::take(&mut self.copied).into());
         }
     }
 }

@@ -218,6 +218,10 @@ impl SegmentFiles {
     /// Verifies a range for a reader, which also brings it into the page cache. Blocks.
     pub(super) fn verify(&self, extent: Extent, range: Range<u64>) -> io::Result<()> {
         let file = self.open_log()?;
+        if let Some(fd) = file.fd() {
+            // The kernel then reads further ahead while the records are sent.
+            let _ = rustix::fs::fadvise(fd, 0, None, rustix::fs::Advice::Sequential);
+        }
         let verified = match Verifier::new(&*file, self, extent, range.start).run_to(range.end) {
             // The start may come from an index without a checksum. Only a full scan is conclusive.
             Err(error) if Damage::of(&error).is_some() && self.has_unchecked_index() => {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::batch::produce::CheckedBatch;
@@ -43,7 +44,7 @@ impl Taken {
 pub struct Rounds {
     /// In which epoch each partition followed, and where its log ended: what comes fits only there. With the request that asked for it:
     /// an answer to one before is of a leader that may have lost its records since.
-    wanted: HashMap<Place, (u64, (LeaderEpoch, Offset))>,
+    wanted: HashMap<Place, (u64, (LeaderEpoch, Offset)), FixedState>,
     asked: u64,
     answered: u64,
 }
