@@ -14,8 +14,12 @@ UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure l
 .PHONY: run build test test-unit compat compat-kafka compat-docs verify fix bench bench-compaction sim kill-loop clean-loop power-loop fuzz commit-loop transaction-loop cluster-loop failover
 .PHONY: setup setup-faults setup-clients recreate-loop damage-matrix
 
+# Uses the profile `quick`. target/release/kelda links to that binary until `make build` replaces it.
 run:
-	$(CARGO) run --release --locked -p broker --bin kelda -- serve $(FILE)
+	$(CARGO) build --profile quick --locked -p broker --bin kelda
+	@mkdir -p "$(BUILD_DIR)/release"
+	@test -e "$(BUILD_DIR)/release/kelda" || ln -sf ../quick/kelda "$(BUILD_DIR)/release/kelda"
+	exec "$(BUILD_DIR)/quick/kelda" serve $(FILE)
 
 build:
 	$(CARGO) build --release --locked -p broker --bin kelda
