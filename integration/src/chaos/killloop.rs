@@ -161,7 +161,7 @@ fn recreate(broker: &Broker, round: u32) -> Result<Vec<String>> {
     for count in [5, 3] {
         let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(RECREATED)]);
         client.call(5, &delete.with_timeout_ms(30_000));
-        create_named(&mut client, RECREATED, 1, &[]);
+        create_named(&mut client, RECREATED, 1, &[("kelda.durability", "fsync")]);
         values = (0..count).map(|index| format!("{round} {count} {index}")).collect();
         for value in &values {
             let response =

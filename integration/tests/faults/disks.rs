@@ -150,7 +150,8 @@ impl TwoDisks {
         self.broker.start_again();
         let mut client = self.broker.connect();
         assert_eq!(self.values(&mut client, self.good), ["good"]);
-        assert_ne!(self.produce(&mut client, self.bad, "refused"), 0);
+        // Recovery frees the space of the failed write, so a small record may fit a full disk.
+        assert_ne!(self.produce(&mut client, self.bad, &"refused".repeat(140_000)), 0);
         self.broker.stop();
         mend(&self.disk);
         self.broker.start_again();
