@@ -7,6 +7,7 @@
 mod backlog;
 mod regions;
 pub(crate) mod replay;
+mod restore;
 
 use std::collections::VecDeque;
 use std::io;

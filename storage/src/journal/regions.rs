@@ -155,7 +155,10 @@ impl Regions {
             Ok(None) => {}
             Err(error) if error.is_shortage() => {}
             // The blocks of a failed write cannot be trusted again.
-            Err(error) if is_full(&error.cause) => self.count_max = self.count(),
+            Err(error) if is_full(&error.cause) => {
+                tracing::warn!(%error, "the journal keeps its size until the broker restarts");
+                self.count_max = self.count();
+            }
             Err(error) => return Err(error),
         }
         Ok(0)

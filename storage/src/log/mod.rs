@@ -27,7 +27,7 @@ mod read;
 mod recover;
 mod reindex;
 mod retention;
-mod scan;
+pub(crate) mod scan;
 mod scrub;
 mod segment;
 mod staging;

@@ -258,6 +258,15 @@ pub(super) fn find_batch(
     }
 }
 
+/// The position and the offset after the intact batches that follow `end`.
+pub(crate) fn intact_end(file: &dyn File, mut end: (u64, Offset)) -> io::Result<(u64, Offset)> {
+    let mut scanner = Scanner::whole_in(file, end.0, file.size()?, HEADER_WINDOW_BYTES);
+    while let Step::Batch(header) = scanner.step()? {
+        end = (scanner.position(), header.next_offset());
+    }
+    Ok(end)
+}
+
 /// Visits a range of a file in pieces of bounded size. Returns false if the file ends early.
 pub(super) fn read_pieces(
     file: &dyn File,

@@ -107,6 +107,12 @@ impl Target {
                 error => failed(error),
             })?;
         }
+        if log_dir.needs_replay().map_err(failed)? {
+            eprintln!(
+                "warning: records in the journal were not checked and may be missing from the \
+     segments: start and stop the broker, or run `kelda log repair --apply`"
+            );
+        }
         Ok(Self { log_dir, partitions, is_log_dir })
     }
 

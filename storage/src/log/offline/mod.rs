@@ -73,6 +73,14 @@ impl OfflineDir {
         Ok(names.filter(|name| !name.contains('/')).map(|name| self.path.join(name)).collect())
     }
 
+    /// Whether the segments may lack records that only a journal has.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn needs_replay(&self) -> Result<bool, DirectoryFailed> {
+        Ok(!self.in_cache && !replay::find(&*self.fs, &self.path)?.is_empty())
+    }
+
     fn evidence(&self, dir: &Path) -> Result<Evidence, DirectoryFailed> {
         Evidence::gather(&*self.fs, dir, &self.checkpoints, &partition_of(dir), self.in_cache)
     }

@@ -360,17 +360,31 @@ fn replay_works_without_the_manifest() {
 
 #[test]
 fn replay_leaves_a_log_alone_that_another_broker_has_continued() {
+    for (appended, log_start) in [(2, 0), (9, 0), (9, 3), (9, 8), (2, 3)] {
+        continue_without_replay(appended, Offset(log_start));
+    }
+}
+
+fn continue_without_replay(appended: usize, log_start: Offset) {
     let mut world = journaled_only();
     let journal = format!("{ROOT}/{}", world.journals()[0]);
     world.disk.rename(journal.as_ref(), "/hidden".as_ref()).expect("renamed");
     (world.expected[0].acknowledged, world.expected[0].epoch) = (Offset(1), 1);
-    world.start(1, 0).expect("started").commit(2);
+    let mut other = world.start(1, 0).expect("started");
+    other.commit(appended);
+    other.logs[0].advance_high_watermark(log_start);
+    other.logs[0].advance_log_start(log_start);
+    other.commit(1);
     world.disk = world.disk.kill();
     world.disk.rename("/hidden".as_ref(), journal.as_ref()).expect("renamed");
     // Kafka removes the manifest when it loads the log.
     Harm::Remove.apply(&world.disk, format!("{DIR}/{MANIFEST}").as_ref());
     world.start(1, 0).expect("started").check_segments();
-    assert_eq!(world.expected[0].batches.len(), 3);
+    assert_eq!(world.expected[0].batches.len(), appended + 2);
+    let entries = world.disk.list(ROOT.as_ref()).expect("listed");
+    let stray = entries.iter().find(|entry| entry.name.ends_with("-stray")).expect("set aside");
+    let files = files_in(&world.disk, format!("{ROOT}/{}", stray.name).as_ref(), LOG_SUFFIX);
+    assert_eq!(files.values().flat_map(|bytes| BatchIter::new(bytes)).count(), 5);
 }
 
 #[test]

@@ -1,0 +1,199 @@
+//! Applies journal entries to one log.
+//!
+//! A log syncs its segment before it rolls, truncates or closes it. An entry can therefore be
+//! missing only from the newest segment, and only if the manifest still has the entry's generation.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use protocol_compat::batch::{BatchHeader, BatchIter};
+use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
+
+use crate::checkpointer::Checkpoints;
+use crate::dirs::failed;
+use crate::disk::{File, FileRef, FileSystem, OpenMode};
+use crate::durable_offsets::Recorded;
+use crate::format::epoch_checkpoint;
+use crate::format::journal::Entry;
+use crate::format::manifest::{HeaderRules, Offsets};
+use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX};
+use crate::log::DirectoryFailed;
+use crate::log::evidence::{self, Evidence};
+use crate::log::scan::intact_end;
+use crate::small_files;
+
+pub(super) fn read(file: &dyn File, position: u64, size: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; size];
+    let count = file.read_at(&mut bytes, position)?;
+    bytes.truncate(count);
+    Ok(bytes)
+}
+
+/// Tells the entries that belong to a log from those that have been replaced.
+enum History {
+    Generation(u64),
+    /// The manifest is gone, so another broker may have written to the log. An entry must then
+    /// match the leader epochs, and may only extend the intact batches, which end at `end`.
+    Unknown {
+        rules: HeaderRules,
+        end: (u64, Offset),
+    },
+}
+
+/// The newest segment of a log.
+pub(super) struct Target {
+    name: TopicPartition,
+    log_dir: PathBuf,
+    pub(super) path: PathBuf,
+    base: Offset,
+    history: History,
+    /// Batches before this offset are in synced segments.
+    synced: Offset,
+    /// The highest offset that an entry reports as durable.
+    durable: Offset,
+    file: Option<FileRef>,
+    needs_sync: bool,
+    restored_bytes: u64,
+    /// Holds the batches that conflict with the log.
+    stray: Option<(PathBuf, FileRef)>,
+}
+
+impl Target {
+    pub(super) fn new(
+        fs: &dyn FileSystem,
+        log_dir: &Path,
+        checkpoints: &Checkpoints,
+        name: TopicPartition,
+    ) -> Result<Self, DirectoryFailed> {
+        let dir = log_dir.join(names::partition_dir(&name.topic, name.partition));
+        let evidence = Evidence::gather(fs, &dir, checkpoints, &name, false)?;
+        let history = if let Some(manifest) = &evidence.manifest {
+            History::Generation(manifest.generation)
+        } else {
+            let file = evidence::read(fs, &dir.join(EPOCH_CHECKPOINT))?.unwrap_or_default();
+            let epochs = epoch_checkpoint::parse(&file).unwrap_or_default();
+            History::Unknown {
+                rules: HeaderRules { epochs, ..HeaderRules::default() },
+                end: (0, Offset(0)),
+            }
+        };
+        let segments = evidence::segment_sizes(&evidence::list(fs, &dir)?);
+        let base = segments.last().map_or(Offset(i64::MAX), |(base, _)| *base);
+        Ok(Self {
+            name,
+            log_dir: log_dir.to_owned(),
+            path: dir.join(names::file_name(base, LOG_SUFFIX)),
+            base,
+            history,
+            synced: evidence.offsets.flushed,
+            durable: Offset(0),
+            file: None,
+            needs_sync: false,
+            restored_bytes: 0,
+            stray: None,
+        })
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        fs: &dyn FileSystem,
+        entry: &Entry,
+        batches: &[u8],
+    ) -> io::Result<()> {
+        match &self.history {
+            History::Generation(generation) if *generation != entry.generation => return Ok(()),
+            History::Generation(_) => self.durable = self.durable.max(entry.durable),
+            History::Unknown { rules, .. } if matches_epochs(rules, batches) => {}
+            History::Unknown { .. } => return self.set_aside(fs, entry, batches),
+        }
+        let is_synced = BatchHeader::parse(batches).is_ok_and(|it| it.base_offset < self.synced);
+        if is_synced || entry.segment != self.base {
+            return Ok(());
+        }
+        let position = u64::from(entry.position);
+        let file = self.open(fs, position)?;
+        let found = read(&*file, position, batches.len())?;
+        if found == batches {
+            return Ok(());
+        }
+        if let History::Unknown { rules, end } = &mut self.history {
+            *end = intact_end(&*file, *end)?;
+            let (end, next_offset) = *end;
+            let equal = found.iter().zip(batches).take_while(|(a, b)| a == b).count();
+            let extends = BatchIter::new(batches).map_while(Result::ok).any(|batch| {
+                batch.position <= equal
+                    && position + batch.position as u64 == end
+                    && batch.header.base_offset >= next_offset
+            });
+            if !extends || rules.epochs.is_empty() {
+                return self.set_aside(fs, entry, batches);
+            }
+        }
+        (self.needs_sync, self.restored_bytes) = (true, self.restored_bytes + batches.len() as u64);
+        file.write_all_at(&[Bytes::copy_from_slice(batches)], position)
+    }
+
+    fn open(&mut self, fs: &dyn FileSystem, position: u64) -> io::Result<FileRef> {
+        if let Some(file) = &self.file {
+            return Ok(file.clone());
+        }
+        let file = fs.open(&self.path, OpenMode::ReadWrite)?;
+        // After a failed sync, the page cache shows bytes that the disk does not have.
+        self.needs_sync = file.sync_data().is_err();
+        file.drop_cached(position)?;
+        Ok(self.file.insert(file).clone())
+    }
+
+    /// The batches may have been acknowledged, and the journal has their only copy.
+    fn set_aside(&mut self, fs: &dyn FileSystem, entry: &Entry, batches: &[u8]) -> io::Result<()> {
+        let (_, file) = match &self.stray {
+            Some(stray) => stray,
+            None => {
+                let TopicPartition { topic, partition } = &self.name;
+                let unique = Uuid::from_u64_pair(entry.generation, entry.position.into());
+                let dir = self.log_dir.join(names::stray_partition_dir(topic, *partition, unique));
+                small_files::create_dir(fs, &dir)?;
+                let path = dir.join(names::file_name(entry.segment, LOG_SUFFIX));
+                let file = fs.open(&path, OpenMode::Truncate)?;
+                fs.sync_dir(&dir)?;
+                self.stray.insert((path, file))
+            }
+        };
+        file.write_all_at(&[Bytes::copy_from_slice(batches)], file.size()?)
+    }
+
+    /// Makes the changes durable. Returns the number of restored bytes.
+    pub(super) fn finish(
+        self,
+        topic_id: TopicId,
+        checkpoints: &Checkpoints,
+    ) -> Result<u64, DirectoryFailed> {
+        if let Some(file) = self.file.filter(|_| self.needs_sync) {
+            file.sync_data().map_err(|cause| failed("sync of", &self.path, cause))?;
+        }
+        if let Some((path, file)) = self.stray {
+            file.sync_data().map_err(|cause| failed("sync of", &path, cause))?;
+            tracing::warn!(
+                partition = %self.name, set_aside = %path.display(),
+                "journaled records conflict with the log and were set aside: \
+                 they are lost to consumers if they were acknowledged"
+            );
+        }
+        if let History::Generation(generation) = self.history {
+            let (offsets, journaled) = (Offsets::default(), self.durable);
+            checkpoints
+                .durable()
+                .merge(self.name, Recorded { topic_id, generation, offsets, journaled });
+        }
+        Ok(self.restored_bytes)
+    }
+}
+
+/// An offset and a leader epoch identify a batch. Epochs below the log start are unknown.
+fn matches_epochs(rules: &HeaderRules, batches: &[u8]) -> bool {
+    BatchIter::new(batches).map_while(Result::ok).all(|batch| {
+        let epoch = rules.epoch_at(batch.header.last_offset());
+        epoch.is_none_or(|epoch| epoch == batch.header.partition_leader_epoch)
+    })
+}
