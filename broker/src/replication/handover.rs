@@ -243,7 +243,7 @@ async fn serve(core: Rc<Core>, topic: Rc<Topic>, index: PartitionIndex) {
     while let Some(Kept { records, acks, version, target }) = core.handover.next(of) {
         let is_idempotent =
             BatchHeader::parse(&records).is_ok_and(|batch| batch.producer_id.0 >= 0);
-        let request = request(&topic, index, records, acks);
+        let request = produce_request(&topic, index, records, acks);
         let version = version.clamp(*VERSIONS.start(), *VERSIONS.end());
         let result = bring(&core, of, (version, is_idempotent), &request).await;
         if result.is_err() {
@@ -253,7 +253,13 @@ async fn serve(core: Rc<Core>, topic: Rc<Topic>, index: PartitionIndex) {
     }
 }
 
-fn request(topic: &Topic, index: PartitionIndex, records: Bytes, acks: Acks) -> ProduceRequest {
+/// A Produce request with one batch, for another broker.
+pub(crate) fn produce_request(
+    topic: &Topic,
+    index: PartitionIndex,
+    records: Bytes,
+    acks: Acks,
+) -> ProduceRequest {
     let partition = PartitionProduceData::default().with_index(index.0).with_records(Some(records));
     let topic = TopicProduceData::default()
         .with_name(TopicName(kelda_client::client::text(&topic.name)))

@@ -1,8 +1,8 @@
 //! Dead letters (KIP-1191): what a share group gives up goes to a topic that an administrator reads.
 //!
 //! A record is first kept as on its way (`state.rs`), then written here, then kept as done. After a crash in between it is written
-//! again: it is there at least once, and no consumer gets it any more. Where it cannot be written the log says why, and the group
-//! goes on without.
+//! again: it is there at least once, and no consumer gets it any more. A retriable error is retried for as long as this broker
+//! leads the partition. After any other error the log says why, and the group continues without the letter.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_protocol::messages::ProduceResponse;
 use kelda_config::dynamic;
 use kelda_coordinator::group::share::config::{copies_dead_letters, dead_letter_topic};
 use kelda_coordinator::share::ShareKey;
@@ -29,17 +30,24 @@ use crate::fetch::read::bytes_of;
 #[doc(hidden)]
 pub use crate::kraft::auto_create::ENABLED;
 use crate::kraft::auto_create::create_dead_letter_topic;
+use crate::net::context::PRODUCE;
+use crate::net::nodes;
+use crate::partition::Topic;
 use crate::partition::each_partition::on_partition;
 use crate::partition::read_error::report_io_to_owner;
 use crate::produce::append_own;
+use crate::replica::Acks;
+use crate::replication::handover::produce_request;
 
 /// Bytes of the log that are looked at together.
 const READ_BYTES: u32 = 1 << 20;
 /// Letters that are made together.
 const LETTERS_MAX: i64 = 10_000;
 /// How long a topic that cannot take letters now is left alone; then twice as long each time.
-const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The first flexible version, which brokers of every supported release accept.
+const PRODUCE_VERSION: i16 = 9;
 
 /// Why there are no letters.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +77,24 @@ enum Undelivered {
 pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) {
     let key = &held.key;
     for batch in dead {
-        match deliver(&core, key, batch).await {
+        let (mut next, mut pause) = (batch.first, PAUSE);
+        let delivered = loop {
+            match deliver(&core, key, batch, &mut next).await {
+                Err(Undelivered::Refused(topic, code)) if code.is_retriable() => {
+                    tracing::warn!(
+                        group = %key.group, topic, code = code.name(),
+                        "failed to write records to the dead letter queue: retrying"
+                    );
+                }
+                delivered => break delivered,
+            }
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+            if held.has_failed() || core.shared.is_stopping() {
+                return;
+            }
+        };
+        match delivered {
             Ok(()) => {}
             // The next start or the next leader goes on with them.
             Err(Undelivered::Stopping | Undelivered::Unreadable) => return,
@@ -84,13 +109,19 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
     }
 }
 
-async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(), Undelivered> {
+/// Writes the letters from offset `next` on, and advances `next` past those that are committed.
+async fn deliver(
+    core: &Rc<Core>,
+    key: &ShareKey,
+    dead: DeadBatch,
+    next: &mut i64,
+) -> Result<(), Undelivered> {
     let queue = queue(core, &key.group).await?;
     let image = core.image();
     // With its topic the records have gone.
     let Some(source) = image.topics().by_id(key.topic) else { return Ok(()) };
     let Some(topic) = core.partitions.topic_by_name(&queue) else {
-        return Err(Undelivered::Missing(queue));
+        return Err(Undelivered::Refused(queue, ErrorCode::UnknownTopicOrPartition));
     };
     let count = image.topics().by_id(topic.id).map_or(1, |topic| topic.partition_count());
     let index = i32::try_from(count).map_or(0, |count| key.partition.0 % count.max(1));
@@ -103,12 +134,11 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
         unfolded_bytes_max: core.config().socket_request_max_bytes,
     };
 
-    let mut next = dead.first;
-    while next <= dead.last {
-        let mut slice = None;
+    while *next <= dead.last {
+        let (from, mut slice) = (*next, None);
         // A range that ran out of deliveries can include transaction markers.
         if letters.has_copies || dead.cause == Cause::Deliveries {
-            let read = read_from(core, key, next, READ_BYTES, false).await;
+            let read = read_from(core, key, from, READ_BYTES, false).await;
             // A replica that stays online, for example without a free descriptor, has no successor.
             let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
             if read.error != ErrorCode::None && has_failed() {
@@ -120,7 +150,7 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
         let written = core.shared.pool.call_heavy(move || {
             // A record that is no longer in the log gets a letter that says where it was.
             let bytes = slice.as_ref().map(bytes_of).transpose();
-            bytes.map(|bytes| letters.write(next, &bytes.unwrap_or_default(), now))
+            bytes.map(|bytes| letters.write(from, &bytes.unwrap_or_default(), now))
         });
         let (batches, end) = match written.await.map_err(|_| Undelivered::Stopping)? {
             Ok(written) => written?,
@@ -130,9 +160,10 @@ async fn deliver(core: &Rc<Core>, key: &ShareKey, dead: DeadBatch) -> Result<(),
             }
         };
         for batch in batches {
-            append(core, &queue, PartitionIndex(index), batch).await?;
+            let appended = append(core, &topic, PartitionIndex(index), batch).await;
+            appended.map_err(|code| Undelivered::Refused(queue.clone(), code))?;
         }
-        next = end;
+        *next = end;
     }
     Ok(())
 }
@@ -160,23 +191,26 @@ async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
     Ok(name)
 }
 
-/// Appends letters; tries again where it may help.
+/// Appends letters with `acks=all` on the partition's leader, which may be another broker.
 async fn append(
     core: &Rc<Core>,
-    topic: &str,
+    topic: &Topic,
     index: PartitionIndex,
     batch: Bytes,
-) -> Result<(), Undelivered> {
-    let mut pause = PAUSE;
-    loop {
-        let Err(code) = on_partition(core, topic, index, batch.clone(), append_own).await else {
-            return Ok(());
-        };
-        if !code.is_retriable() || pause > PAUSE_MAX {
-            return Err(Undelivered::Refused(topic.to_owned(), code));
-        }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+) -> Result<(), ErrorCode> {
+    let leader = core.image().topics().partition(topic.id, index).and_then(|it| it.leader);
+    let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+    if leader == core.shared.node_id() {
+        return on_partition(core, &topic.name, index, batch, append_own).await.map(drop);
+    }
+    let request = produce_request(topic, index, batch, Acks::All);
+    let response: Option<ProduceResponse> =
+        nodes::ask(core, leader, (PRODUCE, PRODUCE_VERSION), &request).await;
+    let partition = response.and_then(|mut it| it.responses.pop()?.partition_responses.pop());
+    let code = partition.ok_or(ErrorCode::NetworkException)?.error_code;
+    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
+        ErrorCode::None => Ok(()),
+        code => Err(code),
     }
 }
 

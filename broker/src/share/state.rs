@@ -52,6 +52,10 @@ impl Held {
         self.stepped.notify_waiters();
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.get().is_some()
+    }
+
     /// Has what has changed written; gives the number to wait for.
     pub(super) fn write(self: &Rc<Self>, core: &Rc<Core>) -> u64 {
         let asked = self.asked.get() + 1;

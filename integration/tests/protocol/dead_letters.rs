@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use integration::harness::{Kind, wait_for};
+use integration::harness::{Cluster, Kind, wait_for};
 use integration::wire::batch::{Batch, Record};
+use integration::wire::requests::text;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_topic, create_topic_with};
+use kafka_protocol::messages::FindCoordinatorRequest;
 use protocol_compat::batch::{BatchIter, records};
 
-use super::share_groups::{configure, reader, records as plain};
+use super::share_groups::{Member, configure, reader, records as plain};
 use super::share_state::{Change, Group};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -127,6 +129,38 @@ fn letters_that_were_held_up_are_written_when_the_partition_is_read_again() {
     let mut found = letters(&mut a.client, &queue, 0, 2);
     found.sort();
     assert_eq!(found, [about("0", "1", REJECTED), about("2", "2", WORN_OUT)]);
+}
+
+#[test]
+fn letters_reach_a_queue_on_another_broker_even_after_its_outage() {
+    let settings =
+        ["offsets", "share.coordinator.state"].map(|it| format!("{it}.topic.num.partitions"));
+    let mut cluster = Cluster::start(&[(&settings[0], "1"), (&settings[1], "1")]);
+    let find = FindCoordinatorRequest::default().with_key(text("g"));
+    let found = || Some(cluster.connect().call(3, &find)).filter(|it| it.error_code == 0);
+    let own = wait_for(LIMIT, found).expect("a coordinator").node_id.0;
+    let other = own % 3 + 1;
+    cluster.create("source", 1, &[]);
+    cluster.create("dlq.remote", 1, &ENABLE);
+    cluster.reassign("source", &[own]);
+    cluster.reassign("dlq.remote", &[other]);
+    let mut a = Member::over(cluster.node(own).connect(), "g", &["source"]);
+    configure(&mut a.client, "g", &[(NAME, "dlq.remote"), ("share.auto.offset.reset", "earliest")]);
+    cluster.write("source", "a");
+    cluster.write("source", "b");
+    a.join();
+    assert_eq!(a.take(&[]), [(0, 1, 1)]);
+    assert_eq!(a.say(&[(0, 0, &[3])]), (0, None));
+    let about = |offset| letter(["null", "null"], ["source", "0", offset, "g", "1", REJECTED]);
+    assert_eq!(letters(&mut cluster.node(other).connect(), "dlq.remote", 0, 1), [about("0")]);
+
+    cluster.node(other).stop();
+    assert_eq!(a.say(&[(1, 1, &[3])]), (0, None));
+    let retried = || cluster.node(own).has_logged("dead letter queue: retrying").then_some(());
+    wait_for(LIMIT, retried).expect("a retry");
+    cluster.node(other).start_again();
+    let found = letters(&mut cluster.node(other).connect(), "dlq.remote", 0, 2);
+    assert_eq!(found, [about("0"), about("1")]);
 }
 
 #[test]

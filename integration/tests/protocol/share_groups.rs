@@ -44,7 +44,7 @@ impl Member {
         Self::over(coordinator(group), group, topics)
     }
 
-    fn over(mut client: Client, group: &str, topics: &[&str]) -> Self {
+    pub(crate) fn over(mut client: Client, group: &str, topics: &[&str]) -> Self {
         // There is a coordinator once somebody has asked for it.
         client.call(3, &FindCoordinatorRequest::default().with_key(text(group)));
         Self {
