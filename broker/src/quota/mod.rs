@@ -167,6 +167,13 @@ impl Limit {
         is_in_time
     }
 
+    /// Takes back a charge for work that was not done.
+    pub(crate) fn refund(&self, now: Instant, amount: f64) {
+        let mut state = self.lock();
+        state.allowance.charge(now, -amount);
+        state.used.record(now, -amount);
+    }
+
     /// Charges `amount` if it fits. Otherwise charges nothing and returns the throttle time.
     fn try_charge(&self, now: Instant, amount: f64) -> Result<(), Duration> {
         let mut state = self.lock();
@@ -320,7 +327,8 @@ impl Windows {
     fn allowance(&self, kind: Kind, limit: f64, now: Instant) -> Allowance {
         let window = |rate| Allowance::Window(Window::new(rate, self.clients));
         match kind {
-            Kind::Produce | Kind::Fetch => window(limit),
+            Kind::Produce => window(limit),
+            Kind::Fetch => Allowance::Window(Window::new(limit, self.clients).with_debt(now)),
             // Percent of a core's time.
             Kind::Request => window(limit / 100.0),
             // A client may begin with a burst, such as an application's topics.

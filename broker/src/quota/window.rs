@@ -34,13 +34,31 @@ pub struct Window {
     steps: Steps,
     /// Oldest first.
     samples: VecDeque<Sample>,
+    /// The last overdraft by an amount that is larger than the window, and its time. It outlives
+    /// its sample. `None` if the window forgets such amounts, as Kafka's does.
+    debt: Option<(Instant, f64)>,
 }
 
 impl Window {
     /// Nothing is used yet.
     #[must_use]
     pub fn new(rate: f64, steps: Steps) -> Self {
-        Self { rate, steps, samples: VecDeque::new() }
+        Self { rate, steps, samples: VecDeque::new(), debt: None }
+    }
+
+    /// Makes an amount that is larger than the window count until the rate has paid for it.
+    pub(super) fn with_debt(self, now: Instant) -> Self {
+        Self { debt: Some((now, 0.0)), ..self }
+    }
+
+    fn debt(&self, now: Instant) -> f64 {
+        let paid = |since| self.rate * now.saturating_duration_since(since).as_secs_f64();
+        self.debt.map_or(0.0, |(since, debt)| (debt - paid(since)).max(0.0))
+    }
+
+    fn can_fit(&self, amount: f64) -> bool {
+        let span = self.steps.step * self.steps.steps_max.saturating_sub(1);
+        amount <= self.rate * span.as_secs_f64()
     }
 
     /// The rate.
@@ -76,7 +94,8 @@ impl Window {
     pub fn level(&mut self, now: Instant) -> f64 {
         self.forget(now);
         let used: f64 = self.samples.iter().map(|sample| sample.sum).sum();
-        self.rate * self.age(now).as_secs_f64() - used
+        let (level, debt) = (self.rate * self.age(now).as_secs_f64() - used, self.debt(now));
+        if debt > 0.0 { level.min(-debt) } else { level }
     }
 
     /// How long until it is not overdrawn.
@@ -96,21 +115,22 @@ impl Window {
             }
             None => self.samples.push_back(Sample { began: now, last: now, sum: amount }),
         }
+        if self.debt.is_some() && !self.can_fit(amount) {
+            self.debt = Some((now, -self.level(now)));
+        }
         self.wait(now)
     }
 
     /// How long until `amount` fits into the window. An amount that is larger than the whole window
     /// waits only until the quota is no longer exceeded, because it would otherwise wait forever.
     pub(super) fn wait_for(&mut self, now: Instant, amount: f64) -> Duration {
-        let span = self.steps.step * self.steps.steps_max.saturating_sub(1);
-        let can_fit = amount <= self.rate * span.as_secs_f64();
-        time_to_fill(self.level(now) - if can_fit { amount } else { 0.0 }, self.rate)
+        time_to_fill(self.level(now) - if self.can_fit(amount) { amount } else { 0.0 }, self.rate)
     }
 
     /// Whether nothing of it is in use.
     pub fn is_full(&mut self, now: Instant) -> bool {
         self.forget(now);
-        self.samples.is_empty()
+        self.samples.is_empty() && self.debt(now) == 0.0
     }
 }
 
@@ -149,6 +169,20 @@ mod tests {
         window.set_rate(1_000.0);
         assert_eq!((window.wait(start), window.level(start)), (Duration::ZERO, 8_000.0));
         assert!(!window.is_full(start) && window.is_full(start + Duration::from_secs(11)));
+    }
+
+    #[test]
+    fn a_client_that_ignores_the_throttle_time_gets_large_batches_at_the_rate() {
+        let start = Instant::now();
+        let mut window = Window::new(100.0, STEPS).with_debt(start);
+        let sent = (0..300).filter(|second| {
+            let now = start + Duration::from_secs(*second);
+            window.wait_for(now, 9_000.0).is_zero() && !window.charge(now, 9_000.0).is_zero()
+        });
+        assert_eq!(sent.collect::<Vec<_>>(), [0, 80, 160, 240]);
+        assert!(!window.is_full(start + Duration::from_secs(300)));
+        window.set_rate(1_000.0);
+        assert!(window.is_full(start + Duration::from_secs(300)));
     }
 
     proptest! {
