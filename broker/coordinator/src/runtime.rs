@@ -514,9 +514,9 @@ impl<S: Shard> Slot<S> {
         step.continuations.extend(fx.continuations);
         step.later.extend(fx.later);
         step.size_bytes += size;
-        if fx.transaction.is_some() {
-            // The log may refuse it for its producer, which is nobody else's loss; and whoever asks the log from now on must see
-            // whether the transaction is open.
+        if fx.transaction.is_some() || size > batch_bytes_max {
+            // The log may refuse it for its producer or its size, which is nobody else's loss; and whoever asks the log from now on
+            // must see whether the transaction is open.
             self.flush(now, partition, config, out);
         }
         Ok(())

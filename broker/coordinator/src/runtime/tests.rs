@@ -34,6 +34,13 @@ impl Shard for Letters {
             fx.replies_when_committed.push((token, Answer::Ok(self.list.len())));
             return;
         }
+        if request == b'#' {
+            let record =
+                CoordinatorRecord { key: "#".into(), value: Some(vec![0; 400_000].into()) };
+            fx.records.extend(vec![record; 3]);
+            fx.replies_when_committed.push((token, Answer::Ok(self.list.len())));
+            return;
+        }
         if request == b'*' {
             let letters = b"xyz".iter().map(|letter| Bytes::copy_from_slice(&[*letter]));
             fx.records.extend(letters.map(|key| CoordinatorRecord { key, value: None }));
@@ -114,6 +121,10 @@ impl Shard for Letters {
 
     fn next_deadline(&self) -> Option<Instant> {
         None
+    }
+
+    fn is_size_limited(_: &[CoordinatorRecord]) -> bool {
+        true
     }
 
     fn refuse(_request: u8, code: ErrorCode) -> Answer {
@@ -251,6 +262,14 @@ fn a_failed_append_never_happened() {
     assert_eq!(out, [reply(2, failed()), reply(3, failed())]);
     assert_eq!(story.shard().list, b"a");
     assert_eq!(story.event(Event::HighWatermark(Offset(1))), [reply(1, Answer::Ok(0))]);
+}
+
+#[test]
+fn an_oversized_batch_fails_no_other_request_of_its_turn() {
+    let mut story = Story::new();
+    story.load(&[]);
+    assert_eq!(story.ask(b'#'), [reply(1, Answer::Failed(ErrorCode::UnknownServerError))]);
+    assert_eq!(story.ask(b'?'), [reply(2, Answer::Ok(0))]);
 }
 
 #[test]
