@@ -15,21 +15,26 @@ pub async fn alter(
     core: &Rc<Core>,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
+    let unknown_hosts = match host_lookup(&request) {
+        // The pool ends with the broker, and so does the controller.
+        Some(lookup) => core.shared.pool.call(lookup).await.unwrap_or_default(),
+        None => BTreeSet::new(),
+    };
+    let asked = Asked { unknown_hosts, ..Asked::default() };
+    let response = core.shared.controller.ask_as(request, asked).await;
+    applied(core).await;
+    response
+}
+
+/// The blocking job that returns the request's unresolvable hosts, if the request names a host.
+pub(super) fn host_lookup(
+    request: &AlterClientQuotasRequest,
+) -> Option<impl FnOnce() -> BTreeSet<String> + use<>> {
     let parts = request.entries.iter().flat_map(|entry| &entry.entity);
     let hosts: BTreeSet<String> = parts
         .filter(|part| part.entity_type.as_str() == "ip")
         .filter_map(|part| part.entity_name.as_ref().map(ToString::to_string))
         .collect();
-    let unknown = if hosts.is_empty() {
-        BTreeSet::new()
-    } else {
-        let is_unknown = |host: &String| (host.as_str(), 0).to_socket_addrs().is_err();
-        let resolve = move || hosts.into_iter().filter(is_unknown).collect();
-        // The pool ends with the broker, and so does the controller.
-        core.shared.pool.call(resolve).await.unwrap_or_default()
-    };
-    let asked = Asked { unknown_hosts: unknown, ..Asked::default() };
-    let response = core.shared.controller.ask_as(request, asked).await;
-    applied(core).await;
-    response
+    let is_unknown = |host: &String| (host.as_str(), 0).to_socket_addrs().is_err();
+    (!hosts.is_empty()).then_some(move || hosts.into_iter().filter(is_unknown).collect())
 }

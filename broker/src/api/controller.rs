@@ -16,17 +16,18 @@ use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::{Api, ListenerKind, Route};
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::api_versions::{advertised, describe, unsupported_version};
-use super::configs;
 use super::handlers::{Handled, handler};
 use super::route::{admit, read_header};
+use super::{client_quotas, configs};
 use crate::kraft::Links;
 use crate::kraft::active::Forwarded;
 use crate::net::connection::{CloseReason, Peer};
 use crate::net::context::RequestContext;
 use crate::net::principal::Principal;
+use crate::runtime::host;
 
 const CONTROLLERS: i8 = 2;
 
@@ -106,13 +107,25 @@ pub(super) async fn raft(call: &ControllerCall<'_>, body: Bytes) -> Response {
 
 /// Passes a request to this node's controller, which responds with NOT_CONTROLLER unless active.
 pub(super) fn decide<'a, Q: Forwarded>(call: &'a ControllerCall<'a>, body: Bytes) -> Reply<'a> {
-    Box::pin(async move {
-        let request: Q = call.decode(body)?;
-        let refused = request.not_controller();
-        let asked = Asked { version: Some(call.version()), ..Asked::default() };
-        let decided = call.controller()?.decide(request, asked).await;
-        call.respond(&decided.unwrap_or(refused))
-    })
+    Box::pin(async move { decide_as(call, call.decode::<Q>(body)?, Asked::default()).await })
+}
+
+async fn decide_as(call: &ControllerCall<'_>, request: impl Forwarded, asked: Asked) -> Response {
+    let refused = request.not_controller();
+    let asked = Asked { version: Some(call.version()), ..asked };
+    let decided = call.controller()?.decide(request, asked).await;
+    call.respond(&decided.unwrap_or(refused))
+}
+
+pub(super) async fn alter_client_quotas(call: &ControllerCall<'_>, body: Bytes) -> Response {
+    let (request, mut asked) = (call.decode(body)?, Asked::default());
+    if let Some(lookup) = client_quotas::host_lookup(&request) {
+        // This thread also carries the Raft traffic, and a controller-only node has no pool.
+        let (sender, unknown) = oneshot::channel();
+        host::spawn_low_priority(move || drop(sender.send(lookup())))?;
+        asked.unknown_hosts = unknown.await.map_err(io::Error::other)?;
+    }
+    decide_as(call, request, asked).await
 }
 
 pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Bytes) -> Response {

@@ -154,7 +154,7 @@ pub(super) const fn handler(api: Api) -> Handler {
             on!(|c, r| quotas::describe(c.core.image().client_quotas(), &r))
         }
         Api::AlterClientQuotas => on!(|c, r| client_quotas::alter(c.core, r).await)
-            .and(decide::<m::AlterClientQuotasRequest>),
+            .and(|c, body| Box::pin(controller::alter_client_quotas(c, body))),
         Api::DescribeQuorum => {
             on!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
                 .and(decide::<m::DescribeQuorumRequest>)

@@ -4,6 +4,7 @@
 //! Partitions that are created or deleted count for the client's `controller_mutation_rate` (KIP-599). Newer versions are
 //! refused while it is overdrawn, older ones are told to wait.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse,
+    DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
@@ -35,27 +36,47 @@ struct Allowance {
     limit: Option<Arc<Limit>>,
     /// Whether what goes over it is refused.
     is_strict: bool,
+    /// The partitions of each topic that were charged before the request was forwarded.
+    charged: BTreeMap<TopicName, usize>,
 }
 
 impl Allowance {
     fn of(limits: Option<&ClientLimits>, is_strict: bool) -> Self {
-        Self { limit: limits.and_then(ClientLimits::mutation).map(Arc::clone), is_strict }
+        let limit = limits.and_then(ClientLimits::mutation).map(Arc::clone);
+        Self { limit, is_strict, charged: BTreeMap::new() }
     }
 
     /// What the controller is to know, and what of `wanted` it is not asked for: that of another node cannot count for this client, so
     /// the partitions of each are counted here.
     fn ask<T>(
-        &self,
+        &mut self,
         core: &Core,
         wanted: &mut Vec<T>,
-        partitions: impl Fn(&T) -> usize,
+        partitions: impl Fn(&T) -> (TopicName, usize),
     ) -> (Asked, Vec<T>) {
         let quota = self.quota();
         if core.shared.controller.is_here() {
             return (Asked { quota, ..Asked::default() }, Vec::new());
         }
-        let is_refused = |it: &mut T| quota.as_ref().is_some_and(|quota| !quota(partitions(it)));
+        let is_refused = |it: &mut T| {
+            let (Some(quota), (name, count)) = (&quota, partitions(it)) else { return false };
+            let is_charged = quota(count);
+            if is_charged {
+                *self.charged.entry(name).or_default() += count;
+            }
+            !is_charged
+        };
         (Asked::default(), wanted.extract_if(.., is_refused).collect())
+    }
+
+    /// Refunds the topics that the controller did not accept.
+    fn settle<'a>(&mut self, accepted: impl Iterator<Item = &'a TopicName>) {
+        for name in accepted {
+            self.charged.remove(name);
+        }
+        if let (Some(limit), false) = (&self.limit, self.charged.is_empty()) {
+            limit.refund(monotonic(), self.charged.values().map(|count| *count as f64).sum());
+        }
     }
 
     /// What the controller asks.
@@ -90,17 +111,19 @@ pub async fn create(
     limits: Option<&ClientLimits>,
     mut request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let allowance = Allowance::of(limits, context.version >= 6);
+    let mut allowance = Allowance::of(limits, context.version >= 6);
     let is_change = !request.validate_only;
     let by_default = core.config().settings.int("num.partitions");
     let (asked, refused) = allowance.ask(core, &mut request.topics, |topic| {
-        match (topic.assignments.len(), topic.num_partitions) {
+        let count = match (topic.assignments.len(), topic.num_partitions) {
             (0, -1) => usize::try_from(by_default).unwrap_or(1),
             (0, count) => usize::try_from(count).unwrap_or(0),
             (assigned, _) => assigned,
-        }
+        };
+        (topic.name.clone(), count)
     });
     let mut response = core.shared.controller.ask_as(request, asked).await;
+    allowance.settle(response.topics.iter().filter(|it| it.error_code == 0).map(|it| &it.name));
     response.topics.extend(refused.into_iter().map(|topic| {
         CreatableTopicResult::default()
             .with_name(topic.name)
@@ -125,9 +148,11 @@ pub async fn delete(
     if !core.config().delete_topic_enable {
         return deletion_disabled(context.version, request);
     }
-    let allowance = Allowance::of(limits, context.version >= 5);
+    let mut allowance = Allowance::of(limits, context.version >= 5);
     let image = core.image();
-    let count = |topic: Option<&Arc<TopicImage>>| topic.map_or(0, |it| it.partition_count());
+    let count = |topic: Option<&Arc<TopicImage>>| {
+        topic.map(|it| (TopicName(text(it.name())), it.partition_count())).unwrap_or_default()
+    };
     // As versions from 6 on have it: another node is asked in the newest.
     let names = std::mem::take(&mut request.topic_names).into_iter();
     request.topics.extend(names.map(|name| DeleteTopicState::default().with_name(Some(name))));
@@ -136,6 +161,8 @@ pub async fn delete(
         None => count(image.topics().by_id(TopicId(topic.topic_id))),
     });
     let mut response = core.shared.controller.ask_as(request, asked).await;
+    let deleted = response.responses.iter().filter(|it| it.error_code == 0);
+    allowance.settle(deleted.filter_map(|it| it.name.as_ref()));
     response.responses.extend(refused.into_iter().map(|topic| {
         DeletableTopicResult::default()
             .with_name(topic.name)
@@ -179,14 +206,15 @@ pub async fn create_partitions(
     limits: Option<&ClientLimits>,
     mut request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let allowance = Allowance::of(limits, context.version >= 3);
+    let mut allowance = Allowance::of(limits, context.version >= 3);
     let is_change = !request.validate_only;
     let image = core.image();
     let (asked, refused) = allowance.ask(core, &mut request.topics, |topic| {
         let now = image.topics().by_name(&topic.name).map_or(0, |it| it.partition_count());
-        usize::try_from(topic.count).unwrap_or(0).saturating_sub(now)
+        (topic.name.clone(), usize::try_from(topic.count).unwrap_or(0).saturating_sub(now))
     });
     let mut response = core.shared.controller.ask_as(request, asked).await;
+    allowance.settle(response.results.iter().filter(|it| it.error_code == 0).map(|it| &it.name));
     response.results.extend(refused.into_iter().map(|topic| {
         CreatePartitionsTopicResult::default()
             .with_name(topic.name)

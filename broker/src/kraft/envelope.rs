@@ -52,7 +52,10 @@ pub(super) async fn send<Q: Forwarded>(
     };
     let body = codec::encode_request(version, request).inspect_err(log_failure).ok()?;
     let response = forward(link, origin, version, body).await?;
-    codec::decode_answer(Q::KEY, version, response).inspect_err(log_failure).ok()
+    match codec::decode_answer(Q::KEY, version, response) {
+        Ok(response) => Some(response),
+        Err(error) => back_off(error).await,
+    }
 }
 
 async fn forward(link: &Link, origin: Origin, version: i16, body: Bytes) -> Option<Bytes> {
@@ -71,12 +74,14 @@ async fn forward(link: &Link, origin: Origin, version: i16, body: Bytes) -> Opti
             Some(open_answer(response.response_data?).inspect_err(log_failure).ok()?.1)
         }
         ErrorCode::NotController => None,
-        code => {
-            log_failure(&code.name());
-            tokio::time::sleep(REJECTED_BACKOFF).await;
-            None
-        }
+        code => back_off(code.name()).await,
     }
+}
+
+async fn back_off<T>(error: impl std::fmt::Display) -> Option<T> {
+    log_failure(&error);
+    tokio::time::sleep(REJECTED_BACKOFF).await;
+    None
 }
 
 fn log_failure(error: &impl std::fmt::Display) {

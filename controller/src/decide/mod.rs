@@ -154,9 +154,12 @@ impl<R> Decision<R> {
     }
 }
 
-/// Kafka's text form for the wire.
+/// Kafka's text form for the wire. An error message that quotes a client's text is truncated to
+/// the longest string that the protocol allows.
 pub(crate) fn text(text: impl Into<String>) -> StrBytes {
-    StrBytes::from_string(text.into())
+    let mut text = text.into();
+    text.truncate(text.floor_char_boundary(i16::MAX as usize));
+    StrBytes::from_string(text)
 }
 
 /// Kafka's own text of UNKNOWN_TOPIC_OR_PARTITION.

@@ -27,6 +27,14 @@ fn create(name: &str) -> CreateTopicsRequest {
     CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000)
 }
 
+fn quota(kind: &str, name: Option<&str>, key: &str, value: f64) -> AlterClientQuotasRequest {
+    let entity =
+        EntityData::default().with_entity_type(text(kind)).with_entity_name(name.map(text));
+    let rate = OpData::default().with_key(text(key)).with_value(value);
+    let entry = EntryData::default().with_entity(vec![entity]).with_ops(vec![rate]);
+    AlterClientQuotasRequest::default().with_entries(vec![entry])
+}
+
 fn envelope<R: Request>(version: i16, request: &R) -> EnvelopeRequest {
     let header =
         RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
@@ -75,6 +83,33 @@ fn the_controller_sees_the_client_of_a_forwarded_request() -> anyhow::Result<()>
     ];
     assert!(has_logged(&cluster, &fields));
     Ok(())
+}
+
+#[test]
+fn every_broker_responds_as_the_active_controller_does() {
+    let mut cluster = Cluster::start(&[]);
+    for id in 1..=3 {
+        let name = format!("client-{id}");
+        let mut client = cluster.node(id).connect().named(&name);
+        // The name is invalid, so that no lookup leaves the machine.
+        let unknown_host = quota("ip", Some("no\0host"), "connection_creation_rate", 1.0);
+        let code = client.call(1, &unknown_host).entries[0].error_code;
+        assert_eq!(code, ErrorCode::InvalidRequest.code(), "node {id}");
+        for version in [4, 7] {
+            let code = client.call(version, &create(&"x".repeat(32_767))).topics[0].error_code;
+            assert_eq!(code, ErrorCode::InvalidTopicException.code(), "node {id}, v{version}");
+        }
+
+        let limit = quota("client-id", Some(&name), "controller_mutation_rate", 0.001);
+        assert_eq!(client.call(1, &limit).entries[0].error_code, 0);
+        let mut huge = create("huge");
+        huge.topics[0].num_partitions = 1_000_000;
+        let requests = [huge, create(&name), create("over-the-quota")];
+        let codes = requests.map(|request| client.call(7, &request).topics[0].error_code);
+        let (rejected, throttled) =
+            (ErrorCode::PolicyViolation, ErrorCode::ThrottlingQuotaExceeded);
+        assert_eq!(codes, [rejected.code(), 0, throttled.code()], "node {id}");
+    }
 }
 
 #[test]
@@ -130,11 +165,7 @@ fn a_listener_rejects_the_apis_of_the_other_kind() -> anyhow::Result<()> {
 fn the_client_id_of_brokers_does_not_lift_quotas() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[]);
     cluster.create("t", 1, &[]);
-    let every_client =
-        EntityData::default().with_entity_type(text("client-id")).with_entity_name(None);
-    let rate = OpData::default().with_key(text("producer_byte_rate")).with_value(1024.0);
-    let entry = EntryData::default().with_entity(vec![every_client]).with_ops(vec![rate]);
-    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    let request = quota("client-id", None, "producer_byte_rate", 1024.0);
     assert_eq!(cluster.connect().call(1, &request).entries[0].error_code, 0);
     let records = Batch::of(vec![Record::value(&"v".repeat(100_000))]).bytes();
     eventually(|| {
