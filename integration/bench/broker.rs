@@ -149,6 +149,11 @@ impl Broker {
         Ok(())
     }
 
+    /// Adds a setting for Kelda's next start.
+    pub(crate) fn set(&mut self, setting: &str) {
+        self.settings.push(setting.to_owned());
+    }
+
     pub(crate) fn data(&self) -> PathBuf {
         self.directory.join("data")
     }

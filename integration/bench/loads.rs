@@ -401,6 +401,12 @@ impl Session<'_> {
                 eprintln!("  {name}: failed: {error:#}");
             }
         }
+        if kind != Kind::Kafka && self.options.wants(produce::TWO_CORES.name) {
+            self.broker.empty()?;
+            self.broker.set("kelda.cores=2");
+            self.broker.start()?;
+            self.try_produce(kind, &produce::TWO_CORES)?;
+        }
         self.broker.stop()?;
         if cluster::WORKLOADS.iter().any(|load| self.options.wants(load.name))
             && let Err(error) = self.cluster(kind)

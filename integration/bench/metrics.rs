@@ -16,7 +16,10 @@ pub(crate) struct Metric {
 }
 
 pub(crate) fn workloads() -> impl Iterator<Item = &'static Workload> {
-    produce::WORKLOADS.iter().chain([&produce::WIDEST]).chain(cluster::WORKLOADS)
+    produce::WORKLOADS
+        .iter()
+        .chain([&produce::WIDEST, &produce::TWO_CORES])
+        .chain(cluster::WORKLOADS)
 }
 
 pub(crate) static METRICS: LazyLock<Vec<Metric>> = LazyLock::new(|| {

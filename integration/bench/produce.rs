@@ -12,6 +12,8 @@ use crate::loads::Session;
 /// A JVM is steady when its compiler threads use less than this share of its CPU time.
 const COMPILER_SHARE_MAX: f64 = 0.05;
 const WINDOWS_MAX: usize = 60;
+/// A controller rejects a request that needs more than 10,000 metadata records.
+const PARTITIONS_PER_REQUEST: u32 = 5000;
 
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
@@ -68,6 +70,10 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     PACED,
     workload("wide-1000", "1,000 partitions, 100 per request, 10 per batch", 1000, WIDE_100),
 ];
+
+/// Only for Kelda, which has one core by default on two CPUs.
+pub(crate) const TWO_CORES: Workload =
+    workload("two-cores", "100 partitions, 50 per request, `kelda.cores=2`", 100, WIDE_50);
 
 /// Runs last, because a broker takes long to delete its topic.
 pub(crate) const WIDEST: Workload = Workload {
@@ -130,7 +136,12 @@ impl Session<'_> {
     /// Measures a workload on the brokers with these process ids.
     pub(crate) fn produce(&mut self, kind: Kind, pids: &[u32], load: &Workload) -> Result<()> {
         let name = load.name;
-        if load.partitions >= 1000 {
+        if load.partitions > PARTITIONS_PER_REQUEST {
+            self.kelda(&["topic", "create", name, "-p", &PARTITIONS_PER_REQUEST.to_string()])?;
+            self.kelda(&["topic", "alter", name, "--partitions", &load.partitions.to_string()])?;
+        }
+        // The first append to a partition syncs several files, which would outlast the warm-up.
+        if load.partitions >= 100 {
             self.preload(name, load.partitions, "-r 10 --preload-mb 0")?;
         }
         rustix::fs::sync();
