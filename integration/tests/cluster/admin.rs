@@ -199,3 +199,23 @@ fn a_node_that_comes_late_gets_a_snapshot() {
     cluster.node(3).start_again();
     cluster.await_in_sync(&topic);
 }
+
+#[test]
+fn groups_are_listed_without_waiting_for_a_fenced_broker() -> anyhow::Result<()> {
+    use kafka_protocol::messages::DescribeClusterRequest;
+
+    let mut cluster = Cluster::start(&[]);
+    cluster.node(3).kill();
+    integration::harness::eventually(|| {
+        let response = cluster.node(1).connect().call(0, &DescribeClusterRequest::default());
+        anyhow::ensure!(response.brokers.len() == 2, "{response:?}");
+        Ok(())
+    })?;
+    let output = std::process::Command::new(integration::harness::build_kelda())
+        .args(["group", "list", "-b", &cluster.node(1).address()])
+        .output()?;
+    let dead = cluster.node(3).address();
+    assert!(output.status.success(), "{output:?}");
+    assert!(!String::from_utf8_lossy(&output.stderr).contains(&dead), "{output:?}");
+    Ok(())
+}

@@ -14,9 +14,9 @@ use kafka_protocol::messages::offset_delete_request::{
 };
 use kafka_protocol::messages::{
     BrokerId, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
-    DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, FindCoordinatorRequest,
-    GroupId, ListGroupsRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetDeleteRequest, OffsetFetchRequest, TopicName,
+    DeleteGroupsResponse, DescribeClusterRequest, DescribeGroupsRequest, DescribeGroupsResponse,
+    FindCoordinatorRequest, GroupId, ListGroupsRequest, ListOffsetsRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, TopicName,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
 use kelda_client::client::{Client, ClientError, name_of, refusal, text};
@@ -184,27 +184,44 @@ impl Cluster {
     }
 
     fn list_once(&mut self) -> Result<Vec<Listed>, CliError> {
-        let brokers = MetadataRequest::default().with_topics(Some(Vec::new()));
-        let brokers = self.bootstrap()?.call(&brokers)?.brokers;
-        let mut groups = Vec::new();
-        for broker in brokers {
-            let address = format!("{}:{}", broker.host.as_str(), broker.port);
-            let (code, answer) = self.retry(&address, |cluster| {
+        let (code, mut groups) = self.retry("ListGroups", |cluster| {
+            let mut groups = Vec::new();
+            for address in cluster.live_brokers()? {
                 let answer = cluster.connection(&address)?.call(&ListGroupsRequest::default())?;
-                Ok((answer.error_code, answer))
-            })?;
-            if code != 0 {
-                return Err(CliError::Failed(format!("{address}: {}", name_of(code))));
+                if answer.error_code != 0 {
+                    return Ok((answer.error_code, groups));
+                }
+                groups.extend(answer.groups.into_iter().map(|group| Listed {
+                    id: group.group_id.to_string(),
+                    kind: group.group_type.to_string(),
+                    state: group.group_state.to_string(),
+                    protocol_type: group.protocol_type.to_string(),
+                }));
             }
-            groups.extend(answer.groups.into_iter().map(|group| Listed {
-                id: group.group_id.to_string(),
-                kind: group.group_type.to_string(),
-                state: group.group_state.to_string(),
-                protocol_type: group.protocol_type.to_string(),
-            }));
+            Ok((0, groups))
+        })?;
+        if code != 0 {
+            return Err(CliError::Failed(format!("ListGroups: {}", name_of(code))));
         }
         groups.sort();
         Ok(groups)
+    }
+
+    /// The addresses of the unfenced brokers. Kelda's Metadata also lists those fenced just now.
+    fn live_brokers(&mut self) -> Result<Vec<String>, ClientError> {
+        let client = self.bootstrap()?;
+        let address = |host: &StrBytes, port: i32| format!("{}:{port}", host.as_str());
+        match client.call(&DescribeClusterRequest::default()) {
+            Ok(cluster) if cluster.error_code == 0 => {
+                Ok(cluster.brokers.iter().map(|it| address(&it.host, it.port)).collect())
+            }
+            Ok(_) | Err(ClientError::Unsupported { .. }) => {
+                let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+                let brokers = client.call(&request)?.brokers;
+                Ok(brokers.iter().map(|it| address(&it.host, it.port)).collect())
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// The id of the broker at this address.
