@@ -59,6 +59,9 @@ enum Command {
     },
 }
 
+const REPLAY_ADVICE: &str = "acknowledged records may exist only in the journal: start and stop \
+                             the broker, or run `kelda log repair --apply`";
+
 fn failed(error: impl Display) -> CliError {
     CliError::Failed(error.to_string())
 }
@@ -82,6 +85,8 @@ struct Target {
     partitions: Vec<PathBuf>,
     /// The path names the whole log directory.
     is_log_dir: bool,
+    /// The segments lacked records that only a journal had. Taking the lock has replayed it.
+    needed_replay: bool,
 }
 
 impl Target {
@@ -101,19 +106,14 @@ impl Target {
             }
             partitions = vec![dir.to_owned()];
         }
+        let needed_replay = log_dir.needs_replay().map_err(failed)?;
         if locks {
             log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(|error| match error {
                 DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
                 error => failed(error),
             })?;
         }
-        if log_dir.needs_replay().map_err(failed)? {
-            eprintln!(
-                "warning: records in the journal were not checked and may be missing from the \
-     segments: start and stop the broker, or run `kelda log repair --apply`"
-            );
-        }
-        Ok(Self { log_dir, partitions, is_log_dir })
+        Ok(Self { log_dir, partitions, is_log_dir, needed_replay })
     }
 
     /// Visits every partition, also after an error. Returns for how many `visit` returned true.
@@ -147,7 +147,11 @@ fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
         }
         return options.dump(path);
     }
-    for dir in Target::open(path, false)?.partitions {
+    let target = Target::open(path, false)?;
+    if target.needed_replay {
+        eprintln!("warning: {REPLAY_ADVICE}");
+    }
+    for dir in target.partitions {
         segments(&dir)?.iter().try_for_each(|segment| options.dump(segment))?;
     }
     Ok(())
@@ -167,7 +171,7 @@ fn verify(target: &Target) -> Result<(), CliError> {
         say!("{METADATA_DIR} is not here: it must be in another log directory of the node");
     }
     if damaged == 0 {
-        return Ok(());
+        return if target.needed_replay { Err(failed(REPLAY_ADVICE)) } else { Ok(()) };
     }
     let all = counted(target.partitions.len(), "log");
     Err(failed(format!("found damage in {damaged} of {all}: see `kelda log repair`")))
@@ -206,7 +210,12 @@ fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
         Ok(is_damaged)
     })?;
     let logs = counted(damaged, "log");
+    if target.needed_replay && apply {
+        say!("replayed the journal");
+    }
     match (damaged, apply) {
+        (0, false) if target.needed_replay => return Err(failed(REPLAY_ADVICE)),
+        (0, true) if target.needed_replay => {}
         (0, _) => say!("nothing to repair"),
         (_, true) => say!("repaired {logs}"),
         (_, false) => {
@@ -258,6 +267,20 @@ fn print_inspection(dir: &Path, found: &Inspection) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_journal_that_awaits_replay_fails_the_check() {
+        let root = tempfile::tempdir().expect("a directory");
+        for name in [META_PROPERTIES, ".kelda_journal-1-4096-0000000000000001"] {
+            std::fs::write(root.path().join(name), "").expect("written");
+        }
+        let open = |locks| Target::open(root.path(), locks).expect("opened");
+        for result in [verify(&open(false)), repair(&open(false), false)] {
+            assert!(result.is_err_and(|error| error.to_string().contains("only in the journal")));
+        }
+        repair(&open(true), true).expect("replayed");
+        verify(&open(false)).expect("intact");
+    }
 
     #[test]
     fn a_missing_partition_is_recreated_only_when_it_is_named() {
