@@ -1,5 +1,6 @@
 //! `kelda produce`: lines of standard input, or files, become records.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -107,9 +108,16 @@ impl Produce {
         if self.files.is_empty() {
             let lines = if self.raw { Lines::raw } else { Lines::text };
             let keeps_blank_lines = self.raw || self.key_delimiter.is_none();
-            return sender.send_lines(lines(std::io::stdin().lock()), |line| {
-                Ok((keeps_blank_lines || !line.is_empty()).then(|| self.line(line, headers)))
-            });
+            let has_key = Cell::new(false);
+            sender.send_lines(lines(std::io::stdin().lock()), |line| {
+                let record = self.line(line, headers);
+                has_key.set(has_key.get() || record.key.is_some());
+                Ok((keeps_blank_lines || !line.is_empty()).then_some(record))
+            })?;
+            if self.key_delimiter.is_some() && sender.sent > 0 && !has_key.get() {
+                eprintln!("kelda: no line contains the -K delimiter, so every key is null");
+            }
+            return Ok(());
         }
         if self.key_delimiter.is_some() {
             eprintln!(

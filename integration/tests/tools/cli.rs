@@ -66,6 +66,13 @@ fn what_is_produced_is_consumed_with_every_codec() {
 }
 
 #[test]
+fn a_delimiter_that_matches_no_line_is_reported() {
+    let output = kelda(&["produce", &topic("cli-delimiter", 1), "-K", ";", "-q"], "a,1\nb,2\n");
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("no line contains the -K delimiter"));
+}
+
+#[test]
 fn records_with_a_key_go_where_java_clients_send_them() {
     let topic = topic("cli-keys", 5);
     printed(&["produce", &topic, "-K", "=", "-q"], "a=1\nb=2\na=3\nc=4\nb=5\n");
