@@ -239,14 +239,14 @@ fn differences() -> Result<String> {
          to one Kelda node with three cores. Sequences use random API versions and both valid and \
          invalid arguments. They combine transactions, idempotence, compaction, compression, fetch \
          sessions, offset lookups, record deletion, quotas, dynamic configs, topic recreation and \
-         groups. They do not cover replication, restarts or timeouts.\n\n\
+         groups. They do not cover replication, forwarding, restarts or timeouts.\n\n\
          Whole responses are compared, including the decompressed records. The comparison ignores \
          generated ids, clock readings, the length of a throttle time, the order of sets, and \
          partial batches and aborted transactions after the last complete batch. Any other \
          difference fails the test unless \
-         [the table above](../integration/tests/data/differences.tsv) has a pattern for it. \
-         Sequences avoid the listed differences that have no pattern. The test does not cover \
-         replication or forwarding, and its share sessions hold one partition at a time.\n\n\
+         [the list of intended differences](../integration/tests/data/differences.tsv) has a pattern for it. \
+         Sequences avoid the listed differences that have no pattern. A share session \
+         holds one partition at a time.\n\n\
          ```sh\n\
          make differential                # seeds 0 to 1999; make test runs the first 40\n\
          make differential SEQUENCES=17   # one seed, printing every request and response\n\
