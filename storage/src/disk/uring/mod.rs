@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, Probe, opcode, squeue};
@@ -38,6 +38,8 @@ const COMPLETIONS: u32 = 1024;
 const WORKERS: u32 = 32;
 /// After so many reaps in a row that found nothing, readiness is cleared. See [`RingEngine::reap`].
 const EMPTY_REAPS: u32 = 16;
+/// A faster write is taken not to have slept, which saves two system calls for each watched write.
+const SLEEP_MIN: Duration = Duration::from_micros(50);
 
 /// Where writes run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +64,8 @@ pub struct RingEngine {
     empty_reaps: u32,
     append: AppendPath,
     stall: StallGuard,
+    /// The thread's count of sleeps, while no write of this flush can have changed it.
+    sleeps: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -128,6 +132,7 @@ impl RingEngine {
             empty_reaps: 0,
             append,
             stall: StallGuard::default(),
+            sleeps: None,
         };
         if let Err(error) = engine.limit_workers(WORKERS) {
             tracing::debug!(%error, "failed to limit io_uring worker threads");
@@ -181,10 +186,14 @@ impl RingEngine {
         pos: u64,
     ) -> io::Result<()> {
         let start = Instant::now();
-        let sleeps = self.stall.watches(start).then(sleeps);
+        let before = self.stall.watches(start).then(|| *self.sleeps.get_or_insert_with(sleeps));
         let result = file.write_all_at(chunks, pos);
-        let slept = sleeps.map(sleeps_since);
-        if self.stall.wrote(start, Instant::now(), slept) {
+        let end = Instant::now();
+        if end - start < SLEEP_MIN {
+            return result;
+        }
+        self.sleeps = None;
+        if self.stall.wrote(start, end, before.map(sleeps_since)) {
             tracing::debug!("a write blocked: switching to io_uring writes temporarily");
         }
         result
@@ -277,6 +286,7 @@ impl Engine for RingEngine {
                 AppendPath::Ring => false,
                 AppendPath::InPlace => !self.stall.prefers_ring(Instant::now()),
             };
+            self.sleeps = None;
             let mut queued = mem::take(&mut self.queued);
             for (ticket, op) in queued.drain(..) {
                 self.start(ticket, op, in_place);
