@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A sync should cover about this much of a segment, to amortise its fixed cost.
 const BYTES_PER_SYNC: u64 = 256 << 10;
-const LAG_BYTES_MIN: u64 = 16 << 20;
+/// A frame waits for the sync that is ahead of it at the device, so few logs must not sync much more.
+const LAG_BYTES_MIN: u64 = 2 << 20;
 const AGE_TICKS_MAX: u64 = 60;
 const SYNCS_MAX: u64 = 32;
 
