@@ -165,7 +165,7 @@ fn read_topics(
     reader: &mut Reader<'_>,
     version: i16,
 ) -> Result<(Vec<TopicSpan>, Vec<FetchPartition>), WireError> {
-    let topic_count = reader.count("topics", 4)?;
+    let topic_count = reader.count("topics", 3)?;
     let mut topics = Vec::with_capacity(topic_count);
     let mut partitions = Vec::new();
     for _ in 0..topic_count {
@@ -219,7 +219,7 @@ fn read_partition(reader: &mut Reader<'_>, version: i16) -> Result<FetchPartitio
 }
 
 fn read_forgotten(reader: &mut Reader<'_>, version: i16) -> Result<Vec<ForgottenTopic>, WireError> {
-    let count = reader.count("forgotten_topics_data", 4)?;
+    let count = reader.count("forgotten_topics_data", 3)?;
     let mut forgotten = Vec::with_capacity(count);
     for _ in 0..count {
         let topic = read_topic(reader, version)?;

@@ -62,7 +62,7 @@ impl ProduceRequestView {
         };
         let acks = reader.i16("acks")?;
         let timeout_ms = reader.i32("timeout_ms")?;
-        let topic_count = reader.count("topic_data", 4)?;
+        let topic_count = reader.count("topic_data", 3)?;
         let mut topics = Vec::with_capacity(topic_count);
         let mut partitions = Vec::new();
         for _ in 0..topic_count {
