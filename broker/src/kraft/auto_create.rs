@@ -33,7 +33,7 @@ pub async fn create(
             topic_of_defaults(core, name.clone())
         })
         .collect();
-    create_as(core, context, topics).await;
+    let _ = create_as(core, context, topics).await;
 }
 
 fn topic_of_defaults(core: &Core, name: TopicName) -> CreatableTopic {
@@ -45,16 +45,29 @@ fn topic_of_defaults(core: &Core, name: TopicName) -> CreatableTopic {
 
 /// Creates a topic that takes the dead letters of share groups.
 pub async fn create_dead_letter_topic(core: &Rc<Core>, name: &str) {
+    let _ = try_create_dead_letter_topic(core, name).await;
+}
+
+pub(crate) async fn try_create_dead_letter_topic(
+    core: &Rc<Core>,
+    name: &str,
+) -> Result<(), ErrorCode> {
     let topic = topic_of_defaults(core, TopicName(text(name))).with_configs(vec![
         setting(ENABLED, "true"),
         setting("message.timestamp.type", "CreateTime"),
     ]);
-    create_as(core, None, vec![topic]).await;
+    create_as(core, None, vec![topic]).await
 }
 
-async fn create_as(core: &Rc<Core>, context: Option<&Context>, topics: Vec<CreatableTopic>) {
+/// Logs every failure, and returns the last one.
+async fn create_as(
+    core: &Rc<Core>,
+    context: Option<&Context>,
+    topics: Vec<CreatableTopic>,
+) -> Result<(), ErrorCode> {
+    let mut result = Ok(());
     if topics.is_empty() {
-        return;
+        return result;
     }
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
     let response = core.shared.controller.ask(request).await;
@@ -66,9 +79,13 @@ async fn create_as(core: &Rc<Core>, context: Option<&Context>, topics: Vec<Creat
                 topic = %&**topic.name, code = topic.error_code, message = ?topic.error_message,
                 "failed to auto-create topic"
             );
+            result = Err(
+                ErrorCode::from_code(topic.error_code).unwrap_or(ErrorCode::UnknownServerError)
+            );
         }
     }
     applied(core).await;
+    result
 }
 
 /// Creates a topic of the brokers' own, unless it is there.

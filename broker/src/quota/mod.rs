@@ -92,7 +92,11 @@ impl Allowance {
 
     fn set_rate(&mut self, rate: f64, now: Instant) {
         match self {
-            Self::Window(window) => window.set_rate(rate),
+            Self::Window(window) => {
+                // A lower rate must not revive a debt that the old rate has paid.
+                window.forget(now);
+                window.set_rate(rate);
+            }
             Self::Bucket(bucket) => bucket.set_rate(rate, now),
         }
     }

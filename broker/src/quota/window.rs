@@ -72,7 +72,10 @@ impl Window {
         self.rate = rate;
     }
 
-    fn forget(&mut self, now: Instant) {
+    pub(super) fn forget(&mut self, now: Instant) {
+        if self.debt(now) == 0.0 {
+            self.debt = self.debt.map(|_| (now, 0.0));
+        }
         let kept = self.steps.step * self.steps.steps_max;
         let is_old = |sample: &Sample| now.saturating_duration_since(sample.last) >= kept;
         while self.samples.front().is_some_and(is_old) {
@@ -183,6 +186,8 @@ mod tests {
         assert!(!window.is_full(start + Duration::from_secs(300)));
         window.set_rate(1_000.0);
         assert!(window.is_full(start + Duration::from_secs(300)));
+        window.set_rate(1.0);
+        assert!(window.is_full(start + Duration::from_secs(300)), "a paid debt stays paid");
     }
 
     proptest! {

@@ -4,7 +4,7 @@
 //! again: it is there at least once, and no consumer gets it any more. A retriable error is retried for as long as this broker
 //! leads the partition. After any other error the log says why, and the group continues without the letter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::core::Core;
 use crate::fetch::read::bytes_of;
 #[doc(hidden)]
 pub use crate::kraft::auto_create::ENABLED;
-use crate::kraft::auto_create::create_dead_letter_topic;
+use crate::kraft::auto_create::try_create_dead_letter_topic;
 use crate::net::context::PRODUCE;
 use crate::net::nodes;
 use crate::partition::Topic;
@@ -77,9 +77,10 @@ enum Undelivered {
 pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) {
     let key = &held.key;
     for batch in dead {
-        let (mut next, mut pause) = (batch.first, PAUSE);
+        let (mut progress, mut pause) =
+            (Progress { next: batch.first, built: VecDeque::new() }, PAUSE);
         let delivered = loop {
-            match deliver(&core, key, batch, &mut next).await {
+            match deliver(&core, key, batch, &mut progress).await {
                 Err(Undelivered::Refused(topic, code)) if code.is_retriable() => {
                     tracing::warn!(
                         group = %key.group, topic, code = code.name(),
@@ -109,12 +110,19 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
     }
 }
 
-/// Writes the letters from offset `next` on, and advances `next` past those that are committed.
+/// Where a retry continues, so that it repeats at most the batch that failed.
+struct Progress {
+    /// The first offset without a letter.
+    next: i64,
+    /// Batches of letters that are not committed yet.
+    built: VecDeque<Bytes>,
+}
+
 async fn deliver(
     core: &Rc<Core>,
     key: &ShareKey,
     dead: DeadBatch,
-    next: &mut i64,
+    Progress { next, built }: &mut Progress,
 ) -> Result<(), Undelivered> {
     let queue = queue(core, &key.group).await?;
     let image = core.image();
@@ -134,7 +142,15 @@ async fn deliver(
         unfolded_bytes_max: core.config().socket_request_max_bytes,
     };
 
-    while *next <= dead.last {
+    loop {
+        while let Some(batch) = built.front() {
+            let appended = append(core, &topic, PartitionIndex(index), batch.clone()).await;
+            appended.map_err(|code| Undelivered::Refused(queue.clone(), code))?;
+            built.pop_front();
+        }
+        if *next > dead.last {
+            return Ok(());
+        }
         let (from, mut slice) = (*next, None);
         // A range that ran out of deliveries can include transaction markers.
         if letters.has_copies || dead.cause == Cause::Deliveries {
@@ -159,13 +175,8 @@ async fn deliver(
                 return Err(Undelivered::Unreadable);
             }
         };
-        for batch in batches {
-            let appended = append(core, &topic, PartitionIndex(index), batch).await;
-            appended.map_err(|code| Undelivered::Refused(queue.clone(), code))?;
-        }
-        *next = end;
+        (*built, *next) = (batches.into(), end);
     }
-    Ok(())
 }
 
 /// The topic that takes the letters of a group.
@@ -181,8 +192,10 @@ async fn queue(core: &Rc<Core>, group: &str) -> Result<String, Undelivered> {
         if !settings.flag("errors.deadletterqueue.auto.create.topics.enable") {
             return Err(Undelivered::Missing(name));
         }
-        create_dead_letter_topic(core, &name).await;
-        return Ok(name);
+        return match try_create_dead_letter_topic(core, &name).await {
+            Ok(()) => Ok(name),
+            Err(code) => Err(Undelivered::Refused(name, code)),
+        };
     }
     let is_enabled = image.configs().of_topic(&name).and_then(|configs| configs.get(ENABLED));
     if is_enabled.is_none_or(|value| kelda_config::valid::boolean(value) != Some(true)) {
