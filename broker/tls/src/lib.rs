@@ -1,0 +1,1 @@
+//! TLS settings, key stores and principals for brokers and clients.
