@@ -1,0 +1,176 @@
+//! The login of a client or of a node, and the client side of one authentication.
+
+use std::sync::Arc;
+use std::{fmt, mem};
+
+use aws_lc_rs::hmac::Tag;
+use zeroize::Zeroizing;
+
+use crate::login::{self, Login};
+use crate::scram::{self, Hash};
+use crate::settings::Settings;
+use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, plain};
+
+enum Credential {
+    /// The whole message.
+    Plain(Zeroizing<Vec<u8>>),
+    Scram(scram::client::Client),
+}
+
+/// How to log in. Clones share the cached salted passwords, tokens and tickets.
+#[derive(Clone)]
+pub struct ClientConfig {
+    mechanism: Mechanism,
+    credential: Arc<Credential>,
+}
+
+impl ClientConfig {
+    /// Reads a client's properties: `sasl.mechanism`, and `sasl.jaas.config` or the file's
+    /// `KafkaClient` section. This reads files but does not use the network.
+    pub fn new(get: Lookup, file: Option<&JaasFile>) -> Result<Self, ConfigError> {
+        let settings = Settings::of_client(get);
+        let mechanism = match settings.find("sasl.mechanism") {
+            Some(setting) => setting.mechanism(&setting.value)?,
+            None => Mechanism::Gssapi,
+        };
+        Self::from_settings(mechanism, &settings, file)
+    }
+
+    /// Reads a node's login to the listener of that name on other nodes.
+    pub fn for_listener(
+        listener: &str,
+        mechanism: Mechanism,
+        get: Lookup,
+        file: Option<&JaasFile>,
+    ) -> Result<Self, ConfigError> {
+        let settings = Settings::of_listener(listener, get).with_mechanism(Some(mechanism));
+        Self::from_settings(mechanism, &settings, file)
+    }
+
+    /// A PLAIN or SCRAM login.
+    pub fn with_password(
+        mechanism: Mechanism,
+        user: &str,
+        password: &str,
+    ) -> Result<Self, ConfigError> {
+        if matches!(mechanism, Mechanism::OAuthBearer | Mechanism::Gssapi) {
+            let reason = format!("{mechanism} does not take a user name and password");
+            return Err(ConfigError::new("sasl.mechanism", reason));
+        }
+        let credential = Credential::password(mechanism, user, password, false);
+        Ok(Self { mechanism, credential: Arc::new(credential) })
+    }
+
+    fn from_settings(
+        mechanism: Mechanism,
+        settings: &Settings,
+        file: Option<&JaasFile>,
+    ) -> Result<Self, ConfigError> {
+        let login = Login::select(settings, file)?;
+        login::check_client_handler(settings, mechanism)?;
+        login::login_handler(settings, mechanism)?;
+        let credential = match mechanism {
+            Mechanism::Plain | Mechanism::ScramSha256 | Mechanism::ScramSha512 => {
+                let (user, password) = login.password(mechanism)?;
+                let token = login.entries(mechanism).any(|entry| entry.is_true("tokenauth"));
+                Credential::password(mechanism, user, password, token)
+            }
+            _ => return Err(login.error(format!("{mechanism} is not supported"))),
+        };
+        Ok(Self { mechanism, credential: Arc::new(credential) })
+    }
+
+    /// The mechanism to request in SaslHandshake.
+    pub fn mechanism(&self) -> Mechanism {
+        self.mechanism
+    }
+
+    /// Starts an authentication. Kerberos derives the server's principal from `host`.
+    pub fn start(&self, host: &str) -> ClientSession {
+        let _ = host;
+        ClientSession { config: self.clone(), state: State::Start }
+    }
+}
+
+impl fmt::Debug for ClientConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClientConfig").field(&self.mechanism).finish()
+    }
+}
+
+impl Credential {
+    fn password(mechanism: Mechanism, user: &str, password: &str, token: bool) -> Self {
+        match Hash::of(mechanism) {
+            Some(hash) => Self::Scram(scram::client::Client::new(hash, user, password, token)),
+            None => Self::Plain(Zeroizing::new(plain::message(user, password))),
+        }
+    }
+}
+
+enum State {
+    Start,
+    /// The server's empty response is due.
+    Sent,
+    ScramFirst {
+        nonce: String,
+    },
+    ScramFinal {
+        signature: Tag,
+    },
+    Complete,
+    Failed,
+}
+
+/// The client side of one authentication.
+pub struct ClientSession {
+    config: ClientConfig,
+    state: State,
+}
+
+impl ClientSession {
+    /// Whether the next step may block: it derives a key, or calls the token endpoint or the KDC.
+    pub fn blocks(&self) -> bool {
+        match (&*self.config.credential, &self.state) {
+            (Credential::Scram(client), State::ScramFirst { .. }) => !client.is_warm(),
+            _ => false,
+        }
+    }
+
+    /// Whether the client needs no further message. GSSAPI is complete when it returns its last
+    /// message, to which the server does not respond in the framing of SaslHandshake v0.
+    pub fn is_complete(&self) -> bool {
+        matches!(self.state, State::Complete)
+    }
+
+    /// Processes the server's last message, which is empty at first. Returns the message to send,
+    /// or `None` when the authentication has succeeded.
+    pub fn step(&mut self, challenge: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
+        let state = mem::replace(&mut self.state, State::Failed);
+        let (state, message) = match (&*self.config.credential, state) {
+            (Credential::Plain(message), State::Start) => (State::Sent, Some(message.to_vec())),
+            (Credential::Scram(client), State::Start) => {
+                let nonce = scram::random_text();
+                let message = client.first(&nonce);
+                (State::ScramFirst { nonce }, Some(message))
+            }
+            (Credential::Scram(client), State::ScramFirst { nonce }) => {
+                let (message, signature) = client.prove(&nonce, challenge)?;
+                (State::ScramFinal { signature }, Some(message))
+            }
+            (_, State::ScramFinal { signature }) => {
+                scram::client::verify(&signature, challenge)?;
+                (State::Complete, None)
+            }
+            (_, State::Sent | State::Complete) if challenge.is_empty() => (State::Complete, None),
+            _ => return Err(ClientError::fatal("the server sent an unexpected SASL message")),
+        };
+        self.state = state;
+        Ok(message)
+    }
+}
+
+impl fmt::Debug for ClientSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClientSession").field(&self.config.mechanism).finish()
+    }
+}

@@ -1,0 +1,64 @@
+//! PLAIN (RFC 4616), with the users of the JAAS options `user_NAME="password"`.
+
+use std::collections::HashMap;
+
+use aws_lc_rs::digest::{Digest, SHA256, digest};
+use subtle::ConstantTimeEq;
+
+use crate::login::Login;
+use crate::{AuthError, ConfigError, Identity, Mechanism, ServerStep};
+
+/// Digests of the passwords, so that a comparison does not depend on a password's length.
+pub(crate) struct Users(HashMap<String, Digest>);
+
+impl Users {
+    pub(crate) fn new(login: &Login, warnings: &mut Vec<String>) -> Result<Self, ConfigError> {
+        login.entry(Mechanism::Plain)?;
+        let mut users = HashMap::new();
+        for (user, password) in login.entries(Mechanism::Plain).flat_map(|it| it.prefixed("user_"))
+        {
+            users.entry(user.to_owned()).or_insert_with(|| digest(&SHA256, password.as_bytes()));
+        }
+        if users.is_empty() {
+            let reason = "PLAIN rejects every login, because no user_NAME=\"password\" is set";
+            warnings.push(login.error(reason).to_string());
+        }
+        Ok(Self(users))
+    }
+
+    pub(crate) fn authenticate(&self, message: &[u8]) -> Result<ServerStep, AuthError> {
+        let parts: Vec<_> = message.split(|&byte| byte == 0).take(4).collect();
+        let [authorization_id, user, password] = parts[..] else {
+            let message =
+                format!("Invalid SASL/PLAIN response: expected 3 tokens, got {}", parts.len());
+            return Err(AuthError::new(message, "malformed PLAIN message"));
+        };
+        let name = String::from_utf8_lossy(user);
+        let failed = |message: &str, cause: &str| {
+            Err(AuthError::new(format!("Authentication failed: {message}"), cause).of_user(&name))
+        };
+        if user.is_empty() {
+            return failed("username not specified", "the user name is empty");
+        }
+        if password.is_empty() {
+            return failed("password not specified", "the password is empty");
+        }
+        let given = digest(&SHA256, password);
+        let Some(expected) = self.0.get(&*name) else {
+            return failed("Invalid username or password", "the JAAS entry has no such user");
+        };
+        if !bool::from(expected.as_ref().ct_eq(given.as_ref())) {
+            return failed("Invalid username or password", "wrong password");
+        }
+        if !authorization_id.is_empty() && authorization_id != user {
+            let other = String::from_utf8_lossy(authorization_id);
+            return Err(AuthError::impersonation(&other).of_user(&name));
+        }
+        Ok(ServerStep::Done { response: Vec::new(), identity: Identity::user(name) })
+    }
+}
+
+/// The client's only message.
+pub(crate) fn message(user: &str, password: &str) -> Vec<u8> {
+    ["", user, password].join("\0").into_bytes()
+}
