@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -209,12 +210,14 @@ impl Controller {
         let (sender, commands) = Mailbox::new();
         let (leads, leadership) = watch::channel(Leadership::default());
         let image: SharedImage = Arc::default();
+        let loaded = Arc::new(AtomicBool::new(false));
         let shared = Arc::new(Shared {
             sender: sender.clone(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
             news: Arc::new(Semaphore::new(REQUESTS_MAX)),
             image: Arc::clone(&image),
             leadership,
+            loaded: Arc::clone(&loaded),
         });
         let open = move || {
             let core = Core::open(config, fs, open_log, Monotonic::start())?;
@@ -225,6 +228,7 @@ impl Controller {
                 sender,
                 image,
                 leads,
+                loaded,
                 publisher,
                 last_tick_ms: 0,
                 spawn: None,
@@ -302,6 +306,7 @@ struct Shared {
     news: Arc<Semaphore>,
     image: SharedImage,
     leadership: watch::Receiver<Leadership>,
+    loaded: Arc<AtomicBool>,
 }
 
 impl Drop for Shared {
@@ -391,6 +396,13 @@ impl ControllerHandle {
     #[must_use]
     pub fn image(&self) -> Arc<MetadataImage> {
         Arc::clone(&self.shared.image.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether the published image has reached the quorum's high watermark at least once. Until
+    /// then it may lack ACLs. The change is followed by a notification of [`Self::leadership`].
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        self.shared.loaded.load(Ordering::Acquire)
     }
 
     /// Who leads the quorum, as far as this node knows. The channel ends with the quorum thread.

@@ -2,6 +2,7 @@
 //!
 //! Nothing leaves before its records are committed: answers wait for the turn that they are of.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SendError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -114,6 +115,8 @@ pub(crate) struct Driver {
     pub(crate) spawn: Option<Spawn>,
     pub(crate) image: SharedImage,
     pub(crate) leads: watch::Sender<Leadership>,
+    /// Set once a published image has been current.
+    pub(crate) loaded: Arc<AtomicBool>,
     pub(crate) publisher: Publisher,
     /// When the log's own timed work ran last.
     pub(crate) last_tick_ms: u64,
@@ -132,6 +135,9 @@ impl Driver {
             answers.into_iter().for_each(|answer| answer());
         }
         let now = self.core.leadership();
+        if now.is_current {
+            self.loaded.store(true, Ordering::Release);
+        }
         self.leads.send_if_modified(|before| std::mem::replace(before, now) != now);
     }
 

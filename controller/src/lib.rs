@@ -11,6 +11,7 @@
 //!
 //! Answers leave only after their records are durable, replayed and published.
 
+pub mod acl;
 pub mod bootstrap;
 mod clock;
 pub mod config_defs;
@@ -29,6 +30,7 @@ pub mod raft;
 pub mod records;
 pub mod repair;
 mod requests;
+pub mod token;
 
 pub use controller::{Controller, ControllerConfig, ControllerHandle, QuorumConfig, Turns};
 pub use decide::PartitionQuota;

@@ -140,11 +140,9 @@ impl Replay {
                 Ok(())
             }
             MetadataRecord::RemoveAccessControlEntry(record) => {
-                self.image
-                    .acls
-                    .entries
-                    .remove(&record.id)
-                    .ok_or_else(|| format!("no access control entry {} to remove", record.id))?;
+                if !self.image.acls.remove(record.id) {
+                    return Err(format!("no access control entry {} to remove", record.id));
+                }
                 self.delta.acls_changed = true;
                 Ok(())
             }
@@ -528,7 +526,7 @@ impl Replay {
             operation: record.operation,
             permission_type: record.permission_type,
         };
-        self.image.acls.entries.insert(record.id, Arc::new(entry));
+        self.image.acls.insert(record.id, entry);
         self.delta.acls_changed = true;
     }
 
