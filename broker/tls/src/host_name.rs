@@ -1,0 +1,55 @@
+//! Checks a server's certificate against the host name, by Java's rules for HTTPS.
+
+use std::net::IpAddr;
+
+use rustls::CertificateError;
+use rustls::pki_types::ServerName;
+use x509_parser::certificate::X509Certificate;
+
+use crate::certificate::{AltName, alt_names};
+use crate::name::common_name;
+
+/// An IP address must be an alternative name. A host name must match an alternative DNS name or,
+/// if there is none and `use_common_name` is set, the common name.
+pub(crate) fn verify(
+    certificate: &X509Certificate<'_>,
+    expected: &ServerName<'_>,
+    use_common_name: bool,
+) -> Result<(), CertificateError> {
+    let mut names = alt_names(certificate)?;
+    if use_common_name && !names.iter().any(|name| matches!(name, AltName::Dns(_))) {
+        names.extend(common_name(certificate.subject()).map(AltName::Dns));
+    }
+    let found = names.iter().any(|name| match (name, expected) {
+        (AltName::Dns(pattern), ServerName::DnsName(host)) => matches(pattern, host.as_ref()),
+        (AltName::Ip(listed), ServerName::IpAddress(address)) => *listed == IpAddr::from(*address),
+        _ => false,
+    });
+    if found {
+        return Ok(());
+    }
+    let presented = names.into_iter().filter_map(|name| match name {
+        AltName::Dns(host) => Some(host),
+        AltName::Ip(address) => Some(address.to_string()),
+        AltName::Other(_) => None,
+    });
+    Err(CertificateError::NotValidForNameContext {
+        expected: expected.to_owned(),
+        presented: presented.collect(),
+    })
+}
+
+/// One `*` may stand for all or part of the leftmost label.
+fn matches(pattern: &str, host: &str) -> bool {
+    let pattern = pattern.to_ascii_lowercase();
+    let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+    let (Some((first, domain)), Some((label, host_domain))) =
+        (pattern.split_once('.'), host.split_once('.'))
+    else {
+        return pattern == host;
+    };
+    domain == host_domain
+        && first.split_once('*').map_or(first == label, |(prefix, suffix)| {
+            label.strip_prefix(prefix).is_some_and(|rest| rest.ends_with(suffix))
+        })
+}
