@@ -7,5 +7,15 @@ mod memory;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
+    if let Some(file) = kelda_sasl::kerberos_config() {
+        #[allow(
+            unsafe_code,
+            reason = "MIT Kerberos finds its configuration only in the environment"
+        )]
+        // SAFETY: the process has no other thread yet.
+        unsafe {
+            std::env::set_var("KRB5_CONFIG", file)
+        };
+    }
     broker::cli::main()
 }

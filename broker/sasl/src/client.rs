@@ -6,15 +6,18 @@ use std::{fmt, mem};
 use aws_lc_rs::hmac::Tag;
 use zeroize::Zeroizing;
 
+use crate::error::quoted;
 use crate::login::{self, Login};
 use crate::scram::{self, Hash};
 use crate::settings::Settings;
-use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, plain};
+use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, gssapi, oauth, plain};
 
 enum Credential {
     /// The whole message.
     Plain(Zeroizing<Vec<u8>>),
     Scram(scram::client::Client),
+    OAuth(Box<oauth::login::Client>),
+    Gssapi(gssapi::Client),
 }
 
 /// How to log in. Clones share the cached salted passwords, tokens and tickets.
@@ -68,14 +71,17 @@ impl ClientConfig {
     ) -> Result<Self, ConfigError> {
         let login = Login::select(settings, file)?;
         login::check_client_handler(settings, mechanism)?;
-        login::login_handler(settings, mechanism)?;
+        let handler = login::login_handler(settings, mechanism)?;
         let credential = match mechanism {
             Mechanism::Plain | Mechanism::ScramSha256 | Mechanism::ScramSha512 => {
                 let (user, password) = login.password(mechanism)?;
                 let token = login.entries(mechanism).any(|entry| entry.is_true("tokenauth"));
                 Credential::password(mechanism, user, password, token)
             }
-            _ => return Err(login.error(format!("{mechanism} is not supported"))),
+            Mechanism::OAuthBearer => {
+                Credential::OAuth(Box::new(oauth::login::Client::new(handler, settings, &login)?))
+            }
+            Mechanism::Gssapi => Credential::Gssapi(gssapi::Client::new(settings, &login)?),
         };
         Ok(Self { mechanism, credential: Arc::new(credential) })
     }
@@ -87,8 +93,11 @@ impl ClientConfig {
 
     /// Starts an authentication. Kerberos derives the server's principal from `host`.
     pub fn start(&self, host: &str) -> ClientSession {
-        let _ = host;
-        ClientSession { config: self.clone(), state: State::Start }
+        let state = match &*self.credential {
+            Credential::OAuth(client) => client.cached().map_or(State::Start, State::HasToken),
+            _ => State::Start,
+        };
+        ClientSession { config: self.clone(), host: host.to_owned(), state }
     }
 }
 
@@ -117,6 +126,11 @@ enum State {
     ScramFinal {
         signature: Tag,
     },
+    /// The first step sends a cached token.
+    HasToken(oauth::login::Message),
+    /// The server's error has been acknowledged.
+    Rejected(ClientError),
+    Gssapi(gssapi::Initiated),
     Complete,
     Failed,
 }
@@ -124,6 +138,7 @@ enum State {
 /// The client side of one authentication.
 pub struct ClientSession {
     config: ClientConfig,
+    host: String,
     state: State,
 }
 
@@ -132,6 +147,7 @@ impl ClientSession {
     pub fn blocks(&self) -> bool {
         match (&*self.config.credential, &self.state) {
             (Credential::Scram(client), State::ScramFirst { .. }) => !client.is_warm(),
+            (Credential::OAuth(_) | Credential::Gssapi(_), State::Start) => true,
             _ => false,
         }
     }
@@ -160,6 +176,25 @@ impl ClientSession {
             (_, State::ScramFinal { signature }) => {
                 scram::client::verify(&signature, challenge)?;
                 (State::Complete, None)
+            }
+            (Credential::OAuth(client), State::Start) => {
+                (State::Sent, Some(client.message()?.as_bytes().to_vec()))
+            }
+            (_, State::HasToken(message)) => (State::Sent, Some(message.as_bytes().to_vec())),
+            (Credential::OAuth(client), State::Sent) if !challenge.is_empty() => {
+                client.rejected();
+                let error = quoted(&String::from_utf8_lossy(challenge));
+                let error = ClientError::fatal(format!("the server rejected the token: {error}"));
+                (State::Rejected(error), Some(oauth::SEPARATOR.into()))
+            }
+            (_, State::Rejected(error)) => return Err(error),
+            (Credential::Gssapi(client), State::Start) => {
+                let (initiated, token) = client.first(&self.host)?;
+                (State::Gssapi(initiated), Some(token))
+            }
+            (_, State::Gssapi(initiated)) => {
+                let (initiated, token) = initiated.next(challenge)?;
+                (initiated.map_or(State::Complete, State::Gssapi), Some(token))
             }
             (_, State::Sent | State::Complete) if challenge.is_empty() => (State::Complete, None),
             _ => return Err(ClientError::fatal("the server sent an unexpected SASL message")),

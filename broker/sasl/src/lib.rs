@@ -7,10 +7,12 @@
 mod client;
 mod error;
 mod gs2;
+mod gssapi;
 mod jaas;
 mod java;
 mod login;
 mod mechanism;
+mod oauth;
 mod plain;
 mod scram;
 mod server;
@@ -18,6 +20,7 @@ mod settings;
 
 pub use client::{ClientConfig, ClientSession};
 pub use error::{AuthError, ClientError, ConfigError};
+pub use gssapi::{PrincipalRules, kerberos_config};
 pub use jaas::JaasFile;
 pub use mechanism::Mechanism;
 pub use scram::{

@@ -6,7 +6,7 @@ use aws_lc_rs::digest::{Digest, SHA256, digest};
 use subtle::ConstantTimeEq;
 
 use crate::login::Login;
-use crate::{AuthError, ConfigError, Identity, Mechanism, ServerStep};
+use crate::{AuthError, ConfigError, Identity, Mechanism};
 
 /// Digests of the passwords, so that a comparison does not depend on a password's length.
 pub(crate) struct Users(HashMap<String, Digest>);
@@ -26,7 +26,7 @@ impl Users {
         Ok(Self(users))
     }
 
-    pub(crate) fn authenticate(&self, message: &[u8]) -> Result<ServerStep, AuthError> {
+    pub(crate) fn authenticate(&self, message: &[u8]) -> Result<Identity, AuthError> {
         let parts: Vec<_> = message.split(|&byte| byte == 0).take(4).collect();
         let [authorization_id, user, password] = parts[..] else {
             let message =
@@ -54,7 +54,7 @@ impl Users {
             let other = String::from_utf8_lossy(authorization_id);
             return Err(AuthError::impersonation(&other).of_user(&name));
         }
-        Ok(ServerStep::Done { response: Vec::new(), identity: Identity::user(name) })
+        Ok(Identity::user(name))
     }
 }
 

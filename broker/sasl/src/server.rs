@@ -6,7 +6,9 @@ use std::{fmt, mem};
 use crate::login::{self, JAAS_CONFIG, Login, SERVER_HANDLER};
 use crate::scram::{self, Hash};
 use crate::settings::{Setting, Settings};
-use crate::{AuthError, ConfigError, Credentials, JaasFile, Lookup, Mechanism, plain};
+use crate::{
+    AuthError, ConfigError, Credentials, JaasFile, Lookup, Mechanism, gssapi, oauth, plain,
+};
 
 /// Who a client proved to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub enum ServerStep {
 enum Verifier {
     Plain(plain::Users),
     Scram(scram::server::Server),
+    OAuth(oauth::Server),
+    Gssapi(gssapi::Server),
 }
 
 /// The SASL configuration of one listener.
@@ -117,7 +121,7 @@ impl Verifier {
     ) -> Result<Self, ConfigError> {
         let login = Login::select(settings, file)?;
         login::login_handler(settings, mechanism)?;
-        login::server_handler(settings, mechanism)?;
+        let handler = login::server_handler(settings, mechanism)?;
         let scram = |hash| {
             let secret = settings.global("delegation.token.secret.key");
             Self::Scram(scram::server::Server::new(hash, secret))
@@ -126,7 +130,10 @@ impl Verifier {
             Mechanism::Plain => Self::Plain(plain::Users::new(&login, warnings)?),
             Mechanism::ScramSha256 => scram(Hash::Sha256),
             Mechanism::ScramSha512 => scram(Hash::Sha512),
-            _ => return Err(login.error(format!("{mechanism} is not supported"))),
+            Mechanism::OAuthBearer => {
+                Self::OAuth(oauth::Server::new(handler, settings, &login, warnings)?)
+            }
+            Mechanism::Gssapi => Self::Gssapi(gssapi::Server::new(settings, &login)?),
         })
     }
 }
@@ -134,6 +141,9 @@ impl Verifier {
 enum State {
     Start,
     Scram(Box<scram::server::Exchange>),
+    /// The client has been sent the error, and must acknowledge it.
+    Rejected(AuthError),
+    Gssapi(gssapi::Accepted),
     /// Succeeded or failed. Every further message is an error.
     Ended,
 }
@@ -156,6 +166,15 @@ impl ServerSession {
         self.mechanism == Mechanism::Gssapi
     }
 
+    /// The failure that the last challenge announced. OAUTHBEARER fails one step later, so this
+    /// has the cause if the client disconnects instead.
+    pub fn pending_failure(&self) -> Option<&AuthError> {
+        match &self.state {
+            State::Rejected(error) => Some(error),
+            _ => None,
+        }
+    }
+
     /// Processes the client's next message. `now_ms` is the wall clock.
     pub fn step(
         &mut self,
@@ -163,27 +182,42 @@ impl ServerSession {
         credentials: &dyn Credentials,
         now_ms: i64,
     ) -> Result<ServerStep, AuthError> {
-        let (state, challenge) =
-            match (&*self.verifier, mem::replace(&mut self.state, State::Ended)) {
-                (Verifier::Plain(users), State::Start) => return users.authenticate(message),
-                (Verifier::Scram(server), State::Start) => {
-                    let nonce = scram::random_text();
-                    let (exchange, challenge) =
-                        server.first(message, &nonce, credentials, now_ms)?;
-                    (State::Scram(Box::new(exchange)), challenge)
+        let done = |identity| (State::Ended, ServerStep::Done { response: Vec::new(), identity });
+        let kerberos = |reply| match reply {
+            gssapi::Reply::Challenge(accepted, token) => {
+                (State::Gssapi(accepted), ServerStep::Challenge(token))
+            }
+            gssapi::Reply::Done(identity) => done(identity),
+        };
+        let state = mem::replace(&mut self.state, State::Ended);
+        let (state, step) = match (&*self.verifier, state) {
+            (Verifier::Plain(users), State::Start) => done(users.authenticate(message)?),
+            (Verifier::Scram(server), State::Start) => {
+                let nonce = scram::random_text();
+                let (exchange, challenge) = server.first(message, &nonce, credentials, now_ms)?;
+                (State::Scram(Box::new(exchange)), ServerStep::Challenge(challenge))
+            }
+            (Verifier::Scram(server), State::Scram(exchange)) => {
+                (State::Ended, server.last(*exchange, message)?)
+            }
+            (Verifier::OAuth(server), State::Start) => {
+                match server.authenticate(message, now_ms)? {
+                    oauth::Verdict::Accepted(identity) => done(identity),
+                    oauth::Verdict::Rejected(error) => {
+                        let challenge = error.message.clone().into_bytes();
+                        (State::Rejected(error), ServerStep::Challenge(challenge))
+                    }
                 }
-                (Verifier::Scram(server), State::Scram(exchange)) => {
-                    return server.last(*exchange, message);
-                }
-                _ => {
-                    return Err(AuthError::invalid(
-                        self.mechanism,
-                        "the exchange has already ended",
-                    ));
-                }
-            };
+            }
+            (_, State::Rejected(error)) => return Err(error),
+            (Verifier::Gssapi(server), State::Start) => kerberos(server.first(message)?),
+            (Verifier::Gssapi(server), State::Gssapi(accepted)) => {
+                kerberos(server.next(accepted, message)?)
+            }
+            _ => return Err(AuthError::invalid(self.mechanism, "the exchange has already ended")),
+        };
         self.state = state;
-        Ok(ServerStep::Challenge(challenge))
+        Ok(step)
     }
 }
 

@@ -1,0 +1,246 @@
+//! Blocking access to an `http:`, `https:` or `file:` URL of the identity provider.
+//!
+//! Errors name the setting instead of the URL, which may contain a secret.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kelda_tls::rustls::{ClientConnection, StreamOwned};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use ureq::http::{Response, Uri};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
+    Transport, TransportAdapter,
+};
+use ureq::{Agent, Body};
+use zeroize::Zeroizing;
+
+use crate::error::quoted;
+use crate::login::Login;
+use crate::settings::{Setting, Settings};
+use crate::{ClientError, ConfigError, Mechanism, java};
+
+const MAX_BYTES: u64 = 1 << 20;
+
+pub(super) type Content = Zeroizing<Vec<u8>>;
+
+enum Location {
+    File(PathBuf),
+    Http(Agent, Uri),
+}
+
+pub(super) struct Endpoint {
+    setting: String,
+    location: Location,
+}
+
+/// Enforces Kafka's list of allowed `urls` or `files`, if `KAFKA_OPTS` has one.
+pub(super) fn check_allowed(setting: &Setting, list: &str) -> Result<(), ConfigError> {
+    let property = format!("org.apache.kafka.sasl.oauthbearer.allowed.{list}");
+    match java::property(&property) {
+        Some(allowed) if !allowed.split(',').any(|it| it == setting.value) => {
+            Err(setting.error(format!("the value is not in -D{property} of KAFKA_OPTS")))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Endpoint {
+    pub(super) fn new(settings: &Settings, name: &str, login: &Login) -> Result<Self, ConfigError> {
+        let setting = settings.find(name).ok_or_else(|| ConfigError::new(name, "must be set"))?;
+        check_allowed(&setting, "urls")?;
+        let location = match setting.value.strip_prefix("file:") {
+            Some(path) => {
+                let path = percent_decode_str(path.strip_prefix("//").unwrap_or(path));
+                Location::File(path.decode_utf8_lossy().into_owned().into())
+            }
+            None => {
+                let is_http = |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https"));
+                let uri = setting.value.parse().ok().filter(is_http);
+                let uri = uri.ok_or_else(|| setting.error("must be an http, https or file URL"))?;
+                Location::Http(agent(settings, login, uri.scheme_str() == Some("https"))?, uri)
+            }
+        };
+        Ok(Self { setting: setting.key, location })
+    }
+
+    pub(super) fn setting(&self) -> &str {
+        &self.setting
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self.location, Location::File(_))
+    }
+
+    pub(super) fn get(&self) -> Result<Content, ClientError> {
+        match &self.location {
+            Location::File(path) => read_file(path),
+            Location::Http(agent, uri) => exchange(|| agent.get(uri).call()),
+        }
+    }
+
+    /// Posts a form. Redirects are not followed, because the request holds credentials.
+    pub(super) fn post(
+        &self,
+        authorization: Option<&str>,
+        form: &str,
+    ) -> Result<Content, ClientError> {
+        let Location::Http(agent, uri) = &self.location else {
+            return Err(ClientError::fatal("a token request needs an http or https URL"));
+        };
+        let mut request = agent.post(uri).config().max_redirects(0).build();
+        if let Some(authorization) = authorization {
+            request = request.header("Authorization", authorization);
+        }
+        exchange(|| request.content_type("application/x-www-form-urlencoded").send(form))
+    }
+}
+
+fn read(source: impl Read) -> io::Result<Content> {
+    let mut content = Content::default();
+    if source.take(MAX_BYTES + 1).read_to_end(&mut content)? as u64 > MAX_BYTES {
+        return Err(io::Error::other("the content is larger than 1 MiB"));
+    }
+    Ok(content)
+}
+
+pub(super) fn read_file(path: &Path) -> Result<Content, ClientError> {
+    let content = File::open(path).and_then(read);
+    content.map_err(|e| ClientError::fatal(format!("cannot read {}: {e}", path.display())))
+}
+
+fn exchange(
+    send: impl FnOnce() -> Result<Response<Body>, ureq::Error>,
+) -> Result<Content, ClientError> {
+    // At level TRACE, the HTTP client would log the bytes on the wire, with secrets and tokens.
+    let result = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
+        let response = send().map_err(ureq::Error::into_io)?;
+        Ok::<_, io::Error>((response.status(), read(response.into_body().into_reader())?))
+    });
+    let (status, content) =
+        result.map_err(|error| match kelda_tls::explain_io(&error, kelda_tls::Side::Client) {
+            Some(cause) => ClientError::fatal(format!("the TLS handshake failed: {cause}")),
+            None => {
+                ClientError { message: format!("the request failed: {error}"), retriable: true }
+            }
+        })?;
+    if status.is_success() {
+        return Ok(content);
+    }
+    // Only the error code is repeated: some providers' descriptions quote the request.
+    let json: Value = serde_json::from_slice(&content).unwrap_or_default();
+    let code =
+        json.get("error").and_then(Value::as_str).map(|it| format!(", error {}", quoted(it)));
+    Err(ClientError {
+        message: format!("the response has status {status}{}", code.unwrap_or_default()),
+        retriable: status.is_server_error() || matches!(status.as_u16(), 408 | 429),
+    })
+}
+
+fn agent(settings: &Settings, login: &Login, https: bool) -> Result<Agent, ConfigError> {
+    let timeout = |name| {
+        let ms = settings.parse(&format!("sasl.login.{name}.timeout.ms"), 0_u32)?;
+        Ok::<_, ConfigError>(Duration::from_millis(if ms == 0 { 10_000 } else { ms.into() }))
+    };
+    let (connect, read) = (timeout("connect")?, timeout("read")?);
+    let config = Agent::config_builder()
+        .proxy(None)
+        .https_only(https)
+        .http_status_as_error(false)
+        .max_redirects(3)
+        .max_idle_connections(0)
+        .user_agent("kelda")
+        .accept("application/json")
+        .timeout_connect(Some(connect))
+        .timeout_recv_response(Some(read))
+        .timeout_global(Some(connect + read))
+        .build();
+    let tls = TlsConnector(https.then(|| tls_client(login)).transpose()?);
+    Ok(Agent::with_parts(config, TcpConnector::default().chain(tls), DefaultResolver::default()))
+}
+
+/// Trusts the store in the JAAS options, or else the JVM's in `KAFKA_OPTS`, or else the system's.
+fn tls_client(login: &Login) -> Result<kelda_tls::Client, ConfigError> {
+    let entry = login.entries(Mechanism::OAuthBearer).next();
+    let entry = entry.filter(|entry| entry.prefixed("ssl.").next().is_some());
+    let settings = kelda_tls::Settings::from_lookup(|name| match (entry, name) {
+        (Some(entry), _) => entry.option(name).map(str::to_owned),
+        (None, "ssl.truststore.location") => java::property("javax.net.ssl.trustStore"),
+        (None, "ssl.truststore.password") => java::property("javax.net.ssl.trustStorePassword"),
+        (None, _) => None,
+    });
+    settings.and_then(|it| kelda_tls::Client::new(&it)).map_err(|e| login.error(e.to_string()))
+}
+
+struct TlsConnector(Option<kelda_tls::Client>);
+
+impl std::fmt::Debug for TlsConnector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TlsConnector")
+    }
+}
+
+impl<In: Transport> Connector<In> for TlsConnector {
+    type Out = Either<In, TlsTransport>;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails,
+        chained: Option<In>,
+    ) -> Result<Option<Self::Out>, ureq::Error> {
+        let (Some(client), true) = (&self.0, details.needs_tls()) else {
+            return Ok(chained.map(Either::A));
+        };
+        let transport = chained.ok_or(ureq::Error::ConnectionFailed)?;
+        let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let mut connection = client.connect(host).map_err(io::Error::other)?;
+        let mut socket = TransportAdapter::new(transport.boxed(), details.current_time.clone());
+        socket.set_timeout(details.timeout);
+        connection.complete_io(&mut socket)?;
+        let config = details.config;
+        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
+        Ok(Some(Either::B(TlsTransport { buffers, stream: StreamOwned::new(connection, socket) })))
+    }
+}
+
+struct TlsTransport {
+    buffers: LazyBuffers,
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+}
+
+impl std::fmt::Debug for TlsTransport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TlsTransport")
+    }
+}
+
+impl Transport for TlsTransport {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        self.stream.write_all(&self.buffers.output()[..amount])?;
+        Ok(self.stream.flush()?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,288 @@
+//! Obtains and caches a client's token.
+//!
+//! The first login after the refresh time fetches the next token, so no thread is needed.
+
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::assertion::Assertion;
+use super::endpoint::Endpoint;
+use super::jwt::Jwt;
+use super::{Backoff, SEPARATOR, is_extension, is_token, now_ms, unsecured};
+use crate::login::{Login, builtin};
+use crate::settings::Settings;
+use crate::{ClientError, ConfigError, Mechanism, lock};
+
+const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+const FILE: &str = "oauthbearer.FileJwtRetriever";
+const JWT_BEARER: &str = "oauthbearer.JwtBearerJwtRetriever";
+const RETRIEVERS: [&str; 4] = [
+    "oauthbearer.DefaultJwtRetriever",
+    "oauthbearer.ClientCredentialsJwtRetriever",
+    JWT_BEARER,
+    FILE,
+];
+/// How soon a token is replaced after a server rejected it or its refresh failed.
+const RETRY_MS: i64 = 5_000;
+
+/// The client's first message, with the token in it.
+pub(crate) type Message = Arc<Zeroizing<String>>;
+
+enum Grant {
+    /// The value of the Authorization header.
+    Secret(Zeroizing<String>),
+    /// The form up to the assertion, and the assertion.
+    Assertion(String, Assertion),
+}
+
+enum Source {
+    Unsecured(unsecured::Issuer),
+    File(Endpoint),
+    Provider { endpoint: Endpoint, grant: Grant, scope: Option<String>, backoff: Backoff },
+}
+
+/// The settings `sasl.login.refresh.*`.
+struct Refresh {
+    factor: f64,
+    jitter: f64,
+    min_period_ms: i64,
+    buffer_ms: i64,
+}
+
+impl Refresh {
+    fn new(settings: &Settings) -> Result<Self, ConfigError> {
+        let ms = |name, default: u16| settings.parse(name, default).map(|s| i64::from(s) * 1000);
+        Ok(Self {
+            factor: settings.parse("sasl.login.refresh.window.factor", 0.8)?,
+            jitter: settings.parse("sasl.login.refresh.window.jitter", 0.05)?,
+            min_period_ms: ms("sasl.login.refresh.min.period.seconds", 60)?,
+            buffer_ms: ms("sasl.login.refresh.buffer.seconds", 300)?,
+        })
+    }
+
+    /// How long to use a token with this remaining life. `random` is between 0 and 1.
+    fn delay_ms(&self, life_ms: i64, random: f64) -> i64 {
+        let delay = (life_ms as f64 * (self.factor + self.jitter * random).min(1.0)) as i64;
+        if life_ms < self.min_period_ms + self.buffer_ms {
+            return delay;
+        }
+        delay.clamp(self.min_period_ms, life_ms - self.buffer_ms)
+    }
+}
+
+struct Cached {
+    message: Message,
+    fetched_ms: i64,
+    refresh_ms: i64,
+    expires_ms: i64,
+}
+
+/// A login, shared by all connections.
+pub(crate) struct Client {
+    source: Source,
+    /// Each extension, followed by a separator.
+    extensions: Zeroizing<String>,
+    refresh: Refresh,
+    cached: Mutex<Option<Cached>>,
+    /// Held during a fetch. Logins that waited for a failed fetch share its error.
+    failure: Mutex<Option<(Instant, ClientError)>>,
+}
+
+fn form_encode(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+impl Source {
+    fn provider(settings: &Settings, login: &Login) -> Result<Self, ConfigError> {
+        let retriever =
+            builtin(settings.find("sasl.oauthbearer.jwt.retriever.class"), &RETRIEVERS)?;
+        let validators = [
+            "oauthbearer.DefaultJwtValidator",
+            "oauthbearer.ClientJwtValidator",
+            "oauthbearer.BrokerJwtValidator",
+        ];
+        builtin(settings.find("sasl.oauthbearer.jwt.validator.class"), &validators)?;
+        let endpoint = Endpoint::new(settings, URL, login)?;
+        if endpoint.is_file() {
+            return Ok(Self::File(endpoint));
+        } else if retriever == Some(FILE) {
+            return Err(ConfigError::new(URL, "FileJwtRetriever needs a file URL"));
+        }
+        let value = |setting: &str, option| {
+            let option = || login.entries(Mechanism::OAuthBearer).find_map(|it| it.option(option));
+            let setting = settings.text(&format!("sasl.oauthbearer.{setting}"));
+            setting.or_else(|| Some(option()?.trim().to_owned())).filter(|it| !it.is_empty())
+        };
+        let id = value("client.credentials.client.id", "clientId");
+        let grant = if retriever == Some(JWT_BEARER) {
+            let grant = form_encode("urn:ietf:params:oauth:grant-type:jwt-bearer");
+            Grant::Assertion(format!("grant_type={grant}&assertion="), Assertion::new(settings)?)
+        } else if Assertion::is_configured(settings) {
+            let kind = form_encode("urn:ietf:params:oauth:client-assertion-type:jwt-bearer");
+            let id = id.map(|id| format!("&client_id={}", form_encode(&id))).unwrap_or_default();
+            let form = format!(
+                "grant_type=client_credentials{id}&client_assertion_type={kind}&client_assertion="
+            );
+            Grant::Assertion(form, Assertion::new(settings)?)
+        } else {
+            let secret = value("client.credentials.client.secret", "clientSecret");
+            let (Some(id), Some(secret)) = (id, secret) else {
+                return Err(login.error(
+                    "the token endpoint needs the options clientId and clientSecret, or the \
+                     settings sasl.oauthbearer.client.credentials.client.id and .secret",
+                ));
+            };
+            let encodes = settings.parse("sasl.oauthbearer.header.urlencode", false)?;
+            let pair = [id, secret].map(|it| if encodes { form_encode(&it) } else { it });
+            let pair = Zeroizing::new(Zeroizing::new(pair).join(":"));
+            Grant::Secret(Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(&*pair))))
+        };
+        let backoff = Backoff::new(settings, "sasl.login")?;
+        Ok(Self::Provider { endpoint, grant, scope: value("scope", "scope"), backoff })
+    }
+
+    /// Returns a token, and its lifetime in seconds if the provider states it.
+    fn fetch(&self) -> Result<(Zeroizing<String>, Option<i64>), ClientError> {
+        let (endpoint, content) = match self {
+            Self::Unsecured(issuer) => return Ok((Zeroizing::new(issuer.token(now_ms())), None)),
+            Self::File(endpoint) => (endpoint, endpoint.get()),
+            Self::Provider { endpoint, grant, scope, backoff } => {
+                let scope = scope.as_ref().map(|scope| format!("&scope={}", form_encode(scope)));
+                let scope = scope.unwrap_or_default();
+                let request = || match grant {
+                    Grant::Secret(header) => endpoint
+                        .post(Some(header), &format!("grant_type=client_credentials{scope}")),
+                    Grant::Assertion(form, assertion) => {
+                        let assertion = form_encode(&assertion.create(now_ms())?);
+                        endpoint.post(None, &Zeroizing::new(format!("{form}{assertion}{scope}")))
+                    }
+                };
+                (endpoint, backoff.retry(request))
+            }
+        };
+        let named = |error: ClientError| ClientError {
+            message: format!("cannot get a token from {}: {error}", endpoint.setting()),
+            ..error
+        };
+        let content = content.map_err(named)?;
+        let json: Value = serde_json::from_slice(&content).unwrap_or_default();
+        let token = match self {
+            Self::File(_) => str::from_utf8(&content).ok(),
+            _ => ["access_token", "id_token"].into_iter().find_map(|name| json.get(name)?.as_str()),
+        };
+        let token = token.map(str::trim).filter(|token| is_token(token));
+        let token = token.ok_or_else(|| named(ClientError::fatal("the content has no token")))?;
+        Ok((Zeroizing::new(token.to_owned()), json.get("expires_in").and_then(Value::as_i64)))
+    }
+}
+
+impl Client {
+    /// As in Kafka, the login callback handler decides whether the token comes from a provider.
+    pub(crate) fn new(
+        handler: Option<&str>,
+        settings: &Settings,
+        login: &Login,
+    ) -> Result<Self, ConfigError> {
+        let (source, prefix) = if handler.is_some_and(|class| !class.contains("Unsecured")) {
+            (Source::provider(settings, login)?, "extension_")
+        } else {
+            let issuer = unsecured::Issuer::new(login, login.entry(Mechanism::OAuthBearer)?)?;
+            (Source::Unsecured(issuer), "unsecuredLoginExtension_")
+        };
+        let mut extensions = Zeroizing::new(String::new());
+        for (key, value) in login.entries(Mechanism::OAuthBearer).flat_map(|it| it.prefixed(prefix))
+        {
+            if key == "auth" || !is_extension(key, value) {
+                return Err(login.error(format!(
+                    "an option {prefix}NAME needs a NAME of letters other than auth, and an ASCII \
+                     value"
+                )));
+            }
+            extensions.extend([key, "=", value, SEPARATOR]);
+        }
+        let refresh = Refresh::new(settings)?;
+        Ok(Self {
+            source,
+            extensions,
+            refresh,
+            cached: Mutex::default(),
+            failure: Mutex::default(),
+        })
+    }
+
+    /// The message, if its token is not yet due for a refresh.
+    pub(crate) fn cached(&self) -> Option<Message> {
+        let cached = lock(&self.cached);
+        cached.as_ref().filter(|it| now_ms() < it.refresh_ms).map(|it| Arc::clone(&it.message))
+    }
+
+    /// Returns the message, and fetches a token first if one is due. This blocks.
+    pub(crate) fn message(&self) -> Result<Message, ClientError> {
+        let called = Instant::now();
+        let mut failure = lock(&self.failure);
+        if let Some(message) = self.cached() {
+            return Ok(message);
+        }
+        if let Some((_, error)) = failure.as_ref().filter(|(failed, _)| *failed > called) {
+            return Err(error.clone());
+        }
+        let error = match self.source.fetch() {
+            Ok((token, lifetime)) => return Ok(self.store(&token, lifetime)),
+            Err(error) => error,
+        };
+        let now = now_ms();
+        if let Some(cached) = lock(&self.cached).as_mut().filter(|it| now < it.expires_ms) {
+            tracing::warn!(%error, "failed to refresh the OAuth token; the previous one stays in use");
+            cached.refresh_ms = cached.expires_ms.min(now + RETRY_MS);
+            return Ok(Arc::clone(&cached.message));
+        }
+        *failure = Some((Instant::now(), error.clone()));
+        Err(error)
+    }
+
+    fn store(&self, token: &str, lifetime_seconds: Option<i64>) -> Message {
+        let now = now_ms();
+        let claimed = Jwt::parse(token).ok().and_then(|jwt| jwt.time_ms("exp").ok()?);
+        let stated = lifetime_seconds.map(|it| now.saturating_add(it.saturating_mul(1000)));
+        let expires_ms = claimed.or(stated).unwrap_or(now).max(now);
+        // The clock's milliseconds differ enough between clients to serve as jitter.
+        let random = (now % 1000) as f64 / 1000.0;
+        let refresh_ms =
+            now + self.refresh.delay_ms(expires_ms - now, random).min(expires_ms - now);
+        let parts = ["n,,\x01auth=Bearer ", token, SEPARATOR, &self.extensions, SEPARATOR];
+        let message = Arc::new(Zeroizing::new(parts.concat()));
+        *lock(&self.cached) =
+            Some(Cached { message: Arc::clone(&message), fetched_ms: now, refresh_ms, expires_ms });
+        message
+    }
+
+    /// Notes that a server rejected the token. The provider may have revoked its key.
+    pub(crate) fn rejected(&self) {
+        if let Some(cached) = lock(&self.cached).as_mut() {
+            cached.refresh_ms = cached.refresh_ms.min(cached.fetched_ms + RETRY_MS);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_refreshed_within_kafkas_window() {
+        let refresh = Refresh::new(&Settings::of_client(&|_| None)).unwrap();
+        assert_eq!(refresh.delay_ms(3_600_000, 0.0), 2_880_000);
+        assert_eq!(refresh.delay_ms(3_600_000, 1.0), 3_060_000);
+        // The buffer before the expiry applies only if the minimum period fits too.
+        assert_eq!(refresh.delay_ms(600_000, 0.0), 300_000);
+        assert_eq!(refresh.delay_ms(300_000, 0.0), 240_000);
+        assert_eq!(refresh.delay_ms(0, 0.5), 0);
+    }
+}

@@ -1,0 +1,261 @@
+//! OAUTHBEARER with unsigned tokens, and with tokens and key sets that the tests make.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use kelda_sasl::{AuthError, Identity, Mechanism, ServerConfig, ServerStep};
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::{OAUTH, client, login, now_ms, server};
+
+const INVALID: &str = r#"{"status":"invalid_token"}"#;
+const SIGNED: &str = "sasl.enabled.mechanisms=OAUTHBEARER
+    listener.name.secure.oauthbearer.sasl.server.callback.handler.class=\
+    org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler
+    sasl.oauthbearer.expected.issuer=idp
+    sasl.oauthbearer.expected.audience=other, kafka";
+/// The time of every signed login, in seconds.
+const NOW: i64 = 1_000;
+
+fn key(id: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[id; 32]).expect("a seed")
+}
+
+fn jwk(id: u8) -> Value {
+    let x = BASE64.encode(key(id).public_key());
+    json!({"kty": "OKP", "crv": "Ed25519", "kid": id.to_string(), "x": x})
+}
+
+/// Valid claims with changes. A null removes the claim.
+fn unsigned(header: &Value, changes: &Value) -> String {
+    let claims = json!({"sub": "alice", "iss": "idp", "aud": "kafka", "iat": 900, "exp": 2000});
+    let mut claims = claims.as_object().expect("an object").clone();
+    claims.extend(changes.as_object().expect("an object").clone());
+    claims.retain(|_, value| !value.is_null());
+    [header, &claims.into()].map(|part| BASE64.encode(part.to_string())).join(".")
+}
+
+fn sign(id: u8, header: &Value, changes: &Value) -> String {
+    let text = unsigned(header, changes);
+    format!("{text}.{}", BASE64.encode(key(id).sign(text.as_bytes())))
+}
+
+fn token(id: u8, changes: &Value) -> String {
+    sign(id, &json!({"alg": "EdDSA", "kid": id.to_string()}), changes)
+}
+
+fn send(server: &ServerConfig, message: &str) -> Result<Identity, AuthError> {
+    let mut session = server.start(Mechanism::OAuthBearer).expect("an enabled mechanism");
+    match session.step(message.as_bytes(), &(), NOW * 1000)? {
+        ServerStep::Done { identity, .. } => Ok(identity),
+        ServerStep::Challenge(json) => {
+            let pending = session.pending_failure().cloned();
+            let error = session.step(b"\x01", &(), 0).expect_err("a rejected token");
+            assert_eq!((error.message.as_bytes(), Some(&error)), (&*json, pending.as_ref()));
+            Err(error)
+        }
+    }
+}
+
+fn present(server: &ServerConfig, token: &str) -> Result<Identity, AuthError> {
+    send(server, &format!("n,,\x01auth=Bearer {token}\x01\x01"))
+}
+
+fn with_keys(keys: &[Value], properties: &str) -> ServerConfig {
+    let file = NamedTempFile::new().expect("a file");
+    fs::write(&file, json!({"keys": keys}).to_string()).expect("the keys are written");
+    let url = format!("sasl.oauthbearer.jwks.endpoint.url=file://{}", file.path().display());
+    server(&format!("{SIGNED}\n{url}\n{properties}"), "").expect("valid settings")
+}
+
+#[test]
+fn unsigned_tokens_are_the_default_and_cause_a_warning() {
+    let file = format!("KafkaServer {{ {OAUTH} unsecuredValidatorRequiredScope='a b'; }};");
+    let server = server("sasl.enabled.mechanisms=OAUTHBEARER", &file).unwrap();
+    assert!(server.warnings()[0].contains("any client can log in as any user"));
+    let attempt = |options| {
+        let entry = format!("{OAUTH} unsecuredLoginStringClaim_sub=alice {options};");
+        let client = client(&format!("sasl.mechanism=OAUTHBEARER\nsasl.jaas.config={entry}"));
+        login(&client.unwrap(), &server, &())
+    };
+    let before = now_ms();
+    let identity =
+        attempt("unsecuredLoginListClaim_scope='|b|a' unsecuredLoginExtension_id=1").unwrap();
+    assert_eq!(identity.name, "alice");
+    assert!((before..=now_ms()).contains(&(identity.expires_ms.unwrap() - 3_600_000)));
+    let narrow = attempt("unsecuredLoginStringClaim_scope=a").unwrap_err();
+    assert_eq!(narrow.message, r#"{"status":"insufficient_scope", "scope":"[a, b]"}"#);
+    assert_eq!(attempt("unsecuredLoginLifetimeSeconds=0").unwrap_err().message, INVALID);
+    assert_eq!(present(&server, &token(1, &json!({}))).unwrap_err().message, INVALID);
+}
+
+#[test]
+fn the_message_follows_rfc_7628() {
+    let server = with_keys(&[jwk(1)], "");
+    let token = token(1, &json!({}));
+    let valid =
+        format!("n,a=alice,\x01host=example.com\x01port=143\x01auth=Bearer {token}\x01\x01");
+    assert_eq!(send(&server, &valid).unwrap().expires_ms, Some(2_000_000));
+    assert!(send(&server, &valid.replace("Bearer", "bEARER ")).is_ok());
+    assert_eq!(
+        send(&server, &valid.replace("a=alice", "a=admin")).unwrap_err().message,
+        "Authentication failed: Client requested an authorization id (admin) that is different \
+         from the token's principal name (alice)"
+    );
+    for (from, to) in
+        [("n,", "y,"), ("Bearer", "Basic"), ("auth=", "x="), ("port", "p0rt"), ("\x01\x01", "\x01")]
+    {
+        let error = send(&server, &valid.replace(from, to)).unwrap_err();
+        assert_eq!(error.cause, "malformed OAUTHBEARER message", "{to}");
+    }
+}
+
+#[test]
+fn claims_are_checked_with_the_clock_skew() {
+    let server = with_keys(&[jwk(1)], "");
+    for valid in
+        [json!({"exp": NOW - 29}), json!({"nbf": NOW + 30}), json!({"aud": ["x", "kafka"]})]
+    {
+        assert_eq!(present(&server, &token(1, &valid)).unwrap().name, "alice");
+    }
+    for (changes, cause) in [
+        (json!({"exp": NOW - 30}), "expired"),
+        (json!({"exp": null}), "no exp"),
+        (json!({"exp": "2000"}), "not a time"),
+        (json!({"iat": null}), "no iat"),
+        (json!({"iat": 3000}), "before its iat"),
+        (json!({"nbf": NOW + 31}), "not valid yet"),
+        (json!({"iss": "idp\nforged"}), r#"issuer "idp\nforged""#),
+        (json!({"iss": null}), "issuer"),
+        (json!({"aud": "kafka2"}), "audience"),
+        (json!({"aud": null}), "audience"),
+        (json!({"sub": " "}), "no user name"),
+        (json!({"sub": 7}), "no user name"),
+        (json!({"scope": ["a", "a"]}), "repeated scope"),
+    ] {
+        let error = present(&server, &token(1, &changes)).unwrap_err();
+        assert!(error.message == INVALID && error.cause.contains(cause), "{changes}: {error}");
+    }
+    let custom = "sasl.oauthbearer.sub.claim.name=name\nsasl.oauthbearer.clock.skew.seconds=0";
+    let server = with_keys(&[jwk(1)], custom);
+    assert_eq!(present(&server, &token(1, &json!({"name": "bob"}))).unwrap().name, "bob");
+    assert!(present(&server, &token(1, &json!({"name": "bob", "exp": NOW}))).is_err());
+}
+
+#[test]
+fn only_a_signing_key_of_the_set_can_sign() {
+    let mut encryption = jwk(2);
+    encryption["use"] = "enc".into();
+    let symmetric = json!({"kty": "oct", "kid": "s", "k": BASE64.encode("secret")});
+    let server = with_keys(&[json!({"kty": "new"}), encryption, symmetric, jwk(3), jwk(1)], "");
+    let same = json!({});
+    assert!(present(&server, &sign(1, &json!({"alg": "EdDSA"}), &same)).is_ok());
+    let with_hmac = |id: &str, secret: &[u8]| {
+        let text = unsigned(&json!({"alg": "HS256", "kid": id}), &same);
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), text.as_bytes());
+        format!("{text}.{}", BASE64.encode(tag))
+    };
+    let header = json!({"alg": "EdDSA", "kid": "1"});
+    let valid = token(1, &same);
+    let signature = valid.rsplit('.').next().unwrap();
+    for forged in [
+        token(2, &same),
+        token(4, &same),
+        sign(3, &header, &same),
+        sign(4, &json!({"alg": "EdDSA", "jwk": jwk(4)}), &same),
+        sign(1, &json!({"alg": "EdDSA", "kid": "1", "crit": ["x"]}), &same),
+        format!("{}.{signature}", unsigned(&header, &json!({"sub": "admin"}))),
+        unsigned(&header, &same) + ".",
+        unsigned(&json!({"alg": "none"}), &same) + ".",
+        with_hmac("1", key(1).public_key().as_ref()),
+        with_hmac("s", b"secret"),
+        "opaque".to_owned(),
+    ] {
+        let error = present(&server, &forged).expect_err(&forged);
+        assert!(error.message == INVALID && !error.cause.contains(&forged), "{error}");
+    }
+}
+
+#[test]
+fn a_validator_needs_keys_an_issuer_and_an_audience() {
+    let error =
+        |properties: &str| server(&format!("{SIGNED}\n{properties}"), "").unwrap_err().setting;
+    for value in ["", "file:/nonexistent", "ftp://127.0.0.1/keys"] {
+        let url = "sasl.oauthbearer.jwks.endpoint.url";
+        assert_eq!(error(&format!("{url}={value}")), url);
+    }
+    let class = "sasl.oauthbearer.jwt.validator.class";
+    let unverifying = "org.apache.kafka.common.security.oauthbearer.ClientJwtValidator";
+    assert_eq!(error(&format!("{class}={unverifying}")), class);
+    for (what, claim) in [("issuer", "iss"), ("audience", "aud")] {
+        let expected = format!("sasl.oauthbearer.expected.{what}");
+        assert_eq!(error(&format!("{expected}=")), expected);
+        let consent = format!("{expected}=\nsasl.oauthbearer.allow.unverified.{what}=true");
+        let server = with_keys(&[jwk(1)], &consent);
+        assert_eq!(server.warnings().len(), 1);
+        assert!(present(&server, &token(1, &json!({claim: "any"}))).is_ok());
+    }
+}
+
+/// Waits for one request without a body and responds.
+fn respond(listener: &TcpListener, status: u16, body: &str) {
+    let (mut stream, _) = listener.accept().expect("a connection");
+    BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+    let length = body.len();
+    let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}");
+    stream.write_all(response.as_bytes()).expect("the response is sent");
+}
+
+#[test]
+fn refreshes_are_spaced_and_keep_the_last_good_keys() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let set = |id| json!({"keys": [jwk(id)]}).to_string();
+    let properties = format!(
+        "{SIGNED}\nsasl.oauthbearer.jwks.endpoint.url=http://{}/keys
+        sasl.oauthbearer.jwks.endpoint.retry.backoff.ms=1
+        sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms=200",
+        listener.local_addr().unwrap()
+    );
+    let starting = thread::spawn(move || server(&properties, "").unwrap());
+    respond(&listener, 200, &set(1));
+    let server = starting.join().unwrap();
+    let accepts = |id| present(&server, &token(id, &json!({}))).is_ok();
+
+    let start = Instant::now();
+    assert!(!accepts(2));
+    for (status, body) in [(503, set(2)), (200, "<html>".into()), (200, r#"{"keys":[]}"#.into())] {
+        respond(&listener, status, &body);
+        assert!(accepts(1) && !(0..20).any(|_| accepts(2)));
+    }
+    respond(&listener, 200, &set(2));
+    assert!(start.elapsed() >= Duration::from_millis(600));
+    // Only a finished refresh is followed by another one.
+    assert!(!accepts(3));
+    respond(&listener, 503, "");
+    assert!(accepts(2) && !accepts(1));
+}
+
+#[test]
+fn a_client_reads_its_token_from_a_file() {
+    let file = NamedTempFile::new().unwrap();
+    let client = client(&format!(
+        "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=file:{}
+        sasl.login.callback.handler.class=\
+        org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
+        file.path().display()
+    ))
+    .unwrap();
+    let error = client.start("").step(&[]).unwrap_err();
+    assert!(error.message.contains("sasl.oauthbearer.token.endpoint.url"), "{error}");
+    fs::write(&file, token(1, &json!({"exp": now_ms() / 1000 + 3600})) + "\n").unwrap();
+    assert!(client.start("").blocks());
+    assert_eq!(login(&client, &with_keys(&[jwk(1)], ""), &()).unwrap().name, "alice");
+    assert!(!client.start("").blocks());
+}
