@@ -162,6 +162,7 @@ api_rows! {
     SyncGroup = 14, 0..=5, 4, Broker, Needs(&[(Read, Group)]);
     DescribeGroups = 15, 0..=6, 5, Broker, Needs(&[(Describe, Group)]);
     ListGroups = 16, 0..=5, 3, Broker, Needs(&[(Describe, Group)]);
+    SaslHandshake = 17, 0..=1, 2, Both, Open;
     // Version 5 adds fields to requests that are of no use here, and none to answers.
     ApiVersions = 18, 0..=5, 3, Both, Open, request_max: 4, response_max: 4;
     CreateTopics = 19, 0..=7, 5, Forwarded, Needs(&[(Create, Topic)]), crate_min: 2;
@@ -181,6 +182,7 @@ api_rows! {
     // The answers of the newest version have a field more: see `codec::newer`.
     DescribeLogDirs = 35, 0..=5, 2, Broker, Needs(&[(Describe, Cluster)]),
         crate_min: 1, request_max: 4;
+    SaslAuthenticate = 36, 0..=2, 2, Both, Open;
     CreatePartitions = 37, 0..=3, 2, Forwarded, Needs(&[(Alter, Topic)]);
     DeleteGroups = 42, 0..=3, 2, Broker, Needs(&[(Delete, Group)]), request_max: 2;
     ElectLeaders = 43, 0..=2, 2, Forwarded, Needs(&[(Alter, Cluster)]);
@@ -320,6 +322,7 @@ macro_rules! cold_apis {
             14 SyncGroupRequest SyncGroupResponse,
             15 DescribeGroupsRequest DescribeGroupsResponse,
             16 ListGroupsRequest ListGroupsResponse,
+            17 SaslHandshakeRequest SaslHandshakeResponse,
             18 ApiVersionsRequest ApiVersionsResponse,
             19 CreateTopicsRequest CreateTopicsResponse,
             20 DeleteTopicsRequest DeleteTopicsResponse,
@@ -333,6 +336,7 @@ macro_rules! cold_apis {
             33 AlterConfigsRequest AlterConfigsResponse,
             34 AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse,
             35 DescribeLogDirsRequest DescribeLogDirsResponse,
+            36 SaslAuthenticateRequest SaslAuthenticateResponse,
             37 CreatePartitionsRequest CreatePartitionsResponse,
             42 DeleteGroupsRequest DeleteGroupsResponse,
             43 ElectLeadersRequest ElectLeadersResponse,

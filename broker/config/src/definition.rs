@@ -200,7 +200,7 @@ fn definition(columns: Vec<&'static str>) -> Definition {
             _ => Visibility::Listed,
         },
         without_effect: reason_without_effect(name),
-        refused_when_set: note.contains("refuse when set") || name == "authorizer.class.name",
+        refused_when_set: note.contains("refuse when set"),
     }
 }
 
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 16);
+        assert_eq!(all().count(), 384 + 17);
         // 38 of Kafka and kelda.durability.
         assert_eq!(topic().len(), 39);
         assert_eq!(group().len(), 27);

@@ -28,6 +28,7 @@ pub mod listener;
 pub mod nearest;
 mod providers;
 pub mod reference;
+pub mod security;
 pub mod settings;
 mod share_groups;
 mod streams_groups;

@@ -12,6 +12,7 @@ use storage::format::names::META_PROPERTIES;
 use super::definition::{self, Definition};
 use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
+use super::security::STANDARD_AUTHORIZER;
 use super::valid::{self, ConfigType};
 use super::{environment, properties};
 
@@ -275,6 +276,9 @@ fn refusal(name: &str, value: &str) -> Option<String> {
                 .to_owned(),
         );
     }
+    if name == "authorizer.class.name" && !["", STANDARD_AUTHORIZER].contains(&value.trim()) {
+        return Some(format!("Kelda cannot load JVM plug-ins: expected {STANDARD_AUTHORIZER}"));
+    }
     if name == "remote.log.storage.system.enable" && valid::boolean(value) == Some(true) {
         return Some("tiered storage is not supported: expected false".to_owned());
     }
@@ -497,7 +501,7 @@ mod tests {
     fn what_cannot_be_honoured_is_refused() {
         for line in [
             "zookeeper.connect=localhost:2181",
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "authorizer.class.name=com.acme.Authorizer",
             "create.topic.policy.class.name=com.acme.Policy",
             "remote.log.storage.system.enable=true",
         ] {

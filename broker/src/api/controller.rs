@@ -13,6 +13,7 @@ use kafka_protocol::messages as m;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::protocol::Encodable;
 use kelda_client::client::text;
+use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::{Api, ListenerKind, Route};
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
@@ -40,13 +41,20 @@ pub(crate) struct Session {
     links: Links,
     peer: Peer,
     principal: Principal,
+    protocol: SecurityProtocol,
     responses: mpsc::Sender<Bytes>,
     broker: Option<(BrokerId, BrokerEpoch)>,
 }
 
 impl Session {
-    pub(crate) fn new(links: Links, peer: Peer, responses: mpsc::Sender<Bytes>) -> Self {
-        Self { links, peer, principal: Principal::anonymous(), responses, broker: None }
+    pub(crate) fn new(
+        links: Links,
+        peer: Peer,
+        principal: Principal,
+        protocol: SecurityProtocol,
+        responses: mpsc::Sender<Bytes>,
+    ) -> Self {
+        Self { links, peer, principal, protocol, responses, broker: None }
     }
 
     /// The broker that sent its heartbeats on this connection.
@@ -56,7 +64,8 @@ impl Session {
 
     pub(crate) async fn handle(&mut self, frame: Bytes) -> Handled {
         let (header, body) = read_header(frame)?;
-        let request = admit(ListenerKind::Controller, &self.peer, &self.principal, header)?;
+        let request =
+            admit(ListenerKind::Controller, &self.peer, &self.principal, self.protocol, header)?;
         // Every version of a heartbeat starts with the broker's id and epoch.
         if request.spec.api == Api::BrokerHeartbeat
             && let Some(mut start) = body.get(..12)
@@ -214,8 +223,8 @@ async fn run_forwarded(
     if leader != Some(session.links.speaker().id) {
         return Err(ErrorCode::NotController);
     }
-    let request =
-        admit(ListenerKind::Controller, &peer, &principal, header).map_err(unsupported)?;
+    let request = admit(ListenerKind::Controller, &peer, &principal, session.protocol, header)
+        .map_err(unsupported)?;
     session.run(request, body).await.map_err(unsupported)
 }
 

@@ -15,7 +15,7 @@ use super::{
     controlled, delete_records, describe_cluster, describe_log_dirs, describe_producers,
     describe_topic_partitions, describe_transactions, end_txn, fetch, find_coordinator, groups,
     init_producer_id, list_config_resources, list_offsets, metadata, offset_delete,
-    offset_for_leader_epoch, offsets, produce, share_fetch, share_groups, share_state,
+    offset_for_leader_epoch, offsets, produce, sasl, share_fetch, share_groups, share_state,
     streams_groups, telemetry, topics, write_txn_markers,
 };
 use crate::net::CloseReason;
@@ -108,6 +108,10 @@ pub(super) const fn handler(api: Api) -> Handler {
             })
         })
         .and(|c, body| Box::pin(controller::api_versions(c, body))),
+        Api::SaslHandshake | Api::SaslAuthenticate => {
+            raw(|c, body| Box::pin(sasl::on_broker(c, body)))
+                .and(|c, body| Box::pin(async move { sasl::reject(c, body).map(Some) }))
+        }
         Api::CreateTopics => on!(|c, r| topics::create(c.core, &c.context(), c.limits, r).await)
             .and(decide::<m::CreateTopicsRequest>),
         Api::DeleteTopics => on!(|c, r| topics::delete(c.core, &c.context(), c.limits, r).await)

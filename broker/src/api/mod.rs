@@ -29,6 +29,7 @@ pub mod offset_for_leader_epoch;
 pub mod offsets;
 pub mod produce;
 pub mod route;
+mod sasl;
 pub mod share_fetch;
 pub mod share_groups;
 pub mod share_state;

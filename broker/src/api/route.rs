@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::protocol::Encodable;
+use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
 use protocol_compat::access::Access;
 use protocol_compat::api_table::{Api, ListenerKind, Route};
@@ -46,6 +47,7 @@ pub(super) fn admit<'a>(
     listener: ListenerKind,
     peer: &'a Peer,
     principal: &'a Principal,
+    protocol: SecurityProtocol,
     header: RequestHeader,
 ) -> Result<RequestContext<'a>, CloseReason> {
     let spec = spec_of(listener, &header)?;
@@ -54,7 +56,7 @@ pub(super) fn admit<'a>(
         peer = %peer.address, %principal, client_id = header.client_id.as_deref(),
         "received request"
     );
-    Ok(RequestContext { spec, header, peer, principal })
+    Ok(RequestContext { spec, header, peer, principal, protocol })
 }
 
 /// Handles one frame of a broker listener.
@@ -63,7 +65,13 @@ pub(super) fn admit<'a>(
 /// A malformed or unsupported request closes the connection, as in Kafka.
 pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
     let (header, body) = read_header(frame)?;
-    let request = admit(ListenerKind::Broker, &connection.peer, &connection.principal, header)?;
+    let request = admit(
+        ListenerKind::Broker,
+        &connection.peer,
+        &connection.principal,
+        connection.protocol,
+        header,
+    )?;
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));
     BrokerCall { request, core, connection, limits: limits.as_deref() }.run(body).await
@@ -192,6 +200,12 @@ pub async fn answer(
     body: Bytes,
     limits: Option<&ClientLimits>,
 ) -> Handled {
-    let request = admit(ListenerKind::Broker, &connection.peer, &connection.principal, header)?;
+    let request = admit(
+        ListenerKind::Broker,
+        &connection.peer,
+        &connection.principal,
+        connection.protocol,
+        header,
+    )?;
     BrokerCall { request, core, connection, limits }.run(body).await
 }

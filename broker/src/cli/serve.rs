@@ -9,7 +9,7 @@ use kelda_client::error::CliError;
 use kelda_config::BrokerConfig;
 use kelda_tools::node_config::load;
 
-use crate::runtime::logging;
+use crate::runtime::{audit, logging};
 use crate::server::ServerError;
 
 #[derive(Debug, Args)]
@@ -32,7 +32,15 @@ impl Serve {
         for (name, setting) in config.settings.iter() {
             tracing::debug!(name, origin = %setting.origin, "set");
         }
-        run_server(config)
+        let audit_log = config.settings.text("kelda.audit.log.file");
+        if !audit_log.is_empty() {
+            audit::start(audit_log.as_ref()).map_err(|error| {
+                CliError::Failed(format!("kelda.audit.log.file={audit_log}: {error}"))
+            })?;
+        }
+        let result = run_server(config);
+        audit::flush();
+        result
     }
 }
 

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kelda_config::SecurityProtocol;
 use protocol_compat::frame::other_protocol;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -117,6 +118,7 @@ pub struct Connection {
     /// The other side.
     pub peer: Peer,
     pub(crate) principal: Principal,
+    pub(crate) protocol: SecurityProtocol,
     writer: QueueWriter,
     sending: RefCell<Sending>,
     /// Something left: there may be room again.
@@ -166,6 +168,7 @@ impl Connection {
             number,
             peer,
             principal: Principal::anonymous(),
+            protocol: SecurityProtocol::Plaintext,
             writer,
             sending: RefCell::default(),
             room: Notify::new(),

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+use kelda_config::SecurityProtocol;
 use protocol_compat::api_table::{self, Api, ApiSpec, ListenerKind};
 use protocol_compat::codec::{self, CodecError};
 use protocol_compat::frame::RequestHeader;
@@ -18,6 +19,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) peer: &'a Peer,
     /// In a forwarded request, the principal of the original client.
     pub(crate) principal: &'a Principal,
+    /// The security protocol of the listener that received the request.
+    pub(crate) protocol: SecurityProtocol,
 }
 
 /// The table row of a request, if the listener serves its API and version.

@@ -9,7 +9,7 @@ use protocol_compat::wire;
 const VERSION: i16 = 0;
 
 /// A principal, such as `User:alice`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Principal {
     kind: StrBytes,
     name: StrBytes,
@@ -20,6 +20,32 @@ impl Principal {
     /// The principal of every connection to a PLAINTEXT listener.
     pub(crate) fn anonymous() -> Self {
         Self { kind: "User".into(), name: "ANONYMOUS".into(), is_token_authenticated: false }
+    }
+
+    pub(crate) fn new(kind: &str, name: &str) -> Self {
+        let (kind, name) = (kind.to_owned().into(), name.to_owned().into());
+        Self { kind, name, is_token_authenticated: false }
+    }
+
+    pub(crate) fn user(name: &str) -> Self {
+        Self::new("User", name)
+    }
+
+    /// Marks a principal that logged in with a delegation token.
+    pub(crate) fn with_token(self, is_token_authenticated: bool) -> Self {
+        Self { is_token_authenticated, ..self }
+    }
+
+    pub(crate) fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn is_token_authenticated(&self) -> bool {
+        self.is_token_authenticated
     }
 
     /// Kafka's `DefaultPrincipalData`, which an Envelope request carries.

@@ -1,5 +1,6 @@
 //! What every other module runs on: clocks, threads, sockets, disks, logging and counters.
 
+pub(crate) mod audit;
 pub(crate) mod bind;
 pub(crate) mod clock;
 pub(crate) mod disks;

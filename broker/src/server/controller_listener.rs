@@ -54,7 +54,13 @@ async fn serve(
             && writer.write(&frame).await.is_ok()
         {}
     });
-    let mut session = Session::new(links.clone(), peer, responses);
+    let mut session = Session::new(
+        links.clone(),
+        peer,
+        crate::net::principal::Principal::anonymous(),
+        kelda_config::SecurityProtocol::Plaintext,
+        responses,
+    );
     let reading = async {
         loop {
             session.handle(reader.frame(FRAME_BYTES_MAX).await?).await?;

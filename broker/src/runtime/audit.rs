@@ -1,0 +1,162 @@
+//! The audit log: one JSON object per line, in the file that `kelda.audit.log.file` names.
+//!
+//! A thread of its own writes the file, so that a slow disk never blocks a core. Events that do
+//! not fit the queue are counted, and the count is written when the thread catches up.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use kelda_client::escape;
+use serde_json::{Value, json};
+
+const QUEUED_MAX: usize = 16_384;
+/// Events in one write.
+const BATCH_MAX: usize = 256;
+const STRING_CHARS_MAX: usize = 1_024;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+enum Message {
+    Line(String),
+    /// Asks for a reply when the earlier lines are written.
+    Flush(SyncSender<()>),
+}
+
+static QUEUE: OnceLock<SyncSender<Message>> = OnceLock::new();
+static DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// Opens the file for appending. Only the first call in a process has an effect.
+pub(crate) fn start(path: &Path) -> io::Result<()> {
+    let mut output = Output { file: open(path)?, path: path.to_owned(), is_failing: false };
+    let (sender, messages) = sync_channel(QUEUED_MAX);
+    if QUEUE.set(sender).is_ok() {
+        std::thread::Builder::new()
+            .name("audit".to_owned())
+            .spawn(move || output.run(&messages))?;
+    }
+    Ok(())
+}
+
+/// Records an event. `fields` returns a JSON object, and is called only if the log is enabled.
+pub(crate) fn record(event: &'static str, fields: impl FnOnce() -> Value) {
+    let Some(queue) = QUEUE.get() else { return };
+    if queue.try_send(Message::Line(line(event, fields()))).is_err() {
+        DROPPED.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits until the recorded events are written, or the disk has taken too long.
+pub(crate) fn flush() {
+    let (sender, done) = sync_channel(1);
+    if QUEUE.get().is_some_and(|queue| queue.try_send(Message::Flush(sender)).is_ok()) {
+        let _ = done.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+fn line(event: &str, mut fields: Value) -> String {
+    shorten(&mut fields);
+    let mut object = json!({ "time": format!("{:.3}", jiff::Timestamp::now()), "event": event });
+    if let (Value::Object(object), Value::Object(fields)) = (&mut object, fields) {
+        object.extend(fields.into_iter().filter(|(_, value)| !value.is_null()));
+    }
+    format!("{}\n", escape::line(&object.to_string()))
+}
+
+fn shorten(value: &mut Value) {
+    match value {
+        Value::String(text) => {
+            if let Some((end, _)) = text.char_indices().nth(STRING_CHARS_MAX) {
+                text.replace_range(end.., "...");
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(shorten),
+        Value::Object(fields) => fields.values_mut().for_each(shorten),
+        _ => {}
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+}
+
+struct Output {
+    path: PathBuf,
+    file: File,
+    is_failing: bool,
+}
+
+impl Output {
+    fn run(&mut self, messages: &Receiver<Message>) {
+        while let Ok(first) = messages.recv() {
+            let (mut text, mut waiting) = (String::new(), Vec::new());
+            let mut events = DROPPED.swap(0, Ordering::Relaxed);
+            if events > 0 {
+                text += &line("events_dropped", json!({ "count": events }));
+            }
+            for message in std::iter::once(first).chain(messages.try_iter()).take(BATCH_MAX) {
+                match message {
+                    Message::Line(line) => {
+                        text += &line;
+                        events += 1;
+                    }
+                    Message::Flush(sender) => waiting.push(sender),
+                }
+            }
+            let written = self.write(&text);
+            if let Err(error) = &written {
+                DROPPED.fetch_add(events, Ordering::Relaxed);
+                if !self.is_failing {
+                    tracing::error!(%error, path = %self.path.display(), "failed to write the audit log");
+                }
+            }
+            self.is_failing = written.is_err();
+            for sender in waiting {
+                let _ = sender.try_send(());
+            }
+        }
+    }
+
+    /// Reopens the file first if a log rotation has moved it.
+    fn write(&mut self, text: &str) -> io::Result<()> {
+        let current = self.file.metadata()?.ino();
+        if !std::fs::metadata(&self.path).is_ok_and(|named| named.ino() == current) {
+            self.file = open(&self.path)?;
+        }
+        self.file.write_all(text.as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_text_stays_one_bounded_json_string() {
+        let name = "a\"\n\u{1b}\u{85}\u{2028}b";
+        let text = line("login", json!({ "user": name, "long": ["é".repeat(5_000)], "no": null }));
+        assert_eq!(text.lines().count(), 1);
+        let parsed: Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!((&parsed["event"], &parsed["user"]), (&json!("login"), &json!(name)));
+        let long = parsed["long"][0].as_str().expect("a string");
+        assert_eq!(long.chars().count(), STRING_CHARS_MAX + 3);
+        assert!(parsed.get("no").is_none());
+    }
+
+    #[test]
+    fn a_rotated_file_is_reopened() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, old) = (dir.path().join("audit.log"), dir.path().join("audit.log.1"));
+        let file = open(&path).expect("opened");
+        let mut output = Output { path: path.clone(), file, is_failing: false };
+        output.write("1\n").expect("written");
+        std::fs::rename(&path, &old).expect("rotated");
+        output.write("2\n").expect("written");
+        let read = |path| std::fs::read_to_string(path).expect("read");
+        assert_eq!([read(&old), read(&path)], ["1\n", "2\n"]);
+    }
+}
