@@ -1,22 +1,33 @@
 //! A small blocking client: one connection, one request at a time, versions as the broker has them.
 
+mod login;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::net::TcpStream;
-use std::time::Duration;
+use std::os::fd::{AsRawFd, RawFd};
+use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, VoteRequest,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
+use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
 
+use crate::security::Security;
+use crate::stream::Stream;
 #[doc(hidden)]
 pub use crate::transport::frame;
 use crate::{escape, transport};
 
 /// The name that a client gives itself.
 pub const CLIENT_ID: &str = "kelda-cli";
+
+/// What to check when a connection closes before its first response.
+const PLAINTEXT_HINT: &str = ". Is this a Kafka listener? If it uses TLS, set security.protocol=SSL \
+    or SASL_SSL in the client properties";
+const TLS_HINT: &str = ". Is this a TLS listener? If it requires a client certificate, check \
+    ssl.keystore.location in the client properties";
 
 /// Why the broker could not be asked.
 #[derive(Debug, thiserror::Error)]
@@ -70,15 +81,28 @@ pub enum ClientError {
     },
 }
 
+impl ClientError {
+    /// Whether the TLS handshake or the login failed for a reason that a retry does not fix.
+    #[must_use]
+    pub fn is_rejected(&self) -> bool {
+        matches!(self, Self::Broken { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
+    }
+}
+
 /// A connection to a broker.
 #[derive(Debug)]
 pub struct Client {
-    stream: TcpStream,
+    stream: Stream,
     address: String,
     timeout: Duration,
     correlation_id: i32,
     versions: BTreeMap<i16, (i16, i16)>,
     client_id: String,
+    security: Security,
+    /// When to re-authenticate.
+    renewal: Option<Instant>,
+    /// Whether the listener has accepted a login or served a request without one.
+    is_proven: bool,
 }
 
 impl Client {
@@ -87,25 +111,89 @@ impl Client {
     /// # Errors
     /// None can be reached, or the one does not speak Kafka's protocol.
     pub fn connect(bootstrap: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_with(bootstrap, timeout, &Security::default())
+    }
+
+    /// As [`Client::connect`], with TLS and SASL. The client re-authenticates when it is due.
+    ///
+    /// # Errors
+    /// As there, or the TLS handshake or the login fails.
+    pub fn connect_with(
+        bootstrap: &str,
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Self, ClientError> {
+        Self::dial(bootstrap, timeout, security)?.greet()
+    }
+
+    /// A client for [`Client::stream`] only. Over plaintext, connecting sends no request.
+    ///
+    /// # Errors
+    /// As [`Client::connect_with`].
+    pub fn for_frames(
+        address: &str,
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Self, ClientError> {
+        let client = Self::dial(address, timeout, security)?;
+        if security.protocol() == SecurityProtocol::Plaintext { Ok(client) } else { client.greet() }
+    }
+
+    /// Connects to another broker with the settings of this client.
+    ///
+    /// # Errors
+    /// As [`Client::connect_with`].
+    pub fn connect_to(&self, address: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Ok(Self::connect_with(address, timeout, &self.security)?.named(&self.client_id))
+    }
+
+    /// The stream, for frames that the caller encodes. The caller also checks
+    /// [`Client::must_reauthenticate`], and re-authenticates while no request is in flight.
+    pub fn stream(&mut self) -> &mut Stream {
+        &mut self.stream
+    }
+
+    pub(crate) fn into_stream(self) -> Stream {
+        self.stream
+    }
+
+    /// Opens a socket and performs the TLS handshake.
+    fn dial(bootstrap: &str, timeout: Duration, security: &Security) -> Result<Self, ClientError> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT");
         for address in bootstrap_servers(bootstrap) {
-            match transport::connect(&address, timeout) {
-                Ok(stream) => {
-                    let mut client = Self {
-                        stream,
-                        address,
-                        timeout,
-                        correlation_id: 0,
-                        versions: BTreeMap::new(),
-                        client_id: CLIENT_ID.to_owned(),
-                    };
-                    client.ask_versions()?;
-                    return Ok(client);
+            let socket = match transport::connect(&address, timeout) {
+                Ok(socket) => socket,
+                Err(error) => {
+                    failure = error;
+                    continue;
                 }
-                Err(error) => failure = error,
-            }
+            };
+            let stream = security.wrap(socket, &address).map_err(|source| {
+                let tls = login::tls_failure(&address, &source);
+                tls.or_else(|| login::lacks_tls(&address, timeout))
+                    .unwrap_or_else(|| broken(&address, timeout, source, TLS_HINT))
+            })?;
+            return Ok(Self {
+                stream,
+                address,
+                timeout,
+                correlation_id: 0,
+                versions: BTreeMap::new(),
+                client_id: CLIENT_ID.to_owned(),
+                security: security.clone(),
+                renewal: None,
+                is_proven: false,
+            });
         }
         Err(ClientError::Unreachable { bootstrap: bootstrap.to_owned(), source: failure })
+    }
+
+    /// Asks for the broker's versions, and logs in.
+    fn greet(mut self) -> Result<Self, ClientError> {
+        self.ask_versions()?;
+        self.reauthenticate()?;
+        self.is_proven = self.security.sasl().is_some();
+        Ok(self)
     }
 
     /// The same client by another name.
@@ -164,7 +252,15 @@ impl Client {
     ) -> Result<R::Response, ClientError> {
         let known = R::VERSIONS;
         let version = self.version(R::KEY, known.min, known.max.min(max))?;
-        self.exchange(request, version)
+        if self.must_reauthenticate() {
+            self.reauthenticate()?;
+        }
+        let response = self.exchange(request, version).map_err(|error| match error {
+            ClientError::Broken { .. } => self.lacks_login().unwrap_or(error),
+            _ => error,
+        })?;
+        self.is_proven = true;
+        Ok(response)
     }
 
     /// Sends a request that has no answer, such as a Produce request with acks=0.
@@ -173,6 +269,9 @@ impl Client {
     /// The broker has no such version, or the connection breaks.
     pub fn send_up_to<R: Request>(&mut self, request: &R, max: i16) -> Result<(), ClientError> {
         let version = self.version(R::KEY, R::VERSIONS.min, R::VERSIONS.max.min(max))?;
+        if self.must_reauthenticate() {
+            self.reauthenticate()?;
+        }
         self.send(request, version)
     }
 
@@ -180,7 +279,8 @@ impl Client {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let frame = frame(request, version, self.correlation_id, &self.client_id)
             .map_err(|error| self.malformed(error.to_string()))?;
-        self.stream.write_all(&frame).map_err(|source| self.broken(source))
+        let sent = self.stream.write_all(&frame).and_then(|()| self.stream.flush());
+        sent.map_err(|source| self.broken(source))
     }
 
     /// How many brokers the cluster has, by a Metadata request without topics.
@@ -222,22 +322,37 @@ impl Client {
     }
 
     fn broken(&self, source: io::Error) -> ClientError {
-        match source.kind() {
-            io::ErrorKind::InvalidData => self.malformed(source.to_string()),
-            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-                ClientError::TimedOut { address: self.address.clone(), timeout: self.timeout }
-            }
-            _ => {
-                let source = if source.kind() == io::ErrorKind::UnexpectedEof {
-                    io::Error::new(source.kind(), "connection closed by the peer")
-                } else {
-                    source
-                };
-                let is_first = self.versions.is_empty();
-                let hint = if is_first { ". Is this a PLAINTEXT Kafka listener?" } else { "" };
-                ClientError::Broken { address: self.address.clone(), source, hint }
-            }
+        if let Some(error) = login::tls_failure(&self.address, &source) {
+            return error;
         }
+        let hint = match source.kind() {
+            io::ErrorKind::PermissionDenied => "",
+            _ if !self.versions.is_empty() => "",
+            _ if self.security.has_tls() => TLS_HINT,
+            _ => PLAINTEXT_HINT,
+        };
+        broken(&self.address, self.timeout, source, hint)
+    }
+}
+
+impl AsRawFd for Client {
+    fn as_raw_fd(&self) -> RawFd {
+        self.stream.as_raw_fd()
+    }
+}
+
+fn broken(address: &str, timeout: Duration, source: io::Error, hint: &'static str) -> ClientError {
+    let address = address.to_owned();
+    match source.kind() {
+        io::ErrorKind::InvalidData => ClientError::Malformed { address, what: source.to_string() },
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            ClientError::TimedOut { address, timeout }
+        }
+        io::ErrorKind::UnexpectedEof => {
+            let source = io::Error::new(source.kind(), "connection closed by the peer");
+            ClientError::Broken { address, source, hint }
+        }
+        _ => ClientError::Broken { address, source, hint },
     }
 }
 
@@ -281,10 +396,33 @@ pub fn refusal(code: i16, reason: Option<&str>) -> String {
         ),
         _ => reason.filter(|reason| !reason.is_empty()),
     };
-    reason.map_or_else(
+    let text = reason.map_or_else(
         || name_of(code),
         |reason| format!("{}: {}", name_of(code), escape::line(reason)),
-    )
+    );
+    match access_fix(code) {
+        Some(fix) => format!("{}; {fix}", text.trim_end_matches('.')),
+        None => text,
+    }
+}
+
+/// How to fix an authorization error.
+fn access_fix(code: i16) -> Option<String> {
+    let resource = match ErrorCode::from_code(code)? {
+        ErrorCode::TopicAuthorizationFailed => "--topic NAME",
+        ErrorCode::GroupAuthorizationFailed => "--group NAME",
+        ErrorCode::ClusterAuthorizationFailed => "--cluster",
+        ErrorCode::TransactionalIdAuthorizationFailed => "--transactional-id NAME",
+        ErrorCode::SecurityDisabled => {
+            let class = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+            return Some(format!("set authorizer.class.name={class} on every node"));
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the ACLs do not allow this. An administrator can see why with `kelda acl explain USER \
+         {resource}`, and grant access with `kelda acl allow`"
+    ))
 }
 
 #[cfg(test)]

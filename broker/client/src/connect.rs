@@ -1,7 +1,9 @@
 //! Where a command finds its brokers, and who leads what there.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -14,26 +16,63 @@ use protocol_compat::ErrorCode;
 use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
 use crate::error::CliError;
 use crate::escape;
+use crate::properties::{self, Properties};
+use crate::security::Security;
 
 /// Pause before something is tried again.
 pub const RETRY: Duration = Duration::from_millis(100);
 /// After this long without success the user hears why.
 const SILENCE: Duration = Duration::from_secs(1);
 
+/// The options that select client properties.
+#[derive(Clone, Default, Args)]
+pub struct PropertyArgs {
+    /// A file of Kafka client properties, for TLS and SASL. Default: $KELDA_CLIENT_CONFIG.
+    #[arg(long, value_name = "FILE", global = true, help_heading = "Connection")]
+    command_config: Option<PathBuf>,
+    /// A client property, such as security.protocol=SSL. Repeatable. For passwords, prefer the
+    /// file or a variable such as KELDA_CLIENT_SASL_PASSWORD.
+    #[arg(
+        long,
+        short = 'X',
+        value_name = "NAME=VALUE",
+        global = true,
+        help_heading = "Connection"
+    )]
+    command_property: Vec<String>,
+}
+
+impl PropertyArgs {
+    /// Reads the properties: see [`properties::load`].
+    pub fn load(&self) -> Result<Properties, CliError> {
+        if self.command_property.iter().any(|item| !item.contains('=')) {
+            return Err(CliError::Usage("--command-property: expected NAME=VALUE".to_owned()));
+        }
+        properties::load(self.command_config.as_deref(), &self.command_property)
+    }
+}
+
+impl fmt::Debug for PropertyArgs {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("PropertyArgs");
+        fields.field("command_config", &self.command_config).finish_non_exhaustive()
+    }
+}
+
 /// The options of every command that talks to a cluster.
 #[derive(Clone, Debug, Args)]
-pub struct Connect {
-    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`.
+pub struct ConnectArgs {
+    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`. Default: the client
+    /// property bootstrap.servers, or localhost:9092.
     #[arg(
         long,
         short = 'b',
         visible_alias = "bootstrap",
         env = "KAFKA_BOOTSTRAP_SERVERS",
-        default_value = "localhost:9092",
         global = true,
         help_heading = "Connection"
     )]
-    pub bootstrap_server: String,
+    bootstrap_server: Option<String>,
     /// Request timeout in seconds.
     #[arg(
         long,
@@ -42,16 +81,57 @@ pub struct Connect {
         global = true,
         help_heading = "Connection"
     )]
+    timeout: u64,
+    /// The client properties.
+    #[command(flatten)]
+    pub properties: PropertyArgs,
+}
+
+impl ConnectArgs {
+    /// The bootstrap servers.
+    pub fn bootstrap<'a>(&'a self, properties: &'a Properties) -> &'a str {
+        bootstrap(self.bootstrap_server.as_deref(), properties)
+    }
+
+    /// Reads the client properties, and the key stores that they name.
+    pub fn load(&self) -> Result<Connect, CliError> {
+        let connect = Connect::new(self.bootstrap_server.as_deref(), &self.properties.load()?)?;
+        Ok(Connect { timeout: self.timeout, ..connect })
+    }
+}
+
+fn bootstrap<'a>(given: Option<&'a str>, properties: &'a Properties) -> &'a str {
+    let property = properties.get("bootstrap.servers").map(String::as_str);
+    given.or(property).unwrap_or("localhost:9092")
+}
+
+/// How a command reaches its cluster.
+#[derive(Clone, Debug)]
+pub struct Connect {
+    /// A comma-separated list of `[SCHEME://]HOST[:PORT]`.
+    pub bootstrap_server: String,
+    /// Request timeout in seconds.
     pub timeout: u64,
     /// The name that the client gives itself.
-    #[arg(skip = CLIENT_ID)]
     pub client_id: String,
     /// How long something is tried again, where that is not the time to wait for an answer.
-    #[arg(skip)]
     pub patience: Option<Duration>,
+    /// TLS and SASL.
+    pub security: Security,
 }
 
 impl Connect {
+    /// Settings from client properties, with a timeout of a minute. `servers` overrides them.
+    pub fn new(servers: Option<&str>, properties: &Properties) -> Result<Self, CliError> {
+        Ok(Self {
+            bootstrap_server: bootstrap(servers, properties).to_owned(),
+            timeout: 60,
+            client_id: properties.get("client.id").map_or(CLIENT_ID, String::as_str).to_owned(),
+            patience: None,
+            security: Security::from_properties(properties)?,
+        })
+    }
+
     /// The timeout of each request.
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout)
@@ -74,7 +154,7 @@ impl Connect {
 
     /// A connection to this broker, or to one of several.
     pub fn client_of(&self, address: &str) -> Result<Client, ClientError> {
-        Ok(Client::connect(address, self.timeout())?.named(&self.client_id))
+        Ok(Client::connect_with(address, self.timeout(), &self.security)?.named(&self.client_id))
     }
 }
 
@@ -86,18 +166,19 @@ pub fn brokers(
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let brokers = client.call(&request)?.brokers.into_iter();
     let connected = brokers.map(|broker| {
-        let client = client_of(&broker, timeout)?;
-        Ok((broker, client))
+        let connection = client_of(&client, &broker, timeout)?;
+        Ok((broker, connection))
     });
     connected.collect()
 }
 
-/// A connection to a broker that Metadata names.
+/// A connection to a broker that Metadata names, with the settings of `client`.
 pub fn client_of(
+    client: &Client,
     broker: &MetadataResponseBroker,
     timeout: Duration,
 ) -> Result<Client, ClientError> {
-    Client::connect(&format!("{}:{}", broker.host.as_str(), broker.port), timeout)
+    client.connect_to(&format!("{}:{}", broker.host.as_str(), broker.port), timeout)
 }
 
 /// Why an attempt failed.
@@ -127,6 +208,7 @@ impl From<CliError> for Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         match error {
+            _ if error.is_rejected() => Self::Lasting(error.into()),
             // The address is none.
             ClientError::Unreachable { ref source, .. }
                 if source.kind() == ErrorKind::InvalidInput =>

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest, Topic
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchError, BatchHeader, BatchIter, Record, records};
 
-use super::client::{name_of, text};
+use super::client::{refusal, text};
 use super::connect::{Connect, Failure, Leaders, empty};
 use crate::error::CliError;
 
@@ -186,7 +186,7 @@ fn fetch(
             let what = format!(
                 "partition {partition} at offset {}: {}",
                 position.next,
-                name_of(data.error_code)
+                refusal(data.error_code, None)
             );
             // A client may ask again; the bytes on the disk stay as they are.
             if code == Some(ErrorCode::CorruptMessage) || !code.is_some_and(ErrorCode::is_retriable)

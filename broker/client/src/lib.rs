@@ -9,7 +9,12 @@ pub mod escape;
 pub mod lines;
 pub mod membership;
 pub mod producer;
+pub mod properties;
+mod security;
+mod stream;
 pub mod transport;
 
 pub use client::{Client, ClientError};
 pub use error::CliError;
+pub use security::Security;
+pub use stream::Stream;

@@ -65,8 +65,12 @@ pub fn frame<R: Request>(
 pub fn response_size(prefix: [u8; 4]) -> io::Result<usize> {
     match u32::from_be_bytes(prefix) as usize {
         size @ ..=RESPONSE_BYTES_MAX => Ok(size),
+        _ if kelda_tls::looks_like_tls(&prefix) => Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the listener uses TLS; set security.protocol=SSL or SASL_SSL in the client properties",
+        )),
         size => Err(invalid(match other_protocol(prefix) {
-            Some(protocol) => format!("received {protocol}; expected a PLAINTEXT Kafka listener"),
+            Some(protocol) => format!("received {protocol}; expected a Kafka listener"),
             None => format!("response size {size} exceeds the limit"),
         })),
     }

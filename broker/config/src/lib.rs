@@ -39,6 +39,7 @@ pub use broker_config::{BrokerConfig, EngineSetting};
 pub use controller::config_defs::value as valid;
 pub use error::ConfigError;
 pub use listener::{Listener, SecurityProtocol};
+pub use providers::expand_client_properties;
 pub use settings::Settings;
 pub use storage::format::properties;
 pub use topic::TopicConfig;

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use fancy_regex::Regex;
 
-use crate::valid::ConfigType;
+use crate::valid::{ConfigType, items};
 use crate::{Settings, definition, properties};
 
 /// The start of the names that configure a provider.
@@ -24,9 +24,47 @@ pub(crate) fn reads(name: &str) -> bool {
     name.starts_with(PREFIX) && options.iter().any(|option| name.ends_with(option))
 }
 
+/// Replaces the references in a client's properties. As in Kafka's clients, a reference to an
+/// undeclared provider is ordinary text.
+///
+/// # Errors
+/// A reference cannot be resolved.
+pub fn expand_client_properties(
+    properties: &BTreeMap<String, String>,
+    environment: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, String> {
+    let providers = Providers { settings: properties, environment };
+    let expanded = properties.iter().map(|(name, value)| {
+        let value = providers.expand("", value).map_err(|error| format!("{name}: {error}"))?;
+        Ok((name.clone(), value))
+    });
+    expanded.collect()
+}
+
+/// The settings that declare providers: those of a node or of a client.
+pub(crate) trait Declarations {
+    fn value(&self, name: &str) -> Option<&str>;
+
+    fn text(&self, name: &str) -> &str {
+        self.value(name).unwrap_or_default().trim()
+    }
+}
+
+impl Declarations for Settings {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.explicit_value(name)
+    }
+}
+
+impl Declarations for BTreeMap<String, String> {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.get(name).map(String::as_str)
+    }
+}
+
 /// The providers that unexpanded settings declare.
 pub(crate) struct Providers<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a dyn Declarations,
     pub(crate) environment: &'a BTreeMap<String, String>,
 }
 
@@ -42,7 +80,7 @@ impl Providers<'_> {
             expanded.push_str(before);
             match (reference.split_once(':'), known) {
                 (Some((provider, target)), _)
-                    if self.settings.list("config.providers").any(|it| it == provider)
+                    if items(self.settings.text("config.providers")).any(|it| it == provider)
                         && (is_used || self.is_built_in(provider)) =>
                 {
                     let (path, key) = target.split_once(':').unwrap_or(("", target));
@@ -99,7 +137,7 @@ impl Providers<'_> {
 
     fn variable(&self, provider: &str, key: &str) -> Result<String, String> {
         let allowlist = format!("{PREFIX}{provider}.param.allowlist.pattern");
-        if let Some(pattern) = self.settings.explicit_value(&allowlist) {
+        if let Some(pattern) = self.settings.value(&allowlist) {
             let matches = Regex::new(&format!("^(?:{})$", pattern.trim()))
                 .map_err(|error| format!("{allowlist} is invalid: {error}"))?
                 .is_match(key);
@@ -116,7 +154,7 @@ impl Providers<'_> {
         let failed = |error: io::Error| format!("cannot read {shown}: {error}");
         let real = path.canonicalize().map_err(failed)?;
         let allowlist = format!("{PREFIX}{provider}.param.allowed.paths");
-        let mut allowed = self.settings.list(&allowlist).flat_map(fs::canonicalize);
+        let mut allowed = items(self.settings.text(&allowlist)).flat_map(fs::canonicalize);
         if !self.settings.text(&allowlist).is_empty() && !allowed.any(|it| real.starts_with(it)) {
             return Err(format!("{shown} is outside {allowlist}"));
         }

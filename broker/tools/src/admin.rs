@@ -3,41 +3,93 @@
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use kelda_client::client::host_and_port;
 use kelda_client::error::CliError;
-use kelda_client::transport;
+use kelda_client::properties::Properties;
+use kelda_client::{Security, transport};
+use kelda_tls::{Side, explain_io, looks_like_tls};
 
 /// The default port of `kelda.admin.listener`.
 pub(super) const DEFAULT_PORT: u16 = 9404;
+const USERNAME: &str = "kelda.admin.username";
+const PASSWORD: &str = "kelda.admin.password";
 const WITHIN: Duration = Duration::from_secs(5);
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// The status and body of an answer.
-pub(super) fn get(admin: &str, path: &str) -> Result<(u16, String), CliError> {
-    let admin = &host_and_port(admin, DEFAULT_PORT);
-    let asked = ask(admin, path).map_err(|error| {
-        CliError::Unhealthy(match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-                format!("request to {admin} timed out after {WITHIN:?}")
-            }
-            _ => format!(
-                "{admin}: {error}; check that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
-            ),
-        })
-    })?;
-    let (head, body) = asked.split_once("\r\n\r\n").unwrap_or((&asked, ""));
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-    Ok((status, body.to_owned()))
+/// An admin listener, with the TLS settings and the login for it.
+pub(super) struct Listener {
+    address: String,
+    security: Security,
+    /// The `Authorization` header line, or nothing.
+    authorization: String,
 }
 
-fn ask(admin: &str, path: &str) -> std::io::Result<String> {
-    let mut stream = transport::connect(admin, WITHIN)?;
-    // Of version 1.0, so that the body comes in one piece.
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {admin}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
-    Ok(answer)
+impl Listener {
+    /// `https://` selects TLS with the `ssl.*` properties. The login is `kelda.admin.username`
+    /// with `kelda.admin.password`; SASL credentials are never sent here.
+    pub(super) fn new(admin: &str, mut properties: Properties) -> Result<Self, CliError> {
+        let is_tls = admin.trim().to_ascii_lowercase().starts_with("https://");
+        let protocol = if is_tls { "SSL" } else { "PLAINTEXT" };
+        properties.insert("security.protocol".to_owned(), protocol.to_owned());
+        let login = properties.get(USERNAME).zip(properties.get(PASSWORD));
+        let authorization = login.map(|(user, password)| {
+            let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
+            format!("Authorization: Basic {encoded}\r\n")
+        });
+        Ok(Self {
+            address: host_and_port(admin, DEFAULT_PORT),
+            security: Security::from_properties(&properties)?,
+            authorization: authorization.unwrap_or_default(),
+        })
+    }
+
+    /// The status and body of a response.
+    pub(super) fn get(&self, path: &str) -> Result<(u16, String), CliError> {
+        let admin = &self.address;
+        let response = self.ask(path).map_err(|error| {
+            CliError::Unhealthy(match (error.kind(), explain_io(&error, Side::Client)) {
+                (_, Some(reason)) => format!("{admin}: TLS failed: {reason}"),
+                (ErrorKind::WouldBlock | ErrorKind::TimedOut, _) => {
+                    format!("request to {admin} timed out after {WITHIN:?}")
+                }
+                _ => format!(
+                    "{admin}: {error}; check that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
+                ),
+            })
+        })?;
+        if looks_like_tls(&response) {
+            let fix = format!("{admin} uses TLS; pass --admin https://{admin}");
+            return Err(CliError::Unhealthy(fix));
+        }
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+        match head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0) {
+            401 => Err(CliError::Failed(format!(
+                "{admin} requires a valid login; set the client properties {USERNAME} and {PASSWORD}"
+            ))),
+            status => Ok((status, body.to_owned())),
+        }
+    }
+
+    fn ask(&self, path: &str) -> std::io::Result<Vec<u8>> {
+        let Self { address, security, authorization } = self;
+        let mut stream = security.wrap(transport::connect(address, WITHIN)?, address)?;
+        // Of version 1.0, so that the body comes in one piece.
+        let request = format!(
+            "GET {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}Connection: close\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes())?;
+        stream.flush()?;
+        let mut response = Vec::new();
+        match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut response) {
+            // A reset may follow the alert of a TLS listener.
+            Err(error) if !looks_like_tls(&response) => Err(error),
+            _ => Ok(response),
+        }
+    }
 }
 
 /// A name as one segment of a path.

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::Args;
-use kelda_client::connect::Connect;
+use kelda_client::connect::ConnectArgs;
 use kelda_client::consumer::{EARLIEST, Found, LATEST, Position, Reader};
 use kelda_client::error::CliError;
 
@@ -20,7 +20,7 @@ pub(super) struct Consume {
     /// The topic.
     topic: String,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
     /// Consume only this partition. Repeatable.
     #[arg(long, short)]
     partition: Vec<i32>,
@@ -73,7 +73,7 @@ fn start(text: &str) -> Result<Start, String> {
 impl Consume {
     pub(super) fn run(self) -> Result<(), CliError> {
         let format = if self.json_lines { Format::Json } else { Format::parse(&self.format)? };
-        let mut reader = Reader::open(&self.connect, &self.topic, false)?;
+        let mut reader = Reader::open(&self.connect.load()?, &self.topic, false)?;
         reader.committed = !self.uncommitted;
         let partitions: BTreeSet<i32> = if self.partition.is_empty() {
             (0..reader.partition_count()).collect()

@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use kelda_client::connect::PropertyArgs;
 use kelda_client::error::CliError;
 
 use crate::admin;
@@ -18,20 +19,23 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct Health {
-    /// Host and port of the admin listener.
-    #[arg(long, default_value = "localhost:9404")]
+    /// Host and port of the admin listener. Start with https:// for TLS.
+    #[arg(long, env = "KELDA_ADMIN_URL", default_value = "localhost:9404")]
     admin: String,
     /// For container health checks: wait until the broker is ready; later calls watch it for 30 s.
     #[arg(long)]
     watch: bool,
+    #[command(flatten)]
+    properties: PropertyArgs,
 }
 
 impl Health {
     pub(super) fn run(self) -> Result<(), CliError> {
         let begin = Instant::now();
         let path = if self.watch { "/readyz/news" } else { "/readyz" };
+        let listener = admin::Listener::new(&self.admin, self.properties.load()?)?;
         loop {
-            let answer = admin::get(&self.admin, path);
+            let answer = listener.get(path);
             let (is_over, pause) = match &answer {
                 Ok((200, _)) => (true, PAUSE),
                 // Logs may take long to recover: the engine knows how long it waits for a check.

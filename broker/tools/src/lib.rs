@@ -2,6 +2,7 @@
 //!
 //! Results go to stdout and errors to stderr. [`CliError`] has the exit codes.
 
+mod acl;
 mod admin;
 pub mod bench;
 mod consume;
@@ -13,12 +14,14 @@ mod new_node;
 pub mod node_config;
 pub mod output;
 mod produce;
+mod refusal;
 mod releases;
 mod scram;
 pub mod stock;
 mod time;
 mod topic;
 mod txn;
+mod user;
 
 use clap::Subcommand;
 use kelda_client::CliError;
@@ -37,6 +40,10 @@ pub enum Tool {
     Group(group::Command),
     /// List, describe and abort transactions of any Kafka cluster, and find hanging ones.
     Txn(txn::Txn),
+    /// List, create and delete the SCRAM users of any Kafka cluster, and change their passwords.
+    User(user::Users),
+    /// List, add, remove and explain the ACLs of any Kafka cluster.
+    Acl(acl::Acl),
     /// Send lines or files to a topic of any Kafka cluster.
     Produce(produce::Produce),
     /// Print the records of a topic of any Kafka cluster.
@@ -60,6 +67,8 @@ impl Tool {
             Self::Topic(topic) => topic.run(),
             Self::Group(group) => group.run(),
             Self::Txn(txn) => txn.run(),
+            Self::User(users) => users.run(),
+            Self::Acl(acl) => acl.run(),
             Self::Produce(produce) => produce.run(),
             Self::Consume(consume) => consume.run(),
             Self::Log(log) => log.run(),

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::PathBuf;
 
 use clap::Args;
-use kelda_client::connect::Connect;
+use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_client::lines::Lines;
 use kelda_client::producer::{ALL, Header, Line, Options, Sender};
@@ -19,7 +19,7 @@ pub(super) struct Produce {
     /// Files to send unchanged, one record each. Default: one record per line of standard input.
     files: Vec<PathBuf>,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
     /// The key of every record.
     #[arg(long, short, conflicts_with = "key_delimiter")]
     key: Option<String>,
@@ -96,7 +96,7 @@ impl Produce {
             one_by_one: false,
             refused: Err,
         };
-        let mut sender = Sender::open(&self.connect, &self.topic, options)?;
+        let mut sender = Sender::open(&self.connect.load()?, &self.topic, options)?;
         let result = self.send(&mut sender, &headers);
         if !self.quiet {
             eprintln!("produced {} to {}", counted(sender.sent, "record"), self.topic);

@@ -20,8 +20,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use kelda_client::client::{Client, refusal, text};
-use kelda_client::connect::{Connect, empty, name, not_found, topics};
+use kelda_client::connect::{ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use kelda_config::nearest::nearest;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
@@ -41,7 +42,7 @@ pub(super) struct Topic {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -111,8 +112,8 @@ struct Alter {
 
 impl Topic {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let mut client = self.connect.client()?;
-        let timeout_ms = self.connect.timeout_ms();
+        let connect = self.connect.load()?;
+        let (mut client, timeout_ms) = (connect.client()?, connect.timeout_ms());
         match self.action {
             Action::Create { name, partitions, replication_factor, config, if_not_exists } => {
                 let topic = CreatableTopic::default()
@@ -151,6 +152,10 @@ pub(super) fn configs(given: &[String]) -> Result<Vec<CreatableTopicConfig>, Cli
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     };
     Ok(pairs(given)?.into_iter().map(config).collect())
+}
+
+fn is_denied(code: i16) -> bool {
+    code == ErrorCode::TopicAuthorizationFailed.code()
 }
 
 /// What a request about a topic came to.
@@ -272,8 +277,8 @@ fn list(client: &mut Client, exclude_internal: bool, json: bool) -> Result<(), C
 
 fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), CliError> {
     let mut found = topics(client, names)?;
-    let missing =
-        found.iter().find(|topic| topic.error_code != 0).map(|topic| name(topic).to_owned());
+    let failed = found.iter().find(|topic| topic.error_code != 0);
+    let failed = failed.map(|topic| (name(topic).to_owned(), topic.error_code));
     found.retain(|topic| topic.error_code == 0);
     let configs = overrides(client, &found)?;
     let none = BTreeMap::new();
@@ -283,7 +288,11 @@ fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), Cli
     } else {
         found.iter().for_each(|topic| print(topic, of(topic)));
     }
-    missing.map_or(Ok(()), |missing| Err(not_found(client, &missing)))
+    match failed {
+        None => Ok(()),
+        Some((name, code)) if is_denied(code) => done(client, &name, code, None),
+        Some((name, _)) => Err(not_found(client, &name)),
+    }
 }
 
 fn ids(nodes: &[BrokerId]) -> Vec<i32> {
@@ -363,6 +372,10 @@ fn overrides(
         .collect()
     };
     let results = describe_configs(client, topics)?;
+    for result in results.iter().filter(|result| is_denied(result.error_code)) {
+        let name = escape::line(&result.resource_name);
+        eprintln!("kelda: the configs of topic {name} are hidden: no ACL allows DESCRIBE_CONFIGS");
+    }
     Ok(results.iter().map(|result| (result.resource_name.to_string(), own(result))).collect())
 }
 

@@ -15,7 +15,9 @@ use kafka_protocol::messages::{
 };
 use kelda_client::client::{Client, refusal, text};
 use kelda_client::clock::wall_clock;
-use kelda_client::connect::{Connect, Leaders, RETRY, brokers, empty, missing, name, topics};
+use kelda_client::connect::{
+    Connect, ConnectArgs, Leaders, RETRY, brokers, empty, missing, name, topics,
+};
 use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
@@ -28,7 +30,7 @@ pub(super) struct Txn {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -82,15 +84,14 @@ enum Action {
 
 impl Txn {
     pub(super) fn run(self) -> Result<(), CliError> {
+        let connect = &self.connect.load()?;
         match self.action {
-            Action::List { state, longer_than, json } => {
-                list(&self.connect, &state, longer_than, json)
-            }
-            Action::Describe { ids, json } => describe(&self.connect, &ids, json),
-            Action::Hanging { topics, older_than } => hanging(&self.connect, &topics, older_than),
-            Action::Terminate { id } => terminate(&self.connect, &id),
+            Action::List { state, longer_than, json } => list(connect, &state, longer_than, json),
+            Action::Describe { ids, json } => describe(connect, &ids, json),
+            Action::Hanging { topics, older_than } => hanging(connect, &topics, older_than),
+            Action::Terminate { id } => terminate(connect, &id),
             Action::Abort { topic, partition, start_offset } => {
-                abort(&self.connect, &topic, partition, start_offset)
+                abort(connect, &topic, partition, start_offset)
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The topic of a load and the brokers that lead its partitions.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,8 @@ use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest, TopicName};
-use kelda_client::client::{Client, bootstrap_servers, name_of, text};
+use kelda_client::Security;
+use kelda_client::client::{Client, ClientError, bootstrap_servers, name_of, text};
 use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
 
@@ -24,26 +25,55 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A topic that a load uses.
 pub(super) struct Topic {
     pub(super) name: String,
-    bootstrap: String,
+    bootstrap: Endpoint,
     is_own: bool,
-    leaders: BTreeMap<SocketAddr, Vec<i32>>,
+    leaders: BTreeMap<String, Vec<i32>>,
 }
 
-/// The first address of a bootstrap list that can be resolved.
-pub(super) fn first_address(bootstrap: &str) -> Result<SocketAddr, CliError> {
-    bootstrap_servers(bootstrap)
-        .find_map(|item| item.to_socket_addrs().ok()?.next())
-        .ok_or_else(|| CliError::Usage(format!("{bootstrap}: expected HOST:PORT")))
+/// One broker or a list of bootstrap servers, with the security settings of the load.
+///
+/// The address keeps its host name, which TLS and Kerberos verify.
+#[derive(Clone, Debug)]
+pub(super) struct Endpoint {
+    pub(super) address: String,
+    pub(super) security: Security,
+}
+
+impl Endpoint {
+    pub(super) fn plaintext(address: &str) -> Self {
+        Self { address: address.to_owned(), security: Security::default() }
+    }
+
+    /// Another broker of the same cluster.
+    pub(super) fn at(&self, address: &str) -> Self {
+        Self { address: address.to_owned(), security: self.security.clone() }
+    }
+
+    /// The first address of the list that can be resolved.
+    pub(super) fn first(&self) -> Result<Self, CliError> {
+        let first = bootstrap_servers(&self.address).find(|item| item.to_socket_addrs().is_ok());
+        let invalid = || CliError::Usage(format!("{}: expected HOST:PORT", self.address));
+        Ok(self.at(&first.ok_or_else(invalid)?))
+    }
+
+    pub(super) fn client(&self) -> Result<Client, ClientError> {
+        Client::connect_with(&self.address, TIMEOUT, &self.security)
+    }
+
+    /// A connection for frames that the load encodes.
+    pub(super) fn for_frames(&self, timeout: Duration) -> Result<Client, ClientError> {
+        Client::for_frames(&self.address, timeout, &self.security)
+    }
 }
 
 impl Topic {
     /// Makes the topic where it is not there, and waits until all its partitions have leaders.
     pub(super) fn open(
-        bootstrap: &str,
+        bootstrap: &Endpoint,
         args: &TopicArgs,
         partitions: i32,
     ) -> Result<Self, CliError> {
-        let mut client = Client::connect(bootstrap, TIMEOUT)?;
+        let mut client = bootstrap.client()?;
         client.version(0, PRODUCE_VERSION, PRODUCE_VERSION)?;
         client.version(1, FETCH_VERSION, FETCH_VERSION)?;
         let name = args.topic.clone().unwrap_or_else(|| {
@@ -53,9 +83,9 @@ impl Topic {
         create(&mut client, &name, partitions.max(1), &args.topic_config)?;
         let leaders = leaders(&mut client, &name)?;
         for (address, partitions) in &leaders {
-            wait_until_led(*address, &name, partitions)?;
+            wait_until_led(&bootstrap.at(address), &name, partitions)?;
         }
-        Ok(Self { name, bootstrap: bootstrap.to_owned(), is_own: args.topic.is_none(), leaders })
+        Ok(Self { name, bootstrap: bootstrap.clone(), is_own: args.topic.is_none(), leaders })
     }
 
     /// Partitions of the topic.
@@ -64,19 +94,21 @@ impl Topic {
     }
 
     /// Who leads a partition.
-    pub(super) fn leader(&self, partition: i32) -> Option<SocketAddr> {
-        let leads = |(_, partitions): &(&SocketAddr, &Vec<i32>)| partitions.contains(&partition);
-        self.leaders.iter().find(leads).map(|(address, _)| *address)
+    pub(super) fn leader(&self, partition: i32) -> Option<Endpoint> {
+        let leads = |(_, partitions): &(&String, &Vec<i32>)| partitions.contains(&partition);
+        self.leaders.iter().find(leads).map(|(address, _)| self.bootstrap.at(address))
     }
 
     /// What to send to each broker, by the partitions that it leads.
     pub(super) fn each_leader(
         &self,
         mut make: impl FnMut(&[i32]) -> Result<FrameSet, CliError>,
-    ) -> Result<Vec<(SocketAddr, Arc<FrameSet>)>, CliError> {
+    ) -> Result<Vec<(Endpoint, Arc<FrameSet>)>, CliError> {
         self.leaders
             .iter()
-            .map(|(address, partitions)| Ok((*address, Arc::new(make(partitions)?))))
+            .map(|(address, partitions)| {
+                Ok((self.bootstrap.at(address), Arc::new(make(partitions)?)))
+            })
             .collect()
     }
 
@@ -85,7 +117,7 @@ impl Topic {
         if !self.is_own {
             return Ok(());
         }
-        let mut client = Client::connect(&self.bootstrap, TIMEOUT)?;
+        let mut client = self.bootstrap.client()?;
         delete_topics(&mut client, &[self.name], 30_000)?;
         Ok(())
     }
@@ -113,7 +145,7 @@ fn create(
     }
 }
 
-fn leaders(client: &mut Client, name: &str) -> Result<BTreeMap<SocketAddr, Vec<i32>>, CliError> {
+fn leaders(client: &mut Client, name: &str) -> Result<BTreeMap<String, Vec<i32>>, CliError> {
     let wanted = MetadataRequestTopic::default().with_name(Some(TopicName(text(name))));
     let request = MetadataRequest::default()
         .with_topics(Some(vec![wanted]))
@@ -121,16 +153,14 @@ fn leaders(client: &mut Client, name: &str) -> Result<BTreeMap<SocketAddr, Vec<i
     let deadline = Instant::now() + LEADERS_WITHIN;
     loop {
         let answer = client.call(&request)?;
-        let mut leaders: BTreeMap<SocketAddr, Vec<i32>> = BTreeMap::new();
+        let mut leaders: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         let topic = answer.topics.first().filter(|topic| topic.error_code == 0);
         let partitions = topic.map(|topic| topic.partitions.as_slice()).unwrap_or_default();
         let mut is_whole = !partitions.is_empty();
         for partition in partitions {
             let broker = answer.brokers.iter().find(|broker| broker.node_id == partition.leader_id);
-            let address = broker.filter(|_| partition.error_code == 0).and_then(|broker| {
-                let port = u16::try_from(broker.port).ok()?;
-                (broker.host.as_str(), port).to_socket_addrs().ok()?.next()
-            });
+            let broker = broker.filter(|_| partition.error_code == 0);
+            let address = broker.map(|broker| format!("{}:{}", broker.host.as_str(), broker.port));
             match address {
                 Some(address) => {
                     leaders.entry(address).or_default().push(partition.partition_index)
@@ -156,16 +186,17 @@ fn leaders(client: &mut Client, name: &str) -> Result<BTreeMap<SocketAddr, Vec<i
 /// # Errors
 /// They have none within a minute, or no broker can be reached.
 pub fn wait_until_served(bootstrap: &str, name: &str) -> Result<(), CliError> {
-    let mut client = Client::connect(bootstrap, TIMEOUT)?;
+    let bootstrap = Endpoint::plaintext(bootstrap);
+    let mut client = bootstrap.client()?;
     for (address, partitions) in leaders(&mut client, name)? {
-        wait_until_led(address, name, &partitions)?;
+        wait_until_led(&bootstrap.at(&address), name, &partitions)?;
     }
     Ok(())
 }
 
 /// Waits until a broker has heard that it leads: the metadata may be ahead of it.
-fn wait_until_led(address: SocketAddr, name: &str, partitions: &[i32]) -> Result<(), CliError> {
-    let mut client = Client::connect(&address.to_string(), TIMEOUT)?;
+fn wait_until_led(leader: &Endpoint, name: &str, partitions: &[i32]) -> Result<(), CliError> {
+    let mut client = leader.client()?;
     let latest = partitions.iter().map(|&index| {
         ListOffsetsPartition::default()
             .with_partition_index(index)

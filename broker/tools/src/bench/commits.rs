@@ -1,7 +1,6 @@
 //! Commits of offsets, as consumers send them: what each costs the broker.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,12 +9,12 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
     DeleteGroupsRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest,
 };
-use kelda_client::client::{Client, name_of, text};
+use kelda_client::client::{name_of, text};
 use kelda_client::error::CliError;
 
+use super::cluster::Endpoint;
 use super::{Common, TopicArgs, cluster, frames, report, run};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the groups may take to have a coordinator that has loaded them.
 const COORDINATORS_WITHIN: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(20);
@@ -45,13 +44,14 @@ pub(super) struct Commits {
 
 impl Commits {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let topic = cluster::Topic::open(&self.common.bootstrap, &self.topic, self.partitions)?;
+        let bootstrap = self.common.endpoint()?;
+        let topic = cluster::Topic::open(&bootstrap, &self.topic, self.partitions)?;
         let groups: Vec<String> =
             (0..self.groups.max(1)).map(|number| format!("{}-{number}", topic.name)).collect();
-        let coordinators = coordinators(&self.common.bootstrap, &groups)?;
+        let coordinators = coordinators(&bootstrap, &groups)?;
         let sets = coordinators.iter().map(|(address, groups)| {
             let set = frames::commits(&topic.name, self.partitions, groups, self.in_flight)?;
-            Ok((*address, Arc::new(set)))
+            Ok((bootstrap.at(address), Arc::new(set)))
         });
         let mut plan = run::Plan {
             name: "commits".to_owned(),
@@ -72,7 +72,7 @@ impl Commits {
         report::print(&plan.name, &measured, &self.common);
         topic.close()?;
         for (address, groups) in coordinators {
-            delete(address, &groups)?;
+            delete(&bootstrap.at(&address), &groups)?;
         }
         Ok(())
     }
@@ -83,35 +83,33 @@ impl Commits {
 /// # Errors
 /// They are not in time, or the broker cannot be reached.
 pub fn wait_until_loaded(bootstrap: &str, groups: &[String]) -> Result<(), CliError> {
-    coordinators(bootstrap, groups).map(drop)
+    coordinators(&Endpoint::plaintext(bootstrap), groups).map(drop)
 }
 
 /// Which broker coordinates which of these groups, once all of them answer.
 pub(super) fn coordinators(
-    bootstrap: &str,
+    bootstrap: &Endpoint,
     groups: &[String],
-) -> Result<BTreeMap<SocketAddr, Vec<String>>, CliError> {
-    let mut client = Client::connect(bootstrap, TIMEOUT)?;
+) -> Result<BTreeMap<String, Vec<String>>, CliError> {
+    let mut client = bootstrap.client()?;
     let keys = groups.iter().map(|group| text(group)).collect();
     let request = FindCoordinatorRequest::default().with_coordinator_keys(keys);
     let deadline = Instant::now() + COORDINATORS_WITHIN;
     loop {
         let answer = client.call(&request)?;
-        let mut found: BTreeMap<SocketAddr, Vec<String>> = BTreeMap::new();
+        let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut failure = None;
         for coordinator in &answer.coordinators {
-            let port = u16::try_from(coordinator.port).unwrap_or(0);
-            let mut addresses = (coordinator.host.as_str(), port).to_socket_addrs().ok();
-            match addresses.as_mut().and_then(Iterator::next) {
-                Some(address) if coordinator.error_code == 0 => {
-                    found.entry(address).or_default().push(coordinator.key.to_string());
-                }
-                _ => failure = Some(coordinator.error_code),
+            if coordinator.error_code == 0 {
+                let address = format!("{}:{}", coordinator.host.as_str(), coordinator.port);
+                found.entry(address).or_default().push(coordinator.key.to_string());
+            } else {
+                failure = Some(coordinator.error_code);
             }
         }
         if failure.is_none() {
             for (address, groups) in &found {
-                failure = failure.or(loading(*address, groups)?);
+                failure = failure.or(loading(&bootstrap.at(address), groups)?);
             }
         }
         match failure {
@@ -126,8 +124,8 @@ pub(super) fn coordinators(
 }
 
 /// Why a broker does not answer for one of its groups yet.
-fn loading(address: SocketAddr, groups: &[String]) -> Result<Option<i16>, CliError> {
-    let mut client = Client::connect(&address.to_string(), TIMEOUT)?;
+fn loading(coordinator: &Endpoint, groups: &[String]) -> Result<Option<i16>, CliError> {
+    let mut client = coordinator.client()?;
     let groups = groups.iter().map(|group| {
         OffsetFetchRequestGroup::default()
             .with_group_id(GroupId(text(group)))
@@ -138,8 +136,8 @@ fn loading(address: SocketAddr, groups: &[String]) -> Result<Option<i16>, CliErr
     Ok(answer.groups.iter().map(|group| group.error_code).find(|code| *code != 0))
 }
 
-fn delete(address: SocketAddr, groups: &[String]) -> Result<(), CliError> {
-    let mut client = Client::connect(&address.to_string(), TIMEOUT)?;
+fn delete(coordinator: &Endpoint, groups: &[String]) -> Result<(), CliError> {
+    let mut client = coordinator.client()?;
     let names = groups.iter().map(|group| GroupId(text(group))).collect();
     client.call(&DeleteGroupsRequest::default().with_groups_names(names))?;
     Ok(())

@@ -1,22 +1,22 @@
 //! Many connections with little to do: what each costs the broker.
 
 use std::io::Write;
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use kelda_client::error::CliError;
-use kelda_client::transport;
+use kelda_client::{Client, transport};
 use serde_json::json;
 
-use super::{Connections, cluster, frames, process};
+use super::{Connections, frames, process};
 
 impl Connections {
     /// Opens all connections, asks ApiVersions on each, then asks one after another at the given rate.
     pub(super) fn run(self) -> Result<(), CliError> {
         // If the limit stays too low, a connection fails with the reason.
         let _ = transport::raise_file_limit();
-        let address = cluster::first_address(&self.common.bootstrap)?;
+        let endpoint = self.common.endpoint()?.first()?;
+        let address = &endpoint.address;
         let set = frames::api_versions(1)?;
         let (request, _) = set.slice(0, 1);
         let resident = || process::resident_bytes(&self.common.pid);
@@ -25,10 +25,9 @@ impl Connections {
         let (resident_before, cpu_before, start) = (resident(), cpu(), Instant::now());
         let mut open = Vec::with_capacity(self.connections);
         for number in 0..self.connections {
-            let mut stream =
-                transport::connect(address, Duration::from_secs(30)).map_err(|error| {
-                    CliError::Failed(format!("{address} took {number} connections, then: {error}"))
-                })?;
+            let mut stream = endpoint.for_frames(Duration::from_secs(30)).map_err(|error| {
+                CliError::Failed(format!("{address} took {number} connections, then: {error}"))
+            })?;
             ask(&mut stream, request).map_err(failed)?;
             open.push(stream);
             if !self.common.quiet && (number + 1).is_multiple_of(1000) {
@@ -102,7 +101,12 @@ impl Connections {
 }
 
 /// One request and its answer.
-fn ask(stream: &mut TcpStream, request: &[u8]) -> std::io::Result<()> {
+fn ask(client: &mut Client, request: &[u8]) -> std::io::Result<()> {
+    if client.must_reauthenticate() {
+        client.reauthenticate().map_err(std::io::Error::other)?;
+    }
+    let stream = client.stream();
     stream.write_all(request)?;
+    stream.flush()?;
     transport::read_frame(stream).map(drop)
 }

@@ -6,7 +6,7 @@
 //!   worker.rs    one thread and one blocking socket for each connection: a write for all free slots, a read for all answers
 //!   run.rs       warm-up, measured window, progress line, CPU and memory of the broker at both ends of the window
 //!   report.rs    numbers, as text or JSON
-//!   connections.rs, commits.rs, rebalance.rs, transactions.rs   loads that need more than the same bytes again
+//!   connections.rs, handshakes.rs, commits.rs, rebalance.rs, transactions.rs   loads that need more than the same bytes again
 //! ```
 //!
 //! The generator must cost far less than what it measures: no record is encoded while it runs, answers are checked at
@@ -16,6 +16,7 @@ mod cluster;
 mod commits;
 mod connections;
 mod frames;
+mod handshakes;
 mod process;
 mod rebalance;
 mod report;
@@ -26,6 +27,7 @@ mod worker;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kelda_client::connect::{Connect, PropertyArgs};
 use kelda_client::error::CliError;
 use protocol_compat::compression::Codec;
 
@@ -54,6 +56,8 @@ enum Load {
     Paced(Paced),
     /// Measure the cost of many mostly idle connections.
     Connections(Connections),
+    /// Measure the rate of new connections, each with its TLS handshake and SASL login.
+    Handshakes(handshakes::Handshakes),
     /// Measure Produce throughput over many partitions.
     Partitions(Partitions),
     /// Measure OffsetCommit throughput.
@@ -66,15 +70,12 @@ enum Load {
 
 #[derive(Clone, Debug, Args)]
 struct Common {
-    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`.
-    #[arg(
-        long,
-        short,
-        visible_alias = "bootstrap-server",
-        env = "KAFKA_BOOTSTRAP_SERVERS",
-        default_value = "localhost:9092"
-    )]
-    bootstrap: String,
+    /// Bootstrap servers: a comma-separated list of `[SCHEME://]HOST[:PORT]`. Default: the client
+    /// property bootstrap.servers, or localhost:9092.
+    #[arg(long, short, visible_alias = "bootstrap-server", env = "KAFKA_BOOTSTRAP_SERVERS")]
+    bootstrap: Option<String>,
+    #[command(flatten)]
+    properties: PropertyArgs,
     /// Measurement time in seconds.
     #[arg(long, short, default_value_t = 10.0)]
     duration: f64,
@@ -282,6 +283,11 @@ impl AcksArg {
 }
 
 impl Common {
+    fn endpoint(&self) -> Result<cluster::Endpoint, CliError> {
+        let connect = Connect::new(self.bootstrap.as_deref(), &self.properties.load()?)?;
+        Ok(cluster::Endpoint { address: connect.bootstrap_server, security: connect.security })
+    }
+
     fn duration(&self) -> Duration {
         Duration::from_secs_f64(self.duration.clamp(0.1, 86_400.0))
     }
@@ -321,6 +327,7 @@ impl Bench {
             Load::Fetch(fetch) => fetch.run(),
             Load::Requests(requests) => requests.run(),
             Load::Connections(connections) => connections.run(),
+            Load::Handshakes(handshakes) => handshakes.run(),
             Load::Commits(commits) => commits.run(),
             Load::Rebalance(rebalance) => rebalance.run(),
             Load::Transactions(transactions) => transactions.run(),
@@ -341,7 +348,7 @@ impl Produce {
 
     fn run(self, name: &str, interval: Option<Duration>) -> Result<(), CliError> {
         let shape = self.shape();
-        let topic = cluster::Topic::open(&self.common.bootstrap, &self.topic, self.partitions)?;
+        let topic = cluster::Topic::open(&self.common.endpoint()?, &self.topic, self.partitions)?;
         let plan = run::Plan {
             name: name.to_owned(),
             connections: self.connections.max(1),
@@ -360,7 +367,11 @@ impl Produce {
 
 impl Fetch {
     fn run(self) -> Result<(), CliError> {
-        let topic = cluster::Topic::open(&self.common.bootstrap, &self.topic, self.partitions)?;
+        let bootstrap = self.common.endpoint()?;
+        if self.discard && bootstrap.security.has_tls() {
+            return Err(CliError::Usage("--discard: TLS must decrypt every byte".to_owned()));
+        }
+        let topic = cluster::Topic::open(&bootstrap, &self.topic, self.partitions)?;
         let shape = ProduceShape {
             records: self.batch.records.max(1),
             size_bytes: self.batch.size,
@@ -378,7 +389,7 @@ impl Fetch {
         let batches = batches.max(1);
         let batch_bytes = sets.first().map_or(1, |(_, set)| set.bytes_per_request);
         if self.transactional {
-            transactions::write(&self.common.bootstrap, &topic, batches, &shape)?;
+            transactions::write(&bootstrap, &topic, batches, &shape)?;
         } else {
             let limit = u64::try_from(batches * topic.partition_count()).unwrap_or(u64::MAX);
             run::run_to_limit(&run::Plan {
@@ -418,7 +429,7 @@ impl Fetch {
 
 impl Requests {
     fn run(self) -> Result<(), CliError> {
-        let address = cluster::first_address(&self.common.bootstrap)?;
+        let address = self.common.endpoint()?.first()?;
         let set = match self.api {
             Api::ApiVersions => frames::api_versions(self.in_flight),
             Api::Metadata => frames::metadata(self.in_flight),

@@ -11,8 +11,7 @@
 mod consumer;
 
 use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, Read, Write};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -25,16 +24,17 @@ use kafka_protocol::messages::{
     GroupId, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::Request;
-use kelda_client::client::{name_of, text};
+use kelda_client::client::{Client, name_of, text};
 use kelda_client::error::CliError;
 use kelda_client::transport;
 use protocol_compat::ErrorCode;
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
+use super::cluster::Endpoint;
 use super::commits::coordinators;
 use super::{Common, TopicArgs, cluster, process};
 
@@ -98,7 +98,7 @@ struct Member {
     number: usize,
     group: usize,
     name: Rc<str>,
-    address: SocketAddr,
+    address: Endpoint,
     beat: Duration,
     reports: mpsc::UnboundedSender<Report>,
     /// Turns true when it is to leave.
@@ -129,16 +129,17 @@ impl Rebalance {
         let prefix = format!("kelda-rebalance-{}", std::process::id());
         let names: Vec<String> =
             (0..self.groups.max(1)).map(|number| format!("{prefix}-{number}")).collect();
+        let bootstrap = self.common.endpoint()?;
         let mut addresses = BTreeMap::new();
-        for (address, groups) in coordinators(&self.common.bootstrap, &names)? {
-            addresses.extend(groups.into_iter().map(|group| (group, address)));
+        for (address, groups) in coordinators(&bootstrap, &names)? {
+            addresses.extend(groups.into_iter().map(|group| (group, bootstrap.at(&address))));
         }
         let size = self.members.div_ceil(names.len()).max(1);
         let topic = match self.protocol {
             Protocol::Classic => None,
             Protocol::Consumer => {
                 let partitions = i32::try_from(size).unwrap_or(i32::MAX);
-                Some(cluster::Topic::open(&self.common.bootstrap, &self.topic, partitions)?)
+                Some(cluster::Topic::open(&bootstrap, &self.topic, partitions)?)
             }
         };
         let topic_name: Option<Rc<str>> = topic.as_ref().map(|topic| topic.name.as_str().into());
@@ -150,7 +151,7 @@ impl Rebalance {
                 number: next,
                 group,
                 name: names[group].as_str().into(),
-                address: addresses[&names[group]],
+                address: addresses[&names[group]].clone(),
                 beat: Duration::from_millis(self.heartbeat_ms.max(1)),
                 reports: reports.clone(),
                 leave: told,
@@ -321,7 +322,7 @@ impl Member {
     }
 
     async fn try_live(&self) -> io::Result<()> {
-        let mut wire = Wire::connect(self.address).await?;
+        let mut wire = Wire::connect(self.address.clone()).await?;
         let group = GroupId(text(&self.name));
         let mut id = text("");
         loop {
@@ -442,27 +443,60 @@ fn put_topic(out: &mut BytesMut, topic: &str) {
 }
 
 struct Wire {
-    stream: TcpStream,
+    client: AsyncFd<Client>,
     correlation_id: i32,
 }
 
 impl Wire {
-    async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let connect = move || transport::connect(address, STABLE_WITHIN);
-        let stream = tokio::task::spawn_blocking(connect).await??;
-        stream.set_nonblocking(true)?;
-        Ok(Self { stream: TcpStream::from_std(stream)?, correlation_id: 0 })
+    async fn connect(endpoint: Endpoint) -> io::Result<Self> {
+        let connect = move || endpoint.for_frames(STABLE_WITHIN).map_err(io::Error::other);
+        let mut client = tokio::task::spawn_blocking(connect).await??;
+        client.stream().socket().set_nonblocking(true)?;
+        Ok(Self { client: AsyncFd::new(client)?, correlation_id: 0 })
     }
 
     async fn call<R: Request>(&mut self, version: i16, request: &R) -> io::Result<R::Response> {
+        let client = self.client.get_mut();
+        if client.must_reauthenticate() {
+            // This pauses all members for a few round trips.
+            client.stream().socket().set_nonblocking(false)?;
+            client.reauthenticate().map_err(io::Error::other)?;
+            client.stream().socket().set_nonblocking(true)?;
+        }
         self.correlation_id += 1;
         let frame = transport::frame(request, version, self.correlation_id, CLIENT_ID)
             .map_err(io::Error::other)?;
-        self.stream.write_all(&frame).await?;
-        let prefix = self.stream.read_u32().await?.to_be_bytes();
+        self.send(&frame).await?;
+        let mut prefix = [0; 4];
+        self.receive(&mut prefix).await?;
         let mut response = vec![0; transport::response_size(prefix)?];
-        self.stream.read_exact(&mut response).await?;
+        self.receive(&mut response).await?;
         transport::decode::<R>(response.into(), version, self.correlation_id)
+    }
+
+    async fn send(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        let write = |client: &mut Client| {
+            while !bytes.is_empty() {
+                bytes = &bytes[client.stream().write(bytes)?..];
+            }
+            client.stream().flush()
+        };
+        self.client.async_io_mut(Interest::WRITABLE, write).await
+    }
+
+    /// Readiness lasts until a read would block, so it covers what TLS has buffered.
+    async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let mut filled = 0;
+        let read = |client: &mut Client| {
+            while filled < buffer.len() {
+                match client.stream().read(&mut buffer[filled..])? {
+                    0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                    count => filled += count,
+                }
+            }
+            Ok(())
+        };
+        self.client.async_io_mut(Interest::READABLE, read).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! Runs the connections of a load and measures a window of it.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -10,6 +9,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use kelda_client::error::CliError;
 
+use super::cluster::Endpoint;
 use super::frames::FrameSet;
 use super::worker::{Counters, Phase, Worker};
 use super::{Common, process};
@@ -24,7 +24,7 @@ pub(super) struct Plan {
     /// Requests of each connection.
     pub(super) limit: Option<u64>,
     /// What is sent, for each broker.
-    pub(super) sets: Vec<(SocketAddr, Arc<FrameSet>)>,
+    pub(super) sets: Vec<(Endpoint, Arc<FrameSet>)>,
 }
 
 /// What the measured window showed.
@@ -50,10 +50,11 @@ pub(super) struct Broker {
 
 type Handle = JoinHandle<std::io::Result<Histogram<u64>>>;
 
-struct Running {
-    phase: Arc<Phase>,
-    counters: Vec<Arc<Counters>>,
-    handles: Vec<Handle>,
+/// The threads of a load.
+pub(super) struct Running {
+    pub(super) phase: Arc<Phase>,
+    pub(super) counters: Vec<Arc<Counters>>,
+    pub(super) handles: Vec<Handle>,
 }
 
 impl Running {
@@ -63,14 +64,11 @@ impl Running {
         let mut counters = Vec::new();
         let mut workers = Vec::new();
         for number in 0..plan.connections {
-            let (address, set) = &plan.sets[number % plan.sets.len()];
+            let (endpoint, set) = &plan.sets[number % plan.sets.len()];
             let counter = Arc::new(Counters::default());
             counters.push(Arc::clone(&counter));
             let worker =
-                Worker::connect(*address, Arc::clone(set), number, Arc::clone(&phase), counter)
-                    .map_err(|error| {
-                        CliError::TimedOut(format!("cannot connect to {address}: {error}"))
-                    })?;
+                Worker::connect(endpoint, Arc::clone(set), number, Arc::clone(&phase), counter)?;
             workers.push(worker);
         }
         let count = u32::try_from(plan.connections).unwrap_or(u32::MAX);
@@ -137,20 +135,38 @@ pub(super) fn run_to_limit(plan: &Plan) -> Result<(), CliError> {
 
 /// Runs a load: warm-up, then the window that is measured.
 pub(super) fn run(plan: &Plan, common: &Common) -> Result<Measured, CliError> {
+    let measured = measure(&plan.name, common, || Running::start(plan))?;
+    let first = &plan.sets[0].1;
+    #[allow(clippy::cast_precision_loss, reason = "numbers to print")]
+    let (records, bytes) = if first.is_fetch {
+        (measured.bytes * first.records_per_byte, measured.bytes)
+    } else {
+        let requests = measured.requests as f64;
+        (requests * first.records_per_request as f64, requests * first.bytes_per_request as f64)
+    };
+    Ok(Measured { records, bytes, ..measured })
+}
+
+/// Measures the threads that `start` starts.
+pub(super) fn measure(
+    name: &str,
+    common: &Common,
+    start: impl FnOnce() -> Result<Running, CliError>,
+) -> Result<Measured, CliError> {
     if let Some(pid) = common.pid.iter().find(|pid| process::cpu(&[**pid]).is_none()) {
         return Err(CliError::Usage(format!(
             "--pid {pid}: there is no such process on this machine"
         )));
     }
     let resident_bytes_before = process::resident_bytes(&common.pid);
-    let running = Running::start(plan)?;
-    watch(&running, plan, common, "warm-up", common.warmup());
+    let running = start()?;
+    watch(&running, name, common, "warm-up", common.warmup());
     running.phase.set(Phase::MEASURE);
     let me = std::process::id();
     let start = Instant::now();
     let (requests, bytes) = running.totals();
     let (cpu, own_cpu) = (process::cpu(&common.pid), process::cpu(&[me]));
-    watch(&running, plan, common, "measured", common.duration());
+    watch(&running, name, common, "measured", common.duration());
     let seconds = start.elapsed().as_secs_f64();
     let (requests_end, bytes_end) = running.totals();
     let (cpu_end, own_cpu_end) = (process::cpu(&common.pid), process::cpu(&[me]));
@@ -160,20 +176,12 @@ pub(super) fn run(plan: &Plan, common: &Common) -> Result<Measured, CliError> {
     let used = |end: Option<Duration>, start: Option<Duration>| {
         Some(end?.saturating_sub(start?).as_secs_f64())
     };
-    let requests = requests_end - requests;
-    let first = &plan.sets[0].1;
     #[allow(clippy::cast_precision_loss, reason = "numbers to print")]
-    let (requests_f, fetched) = (requests as f64, (bytes_end - bytes) as f64);
-    #[allow(clippy::cast_precision_loss, reason = "numbers to print")]
-    let (records, bytes) = if first.is_fetch {
-        (fetched * first.records_per_byte, fetched)
-    } else {
-        (requests_f * first.records_per_request as f64, requests_f * first.bytes_per_request as f64)
-    };
+    let bytes = (bytes_end - bytes) as f64;
     Ok(Measured {
         seconds,
-        requests,
-        records,
+        requests: requests_end - requests,
+        records: 0.0,
         bytes,
         latencies,
         broker: used(cpu_end, cpu).map(|cpu_seconds| Broker {
@@ -186,7 +194,7 @@ pub(super) fn run(plan: &Plan, common: &Common) -> Result<Measured, CliError> {
 }
 
 /// Waits, with a line each second; ends early when a connection did.
-fn watch(running: &Running, plan: &Plan, common: &Common, what: &str, time: Duration) {
+fn watch(running: &Running, name: &str, common: &Common, what: &str, time: Duration) {
     let start = Instant::now();
     let (mut last, mut last_at) = (running.totals().0, start);
     while start.elapsed() < time && !running.has_failed() {
@@ -202,8 +210,7 @@ fn watch(running: &Running, plan: &Plan, common: &Common, what: &str, time: Dura
         let mut line = std::io::stderr().lock();
         let _ = writeln!(
             line,
-            "{}: {what} {:.0}/{:.0} s  {rate:.0} requests/s",
-            plan.name,
+            "{name}: {what} {:.0}/{:.0} s  {rate:.0} requests/s",
             start.elapsed().as_secs_f64(),
             time.as_secs_f64(),
         );

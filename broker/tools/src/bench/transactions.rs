@@ -18,10 +18,10 @@ use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStam
 use protocol_compat::ids::{ProducerEpoch, ProducerId};
 use serde_json::json;
 
+use super::cluster::Endpoint;
 use super::frames::{ProduceShape, value};
 use super::{Common, TopicArgs, cluster, process};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(5);
 /// The newest version that names topics.
 const PRODUCE_VERSION: i16 = 12;
@@ -69,16 +69,20 @@ fn ask<T>(mut ask: impl FnMut() -> Result<(i16, T), CliError>) -> Result<T, CliE
 }
 
 impl Producer {
-    fn begin(bootstrap: &str, topic: &cluster::Topic, partition: i32) -> Result<Self, CliError> {
+    fn begin(
+        bootstrap: &Endpoint,
+        topic: &cluster::Topic,
+        partition: i32,
+    ) -> Result<Self, CliError> {
         let id = TransactionalId(text(&format!("{}-{partition}", topic.name)));
-        let mut client = Client::connect(bootstrap, TIMEOUT)?;
+        let mut client = bootstrap.client()?;
         // In version 3 a request names one id, and every broker has it.
         let find = FindCoordinatorRequest::default().with_key(id.0.clone()).with_key_type(1);
         let coordinator = ask(|| {
             let found = client.call_up_to(&find, 3)?;
             Ok((found.error_code, format!("{}:{}", found.host.as_str(), found.port)))
         })?;
-        let mut coordinator = Client::connect(&coordinator, TIMEOUT)?;
+        let mut coordinator = bootstrap.at(&coordinator).client()?;
         let begin = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
             .with_transaction_timeout_ms(60_000);
@@ -92,7 +96,7 @@ impl Producer {
             base_sequence: 0,
         };
         let leader = topic.leader(partition).ok_or_else(|| invalid("a partition has no leader"))?;
-        let leader = Client::connect(&leader.to_string(), TIMEOUT)?;
+        let leader = leader.client()?;
         let topic = TopicName(text(&topic.name));
         Ok(Self { id, topic, partition, coordinator, leader, producer })
     }
@@ -141,7 +145,7 @@ impl Producer {
 
 /// Writes batches to each partition, each in a transaction of its own, of which one in ten is aborted.
 pub(super) fn write(
-    bootstrap: &str,
+    bootstrap: &Endpoint,
     topic: &cluster::Topic,
     batches: usize,
     shape: &ProduceShape,
@@ -163,12 +167,13 @@ pub(super) fn write(
 
 impl Transactions {
     pub(super) fn run(self) -> Result<(), CliError> {
+        let bootstrap = self.common.endpoint()?;
         let count = i32::try_from(self.producers.max(1)).unwrap_or(i32::MAX);
-        let topic = cluster::Topic::open(&self.common.bootstrap, &self.topic, count)?;
+        let topic = cluster::Topic::open(&bootstrap, &self.topic, count)?;
         let (ended, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let mut running = Vec::new();
         for partition in 0..count {
-            let mut producer = Producer::begin(&self.common.bootstrap, &topic, partition)?;
+            let mut producer = Producer::begin(&bootstrap, &topic, partition)?;
             let (ended, stop) = (Arc::clone(&ended), Arc::clone(&stop));
             let values = vec![Bytes::from(vec![b'x'; self.size]); self.records.max(1)];
             running.push(std::thread::spawn(move || {

@@ -5,17 +5,17 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use kelda_client::client::name_of;
+use kelda_client::client::{Client, ClientError, name_of};
 use kelda_client::transport;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};
 
+use super::cluster::Endpoint;
 use super::frames::FrameSet;
 
 /// Answers come within this, or the load has failed.
@@ -39,7 +39,7 @@ impl Phase {
         self.0.store(phase, Ordering::Relaxed);
     }
 
-    fn get(&self) -> u8 {
+    pub(super) fn get(&self) -> u8 {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -54,7 +54,7 @@ pub(super) struct Counters {
 
 /// One connection.
 pub(super) struct Worker {
-    stream: TcpStream,
+    client: Client,
     set: Arc<FrameSet>,
     next: usize,
     phase: Arc<Phase>,
@@ -68,23 +68,22 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn connect(
-        address: SocketAddr,
+        endpoint: &Endpoint,
         set: Arc<FrameSet>,
         number: usize,
         phase: Arc<Phase>,
         counters: Arc<Counters>,
-    ) -> io::Result<Self> {
-        let stream = transport::connect(address, ANSWER_WITHIN)?;
+    ) -> Result<Self, ClientError> {
+        let client = endpoint.for_frames(ANSWER_WITHIN)?;
         // A fetch reads only what it checks, and has the kernel drop the rest.
         let buffer = if set.is_fetch { 4 + prefix(&set) } else { 256 << 10 };
         Ok(Self {
-            stream,
+            client,
             next: number % set.count(),
             phase,
             counters,
             sent: VecDeque::new(),
-            latencies: Histogram::new_with_bounds(1, 120_000_000_000, 3)
-                .map_err(|error| io::Error::other(error.to_string()))?,
+            latencies: latencies(),
             buffer: vec![0; buffer],
             filled: 0,
             drop_buffer: if set.is_fetch { vec![0; DROP_BYTES] } else { Vec::new() },
@@ -149,7 +148,12 @@ impl Worker {
                 tv_sec: i64::try_from(wait.as_secs()).unwrap_or(1),
                 tv_nsec: wait.subsec_nanos().into(),
             };
-            let mut fds = [PollFd::new(&self.stream, PollFlags::IN)];
+            let stream = self.client.stream();
+            if stream.has_buffered_input() && !self.sent.is_empty() {
+                self.receive()?;
+                continue;
+            }
+            let mut fds = [PollFd::new(stream.socket(), PollFlags::IN)];
             match poll(&mut fds, Some(&wait)) {
                 Ok(0) if stopping => return Err(io::ErrorKind::TimedOut.into()),
                 Ok(0) => {}
@@ -161,23 +165,29 @@ impl Worker {
     }
 
     fn send(&mut self, count: usize) -> io::Result<()> {
+        if self.client.must_reauthenticate() {
+            while self.set.has_answers && !self.sent.is_empty() {
+                self.receive()?;
+            }
+            self.client.reauthenticate().map_err(io::Error::other)?;
+        }
         let mut left = count;
         while left > 0 {
             let (bytes, taken) = self.set.slice(self.next, left);
             let now = Instant::now();
-            self.stream.write_all(bytes)?;
+            self.client.stream().write_all(bytes)?;
             self.sent.extend(std::iter::repeat_n(now, taken));
             self.next = (self.next + taken) % self.set.count();
             left -= taken;
         }
-        Ok(())
+        self.client.stream().flush()
     }
 
     /// Reads until at least one answer is whole.
     fn receive(&mut self) -> io::Result<()> {
         let before = self.sent.len();
         while self.sent.len() == before && !self.sent.is_empty() {
-            let read = self.stream.read(&mut self.buffer[self.filled..]).map_err(named)?;
+            let read = self.client.stream().read(&mut self.buffer[self.filled..]).map_err(named)?;
             if read == 0 {
                 return Err(io::Error::new(
                     io::ErrorKind::UnexpectedEof,
@@ -227,13 +237,14 @@ impl Worker {
         let mut left = size - prefix;
         while left > 0 {
             let want = left.min(self.drop_buffer.len());
-            let flags = if self.set.is_discarding {
-                RecvFlags::TRUNC | RecvFlags::WAITALL
+            let (stream, buffer) = (self.client.stream(), &mut self.drop_buffer[..want]);
+            let dropped = if self.set.is_discarding {
+                let flags = RecvFlags::TRUNC | RecvFlags::WAITALL;
+                recv(stream.socket(), buffer, flags).map(|(count, _)| count).map_err(Into::into)
             } else {
-                RecvFlags::empty()
+                stream.skip(buffer)
             };
-            let (dropped, _) = recv(&self.stream, &mut self.drop_buffer[..want], flags)
-                .map_err(|error| named(error.into()))?;
+            let dropped = dropped.map_err(named)?;
             if dropped == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -257,6 +268,11 @@ impl Worker {
         }
         self.counters.requests.fetch_add(u64::try_from(count).unwrap_or(0), Ordering::Relaxed);
     }
+}
+
+/// An empty histogram of nanoseconds.
+pub(super) fn latencies() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("the bounds are valid")
 }
 
 fn named(error: io::Error) -> io::Error {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use kelda_client::client::name_of;
-use kelda_client::connect::Connect;
+use kelda_client::connect::ConnectArgs;
 use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::error::CliError;
 use kelda_client::escape;
@@ -32,7 +32,7 @@ pub(super) struct Command {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
-    connect: Connect,
+    connect: ConnectArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -118,7 +118,7 @@ impl Command {
             | Action::Lag { json, .. } => *json,
             Action::Reset(_) | Action::Delete { .. } => false,
         };
-        let mut cluster = Cluster::connect(&self.connect)?;
+        let mut cluster = Cluster::connect(&self.connect.load()?)?;
         match self.action {
             Action::Timeline(_) => Ok(()),
             Action::List { state, kind, .. } => list(&mut cluster, &state, &kind, json),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use kelda_client::client::bootstrap_servers;
-use kelda_client::connect::Connect;
+use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use serde_json::Value;
 
@@ -13,7 +13,8 @@ pub(super) struct Timeline {
     /// Group id.
     group: String,
     /// Admin listener of the group's coordinator. Default: port 9404 of the first bootstrap server.
-    #[arg(long)]
+    /// Start with https:// for TLS.
+    #[arg(long, env = "KELDA_ADMIN_URL")]
     admin: Option<String>,
     /// Print a JSON object.
     #[arg(long)]
@@ -28,10 +29,11 @@ fn beside(brokers: &str) -> String {
 }
 
 impl Timeline {
-    pub(super) fn run(&self, connect: &Connect) -> Result<(), CliError> {
-        let admin = self.admin.clone().unwrap_or_else(|| beside(&connect.bootstrap_server));
+    pub(super) fn run(&self, connect: &ConnectArgs) -> Result<(), CliError> {
+        let properties = connect.properties.load()?;
+        let admin = self.admin.clone().unwrap_or_else(|| beside(connect.bootstrap(&properties)));
         let path = format!("/groups/{}/timeline", admin::escape(&self.group));
-        let (status, body) = admin::get(&admin, &path)?;
+        let (status, body) = admin::Listener::new(&admin, properties)?.get(&path)?;
         match status {
             200 => {}
             404 => return Err(CliError::NotFound(body.trim().to_owned())),

@@ -33,7 +33,7 @@ pub(super) struct Server {
 }
 
 fn connect(bootstrap: &str, config: Option<&Path>) -> Result<Client, CliError> {
-    Properties::read(config, &[])?.connect(bootstrap, "adminclient-1")?.client()
+    Properties::of_client(config, &[])?.connect(bootstrap, "adminclient-1")?.client()
 }
 
 #[derive(Debug, Parser)]
@@ -191,7 +191,7 @@ impl MetadataQuorum {
         let id = config.node_id;
         if !dry_run {
             let request = membership::add(id, directory, &endpoints);
-            let answer = connect(&self.bootstrap_server, None)?.call(&request)?;
+            let answer = connect(&self.bootstrap_server, Some(file))?.call(&request)?;
             succeeded(answer.error_code, answer.error_message.as_deref())?;
         }
         let done = if dry_run { "DRY RUN of adding" } else { "Added" };

@@ -1,4 +1,5 @@
-//! `kafka-configs`: what is set for topics, brokers, loggers, groups and clients' metrics; quotas are in `quotas.rs`.
+//! `kafka-configs`: what is set for topics, brokers, loggers, groups and clients' metrics; quotas are in `quotas.rs`,
+//! and SCRAM credentials in `credentials.rs`.
 
 use std::path::PathBuf;
 
@@ -16,15 +17,18 @@ use kelda_client::client::{Client, text};
 use kelda_client::connect::{client_of, empty, name, topics};
 use kelda_client::error::CliError;
 
+use super::credentials::{alter_credentials, credentials, describe_credentials, is_scram};
 use super::properties::Properties;
-use super::quotas::{alter_quotas, describe_quotas};
+use super::quotas::{alter_quotas, check_names, describe_quotas};
 use super::{KAFKA_VERSION, TIMEOUT, failed, refused};
 use crate::say;
 
 /// `config_operation` that gives a config back to its default.
 const DELETE: i8 = 1;
+/// Parts of the names of configs whose values are secret.
+const SECRETS: [&str; 4] = ["password", "jaas.config", "keystore.key", "secret"];
 
-/// Describe and alter the configs of topics, brokers and groups, and the quotas of clients.
+/// Describe and alter the configs of topics, brokers and groups, quotas, and SCRAM credentials.
 #[derive(Debug, Parser)]
 #[command(name = "kafka-configs", version = KAFKA_VERSION, infer_long_args = true)]
 #[command(group = clap::ArgGroup::new("action").required(true))]
@@ -162,15 +166,21 @@ impl Configs {
     /// `words` are those that the tool was called with: it repeats them where something fails.
     pub(super) fn run(self, words: &str) -> Result<(), CliError> {
         let entities = self.entities()?;
-        let client = Properties::read(self.command_config.as_deref(), &[])?;
+        let client = Properties::of_client(self.command_config.as_deref(), &[])?;
         let mut client = client.connect(&self.bootstrap_server, "kafka-configs")?.client()?;
         let Some((kind, name)) = entities.first() else {
             return Err(failed("At least one entity type must be specified"));
         };
         if self.describe {
-            return match kind.resource() {
-                None => describe_quotas(&mut client, &entities),
-                Some(_) => self.describe(&mut client, *kind, name.as_deref()),
+            if kind.resource().is_some() {
+                return self.describe(&mut client, *kind, name.as_deref());
+            }
+            describe_quotas(&mut client, &entities)?;
+            return match &entities[..] {
+                [(Kind::User, user)] if user.as_deref() != Some("") => {
+                    describe_credentials(&mut client, user.as_deref())
+                }
+                _ => Ok(()),
             };
         }
         let added = self.added()?;
@@ -185,13 +195,31 @@ impl Configs {
                 kind.plural()
             )));
         };
-        match kind.resource() {
-            None => alter_quotas(&mut client, &entities, &added, &self.delete_config)?,
-            Some((resource, _)) => self.alter(&mut client, resource, name, &added).map_err(|error| {
-                failed(format!(
-                    "Error while executing config command with args '{words}'\njava.util.concurrent.ExecutionException: {error}"
-                ))
-            })?,
+        let execution = |error: CliError| {
+            failed(format!(
+                "Error while executing config command with args '{words}'\njava.util.concurrent.ExecutionException: {error}"
+            ))
+        };
+        let deleted = &self.delete_config;
+        if let Some((resource, _)) = kind.resource() {
+            self.alter(&mut client, resource, name, &added).map_err(execution)?;
+        } else {
+            check_names(&entities, &added, deleted)?;
+            let mut names = added.iter().map(|(name, _)| name).chain(deleted);
+            if !names.clone().any(|name| is_scram(name)) {
+                alter_quotas(&mut client, &entities, &added, deleted)?;
+            } else if name.is_empty() {
+                return Err(failed(
+                    "The use of --entity-default or --user-defaults is not allowed with User SCRAM Credentials using --bootstrap-server.",
+                ));
+            } else if names.all(|name| is_scram(name)) {
+                let set = credentials(&added)?;
+                alter_credentials(&mut client, name, &set, deleted).map_err(execution)?;
+            } else {
+                return Err(failed(
+                    "Cannot alter both quota and SCRAM credential configs simultaneously for 'users' using --bootstrap-server.",
+                ));
+            }
         }
         if name.is_empty() {
             say!("Completed updating default config for {} in the cluster.", kind.plural());
@@ -363,12 +391,21 @@ impl Configs {
     }
 }
 
+/// An argument for an error message, cut off at the value of its first secret. Kafka's tool
+/// repeats secrets.
+pub(super) fn redacted(word: &str) -> String {
+    let lower = word.to_ascii_lowercase();
+    let secret = SECRETS.iter().filter_map(|name| lower.find(name)).min();
+    let value = secret.and_then(|at| Some(at + lower[at..].find('=')? + 1));
+    value.map_or_else(|| word.to_owned(), |at| format!("{}[hidden]", &word[..at]))
+}
+
 /// A connection to the broker with this id.
 fn broker(client: &mut Client, id: &str) -> Result<Client, CliError> {
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let mut brokers = client.call(&request)?.brokers.into_iter();
     let found = brokers.find(|broker| broker.node_id.0.to_string() == id).ok_or_else(empty)?;
-    Ok(client_of(&found, TIMEOUT)?)
+    Ok(client_of(client, &found, TIMEOUT)?)
 }
 
 fn print(config: &DescribeConfigsResourceResult) {

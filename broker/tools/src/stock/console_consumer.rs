@@ -108,7 +108,7 @@ impl ConsoleConsumer {
         }
         let file = self.command_config.take().or_else(|| self.consumer_config.take());
         let given = [&*self.consumer_property, &self.command_property].concat();
-        let client = Properties::read(file.as_deref(), &given)?;
+        let client = Properties::of_client(file.as_deref(), &given)?;
         let reset = self.reset(&client)?;
         let group = self.group(&client)?;
         let level = self.isolation_level.as_deref().or_else(|| client.get("isolation.level"));

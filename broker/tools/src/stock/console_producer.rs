@@ -114,7 +114,7 @@ impl ConsoleProducer {
         }
         let given = [self.producer_property, self.command_property].concat();
         let file = self.command_config.or(self.producer_config);
-        let client = Properties::read(file.as_deref(), &given)?;
+        let client = Properties::of_client(file.as_deref(), &given)?;
         // The property compression.type has no say, as with Kafka's own.
         let codec = self.compression_codec.as_deref().unwrap_or("none");
         let acks =

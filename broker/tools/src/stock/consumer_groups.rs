@@ -129,7 +129,7 @@ impl ConsumerGroups {
             }
             return Ok(());
         }
-        let client = Properties::read(self.command_config.as_deref(), &[])?;
+        let client = Properties::of_client(self.command_config.as_deref(), &[])?;
         let server = self.bootstrap_server.as_deref().unwrap_or_default();
         let mut connect = client.connect(server, "kafka-consumer-groups")?;
         connect.timeout = self.timeout.div_ceil(1000).max(1);

@@ -87,7 +87,7 @@ impl GetOffsets {
 
     fn print(&self) -> Result<(), CliError> {
         let (time, rules) = (self.time()?, self.rules()?);
-        let client = Properties::read(self.command_config.as_deref(), &[])?;
+        let client = Properties::of_client(self.command_config.as_deref(), &[])?;
         let connect = client.connect(&self.bootstrap_server, "GetOffsetShell")?;
         let mut found = topics(&mut connect.client()?, &[])?;
         found.retain(|topic| !(self.exclude_internal_topics && topic.is_internal));

@@ -1,12 +1,14 @@
 //! Kafka's own tools under their own names: `kelda` called as `kafka-topics` or `kafka-topics.sh` is that tool, as far as health
 //! checks, init containers and start scripts use it. Flags, texts and exit codes are those of Apache Kafka 4.4.0.
 
+mod acls;
 mod cluster;
 mod columns;
 mod configs;
 mod console_consumer;
 mod console_producer;
 mod consumer_groups;
+mod credentials;
 mod formatter;
 mod get_offsets;
 mod pattern;
@@ -24,13 +26,14 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use kelda_client::client::{Client, name_of};
+use kelda_client::client::name_of;
 use kelda_client::clock::wall_clock;
-use kelda_client::connect::brokers;
+use kelda_client::connect::{Connect, brokers};
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use protocol_compat::{ErrorCode, api_table};
 
+use self::acls::Acls;
 use self::cluster::{ClusterTool, MetadataQuorum};
 use self::configs::Configs;
 use self::console_consumer::ConsoleConsumer;
@@ -42,6 +45,7 @@ use self::storage::Storage;
 use self::topics::KafkaTopics;
 use super::log::dump::DumpLog;
 use crate::output::print_raw;
+use crate::refusal::Refusal;
 use crate::{say, time};
 
 /// What a Java `HashMap` has room for at first.
@@ -59,11 +63,11 @@ pub fn run(
 ) -> Option<Result<(), CliError>> {
     let tool = called_as.strip_suffix(".sh").unwrap_or(called_as);
     let result = match tool {
+        "kafka-acls" => parse::<Acls>(arguments).and_then(Acls::run),
         "kafka-cluster" => parse::<ClusterTool>(arguments).and_then(ClusterTool::run),
         "kafka-configs" => {
-            let words: Vec<_> =
-                arguments.iter().skip(1).map(|word| word.to_string_lossy()).collect();
-            let words = words.join(" ");
+            let words = arguments.iter().skip(1).map(|word| word.to_string_lossy());
+            let words = words.map(|word| configs::redacted(&word)).collect::<Vec<_>>().join(" ");
             // A name that is empty stands for all, in the order of the names.
             let named = arguments.into_iter().map(|word| {
                 if word == "--entity-default" { "--entity-name=".into() } else { word }
@@ -125,7 +129,7 @@ struct ApiVersions {
 
 impl ApiVersions {
     fn run(self) -> Result<(), CliError> {
-        let config = Properties::read(self.command_config.as_deref(), &[])?;
+        let config = Properties::of_client(self.command_config.as_deref(), &[])?;
         let first = config.connect(&self.bootstrap_server, "adminclient-1")?.client()?;
         for (broker, client) in brokers(first, TIMEOUT)? {
             let (host, port, id) = (broker.host.as_str(), broker.port, broker.node_id.0);
@@ -162,11 +166,14 @@ enum Cub {
 
 impl Cub {
     fn run(self) -> Result<(), CliError> {
-        let Self::KafkaReady { bootstrap_server, expected_brokers, timeout, .. } = self;
+        let Self::KafkaReady { bootstrap_server, expected_brokers, timeout, config } = self;
+        let properties = Properties::of_client(config.as_deref(), &[])?;
+        let connect = properties.settings(&bootstrap_server, "cub")?;
+        let connect = Connect { timeout: timeout.max(1), ..connect };
         let deadline = Instant::now() + Duration::from_secs(timeout);
         loop {
-            let count = Client::connect(&bootstrap_server, Duration::from_secs(timeout.max(1)))
-                .and_then(|mut client| client.broker_count());
+            let count =
+                connect.client_of(&bootstrap_server).and_then(|mut client| client.broker_count());
             match count {
                 Ok(count) if count >= expected_brokers => return Ok(()),
                 _ if Instant::now() < deadline => std::thread::sleep(RETRY),
@@ -204,6 +211,21 @@ fn refused(code: i16, reason: Option<&str>) -> String {
         Some(ErrorCode::UnknownTopicOrPartition) => {
             ("UnknownTopicOrPartition", "This server does not host this topic-partition.")
         }
+        Some(ErrorCode::ClusterAuthorizationFailed) => {
+            ("ClusterAuthorization", "Cluster authorization failed.")
+        }
+        Some(ErrorCode::TopicAuthorizationFailed) => {
+            ("TopicAuthorization", "Topic authorization failed.")
+        }
+        Some(ErrorCode::GroupAuthorizationFailed) => {
+            ("GroupAuthorization", "Group authorization failed.")
+        }
+        Some(ErrorCode::SecurityDisabled) => {
+            ("SecurityDisabled", "Security features are disabled.")
+        }
+        Some(ErrorCode::DuplicateResource) => ("DuplicateResource", ""),
+        Some(ErrorCode::ResourceNotFound) => ("ResourceNotFound", ""),
+        Some(ErrorCode::UnacceptableCredential) => ("UnacceptableCredential", ""),
         Some(ErrorCode::InvalidConfig) => ("InvalidConfiguration", ""),
         Some(ErrorCode::InvalidRequest) => ("InvalidRequest", ""),
         Some(ErrorCode::BrokerIdNotRegistered) => ("BrokerIdNotRegistered", ""),
@@ -213,6 +235,14 @@ fn refused(code: i16, reason: Option<&str>) -> String {
         }
     };
     format!("org.apache.kafka.common.errors.{class}Exception: {}", reason.unwrap_or(text))
+}
+
+/// A failed request as Java's client reports it.
+fn exception(refusal: Refusal) -> CliError {
+    match refusal {
+        Refusal::Connection(error) => error.into(),
+        Refusal::Broker(code, reason) => failed(refused(code, reason.as_deref())),
+    }
 }
 
 /// Puts things in the order in which Kafka's tools meet them: that of a Java `HashMap` by their hashes, made for `capacity` of them.
@@ -254,6 +284,7 @@ mod tests {
     #[test]
     fn stock_command_lines_are_understood() {
         for tool in [
+            Acls::command(),
             ClusterTool::command(),
             Configs::command(),
             ConsoleConsumer::command(),
@@ -314,6 +345,6 @@ mod tests {
             assert!(parse::<KafkaTopics>(words(line)).is_err(), "{line}");
         }
         assert!(run("kelda", Vec::new(), |_| Ok(())).is_none());
-        assert!(matches!(run("kafka-acls.sh", Vec::new(), |_| Ok(())), Some(Err(_))));
+        assert!(matches!(run("kafka-jmx.sh", Vec::new(), |_| Ok(())), Some(Err(_))));
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kelda_client::connect::{Connect, retry};
 use kelda_client::error::CliError;
-use kelda_config::properties::parse;
+use kelda_client::properties;
 
 use super::TIMEOUT;
 
-/// Names and values.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// Names and values. Some values are secrets.
+#[derive(Clone, PartialEq, Eq, Default)]
 pub(super) struct Properties(BTreeMap<String, String>);
 
 /// What would have a client do something else than it does here.
@@ -26,19 +26,14 @@ const NOT_SERVED: [&str; 5] = [
 impl Properties {
     /// Those of a file, and those of the command line, which count more.
     pub(super) fn read(file: Option<&Path>, given: &[String]) -> Result<Self, CliError> {
-        let mut all = BTreeMap::new();
-        if let Some(path) = file {
-            let failed = |why: String| CliError::Failed(format!("{}: {why}", path.display()));
-            let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
-            let properties = parse(&bytes)
-                .map_err(|bad| failed(format!("line {} has a malformed \\u escape", bad.line)))?;
-            all.extend(properties.into_iter().map(|property| (property.name, property.value)));
-        }
-        all.extend(given.iter().map(|item| {
-            let (name, value) = item.split_once('=').unwrap_or((item, ""));
-            (name.to_owned(), value.to_owned())
-        }));
+        let mut all = file.map(properties::read).transpose()?.unwrap_or_default();
+        all.extend(properties::of_arguments(given));
         Ok(Self(all))
+    }
+
+    /// As [`Properties::read`], over the client properties of the environment.
+    pub(super) fn of_client(file: Option<&Path>, given: &[String]) -> Result<Self, CliError> {
+        properties::load(file, given).map(Self)
     }
 
     pub(super) fn into_pairs(self) -> Vec<(String, String)> {
@@ -75,26 +70,17 @@ impl Properties {
         Ok(connect)
     }
 
-    fn settings(&self, bootstrap: &str, client_id: &str) -> Result<Connect, CliError> {
-        let is_other = |name: &str, only: &str| {
-            self.get(name).is_some_and(|value| !value.eq_ignore_ascii_case(only))
-        };
-        let mut refused: Vec<_> =
-            NOT_SERVED.into_iter().filter(|name| self.get(name).is_some()).collect();
-        for (name, only) in [("security.protocol", "PLAINTEXT"), ("group.protocol", "classic")] {
-            if is_other(name, only) {
-                refused.push(name);
-            }
-        }
-        if let Some(name) = refused.first() {
+    pub(super) fn settings(&self, bootstrap: &str, client_id: &str) -> Result<Connect, CliError> {
+        let protocol = self.or("group.protocol", "classic");
+        let other = (!protocol.eq_ignore_ascii_case("classic")).then_some("group.protocol");
+        if let Some(name) = NOT_SERVED.into_iter().find(|name| self.get(name).is_some()).or(other) {
             let value = self.or(name, "");
             return Err(CliError::Failed(format!("{name}={value} is not supported by this tool")));
         }
         Ok(Connect {
-            bootstrap_server: bootstrap.to_owned(),
             timeout: TIMEOUT.as_secs(),
             client_id: self.or("client.id", client_id).to_owned(),
-            patience: None,
+            ..Connect::new(Some(bootstrap), &self.0)?
         })
     }
 }
@@ -112,7 +98,7 @@ mod tests {
         assert_eq!(connect("linger.ms=5").expect("harmless"), "tool");
         assert_eq!(connect("client.id=me").expect("served"), "me");
         assert_eq!(connect("security.protocol=plaintext").expect("so it is"), "tool");
-        for refused in ["security.protocol=SSL", "group.protocol=consumer", "transactional.id=x"] {
+        for refused in ["group.protocol=consumer", "transactional.id=x"] {
             let error = connect(refused).expect_err(refused).to_string();
             assert!(error.starts_with(refused), "{error}");
         }

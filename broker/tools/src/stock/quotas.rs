@@ -9,6 +9,7 @@ use kelda_client::client::{Client, text};
 use kelda_client::error::CliError;
 
 use super::configs::{Entity, Kind};
+use super::credentials::is_scram;
 use super::{failed, refused};
 use crate::say;
 
@@ -82,30 +83,40 @@ fn number(value: f64) -> String {
     if text.contains('.') { text } else { text.replace('E', ".0E") }
 }
 
+/// Rejects the names of configs that these entities cannot have.
+pub(super) fn check_names(
+    entities: &[Entity],
+    added: &[(String, String)],
+    deleted: &[String],
+) -> Result<(), CliError> {
+    let (kind, what, quotas): (_, _, &[&str]) = match entities {
+        [(Kind::Ip, _)] => (Kind::Ip, "connection quota", &OF_ADDRESSES),
+        [(Kind::User, _)] => (Kind::User, "quota and SCRAM credential", &OF_CLIENTS),
+        _ => (Kind::Client, "quota", &OF_CLIENTS),
+    };
+    let added: Vec<_> = added.iter().map(|(name, _)| name.as_str()).collect();
+    let deleted = deleted.iter().map(String::as_str).filter(|_| kind != Kind::Ip).collect();
+    for (verb, mut names) in [("added", added), ("deleted", deleted)] {
+        names.retain(|name| !(quotas.contains(name) || kind == Kind::User && is_scram(name)));
+        if !names.is_empty() {
+            return Err(failed(format!(
+                "Only {what} configs can be {verb} for '{}' using --bootstrap-server. Unexpected config names: {}",
+                kind.plural(),
+                names.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn alter_quotas(
     client: &mut Client,
     entities: &[Entity],
     added: &[(String, String)],
     deleted: &[String],
 ) -> Result<(), CliError> {
-    let kind = entities.first().map_or(Kind::User, |(kind, _)| *kind);
-    let known: &[&str] = if kind == Kind::Ip { &OF_ADDRESSES } else { &OF_CLIENTS };
     let mut operations = Vec::new();
     for (name, value) in added {
-        if name.starts_with("SCRAM-") {
-            return Err(failed(format!("{name}: SASL is not supported")));
-        }
-        if !known.contains(&&**name) {
-            let what = match kind {
-                Kind::User => "quota and SCRAM credential",
-                Kind::Ip => "connection quota",
-                _ => "quota",
-            };
-            return Err(failed(format!(
-                "Only {what} configs can be added for '{}' using --bootstrap-server. Unexpected config names: {name}",
-                kind.plural()
-            )));
-        }
         let number = value.parse().map_err(|_| {
             failed(format!("Cannot parse quota configuration value for {name}: {value}"))
         })?;

@@ -112,7 +112,7 @@ impl KafkaTopics {
 
     fn act(&self) -> Result<(), CliError> {
         let assignment = self.replica_assignment.as_deref().map_or(Ok(Vec::new()), assignment)?;
-        let config = Properties::read(self.command_config.as_deref(), &[])?;
+        let config = Properties::of_client(self.command_config.as_deref(), &[])?;
         let mut client = config.connect(&self.bootstrap_server, "adminclient-1")?.client()?;
         if self.create {
             return self.create(&mut client, &assignment);
@@ -235,6 +235,10 @@ impl Only {
         mut found: Vec<MetadataResponseTopic>,
     ) -> Result<(), CliError> {
         let described = describe_configs(client, &found)?;
+        let denied = ErrorCode::TopicAuthorizationFailed.code();
+        if let Some(result) = described.iter().find(|result| result.error_code == denied) {
+            return done(denied, result.error_message.as_deref());
+        }
         let nobody = MetadataRequest::default().with_topics(Some(Vec::new()));
         let live = client.call(&nobody)?.brokers.into_iter().map(|broker| broker.node_id).collect();
         // Two maps, the first a copy of another.

@@ -17,7 +17,7 @@ const LEAVE: i32 = -1;
 impl Member {
     /// Lives in a group whose members read `topic`, until it is told to leave.
     pub(super) async fn consume(&self, topic: &str) -> io::Result<()> {
-        let mut wire = Wire::connect(self.address).await?;
+        let mut wire = Wire::connect(self.address.clone()).await?;
         let id = format!("{}-{}", self.name, self.number);
         let base = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(GroupId(text(&self.name)))

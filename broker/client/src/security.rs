@@ -1,0 +1,150 @@
+//! How a client secures its connections: `security.protocol` with the `ssl.*` and `sasl.*` properties.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kelda_config::SecurityProtocol;
+use kelda_sasl::{ClientConfig, JaasFile, Mechanism};
+use rustls::ClientConnection;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+
+use crate::client::{Client, ClientError};
+use crate::error::CliError;
+use crate::stream::Stream;
+
+/// The TLS configuration and SASL login of a client. The default is PLAINTEXT.
+#[derive(Clone, Default)]
+pub struct Security {
+    tls: Option<Arc<rustls::ClientConfig>>,
+    sasl: Option<ClientConfig>,
+}
+
+impl Security {
+    /// Reads Kafka's client properties, and the key stores and JAAS file that they name.
+    ///
+    /// As in librdkafka, `sasl.username` and `sasl.password` may replace `sasl.jaas.config`.
+    ///
+    /// # Errors
+    /// A property is invalid, or a file cannot be used.
+    pub fn from_properties<K: AsRef<str>, V: AsRef<str>>(
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self, CliError> {
+        let owned = |(name, value): (K, V)| (name.as_ref().to_owned(), value.as_ref().to_owned());
+        let properties: BTreeMap<_, _> = pairs.into_iter().map(owned).collect();
+        let get = |name: &str| properties.get(name).cloned();
+        let name = get("security.protocol").unwrap_or_else(|| "PLAINTEXT".to_owned());
+        let protocol = SecurityProtocol::from_name(name.trim()).ok_or_else(|| {
+            invalid(format!(
+                "security.protocol={name}: expected PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL"
+            ))
+        })?;
+        let mut security = Self::default();
+        if matches!(protocol, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl) {
+            let settings = kelda_tls::Settings::from_lookup(get).map_err(invalid)?;
+            security.tls = Some(kelda_tls::Client::new(&settings).map_err(invalid)?.config());
+        }
+        if matches!(protocol, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) {
+            security.sasl = Some(login(&get)?);
+        }
+        Ok(security)
+    }
+
+    /// The value of `security.protocol`.
+    #[must_use]
+    pub fn protocol(&self) -> SecurityProtocol {
+        protocol(self.tls.is_some(), self.sasl.is_some())
+    }
+
+    /// The same settings, with a full TLS handshake on every connection.
+    #[must_use]
+    pub fn without_resumption(mut self) -> Self {
+        if let Some(config) = &mut self.tls {
+            Arc::make_mut(config).resumption = Resumption::disabled();
+        }
+        self
+    }
+
+    /// Connects and logs in. The stream does not re-authenticate; a [`Client`] does.
+    ///
+    /// # Errors
+    /// As [`Client::connect_with`].
+    pub fn open(&self, address: &str, timeout: Duration) -> Result<Stream, ClientError> {
+        Client::for_frames(address, timeout, self).map(Client::into_stream)
+    }
+
+    /// Performs the TLS handshake with the server at `HOST:PORT`, if the protocol has TLS.
+    ///
+    /// # Errors
+    /// The handshake fails.
+    pub fn wrap(&self, socket: TcpStream, address: &str) -> io::Result<Stream> {
+        let Some(config) = &self.tls else { return Ok(Stream::plain(socket)) };
+        let name = ServerName::try_from(host(address).to_owned())
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let connection = ClientConnection::new(Arc::clone(config), name);
+        Stream::tls(socket, connection.map_err(io::Error::other)?)
+    }
+
+    /// Whether connections are encrypted.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    pub(crate) fn sasl(&self) -> Option<&ClientConfig> {
+        self.sasl.as_ref()
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.protocol().name())
+    }
+}
+
+pub(crate) fn protocol(has_tls: bool, has_sasl: bool) -> SecurityProtocol {
+    match (has_tls, has_sasl) {
+        (false, false) => SecurityProtocol::Plaintext,
+        (true, false) => SecurityProtocol::Ssl,
+        (false, true) => SecurityProtocol::SaslPlaintext,
+        (true, true) => SecurityProtocol::SaslSsl,
+    }
+}
+
+/// The host of `HOST:PORT`, without the brackets of an IPv6 address.
+pub(crate) fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError> {
+    let mechanism = get("sasl.mechanism").or_else(|| get("sasl.mechanisms"));
+    let has_jaas = get("sasl.jaas.config").is_some();
+    match (get("sasl.username"), get("sasl.password")) {
+        (Some(user), Some(password)) if !has_jaas => {
+            let name = mechanism.as_deref().map_or(Mechanism::ScramSha512.name(), str::trim);
+            let mechanism = Mechanism::from_name(name).ok_or_else(|| {
+                invalid(format!(
+                    "sasl.mechanism={name}: a password needs PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"
+                ))
+            })?;
+            ClientConfig::with_password(mechanism, &user, &password).map_err(invalid)
+        }
+        (Some(_), None) | (None, Some(_)) if !has_jaas => {
+            Err(invalid("set both sasl.username and sasl.password"))
+        }
+        _ => {
+            let file = if has_jaas { None } else { JaasFile::from_env().map_err(invalid)? };
+            let get =
+                |name: &str| if name == "sasl.mechanism" { mechanism.clone() } else { get(name) };
+            ClientConfig::new(&get, file.as_ref()).map_err(invalid)
+        }
+    }
+}
+
+fn invalid(error: impl fmt::Display) -> CliError {
+    CliError::Failed(format!("invalid client properties: {error}"))
+}

@@ -1,0 +1,362 @@
+//! `kelda acl`.
+
+mod explain;
+pub(crate) mod requests;
+pub(crate) mod rules;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use clap::{Args, Subcommand};
+use controller::acl::{
+    AccessControlEntry, AclFilter, AclOperation, PatternType, Permission, ResourceType, WILDCARD,
+    WILDCARD_PRINCIPAL, host_text,
+};
+use kelda_client::client::Client;
+use kelda_client::connect::ConnectArgs;
+use kelda_client::error::CliError;
+use serde_json::{Value, json};
+
+use self::rules::{Resource, of_roles};
+use crate::group::table;
+use crate::say;
+
+#[derive(Debug, Args)]
+pub(super) struct Acl {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// Print a JSON array.
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List all ACLs, or those that apply to a principal or to resources.
+    List {
+        /// A user name, or TYPE:NAME.
+        #[arg(value_parser = principal)]
+        principal: Option<String>,
+        #[command(flatten)]
+        resources: Resources,
+    },
+    /// Allow operations on resources.
+    Allow(Rule),
+    /// Deny operations on resources. A denial overrides every ACL that allows them.
+    Deny(Rule),
+    /// Remove ACLs of a principal. Without --operation or --host, those with any value match.
+    Remove {
+        /// Remove DENY ACLs instead of ALLOW ACLs.
+        #[arg(long)]
+        deny: bool,
+        /// Match the principal's ACLs on every resource.
+        #[arg(long, conflicts_with_all = ["Resources", "Operations", "prefixed"])]
+        all: bool,
+        /// Show the ACLs without removing them.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        rule: Rule,
+    },
+    /// Show whether a principal may perform operations, and which ACL decides.
+    Explain(explain::Explain),
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Resources (repeatable; '*' is every name)")]
+struct Resources {
+    /// A topic.
+    #[arg(long, short, value_name = "NAME")]
+    topic: Vec<String>,
+    /// A group.
+    #[arg(long, short, value_name = "NAME")]
+    group: Vec<String>,
+    /// A transactional id.
+    #[arg(long, value_name = "NAME")]
+    transactional_id: Vec<String>,
+    /// The cluster.
+    #[arg(long)]
+    cluster: bool,
+    /// A delegation token.
+    #[arg(long, value_name = "ID")]
+    delegation_token: Vec<String>,
+    /// A user as the owner of delegation tokens.
+    #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
+    user_principal: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Operations")]
+struct Operations {
+    /// Comma-separated operations, such as read,write,describe-configs or all.
+    #[arg(long, short, value_delimiter = ',', value_parser = operation)]
+    operation: Vec<AclOperation>,
+    /// Write, create and describe the topics; write and describe the transactional ids.
+    #[arg(long, conflicts_with = "operation", requires = "topic")]
+    producer: bool,
+    /// Read and describe the topics; read the groups.
+    #[arg(long, conflicts_with = "operation", requires = "topic")]
+    consumer: bool,
+}
+
+#[derive(Debug, Args)]
+struct Rule {
+    /// A user name, TYPE:NAME, or '*' for everyone.
+    #[arg(value_parser = principal)]
+    principal: String,
+    /// A client's IP address or CIDR range. Repeatable. Default: every host.
+    #[arg(long, value_parser = host)]
+    host: Vec<String>,
+    /// The resource names are prefixes.
+    #[arg(long)]
+    prefixed: bool,
+    #[command(flatten)]
+    resources: Resources,
+    #[command(flatten)]
+    operations: Operations,
+}
+
+fn principal(text: &str) -> Result<String, String> {
+    match text.split_once(':') {
+        _ if text.is_empty() => Err("expected a user name".to_owned()),
+        // A distinguished name may contain a colon.
+        Some((kind, _)) if kind.chars().all(char::is_alphanumeric) => Ok(text.to_owned()),
+        _ => Ok(format!("User:{text}")),
+    }
+}
+
+fn operation(text: &str) -> Result<AclOperation, String> {
+    let known = || AclOperation::ALL.iter().filter(|known| **known >= AclOperation::All);
+    let found = AclOperation::from_name(text).filter(|found| *found >= AclOperation::All);
+    found.ok_or_else(|| format!("expected one of {}", names(known())))
+}
+
+fn names<'a>(operations: impl Iterator<Item = &'a AclOperation>) -> String {
+    let names = operations.map(|operation| operation.name().to_lowercase().replace('_', "-"));
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// Brokers compare the text of addresses, so an ACL needs Java's spelling and no host name.
+fn host(text: &str) -> Result<String, String> {
+    match text.parse::<IpAddr>() {
+        Ok(address) => Ok(host_text(address)),
+        Err(_) if text == WILDCARD || text.contains('/') => Ok(text.to_owned()),
+        Err(_) => {
+            Err("expected an IP address or a CIDR range; ACLs do not match host names".into())
+        }
+    }
+}
+
+impl Resources {
+    fn list(&self, pattern: PatternType) -> Vec<Resource> {
+        let named = [
+            (ResourceType::Topic, &self.topic),
+            (ResourceType::Group, &self.group),
+            (ResourceType::TransactionalId, &self.transactional_id),
+            (ResourceType::DelegationToken, &self.delegation_token),
+            (ResourceType::User, &self.user_principal),
+        ];
+        let named = named.into_iter().flat_map(|(kind, names)| {
+            names.iter().map(move |name| Resource { kind, name: name.clone(), pattern })
+        });
+        named.chain(self.cluster.then(Resource::cluster)).collect()
+    }
+
+    fn required(&self, pattern: PatternType) -> Result<Vec<Resource>, CliError> {
+        let resources = self.list(pattern);
+        if resources.is_empty() {
+            return Err(usage("name a resource, such as --topic NAME, --group NAME or --cluster"));
+        }
+        Ok(resources)
+    }
+}
+
+impl Operations {
+    fn has_role(&self) -> bool {
+        self.producer || self.consumer
+    }
+
+    /// The selected operations on a resource. Empty if the command selects none.
+    fn on(&self, resource: &Resource) -> Result<Vec<AclOperation>, CliError> {
+        let kind = resource.kind;
+        if self.has_role() {
+            let operations = of_roles(kind, self.producer, self.consumer);
+            if operations.is_empty() {
+                return Err(usage(format!("the role does not use a {kind}; use --operation")));
+            }
+            return Ok(operations);
+        }
+        match self.operation.iter().find(|operation| !resource.supports(**operation)) {
+            None => Ok(self.operation.clone()),
+            Some(other) => Err(usage(format!(
+                "{other} does not apply to a {kind}; expected all, {}",
+                names(kind.operations().iter())
+            ))),
+        }
+    }
+}
+
+impl Rule {
+    fn pattern(&self) -> PatternType {
+        if self.prefixed { PatternType::Prefixed } else { PatternType::Literal }
+    }
+
+    fn acls(&self, permission: Permission) -> Result<Vec<AccessControlEntry>, CliError> {
+        if permission == Permission::Deny && self.operations.has_role() {
+            return Err(usage("roles share operations, so a denial needs --operation"));
+        }
+        let every_host = [WILDCARD.to_owned()];
+        let hosts = if self.host.is_empty() { &every_host[..] } else { &self.host };
+        let mut acls = BTreeSet::new();
+        for resource in self.resources.required(self.pattern())? {
+            if resource.name != WILDCARD && resource.name.contains(WILDCARD) {
+                return Err(usage(
+                    "'*' is a wildcard only on its own; for a prefix use --prefixed",
+                ));
+            }
+            if resource.name == WILDCARD && self.prefixed {
+                return Err(usage("'*' is not a wildcard with --prefixed"));
+            }
+            let operations = self.operations.on(&resource)?;
+            if operations.is_empty() {
+                return Err(usage("select --operation, --producer or --consumer"));
+            }
+            for operation in operations {
+                let acl =
+                    |host: &String| resource.acl(permission, &self.principal, host, operation);
+                acls.extend(hosts.iter().map(acl));
+            }
+        }
+        Ok(acls.into_iter().collect())
+    }
+
+    /// The filters of a removal. Without `resources` they match every resource.
+    fn filters<'a>(
+        &'a self,
+        resources: &'a [Resource],
+        permission: Permission,
+    ) -> Result<Vec<AclFilter<'a>>, CliError> {
+        let mut filters = if resources.is_empty() { vec![AclFilter::ANY] } else { Vec::new() };
+        for resource in resources {
+            let mut operations = self.operations.on(resource)?;
+            if operations.is_empty() {
+                operations.push(AclOperation::Any);
+            }
+            let filter = |operation| AclFilter { operation, ..resource.filter() };
+            filters.extend(operations.into_iter().map(filter));
+        }
+        let mut hosts: Vec<_> = self.host.iter().map(|host| Some(host.as_str())).collect();
+        if hosts.is_empty() {
+            hosts.push(None);
+        }
+        let principal = Some(self.principal.as_str());
+        let of_host =
+            |host| filters.iter().map(move |it| AclFilter { host, principal, permission, ..*it });
+        Ok(hosts.into_iter().flat_map(of_host).collect())
+    }
+}
+
+impl Acl {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let client = || self.connect.load()?.client();
+        let create = |acls: Vec<AccessControlEntry>| {
+            requests::create(&mut client()?, &acls)?;
+            Ok::<_, CliError>(BTreeSet::from_iter(acls))
+        };
+        let (verb, acls) = match &self.action {
+            Action::Explain(explain) => return explain.run(client, self.json),
+            Action::Allow(rule) => ("added", create(rule.acls(Permission::Allow)?)?),
+            Action::Deny(rule) => ("added", create(rule.acls(Permission::Deny)?)?),
+            Action::List { principal, resources } => {
+                let mut acls = applying(&mut client()?, &resources.list(PatternType::Match))?;
+                if let Some(principal) = principal {
+                    acls.retain(|acl| {
+                        [principal.as_str(), WILDCARD_PRINCIPAL].contains(&&*acl.principal)
+                    });
+                }
+                ("", acls)
+            }
+            Action::Remove { rule, deny, all, dry_run } => {
+                let permission = if *deny { Permission::Deny } else { Permission::Allow };
+                let resources =
+                    if *all { Vec::new() } else { rule.resources.required(rule.pattern())? };
+                let filters = rule.filters(&resources, permission)?;
+                let acls = if *dry_run {
+                    matching(&mut client()?, &filters)?
+                } else {
+                    requests::delete(&mut client()?, &filters)?.into_iter().collect()
+                };
+                if acls.is_empty() {
+                    return Err(CliError::NotFound(format!(
+                        "no {permission} ACL matches; see `kelda acl list {}`",
+                        rule.principal
+                    )));
+                }
+                (if *dry_run { "would remove" } else { "removed" }, acls)
+            }
+        };
+        if self.json {
+            say!("{}", acls.iter().map(object).collect::<Value>());
+        } else if verb.is_empty() {
+            let head = ["PERMISSION", "PRINCIPAL", "OPERATION", "TYPE", "PATTERN", "NAME", "HOST"];
+            table(&head, &acls.iter().map(|acl| fields(acl).to_vec()).collect::<Vec<_>>());
+        } else {
+            acls.iter().for_each(|acl| say!("{verb} {acl}"));
+        }
+        Ok(())
+    }
+}
+
+fn matching(
+    client: &mut Client,
+    filters: &[AclFilter<'_>],
+) -> Result<BTreeSet<AccessControlEntry>, CliError> {
+    let mut acls = BTreeSet::new();
+    for filter in filters {
+        acls.extend(requests::describe(client, filter)?);
+    }
+    Ok(acls)
+}
+
+/// The ACLs of these resources, or all ACLs if there are no resources.
+fn applying(
+    client: &mut Client,
+    resources: &[Resource],
+) -> Result<BTreeSet<AccessControlEntry>, CliError> {
+    let filter =
+        |resource| AclFilter { pattern_type: PatternType::Match, ..Resource::filter(resource) };
+    let filters: Vec<_> = resources.iter().map(filter).collect();
+    matching(client, if filters.is_empty() { &[AclFilter::ANY] } else { &filters })
+}
+
+fn fields(acl: &AccessControlEntry) -> [String; 7] {
+    [
+        Permission::from_code(acl.permission_type).name(),
+        &acl.principal,
+        AclOperation::from_code(acl.operation).name(),
+        ResourceType::from_code(acl.resource_type).name(),
+        PatternType::from_code(acl.pattern_type).name(),
+        &acl.resource_name,
+        &acl.host,
+    ]
+    .map(str::to_owned)
+}
+
+fn object(acl: &AccessControlEntry) -> Value {
+    let [permission, principal, operation, kind, pattern, name, host] = fields(acl);
+    json!({
+        "permission": permission,
+        "principal": principal,
+        "operation": operation,
+        "resource_type": kind,
+        "pattern_type": pattern,
+        "resource_name": name,
+        "host": host,
+    })
+}
+
+fn usage(text: impl Into<String>) -> CliError {
+    CliError::Usage(text.into())
+}

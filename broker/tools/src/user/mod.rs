@@ -1,0 +1,226 @@
+//! `kelda user`: SCRAM users. No option takes a password, so none appears in the process list.
+
+pub(crate) mod requests;
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use controller::acl::{AclFilter, Permission};
+use kelda_client::client::Client;
+use kelda_client::connect::{ConnectArgs, missing};
+use kelda_client::error::CliError;
+use kelda_client::escape;
+use kelda_client::lines::Lines;
+use kelda_sasl::Mechanism;
+use serde_json::{Value, json};
+
+use self::requests::{ITERATIONS_MAX, ITERATIONS_MIN, MECHANISMS, User, alter, describe};
+use crate::group::table;
+use crate::{acl, counted, say};
+
+const ITERATIONS: RangeInclusive<i64> = ITERATIONS_MIN as i64..=ITERATIONS_MAX as i64;
+const PASSWORD_BYTES_MAX: u64 = 4096;
+
+#[derive(Debug, Args)]
+pub(super) struct Users {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the users and their mechanisms.
+    List {
+        /// Print a JSON array.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Create a user. The password comes from a prompt or from standard input.
+    Create {
+        #[command(flatten)]
+        credential: Credential,
+        /// Create a credential for this mechanism only. Default: SCRAM-SHA-256 and SCRAM-SHA-512.
+        #[arg(long, short, value_parser = mechanism)]
+        mechanism: Option<Mechanism>,
+        /// Succeed without a change if the user already exists.
+        #[arg(long)]
+        if_not_exists: bool,
+    },
+    /// Change a user's password, for all of its mechanisms.
+    #[command(visible_alias = "passwd")]
+    Password(Credential),
+    /// Delete users. Their ACLs and open connections remain.
+    Delete {
+        /// User names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Succeed if a user does not exist.
+        #[arg(long)]
+        if_exists: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Credential {
+    /// User name.
+    name: String,
+    /// Read the password from the first line of this file.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Generate a password, and print only that to standard output.
+    #[arg(long, conflicts_with = "password_file")]
+    generate: bool,
+    /// Hash iterations. Default: 4096 for a new user, otherwise unchanged.
+    #[arg(long, value_parser = clap::value_parser!(i32).range(ITERATIONS))]
+    iterations: Option<i32>,
+}
+
+fn mechanism(name: &str) -> Result<Mechanism, &'static str> {
+    requests::mechanism(&name.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
+}
+
+impl Users {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let connect = self.connect.load()?;
+        let client = &mut connect.client()?;
+        match self.action {
+            Action::List { json } => print(&describe(client, None)?, json),
+            Action::Create { credential, mechanism, if_not_exists } => {
+                let name = &credential.name;
+                if name.starts_with("User:") {
+                    return Err(CliError::Usage("give the name without User:".to_owned()));
+                }
+                match (describe(client, Some(name))?.is_empty(), if_not_exists) {
+                    (true, _) => {}
+                    (false, true) => return Ok(()),
+                    (false, false) => {
+                        return Err(CliError::Failed(format!(
+                            "user {name} already exists; `kelda user password` changes its password"
+                        )));
+                    }
+                }
+                let all = MECHANISMS.iter().map(|(known, _)| (*known, ITERATIONS_MIN));
+                let selected = all.filter(|(known, _)| mechanism.is_none_or(|it| it == *known));
+                credential.set(client, selected, "created user")?;
+            }
+            Action::Password(credential) => {
+                let Some(user) = describe(client, Some(&credential.name))?.pop() else {
+                    return Err(not_found(client, &credential.name));
+                };
+                credential.set(client, user.credentials, "changed the password of user")?;
+            }
+            Action::Delete { names, if_exists } => {
+                let mut outcome = Ok(());
+                for name in &names {
+                    match describe(client, Some(name))?.pop() {
+                        Some(user) => delete(client, &user)?,
+                        None if if_exists => {}
+                        None => outcome = Err(not_found(client, name)),
+                    }
+                }
+                return outcome;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Credential {
+    fn set(
+        &self,
+        client: &mut Client,
+        mechanisms: impl IntoIterator<Item = (Mechanism, i32)>,
+        done: &str,
+    ) -> Result<(), CliError> {
+        let password = self.password()?;
+        for (mechanism, iterations) in mechanisms {
+            let credential = (mechanism, self.iterations.unwrap_or(iterations), password.as_str());
+            alter(client, &self.name, &[credential], &[])?;
+        }
+        if self.generate {
+            eprintln!("{done} {}", escape::line(&self.name));
+            say!("{password}");
+        } else {
+            say!("{done} {}", self.name);
+        }
+        Ok(())
+    }
+
+    fn password(&self) -> Result<String, CliError> {
+        let (source, password) = match &self.password_file {
+            _ if self.generate => return Ok(uuid::Uuid::new_v4().simple().to_string()),
+            Some(path) => (path.display().to_string(), File::open(path).and_then(first_line)),
+            None if io::stdin().is_terminal() => ("terminal".to_owned(), prompt()),
+            None => ("standard input".to_owned(), first_line(io::stdin())),
+        };
+        let password = password.map_err(|error| CliError::Failed(format!("{source}: {error}")))?;
+        if password.is_empty() {
+            return Err(CliError::Usage(format!("{source}: the password is empty")));
+        }
+        Ok(password)
+    }
+}
+
+fn prompt() -> io::Result<String> {
+    let password = rpassword::prompt_password("Password: ")?;
+    if rpassword::prompt_password("Repeat the password: ")? != password {
+        return Err(io::Error::other("the passwords differ"));
+    }
+    Ok(password)
+}
+
+fn first_line(input: impl Read) -> io::Result<String> {
+    // The limit leaves room for a longer line in UTF-16.
+    let line = Lines::text(input.take(4 * PASSWORD_BYTES_MAX)).next().transpose()?;
+    let line = line.unwrap_or_default();
+    if line.len() as u64 > PASSWORD_BYTES_MAX {
+        return Err(io::Error::other(format!("the password exceeds {PASSWORD_BYTES_MAX} bytes")));
+    }
+    String::from_utf8(line).map_err(|_| io::Error::other("the password is not valid UTF-8"))
+}
+
+fn delete(client: &mut Client, user: &User) -> Result<(), CliError> {
+    for (mechanism, _) in &user.credentials {
+        alter(client, &user.name, &[], &[*mechanism])?;
+    }
+    say!("deleted user {}", user.name);
+    // A new user of the same name would inherit them.
+    let principal = format!("User:{}", user.name);
+    let filter =
+        AclFilter { principal: Some(&principal), permission: Permission::Allow, ..AclFilter::ANY };
+    if let Ok(count @ 1..) = acl::requests::describe(client, &filter).map(|acls| acls.len()) {
+        let (acls, name) = (counted(count, "ACL"), escape::line(&user.name));
+        eprintln!("kelda: {name} still has {acls}; see `kelda acl remove {name} --all`");
+    }
+    Ok(())
+}
+
+fn not_found(client: &mut Client, name: &str) -> CliError {
+    let users = describe(client, None).unwrap_or_default();
+    missing("user", name, users.iter().map(|user| user.name.as_str()))
+}
+
+fn print(users: &[User], json: bool) {
+    if json {
+        let objects = users.iter().map(|user| {
+            let credentials = user.credentials.iter();
+            let credentials: Value = credentials
+                .map(|(kind, count)| json!({"mechanism": kind.name(), "iterations": count}))
+                .collect();
+            json!({"name": user.name, "credentials": credentials})
+        });
+        say!("{}", objects.collect::<Value>());
+        return;
+    }
+    let rows = users.iter().flat_map(|user| {
+        user.credentials.iter().map(|(mechanism, iterations)| {
+            vec![user.name.clone(), mechanism.to_string(), iterations.to_string()]
+        })
+    });
+    table(&["USER", "MECHANISM", "ITERATIONS"], &rows.collect::<Vec<_>>());
+}
