@@ -1,6 +1,6 @@
 //! The shell around a core's journals, of which each log directory has one.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -54,9 +54,19 @@ impl Journals {
 
     /// Journals the write that a partition's log has just completed.
     pub(super) fn append(&self, partition: &Rc<Partition>, log: &mut Log) {
-        if let Some(hosted) = self.0.iter().find(|it| it.directory == partition.directory) {
-            hosted.journal.borrow_mut().append(log, || Rc::downgrade(partition));
+        if let Some(mut journal) = self.of(partition) {
+            journal.append(log, || Rc::downgrade(partition));
         }
+    }
+
+    /// See [`Journal::buffer`].
+    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log) -> bool {
+        self.of(partition).is_some_and(|mut it| it.buffer(log, || Rc::downgrade(partition)))
+    }
+
+    fn of(&self, partition: &Partition) -> Option<RefMut<'_, Journal<Weak<Partition>>>> {
+        let hosted = self.0.iter().find(|it| it.directory == partition.directory)?;
+        Some(hosted.journal.borrow_mut())
     }
 
     /// Starts the work of all journals. Returns false if there was none.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use storage::disk::{Op, Ticket};
 use storage::log::{Durability, LogIo, LogJob};
 
-use super::Partition;
+use super::{Partition, progress};
 use crate::core::Core;
 
 /// Carries out what the log asks for.
@@ -15,6 +15,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     if replica.is_offline() {
         return;
     }
+    let is_buffered = core.journals.buffer(partition, replica.log_mut());
     let ticket = u64::from(partition.slot) << 1;
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);
@@ -32,6 +33,10 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
             }
             LogIo::Job(job) => start_job(core, partition, job),
         }
+    }
+    drop(replica);
+    if is_buffered {
+        progress(core, partition);
     }
 }
 

@@ -233,6 +233,7 @@ impl<T> Replica<T> {
         let end = Offset(appended.last_offset.0 + 1);
         let wait = match acks {
             Acks::None | Acks::Leader => {
+                self.log.skip_write_buffer();
                 (self.log.written() < end).then_some(WaitFor::Written(end))
             }
             Acks::All => (self.log.high_watermark() < end).then_some(WaitFor::Committed(end)),

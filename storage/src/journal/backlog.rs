@@ -62,6 +62,11 @@ impl<O> Backlog<O> {
         while self.waiting.pop_front_if(|(pinned, _)| pinned.is_released()).is_some() {}
     }
 
+    /// About how many logs need the journal.
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.syncing.len()
+    }
+
     pub(super) fn oldest_sequence(&self) -> Option<u64> {
         let waiting = self.waiting.front().map(|(pinned, _)| pinned);
         self.syncing.first().or(waiting).map(|pinned| pinned.sequence)
@@ -71,7 +76,7 @@ impl<O> Backlog<O> {
     /// until they fall behind.
     pub(super) fn next(&mut self, consumed_bytes: u64, capacity: u64, is_idle: bool) -> Option<O> {
         let (oldest, _) = self.waiting.front()?;
-        let logs = (self.waiting.len() + self.syncing.len()) as u64;
+        let logs = self.len() as u64;
         let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
         let allowed = match (consumed_bytes - oldest.consumed_bytes).checked_sub(target) {
             Some(excess) => (1 + SYNCS_MAX * excess / target).min(SYNCS_MAX),

@@ -35,6 +35,11 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 const CONCURRENT_FRAME_BYTES_MIN: usize = 256 << 10;
 /// Below this frame size, the metadata update of a first write would dominate its latency.
 const SMALL_FRAME_BYTES: usize = 64 << 10;
+/// The write buffers of all logs together, and that of one log.
+const BUFFERS_BYTES: usize = 64 << 20;
+const BUFFER_BYTES_MAX: usize = 32 << 10;
+/// Logs buffer their writes while a tick fills this fraction of the journal's maximum size.
+const BUSY_DIVISOR: u64 = 1024;
 /// The write id of a mark. Frames use their sequence.
 const MARK: u64 = 0;
 
@@ -93,6 +98,8 @@ pub struct Journal<O> {
     marking: Option<u64>,
     marks_written: usize,
     is_idle: bool,
+    is_busy: bool,
+    busy_bytes: u64,
     has_failed: bool,
     stats: JournalStats,
 }
@@ -113,9 +120,22 @@ impl<O> Journal<O> {
             marking: None,
             marks_written: 0,
             is_idle: false,
+            is_busy: false,
+            busy_bytes: max_bytes / BUSY_DIVISOR,
             has_failed: false,
             stats: JournalStats::default(),
         }
+    }
+
+    /// Takes what a log has staged and leaves the write to its segment for later, if that is
+    /// worthwhile. Call before [`Log::next_io`]. Returns whether [`Log::written`] has advanced.
+    pub fn buffer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
+        let limit = (BUFFERS_BYTES / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
+        let is_buffered = self.is_busy && log.buffer_staged(limit);
+        if is_buffered {
+            self.append(log, owner);
+        }
+        is_buffered
     }
 
     /// Takes the write that [`Log::write_done`] has just completed. If the write is large or the
@@ -260,6 +280,7 @@ impl<O> Journal<O> {
     /// Call about once a second.
     pub fn tick(&mut self) -> JournalStats {
         self.is_idle = self.stats.frames == 0;
+        self.is_busy = self.stats.written_bytes > self.busy_bytes;
         if self.is_idle {
             self.spare_memory.clear();
         }

@@ -36,7 +36,7 @@ pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
 /// Replays and removes every journal. Returns whether a segment was changed. The call can be
 /// repeated after a crash or an error.
 pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> Result<bool> {
-    let mut replay = Replay { fs, dir, checkpoints, names: None, logs: BTreeMap::new() };
+    let mut replay = Replay::new(fs, dir, checkpoints, Target::apply);
     let (journals, mut is_damaged) = (find(fs, dir)?, false);
     for name in &journals {
         let path = dir.join(name);
@@ -62,6 +62,13 @@ pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) ->
         tracing::info!(path = %dir.display(), restored_bytes, "replayed the journal");
     }
     Ok(restored_bytes > 0)
+}
+
+/// Whether the segments are known to hold every entry of the journals. Changes nothing.
+pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> bool {
+    let mut replay = Replay::new(fs, dir, checkpoints, Target::compare);
+    let mut is_held = |name: &String| replay.journal(&dir.join(name), name).is_ok();
+    find(fs, dir).is_ok_and(|journals| journals.iter().all(&mut is_held))
 }
 
 struct Reader<'a> {
@@ -95,7 +102,11 @@ impl Reader<'_> {
     }
 }
 
+/// What to do with an entry and its batches.
+type Visit = fn(&mut Target, &dyn FileSystem, &Entry, &[u8]) -> io::Result<()>;
+
 struct Replay<'a> {
+    visit: Visit,
     fs: &'a dyn FileSystem,
     dir: &'a Path,
     checkpoints: &'a Checkpoints,
@@ -105,7 +116,16 @@ struct Replay<'a> {
     logs: BTreeMap<Key, Option<Target>>,
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
+    fn new(
+        fs: &'a dyn FileSystem,
+        dir: &'a Path,
+        checkpoints: &'a Checkpoints,
+        visit: Visit,
+    ) -> Self {
+        Self { visit, fs, dir, checkpoints, names: None, logs: BTreeMap::new() }
+    }
+
     /// Returns whether frames are missing that were durable and needed.
     fn journal(&mut self, path: &Path, name: &str) -> Result<bool> {
         let unreadable = |cause| failed("replay of", path, cause);
@@ -138,7 +158,7 @@ impl Replay<'_> {
     }
 
     fn entry(&mut self, entry: &Entry, batches: &[u8]) -> Result<()> {
-        let Self { fs, dir, checkpoints, .. } = *self;
+        let Self { visit, fs, dir, checkpoints, .. } = *self;
         let key = (entry.topic_id, entry.partition);
         let log = match self.logs.entry(key) {
             Occupied(known) => known.into_mut(),
@@ -149,7 +169,8 @@ impl Replay<'_> {
             }
         };
         let Some(log) = log else { return Ok(()) };
-        log.apply(fs, entry, batches).map_err(|cause| failed("journal replay to", &log.path, cause))
+        visit(log, fs, entry, batches)
+            .map_err(|cause| failed("journal replay to", &log.path, cause))
     }
 }
 

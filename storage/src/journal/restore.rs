@@ -107,8 +107,7 @@ impl Target {
             History::Unknown { rules, .. } if matches_epochs(rules, batches) => {}
             History::Unknown { .. } => return self.set_aside(fs, entry, batches),
         }
-        let is_synced = BatchHeader::parse(batches).is_ok_and(|it| it.base_offset < self.synced);
-        if is_synced || entry.segment != self.base {
+        if self.is_synced(entry, batches) {
             return Ok(());
         }
         let position = u64::from(entry.position);
@@ -132,6 +131,27 @@ impl Target {
         }
         (self.needs_sync, self.restored_bytes) = (true, self.restored_bytes + batches.len() as u64);
         file.write_all_at(&[Bytes::copy_from_slice(batches)], position)
+    }
+
+    /// Fails if the segment lacks the entry.
+    pub(super) fn compare(
+        &mut self,
+        fs: &dyn FileSystem,
+        entry: &Entry,
+        batches: &[u8],
+    ) -> io::Result<()> {
+        let is_replaced = matches!(self.history, History::Generation(it) if it != entry.generation);
+        if is_replaced || self.is_synced(entry, batches) {
+            return Ok(());
+        }
+        let file = self.file.take().map_or_else(|| fs.open(&self.path, OpenMode::Read), Ok)?;
+        let found = read(&**self.file.insert(file), entry.position.into(), batches.len())?;
+        if found == batches { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+    }
+
+    fn is_synced(&self, entry: &Entry, batches: &[u8]) -> bool {
+        entry.segment != self.base
+            || BatchHeader::parse(batches).is_ok_and(|it| it.base_offset < self.synced)
     }
 
     fn open(&mut self, fs: &dyn FileSystem, position: u64) -> io::Result<FileRef> {

@@ -22,7 +22,7 @@ pub enum LogIo {
         file: FileRef,
         /// First byte.
         pos: u64,
-        /// At most 1024 pieces and 4 MiB (more only when one batch is larger).
+        /// At most 1024 pieces and 4 MiB (more only when one batch is larger), after those of the write buffer.
         chunks: Vec<Bytes>,
     },
     /// fdatasync the file, then call [`super::Log::sync_done`].

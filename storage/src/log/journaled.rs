@@ -102,10 +102,15 @@ impl Log {
     /// The job that releases the journal for a log that went offline. No work may be in flight.
     pub fn last_sync(&mut self) -> Option<LogJob> {
         self.journaled.cancel();
-        let tracker = self.tracker.clone().filter(|_| self.journaled.is_pinned())?;
+        let is_needed = self.journaled.is_pinned() || !self.buffer.is_empty();
+        let tracker = self.tracker.clone().filter(|_| is_needed)?;
+        let buffer = std::mem::take(&mut self.buffer);
         let pins = std::mem::take(&mut self.journaled.pins);
         let (file, flushed) = (self.writing.1.clone(), self.written);
         Some(LogJob::new("last sync", Slot::Back, move || {
+            buffer
+                .write_to(&*file)
+                .map_err(|cause| failed("write to", &tracker.home.dir, cause))?;
             file.sync_data().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
             tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
             pins.into_iter().for_each(|(_, pin)| pin.release());

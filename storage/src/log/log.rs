@@ -26,6 +26,7 @@ use super::segment::{SavedEntries, Segment, SegmentFiles};
 use super::staging::Staging;
 use super::tracker::Tracker;
 use super::truncate::Cut;
+use super::write_buffer::WriteBuffer;
 use super::{
     AppendError, DirectoryFailed, EpochEnd, LogConfig, LogError, OpenArgs, ProducerView,
     RecoveryReport,
@@ -109,6 +110,7 @@ pub struct Log {
     pub(super) recovery_mark: u64,
 
     pub(super) journaled: Journaled,
+    pub(super) buffer: WriteBuffer,
     pub(super) front: Front,
     /// Position that the sync in flight reaches.
     pub(super) syncing: Option<Offset>,
@@ -211,6 +213,7 @@ impl Log {
             staged_total: loaded.unscanned_bytes,
             recovery_mark: 0,
             journaled: Journaled::default(),
+            buffer: WriteBuffer::default(),
             front: Front::Idle,
             syncing: None,
             sync_wanted: (durable < end).then_some((durable, end)),
@@ -455,6 +458,7 @@ impl Log {
     /// Timed work: `flush.ms`, producer expiry, removal of deleted files, closing of idle files. Call about once a second.
     pub fn tick(&mut self, now: Timestamp) {
         self.now = now;
+        self.buffer.tick();
         if let (Some(flush_ms), Some(since)) = (self.config.flush_ms, self.unflushed_since)
             && now.0.saturating_sub(since.0) >= flush_ms
         {

@@ -40,6 +40,8 @@ pub struct LookupJob {
     end: Offset,
     /// Segments that may hold the record, in the order of the search.
     views: Vec<View>,
+    /// Whether the files hold all that the views describe.
+    written: Result<(), super::DirectoryFailed>,
 }
 
 impl Log {
@@ -67,7 +69,7 @@ impl Log {
                 (std::cmp::Reverse(view.max_timestamp.map(|(max, _)| max)), view.base)
             });
         }
-        LookupJob { lookup, log_start: self.log_start, end, views }
+        LookupJob { lookup, log_start: self.log_start, end, views, written: self.write_buffered() }
     }
 }
 
@@ -123,6 +125,7 @@ impl LookupJob {
     /// # Errors
     /// Corrupt data, or what the disk reports.
     pub fn run(self) -> Result<Option<TimestampOffset>, ReadError> {
+        self.written.clone().map_err(ReadError::Directory)?;
         let mut best: Option<TimestampOffset> = None;
         for view in &self.views {
             if let (Some(best), Some((max, _))) = (&best, view.max_timestamp)

@@ -38,6 +38,7 @@ pub(crate) mod truncate;
 mod types;
 mod verify;
 mod work;
+mod write_buffer;
 mod zeros;
 
 pub use beginnings::Beginning;

@@ -82,7 +82,7 @@ impl Log {
     /// The bytes from the batch that holds `from` up to `end` (an exclusive offset: high watermark, last
     /// stable offset or log end), at most `max_bytes`; with `min_one_batch` the first batch is whole even
     /// when it is larger. Empty when `from` is at or past `end`: what is staged is not out of range, for a follower of the leader
-    /// before may have it already. Never blocks.
+    /// before may have it already. Never waits for a read from the disk.
     ///
     /// # Errors
     /// Out of range, cold, corrupt, or a failing disk.
@@ -100,6 +100,7 @@ impl Log {
                 log_end: self.staged,
             });
         }
+        self.stop_buffering().map_err(ReadError::Directory)?;
         let end = end.min(self.written);
         if from >= end {
             return Ok(self.empty_slice());

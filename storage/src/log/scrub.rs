@@ -67,7 +67,7 @@ impl Log {
         let continues = std::ptr::eq(cursor.segment.as_ptr(), Arc::as_ptr(&segment.files));
         segment.created.then(|| ScrubJob {
             files: Arc::clone(&segment.files),
-            extent: segment.extent(self.written),
+            extent: self.extent_in_file(segment),
             is_sealed: segment.memory().is_none(),
             is_first: cursor.until.is_none(),
             snapshots: self.snapshots.range(segment.base..=segment.end).copied().collect(),

@@ -48,6 +48,11 @@ impl Staging {
         self.units.is_empty()
     }
 
+    /// Whether all that waits is one copied piece, which keeps no network buffer alive.
+    pub(super) fn is_one_copy(&self) -> bool {
+        self.units.len() == 1 && self.copied.len() == self.bytes
+    }
+
     /// Segment of the next write.
     pub(super) fn next_segment(&self) -> Option<Offset> {
         self.units.front().map(|unit| unit.segment)

@@ -14,6 +14,8 @@ use crate::disk::File;
 use crate::format::manifest::{Checksum, HeaderRules};
 use crate::format::names::LOG_SUFFIX;
 
+/// A reader's batches are checksummed in pieces that stay in the CPU cache.
+const WINDOW_BYTES: usize = 256 << 10;
 /// The unit in which a failed sync loses data.
 const SECTOR_BYTES: usize = 512;
 
@@ -222,7 +224,8 @@ impl SegmentFiles {
             // The kernel then reads further ahead while the records are sent.
             let _ = rustix::fs::fadvise(fd, 0, None, rustix::fs::Advice::Sequential);
         }
-        let verified = match Verifier::new(&*file, self, extent, range.start).run_to(range.end) {
+        let verifier = Verifier::new(&*file, self, extent, range.start).with_window(WINDOW_BYTES);
+        let verified = match verifier.run_to(range.end) {
             // The start may come from an index without a checksum. Only a full scan is conclusive.
             Err(error) if Damage::of(&error).is_some() && self.has_unchecked_index() => {
                 self.rebuild_indexes()?;

@@ -51,12 +51,16 @@ impl Log {
         if self.front != Front::Idle {
             return None;
         }
+        let can_write = self.can_write_staged();
+        if !can_write && !self.buffer.is_empty() {
+            return self.is_buffer_due().then(|| self.next_buffered_write()).flatten();
+        }
         if !self.staging.is_empty() && !self.is_settled() {
             let settle = self.settle();
             self.front = Front::Job;
             return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || settle.run())));
         }
-        if self.staging.next_segment() == Some(self.writing.0) {
+        if can_write {
             let mut unit = self.staging.pop()?;
             let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
             if self.is_journaling() {
@@ -64,6 +68,7 @@ impl Log {
             } else {
                 self.add_zeros(&mut unit);
             }
+            self.buffer.prepend_to(&mut unit);
             self.front = Front::Write { end: unit.end, segment: unit.segment, bytes };
             return Some(LogIo::Write {
                 file: self.writing.1.clone(),
@@ -104,6 +109,10 @@ impl Log {
             .filter(|segment| segment.created && segment.end <= self.contiguous_from)
             .map(|segment| segment.files.clone())
             .collect()
+    }
+
+    pub(super) fn can_write_staged(&self) -> bool {
+        self.staging.next_segment() == Some(self.writing.0) && self.is_settled()
     }
 
     fn is_settled(&self) -> bool {
@@ -151,7 +160,8 @@ impl Log {
 
     fn next_sync(&mut self) -> Option<LogIo> {
         let (low, _) = self.sync_wanted?;
-        if self.syncing.is_some() || self.written <= self.flushed || self.written < low {
+        let is_written = self.written >= low && self.buffer.is_empty();
+        if self.syncing.is_some() || self.written <= self.flushed || !is_written {
             return None;
         }
         let (target, file) = self.oldest_unsynced()?;
@@ -238,6 +248,9 @@ impl Log {
         if self.front != Front::Idle || busy || !self.drop_cleaning() {
             return None;
         }
+        if let Some(write) = self.next_buffered_write() {
+            return Some(write);
+        }
         if self.journaled.is_pinned() {
             // The truncation invalidates all journal entries of this log, also those that it keeps.
             self.release_journal();
@@ -278,12 +291,17 @@ impl Log {
             let path = self.dir.join(crate::format::names::file_name(segment, LOG_SUFFIX));
             return Err(self.die(failed("write to", &path, cause)));
         }
+        self.buffer.clear();
+        self.advance_written(end, segment, bytes);
+        Ok(())
+    }
+
+    pub(super) fn advance_written(&mut self, end: Offset, segment: Offset, bytes: u32) {
         self.written = end;
         self.size_bytes += u64::from(bytes);
         if let Some(segment) = self.segment_mut(segment) {
             segment.written += bytes;
         }
-        Ok(())
     }
 
     /// The sync ended. `flushed` moves to what was written when it was taken.
@@ -440,6 +458,7 @@ impl Log {
             if let Some(error) = self.dead.take() {
                 return Err(error);
             }
+            self.write_buffered()?;
             // The save below writes the manifest.
             self.manifest_dirty = false;
             if !self.is_settled() {

@@ -44,7 +44,8 @@ impl OfflineDir {
     /// A failing disk.
     pub fn read(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.to_owned())?);
-        let in_cache = dirs::kept_page_cache(&*fs, path)?;
+        let in_cache =
+            dirs::kept_page_cache(&*fs, path)? && replay::is_redundant(&*fs, path, &checkpoints);
         if replay::find(&*fs, path)?.is_empty() {
             checkpoints.durable().journals_replayed();
         }

@@ -20,6 +20,7 @@ use crate::format::journal::{BLOCK, MARKS};
 use crate::format::names::{LOG_SUFFIX, MANIFEST};
 use crate::journal::{GrowJob, Journal, JournalIo, replay};
 use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
+use crate::log::{Lookup, ReadError, ScrubCursor};
 
 const LOGS: usize = 3;
 
@@ -31,6 +32,8 @@ struct Expected {
     /// The CRC of the batch at each offset.
     batches: Vec<u32>,
     acknowledged: Offset,
+    /// The batches before an interrupted truncation, which only the next write makes durable.
+    before_truncation: Option<Vec<u32>>,
 }
 
 enum Submitted {
@@ -91,6 +94,9 @@ impl World {
         log.use_journal();
         let expected = &mut self.expected[at];
         assert!(log.written() >= expected.acknowledged, "an acknowledged record is lost");
+        if let Some(batches) = &expected.before_truncation {
+            expected.batches.clone_from(batches);
+        }
         expected.batches.truncate(log.written().0.try_into().expect("small"));
         Ok(log)
     }
@@ -149,6 +155,12 @@ impl Process<'_> {
     }
 
     fn start_work(&mut self) {
+        let cores = self.journals.len();
+        for (at, log) in self.logs.iter_mut().enumerate() {
+            if self.journals[at % cores].buffer(log, || at) {
+                self.world.expected[at].before_truncation = None;
+            }
+        }
         for at in 0..self.journals.len() {
             while let Some(io) = self.journals[at].next_io() {
                 match io {
@@ -162,6 +174,9 @@ impl Process<'_> {
             while let Some(io) = self.logs[at].next_io() {
                 match io {
                     LogIo::Write { file, pos, chunks } => {
+                        if !self.logs[at].is_cutting() {
+                            self.world.expected[at].before_truncation = None;
+                        }
                         self.submit(Submitted::Write(at), Op::Write { file, pos, chunks });
                     }
                     LogIo::Sync { file } => self.submit(Submitted::Sync(at), Op::SyncData { file }),
@@ -195,7 +210,15 @@ impl Process<'_> {
         }
         let job = self.world.below(self.jobs.len() + 1);
         match (job < self.jobs.len()).then(|| self.jobs.swap_remove(job)) {
-            Some(Job::Log(at, job)) => self.logs[at].job_done(job.run())?,
+            Some(Job::Log(at, job)) => {
+                let expected = &mut self.world.expected[at];
+                let truncates = job.name() == "truncate";
+                if truncates && expected.before_truncation.is_none() {
+                    expected.before_truncation = Some(expected.batches.clone());
+                }
+                self.logs[at].job_done(job.run())?;
+                expected.before_truncation.take_if(|_| truncates);
+            }
             Some(Job::Grow(at, job)) => self.journals[at].grown(job.run())?,
             None => {}
         }
@@ -252,9 +275,36 @@ impl Process<'_> {
                 }
                 self.logs[at] = self.world.open(&self.dir, at)?;
             }
+            90 => self.logs[at].tick(NOW),
+            91..=93 if !self.logs[at].is_cutting() => self.read_back(at, size % 3)?,
             _ => {}
         }
         if self.world.dice.chance(70) { self.turn().map(drop) } else { Ok(()) }
+    }
+
+    /// Each kind of reader must find all that is written, and no damage.
+    fn read_back(&mut self, at: usize, reader: usize) -> Fallible {
+        let (log, expected) = (&mut self.logs[at], &self.world.expected[at].batches);
+        let end = log.written();
+        let read = match reader {
+            _ if end == Offset(0) => Ok(()),
+            0 => log.lookup(Lookup::MaxTimestamp, end).run().map(|found| assert!(found.is_some())),
+            1 => {
+                let scrub = log.scrub(&ScrubCursor::default(), u64::MAX);
+                return scrub.map_or(Ok(()), |job| job.run().map(drop));
+            }
+            _ => log.read(Offset(end.0 - 1), u32::MAX, end, true).map(|slice| {
+                let mut bytes = vec![0; slice.len as usize];
+                let Ok(count) = slice.file.read_at(&mut bytes, slice.pos) else { return };
+                let last = BatchIter::new(&bytes[..count]).next().expect("a batch").expect("whole");
+                assert_eq!(last.header.crc, expected[usize::try_from(end.0 - 1).expect("small")]);
+            }),
+        };
+        match read {
+            Ok(()) | Err(ReadError::Cold(_)) => Ok(()),
+            Err(ReadError::Directory(failure)) => Err(failure),
+            Err(error) => panic!("{error}"),
+        }
     }
 
     fn stop(mut self) -> Fallible {
@@ -348,6 +398,50 @@ fn a_lost_journal_matters_only_if_the_page_cache_is_lost_too() {
         assert_damaged(&mut world);
         world.disk = killed;
         world.start(1, 0).expect("started").check_segments();
+    }
+}
+
+/// The first log has a busy journal, and three batches in its segment.
+fn busy(world: &mut World) -> Process<'_> {
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.journals[0].tick();
+    process
+}
+
+fn batches_in_segment(process: &Process<'_>) -> usize {
+    let segments = files_in(&process.world.disk, DIR.as_ref(), LOG_SUFFIX);
+    segments.values().flat_map(|bytes| BatchIter::new(bytes)).count()
+}
+
+#[test]
+fn buffered_batches_are_replayed_after_a_process_crash() {
+    for (buffered, needs_replay) in [(0, false), (5, true)] {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = busy(&mut world);
+        process.commit(buffered);
+        assert_eq!(batches_in_segment(&process), 3);
+        world.disk = world.disk.kill();
+        let tool = OfflineDir::read(Arc::new(world.disk.clone()), ROOT.as_ref()).expect("opened");
+        assert_eq!(tool.needs_replay().expect("read"), needs_replay);
+        assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 3 + buffered);
+    }
+}
+
+#[test]
+fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = busy(&mut world);
+    process.commit(1);
+    process.append(0, 100);
+    process.logs[0].skip_write_buffer();
+    process.finish_work().expect("written");
+    assert_eq!(batches_in_segment(&process), 5);
+    process.commit(1);
+    for expected in [5, 6] {
+        process.logs[0].tick(NOW);
+        process.finish_work().expect("written");
+        assert_eq!(batches_in_segment(&process), expected);
     }
 }
 
