@@ -1,5 +1,7 @@
 //! What the disk sustains if all bytes in flight form one durable write, with no broker involved.
 
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -17,6 +19,8 @@ pub(crate) struct Device {
     /// Without the padding to whole blocks.
     pub(crate) mb_per_s: f64,
     pub(crate) p50_ms: f64,
+    /// The median latency of a loopback server that does nothing but this write for each request.
+    pub(crate) served_p50_ms: f64,
 }
 
 /// Overwrites a file with O_DIRECT and O_DSYNC for a second, `write_mb` at a time.
@@ -30,13 +34,37 @@ pub(crate) fn measure(directory: &Path, write_mb: f64) -> anyhow::Result<Device>
         file.write_all_at(&[aligned.slice(..STEP_BYTES)], position as u64)?;
     }
     rustix::fs::sync();
+    let mut positions = (0..FILE_BYTES / size).cycle().map(|index| (index * size) as u64);
+    let mut write = || file.write_all_at(&[aligned.slice(..size)], positions.next().unwrap_or(0));
+    let times = repeat(&mut write)?;
+    let mb_per_s = write_mb * times.len() as f64 / times.iter().sum::<Duration>().as_secs_f64();
+    let served_p50_ms = quantile_ms(serve(write)?, 500);
+    std::fs::remove_file(path)?;
+    Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500), served_p50_ms })
+}
+
+/// Repeats an operation for a second, and returns its durations.
+fn repeat(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Duration>> {
     let (start, mut times) = (Instant::now(), Vec::new());
     while start.elapsed() < Duration::from_secs(1) {
-        let (began, position) = (Instant::now(), times.len() % (FILE_BYTES / size) * size);
-        file.write_all_at(&[aligned.slice(..size)], position as u64)?;
+        let began = Instant::now();
+        operation()?;
         times.push(began.elapsed());
     }
-    let mb_per_s = write_mb * times.len() as f64 / start.elapsed().as_secs_f64();
-    std::fs::remove_file(path)?;
-    Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500) })
+    Ok(times)
+}
+
+/// The latencies of one-byte requests to a thread that calls `write` before each response.
+fn serve(mut write: impl FnMut() -> io::Result<()> + Send) -> io::Result<Vec<Duration>> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (mut server, _) = listener.accept()?;
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while server.read_exact(&mut [0]).is_ok() && write().is_ok() {
+                let _ = server.write_all(&[0]);
+            }
+        });
+        repeat(move || client.write_all(&[0]).and_then(|()| client.read_exact(&mut [0])))
+    })
 }

@@ -35,6 +35,7 @@ pub(crate) struct Limits {
     /// A bare server: answers of 500 bytes for each of its CPU-seconds, and megabytes of answers from the page cache.
     pub(crate) bare_answers_per_cpu_s: f64,
     pub(crate) bare_64k_mb_per_cpu_s: f64,
+    pub(crate) bare_1m_mb_per_cpu_s: f64,
     /// Of the CPU time that the machine asked for during the loads so far, the share that its host gave to others.
     pub(crate) stolen_share: Option<f64>,
 }
@@ -72,7 +73,7 @@ impl Limits {
             format!("; CPU steal {percent:.1}%")
         });
         format!(
-            "{} x {}, {:.0} GB, Linux {}; loopback {:.0} MB/s, {:.0} round trips/s (p99.9 {:.3} ms); disk {:.0} MB/s, append and fdatasync p50 {:.3} ms, p99 {:.3} ms; scheduling stalls during disk writes p99.9 {:.1} ms, max {:.1} ms; a bare epoll server sends {:.1} k responses of 500 B, or {:.0} MB in 64 KiB sendfile responses, per CPU-second{}",
+            "{} x {}, {:.0} GB, Linux {}; loopback {:.0} MB/s, {:.0} round trips/s (p99.9 {:.3} ms); disk {:.0} MB/s, append and fdatasync p50 {:.3} ms, p99 {:.3} ms; scheduling stalls during disk writes p99.9 {:.1} ms, max {:.1} ms; a bare epoll server sends {:.1} k responses of 500 B, or {:.0} MB in 64 KiB and {:.0} MB in 1 MiB sendfile responses, per CPU-second{}",
             self.cpus,
             self.cpu_model,
             self.memory_gb,
@@ -87,6 +88,7 @@ impl Limits {
             self.standstill_max_ms,
             self.bare_answers_per_cpu_s / 1e3,
             self.bare_64k_mb_per_cpu_s,
+            self.bare_1m_mb_per_cpu_s,
             stolen,
         )
     }
@@ -108,6 +110,7 @@ pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
     std::fs::write(&path, vec![0x5a; 1 << 20])?;
     let bare_answers_per_cpu_s = bare::measure(500, None)?.answers_per_cpu_s;
     let bare_64k_mb_per_cpu_s = bare::measure(64 << 10, Some(&path))?.mb_per_cpu_s;
+    let bare_1m_mb_per_cpu_s = bare::measure(1 << 20, Some(&path))?.mb_per_cpu_s;
     std::fs::remove_file(path)?;
     let (standstill_p999_ms, standstill_max_ms) = standstills(directory)?;
     let memory = field(&read("/proc/meminfo"), "MemTotal");
@@ -126,6 +129,7 @@ pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
         standstill_max_ms,
         bare_answers_per_cpu_s,
         bare_64k_mb_per_cpu_s,
+        bare_1m_mb_per_cpu_s,
         stolen_share: None,
     })
 }

@@ -38,12 +38,15 @@ use anyhow::{Context, bail};
 use broker::Kind;
 
 /// What to run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Options {
     is_quick: bool,
     rounds: usize,
     brokers: Vec<Kind>,
     loads: Option<Vec<String>>,
+    /// Loads and brokers that run in the first round only.
+    once: Vec<String>,
+    is_first_round: bool,
     kelda: PathBuf,
     port: u16,
     out: PathBuf,
@@ -52,7 +55,7 @@ struct Options {
 
 const USAGE: &str =
     "usage: bench [--quick] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
-             [--kelda BINARY] [--port N] [--out DIR] [--scratch DIR]";
+             [--once NAME,...] [--kelda BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
     fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<Self> {
@@ -61,6 +64,8 @@ impl Options {
             rounds: 0,
             brokers: Kind::ALL.to_vec(),
             loads: None,
+            once: Vec::new(),
+            is_first_round: true,
             kelda: std::env::current_exe()?.with_file_name("kelda"),
             port: 29_092,
             out: PathBuf::from("docs/bench"),
@@ -80,6 +85,7 @@ impl Options {
                         value.split(',').map(Kind::parse).collect::<Result<_, _>>()?;
                 }
                 "--loads" => options.loads = Some(value.split(',').map(str::to_owned).collect()),
+                "--once" => options.once = value.split(',').map(str::to_owned).collect(),
                 "--kelda" => options.kelda = value.into(),
                 "--port" => options.port = value.parse()?,
                 "--out" => options.out = value.into(),
@@ -95,6 +101,11 @@ impl Options {
 
     fn wants(&self, load: &str) -> bool {
         self.loads.as_ref().is_none_or(|wanted| wanted.iter().any(|name| name == load))
+            && self.is_due(load)
+    }
+
+    fn is_due(&self, name: &str) -> bool {
+        self.is_first_round || !self.once.iter().any(|once| once == name)
     }
 }
 
@@ -121,9 +132,13 @@ fn run(options: &Options) -> anyhow::Result<()> {
     let start = limits::Ticks::now();
     let mut results = Results::new();
     for round in 0..options.rounds {
+        let options = &Options { is_first_round: round == 0, ..options.clone() };
         for at in 0..options.brokers.len() {
             // Each round begins with another broker.
             let kind = options.brokers[(round + at) % options.brokers.len()];
+            if !options.is_due(kind.key()) {
+                continue;
+            }
             eprintln!("round {} of {}: {}", round + 1, options.rounds, kind.title());
             let values = results.entry(kind).or_default();
             if let Err(error) = loads::run_all(options, kind, values) {

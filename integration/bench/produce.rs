@@ -172,6 +172,7 @@ impl Session<'_> {
             let bare = device::measure(&self.options.scratch, in_flight_mb)?;
             self.note(&format!("{name}.device-mb"), bare.mb_per_s);
             self.note(&format!("{name}.device-p50"), bare.p50_ms);
+            self.note(&format!("{name}.served-p50"), bare.served_p50_ms);
         }
         Ok(())
     }

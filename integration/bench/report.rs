@@ -53,7 +53,7 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let mut text = format!(
         "# Benchmark results\n\n`make bench BENCH='{}'` generated this page. Values are medians of \
-         {rounds} round(s). The [method](method.md) explains the workloads.\n\n\
+         {rounds} round(s), except for what `--once` names. The [method](method.md) explains the workloads.\n\n\
          **Kelda syncs to disk before it acknowledges `acks=all`, and Kafka does not.** Each ratio \
          is to Kafka in the same run. Above 1 Kelda is better; its losses are bold.\n\n",
         arguments.join(" "),
@@ -71,6 +71,8 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
     text += "\n## What the disk allows\n\nEach cell has Kelda's value, and that of the \
              [bare disk](method.md#the-disk) with the same bytes in flight.\n\n";
     text += &device_table(results);
+    text += "\n## Scaling\n\nEach cell is a ratio between two of Kelda's own values.\n\n";
+    text += &scaling_table(results);
     text + "\n![Ratios to Apache Kafka](ratios.svg)\n\n[results.json](results.json) has every round.\n"
 }
 
@@ -85,16 +87,50 @@ fn cell(results: &Results, kind: Kind, metric: &Metric) -> Option<String> {
 
 fn device_table(results: &Results) -> String {
     let kinds = [Kind::Fsync, Kind::Plain];
-    let throughputs = workloads().map(|load| (load.name, load.title, "mb", "MB per second"));
+    let throughputs =
+        workloads().map(|load| (load.name, load.title, "mb", "device", "MB per second"));
     let others = [
-        ("cold", "fetch from the disk", "mb", "MB per second"),
-        ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "median ms"),
+        ("cold", "fetch from the disk", "mb", "device", "MB per second"),
+        ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "device", "median ms, bare write"),
+        ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "served", "median ms, bare server"),
     ];
-    let rows = throughputs.chain(others).map(|(name, title, measure, what)| {
+    let rows = throughputs.chain(others).map(|(name, title, measure, bound, what)| {
         let cell = |kind| {
             let own = median(results, kind, &format!("{name}.{measure}"))?;
-            let bare = median(results, kind, &format!("{name}.device-{measure}"))?;
+            let bare = median(results, kind, &format!("{name}.{bound}-{measure}"))?;
             Some(format!("{} / {} = {:.0}%", number(own), number(bare), 100.0 * own / bare))
+        };
+        (title, what, kinds.map(cell).into())
+    });
+    table(&kinds, rows)
+}
+
+fn scaling_table(results: &Results) -> String {
+    let kinds = [Kind::Fsync, Kind::Plain];
+    let (cpu, rate) = ("CPU time per record", "records per second");
+    // The dividend, and the divisor with its broker if that is another one.
+    let rows = [
+        ("10,000 partitions to 1,000", cpu, "wide-1000.records", "wide-10000.records", None),
+        ("two cores to one", cpu, "wide-100.records", "two-cores.records", None),
+        (
+            "three nodes, 6 partitions, to `page-cache`",
+            rate,
+            "cluster.rate",
+            "cluster.rate",
+            Some(Kind::PageCache),
+        ),
+        (
+            "three nodes, 300 partitions, to `page-cache`",
+            rate,
+            "cluster-300.rate",
+            "cluster-300.rate",
+            Some(Kind::PageCache),
+        ),
+    ];
+    let rows = rows.into_iter().map(|(title, what, dividend, divisor, other)| {
+        let cell = |kind| {
+            let divisor = median(results, other.unwrap_or(kind), divisor)?;
+            Some(format!("{:.2}", median(results, kind, dividend)? / divisor))
         };
         (title, what, kinds.map(cell).into())
     });
