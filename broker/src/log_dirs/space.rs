@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// The mark where none is set: this, or a twentieth of a small disk.
 const MARK_MAX: u64 = 1 << 30;
+/// With less free space, logs do not buffer their writes.
+const BUFFERING_MIN: u64 = 256 << 20;
 
 /// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
 #[derive(Debug)]
@@ -61,6 +63,11 @@ impl Space {
     #[must_use]
     pub fn usable_bytes(&self) -> u64 {
         self.usable.load(Ordering::Relaxed)
+    }
+
+    /// Buffered records have no disk space yet, and replay would need it after a crash.
+    pub(crate) fn has_room_for_write_buffers(&self) -> bool {
+        self.usable_bytes() >= BUFFERING_MIN && !self.is_low()
     }
 
     /// Whether producers are refused.

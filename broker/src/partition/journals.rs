@@ -61,7 +61,8 @@ impl Journals {
 
     /// See [`Journal::buffer`].
     pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log) -> bool {
-        self.of(partition).is_some_and(|mut it| it.buffer(log, || Rc::downgrade(partition)))
+        partition.space.has_room_for_write_buffers()
+            && self.of(partition).is_some_and(|mut it| it.buffer(log, || Rc::downgrade(partition)))
     }
 
     fn of(&self, partition: &Partition) -> Option<RefMut<'_, Journal<Weak<Partition>>>> {

@@ -473,12 +473,23 @@ impl Partitions {
         }
     }
 
+    /// Waits until an offline replica no longer needs the journal, or its directory has failed.
+    pub(crate) async fn await_last_sync(&self, core: &Core, key: (TopicId, PartitionIndex)) {
+        let Some(partition) = self.failed.borrow().get(&key).cloned() else { return };
+        while partition.in_flight.get() > 0
+            && core.shared.directories.failure(partition.directory).is_none()
+        {
+            partition.stepped.notified().await;
+        }
+    }
+
     /// Takes every partition in a failed directory offline.
     pub fn directory_failed(&self, core: &Rc<Core>, directory: DirectoryId) {
         let Some(error) = core.shared.directories.failure(directory) else { return };
         for partition in self.all() {
             if partition.directory == directory {
                 fail(core, &partition, error);
+                partition.stepped.notify_waiters();
             }
         }
     }

@@ -234,7 +234,7 @@ impl<T> Replica<T> {
         let wait = match acks {
             Acks::None | Acks::Leader => {
                 self.log.skip_write_buffer();
-                (self.log.written() < end).then_some(WaitFor::Written(end))
+                (self.log.crash_safe() < end).then_some(WaitFor::Written(end))
             }
             Acks::All => (self.log.high_watermark() < end).then_some(WaitFor::Committed(end)),
         };
@@ -283,7 +283,7 @@ impl<T> Replica<T> {
     pub fn own_end(&self) -> Offset {
         match self.log.config().durability {
             Durability::Fsync => self.log.durable(),
-            Durability::PageCache => self.log.written(),
+            Durability::PageCache => self.log.crash_safe(),
         }
     }
 
@@ -312,7 +312,7 @@ impl<T> Replica<T> {
     /// Returns whether the high watermark moved.
     pub fn progress(&mut self, released: &mut Vec<Released<T>>) -> bool {
         let moved = self.advance_high_watermark();
-        let written = self.waiting_written.passed(self.log.written());
+        let written = self.waiting_written.passed(self.log.crash_safe());
         let waiters = written.chain(self.waiting_committed.passed(self.log.high_watermark()));
         released.extend(waiters.map(|waiter| Released { waiter, result: Ok(()) }));
         if moved {

@@ -398,8 +398,9 @@ async fn close_core(core: Rc<Core>) {
 async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
     let (directory, name) = (partition.directory, partition.name());
     let (topic, index) = (Arc::clone(&partition.topic.name), partition.index);
+    let key = (partition.topic.id, index);
     let Some(log) = core.partitions.close(&core, partition, Place::NotLeader).await else {
-        return;
+        return core.partitions.await_last_sync(&core, key).await;
     };
     let directories = Arc::clone(&core.shared.directories);
     let close = move || directories.close_log(directory, &topic, index, log);

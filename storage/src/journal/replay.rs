@@ -44,7 +44,7 @@ pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) ->
             is_damaged = true;
             tracing::error!(
                 path = %path.display(),
-                "the journal is damaged: after a power loss, this replica may lack its last records"
+                "the journal is damaged: this replica may lack its last records"
             );
         }
     }
@@ -67,7 +67,7 @@ pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) ->
 /// Whether the segments are known to hold every entry of the journals. Changes nothing.
 pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> bool {
     let mut replay = Replay::new(fs, dir, checkpoints, Target::compare);
-    let mut is_held = |name: &String| replay.journal(&dir.join(name), name).is_ok();
+    let mut is_held = |name: &String| matches!(replay.journal(&dir.join(name), name), Ok(false));
     find(fs, dir).is_ok_and(|journals| journals.iter().all(&mut is_held))
 }
 

@@ -64,8 +64,14 @@ impl WriteBuffer {
 }
 
 impl Log {
-    /// Keeps what is staged out of the write buffer. A batch that is acknowledged at
-    /// [`Log::written`] needs this to survive a process crash.
+    /// The offset after the last record that survives a process crash.
+    #[must_use]
+    pub fn crash_safe(&self) -> Offset {
+        if self.buffer.is_empty() { self.written } else { self.durable().max(self.buffer.start) }
+    }
+
+    /// Keeps what is staged out of the write buffer. [`Log::crash_safe`] then reaches it
+    /// without waiting for the journal.
     pub fn skip_write_buffer(&mut self) {
         self.buffer.unbuffered_end = self.staged;
     }

@@ -58,7 +58,8 @@ impl OfflineDir {
     /// A broker uses the directory, or the disk fails.
     pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let lock = Some(Lock::take(&*fs, path)?);
-        let this = Self { lock, ..Self::read(fs, path)? };
+        let in_cache = dirs::kept_page_cache(&*fs, path)?;
+        let this = Self { lock, in_cache, ..Self::read(fs, path)? };
         replay::run(&*this.fs, path, &this.checkpoints)?;
         Ok(this)
     }

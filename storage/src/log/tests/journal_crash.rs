@@ -432,7 +432,9 @@ fn buffered_batches_are_replayed_after_a_process_crash() {
 fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
     let mut world = World::new(1, 1 << 20);
     let mut process = busy(&mut world);
-    process.commit(1);
+    process.append(0, 100);
+    assert!(process.journals[0].buffer(&mut process.logs[0], || 0));
+    assert_eq!((process.logs[0].written(), process.logs[0].crash_safe()), (Offset(4), Offset(3)));
     process.append(0, 100);
     process.logs[0].skip_write_buffer();
     process.finish_work().expect("written");
