@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     });
     println!("seed {seed}");
     let disk = match arguments.next().as_deref() {
-        Some("power") => LoopDisk::new(512),
+        Some("power") => LoopDisk::new(1024),
         Some("clean") => return clean(rounds, seed),
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),

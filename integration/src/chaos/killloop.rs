@@ -26,6 +26,9 @@ const PRODUCERS: u32 = 2;
 const RECREATED: &str = "recreated";
 /// Rounds between two readings of everything.
 const CHECK_EVERY: u32 = 20;
+/// One round in this many lasts long enough for the logs to buffer their writes.
+const LONG_EVERY: u32 = 5;
+const LONG_ROUND: Duration = Duration::from_millis(2200);
 
 /// What a run came to.
 #[derive(Debug)]
@@ -93,8 +96,9 @@ pub fn run(
             .collect();
         // Not before something was acknowledged, then at a random moment.
         let answers = 1 + random.u64(..200);
+        let end = Instant::now() + LONG_ROUND * u32::from(round % LONG_EVERY == 0);
         let loaded = wait_for(Duration::from_secs(60), || {
-            (acked.load(Ordering::Relaxed) >= answers
+            ((acked.load(Ordering::Relaxed) >= answers && Instant::now() >= end)
                 || running.iter().all(JoinHandle::is_finished))
             .then_some(())
         });
@@ -111,9 +115,9 @@ pub fn run(
                 disk.restore();
                 broker.set("kelda.cores", &random.u8(1..=4).to_string());
                 broker.set("kelda.journal.bytes", &(1_u32 << random.u8(18..=24)).to_string());
-                broker.clear_log();
             }
         }
+        broker.clear_log();
         let begin = Instant::now();
         stop.store(true, Ordering::Relaxed);
         for thread in running {
@@ -129,10 +133,10 @@ pub fn run(
             await_leaders(&mut client, RECREATED, 1);
             let found = client.read_committed(RECREATED, 0);
             ensure!(found == expected, "round {round}: the recreated topic has {found:?}");
-            let is_restored =
-                broker.has_logged("restored_bytes=") && !broker.has_logged("restored_bytes=0");
-            replays += u32::from(is_restored);
         }
+        let is_restored =
+            broker.has_logged("restored_bytes=") && !broker.has_logged("restored_bytes=0");
+        replays += u32::from(is_restored);
         if round % CHECK_EVERY == 0 || round == rounds {
             settle(&mut lanes, &target, &mut events, &resent)?;
             let mut history = events.clone();

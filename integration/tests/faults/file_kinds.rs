@@ -17,7 +17,7 @@ pub(crate) enum Role {
     Primary,
 }
 
-/// The page cache survives the crashes of the matrix, so no record depends on the journal.
+/// The matrix crashes idle nodes and keeps their page cache, so no record depends on the journal.
 const JOURNAL: &str = ".kelda_journal";
 
 /// Files that are named after an offset, by extension, and all others by name.
