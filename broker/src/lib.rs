@@ -18,6 +18,7 @@ pub mod quota;
 pub mod replica;
 mod replication;
 mod runtime;
+mod security;
 pub mod server;
 pub mod share;
 #[cfg(test)]

@@ -82,6 +82,19 @@ groups:
         annotations:
           summary: "{{ $labels.logDirectory }} on {{ $labels.instance }} will be full within a day"
           description: "kafka_log_log_size shows the size of each partition."
+      - alert: KeldaCertificateExpiry
+        expr: min by (instance, listener, subject) (kelda_tls_certificate_expiry_timestamp_seconds{store="keystore"}) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.subject }} of listener {{ $labels.listener }} on {{ $labels.instance }} expires within 14 days"
+          description: "Replace the key store file. The node reloads it without closing connections."
+      - alert: KeldaSecurityReloadFailed
+        expr: kelda_security_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot apply changed certificates or listener settings"
+          description: "The node keeps its previous configuration, and may fail to restart. Its log names the cause."
       - alert: KafkaConsumerLag
         expr: max by (group) (kafka_consumergroup_group_max_lag_seconds) > 600
         for: 10m

@@ -1,6 +1,7 @@
 //! What the broker uses, typed.
 
 mod quorum;
+mod security;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ pub struct BrokerConfig {
     pub joins_quorum: bool,
     /// `controller.quorum.*.ms`.
     pub quorum_timeouts: Timeouts,
-    /// `inter.broker.listener.name`; `None` is the first one that is advertised.
+    /// `inter.broker.listener.name`; `None` is the first one that is advertised, a plaintext one.
     pub inter_broker_listener: Option<String>,
     /// `kelda.admin.listener`: host and port of `/metrics` and the health checks; `None` for none.
     pub admin_listener: Option<(String, u16)>,
@@ -205,6 +206,8 @@ impl BrokerConfig {
         };
         let mut network = reader.network(roles, has_others);
         network.name_controllers(node_id, &quorum);
+        let inter_broker_listener = reader.inter_broker_listener(&network, roles);
+        reader.security(&network);
         let cluster_id = reader.cluster_id();
         let admin_listener = reader.admin_listener();
         let reads_from_closest = reader.reads_from_closest();
@@ -226,7 +229,6 @@ impl BrokerConfig {
                 QuorumConfig::Static(voters) => voters.len() == 1,
                 QuorumConfig::Dynamic | QuorumConfig::Joined(_) => bootstrap_controllers.len() < 2,
             };
-        let inter_broker = settings.text("inter.broker.listener.name").to_ascii_uppercase();
         Ok(Self {
             node_id,
             roles,
@@ -251,7 +253,7 @@ impl BrokerConfig {
                 fetch_ms: read.unsigned("controller.quorum.fetch.timeout.ms"),
                 retry_ms: read.unsigned("controller.quorum.retry.backoff.ms"),
             },
-            inter_broker_listener: Some(inter_broker).filter(|name| !name.is_empty()),
+            inter_broker_listener,
             admin_listener,
             metrics_dialects: Dialects::of(settings.list("kelda.metrics.dialects")),
             num_cores: optional_count("kelda.cores"),
@@ -534,16 +536,17 @@ impl Reader<'_> {
             if one.port != 0 && listeners[at + 1..].iter().any(same) {
                 self.refuse("listeners", format!("port {} is used twice", one.port));
             }
-            if one.security_protocol != SecurityProtocol::Plaintext {
-                self.refuse(
-                    "listeners",
-                    format!(
-                        "listener {} uses {}, but Kelda supports PLAINTEXT only",
-                        one.name,
-                        one.security_protocol.name()
-                    ),
-                );
-            }
+        }
+        let is_secured =
+            listeners.iter().any(|it| it.security_protocol != SecurityProtocol::Plaintext);
+        if let Some(name) = controller_names.first().filter(|name| !map.contains_key(*name))
+            && !roles.controller
+            && is_secured
+        {
+            self.refuse(
+                "listener.security.protocol.map",
+                format!("controller listener {name} has no security protocol"),
+            );
         }
         let is_controller = |listener: &Listener| controller_names.contains(&listener.name);
         if roles.controller && (has_others || !roles.broker) && !listeners.iter().any(is_controller)
@@ -563,25 +566,14 @@ impl Reader<'_> {
         let advertised = self.advertised(&listeners, &map);
         let is_advertised = advertised.is_some();
         let mut advertised = advertised.unwrap_or_else(|| listeners.clone());
-        let mut controllers: Vec<_> =
-            advertised.extract_if(.., |listener| is_controller(listener)).collect();
-        if controllers.is_empty() {
-            controllers = listeners.iter().filter(|it| is_controller(it)).cloned().collect();
-        }
+        // Other nodes connect to the first of the names.
+        let find = |name: &String| advertised.iter().chain(&listeners).find(|it| it.name == *name);
+        let controllers = controller_names.iter().filter_map(find).cloned().collect();
+        advertised.retain(|listener| !is_controller(listener));
         for listener in &mut advertised {
             if is_any(&listener.host) {
                 listener.host = host_name();
             }
-        }
-        let inter_broker = self.settings.text("inter.broker.listener.name").to_ascii_uppercase();
-        if roles.broker
-            && !inter_broker.is_empty()
-            && !advertised.iter().any(|listener| listener.name == inter_broker)
-        {
-            self.refuse(
-                "inter.broker.listener.name",
-                "no such listener in advertised.listeners or listeners",
-            );
         }
         Network { listeners, advertised, is_advertised, controller_names, controllers }
     }
@@ -745,7 +737,6 @@ mod tests {
             (&["controller.quorum.voters=2@h:1"], "must be among the voters"),
             (&["controller.quorum.voters=1@h:1,2@h:2"], "add CONTROLLER://:9093"),
             (&["controller.quorum.voters=h:1"], "ID@HOST:PORT"),
-            (&["listeners=SSL://:9092"], "PLAINTEXT only"),
             (&["listeners=A://:9092"], "A:PLAINTEXT"),
             (&["listeners=CONTROLLER://:9093"], "a broker needs a listener"),
             (&["listeners=PLAINTEXT://:9092,CONTROLLER://:9092"], "twice"),

@@ -3,6 +3,7 @@
 //! Texts of refusals are those of Apache Kafka 4.4.0 (observed). A value that names nothing known is kept, as in Kafka.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use controller::config_defs::Refusal;
 use controller::image::ConfigsImage;
@@ -11,12 +12,17 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::BrokerId;
 
 use super::definition::{self, Definition, Dynamic, Visibility};
+use super::security::{PRINCIPAL_BUILDER, is_default_principal_builder};
 use super::settings::Settings;
 use super::topic::dynamic_of;
 use super::{BrokerConfig, valid};
 
-/// Kafka changes these at run time, Kelda at its start only.
-pub(crate) const AT_START_ONLY: &[&str] = &["listeners", "listener.security.protocol.map"];
+/// Whether a setting can change on a running listener, and therefore needs the listener's prefix.
+fn needs_listener_prefix(name: &str) -> bool {
+    name == "ssl.key.password"
+        || name.starts_with("ssl.keystore.")
+        || name.starts_with("ssl.truststore.")
+}
 
 fn refuse(message: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal { code: ErrorCode::InvalidRequest, message: message.into() })
@@ -52,15 +58,20 @@ pub fn check(
     if let Some(names) = names(|known| known.dynamic == Dynamic::ReadOnly) {
         return refuse(format!("Cannot update these configs dynamically: [{names}]"));
     }
+    let unprefixed: Vec<_> =
+        known.iter().map(|(name, ..)| *name).filter(|name| needs_listener_prefix(name)).collect();
+    if !unprefixed.is_empty() {
+        return refuse(format!(
+            "These security configs can be dynamically updated only per-listener using the listener prefix: [{}]",
+            unprefixed.join(", ")
+        ));
+    }
     if resource.is_empty()
         && let Some(names) = names(|known| known.dynamic == Dynamic::PerBroker)
     {
         return refuse(format!(
             "Cannot update these configs at default cluster level, broker id must be specified: [{names}]"
         ));
-    }
-    if let Some(names) = names(|known| AT_START_ONLY.contains(&known.name)) {
-        return refuse(format!("Kelda cannot update these configs without a restart: [{names}]"));
     }
     for (_, value, known) in &known {
         if let Some(why) = valid::kafka_refusal(known.kind, &known.valid, value) {
@@ -87,6 +98,11 @@ fn check_limits(
     for (_, value, known) in known {
         let is_zero = value.trim() == "0";
         match known.name {
+            PRINCIPAL_BUILDER if !is_default_principal_builder(value) => {
+                return refuse(format!(
+                    "Kelda cannot load JVM plug-ins: {PRINCIPAL_BUILDER}={value}"
+                ));
+            }
             "max.connection.creation.rate" if is_zero => {
                 return refuse("Invalid max.connection.creation.rate 0");
             }
@@ -117,6 +133,20 @@ pub fn effective(settings: &Settings, configs: &ConfigsImage, node: BrokerId) ->
     overlaid(settings, dynamic_of(configs, node))
 }
 
+/// As [`effective`], if `own` replaced the dynamic configs of `node`.
+#[must_use]
+pub fn proposed(
+    settings: &Settings,
+    configs: &ConfigsImage,
+    node: BrokerId,
+    own: &BTreeMap<String, String>,
+) -> Settings {
+    let own: ConfigMap =
+        own.iter().map(|(name, value)| (Arc::from(&**name), Arc::from(&**value))).collect();
+    let [_, all] = dynamic_of(configs, node);
+    overlaid(settings, [Some(&own), all])
+}
+
 /// The current value of `transaction.partition.verification.enable`.
 #[must_use]
 pub fn verifies_transactions(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
@@ -143,8 +173,6 @@ fn overlaid(settings: &Settings, [own, all]: [Option<&ConfigMap>; 2]) -> Setting
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     fn said(resource: &str, name: &str, value: &str) -> Option<String> {

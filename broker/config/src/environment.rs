@@ -3,7 +3,7 @@
 //! `KAFKA_` and a name as Kafka's container image spells it: `_` is a dot, `__` an underscore, `___` a dash. `KAFKA_CFG_` is
 //! another image's spelling of the same. `KELDA_` does the same and wins; `KELDA_DURABILITY` is `kelda.durability`.
 
-use super::{definition, providers};
+use super::{definition, image_secrets, providers};
 
 /// Variables of Kafka's scripts and images, and of `kelda`'s other commands, that are no configs.
 const NOT_CONFIGS: &[&str] = &[
@@ -28,8 +28,11 @@ const NOT_CONFIGS: &[&str] = &[
 ];
 
 /// Variables whose feature can be turned off only by an empty value.
-const MAY_BE_EMPTY: [&str; 2] =
-    ["KELDA_ADMIN_LISTENER", "ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX"];
+const MAY_BE_EMPTY: [&str; 3] = [
+    "KELDA_ADMIN_LISTENER",
+    "ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX",
+    "SSL_ENDPOINT_IDENTIFICATION_ALGORITHM",
+];
 
 /// The config that a variable sets, with how strong it is: of two that set one config, the stronger wins.
 #[must_use]
@@ -37,7 +40,8 @@ pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
     // Compose files write `X=${X:-}`: an empty variable is one that was not set. Kubernetes gives every pod beside a Service
     // called `kafka` variables such as KAFKA_PORT=tcp://10.0.0.1:9092.
     let is_unset = value.trim().is_empty() && !MAY_BE_EMPTY.iter().any(|it| variable.ends_with(it));
-    if is_unset || value.starts_with("tcp://") {
+    let names_file = image_secrets::VARIABLES.iter().any(|(name, _)| *name == variable);
+    if is_unset || names_file || value.starts_with("tcp://") {
         return None;
     }
     match variable {

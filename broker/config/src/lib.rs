@@ -24,6 +24,7 @@ pub mod docs;
 pub mod dynamic;
 pub mod environment;
 pub mod error;
+mod image_secrets;
 pub mod listener;
 pub mod nearest;
 mod providers;

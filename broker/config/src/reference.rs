@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use super::definition::{self, Definition, Dynamic, ResourceDefinition, Visibility};
+use super::docs;
 use super::valid::{ConfigType, Valid};
-use super::{docs, dynamic};
 
 /// The page.
 #[must_use]
@@ -42,9 +42,7 @@ pub fn working() -> impl Iterator<Item = &'static Definition> {
 /// Whether a change of this setting takes effect without a restart.
 #[must_use]
 pub fn is_dynamic(setting: &Definition) -> bool {
-    setting.dynamic != Dynamic::ReadOnly
-        && !dynamic::AT_START_ONLY.contains(&setting.name)
-        && setting.name != "config.providers"
+    setting.dynamic != Dynamic::ReadOnly && setting.name != "config.providers"
 }
 
 fn broker_defaults(config: &ResourceDefinition) -> String {

@@ -2,8 +2,11 @@
 
 use std::fmt;
 
-use crate::listener::{self, SecurityProtocol};
-use crate::{BrokerConfig, Settings};
+use crate::listener::{self, Listener, SecurityProtocol};
+use crate::{BrokerConfig, Settings, definition};
+
+pub(crate) const PRINCIPAL_BUILDER: &str = "principal.builder.class";
+const MAP: &str = "listener.security.protocol.map";
 
 pub(crate) const STANDARD_AUTHORIZER: &str =
     "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -73,11 +76,111 @@ impl BrokerConfig {
     /// The security protocol of a listener name. The node need not bind that listener.
     #[must_use]
     pub fn security_protocol(&self, name: &str) -> Option<SecurityProtocol> {
-        const MAP: &str = "listener.security.protocol.map";
         let mapped = listener::parse_map(self.settings.text(MAP)).ok()?.get(name).copied();
         let is_implied = self.settings.explicit_value(MAP).is_none()
             && self.controller_listener_names.iter().any(|controller| controller == name);
         mapped.or_else(|| is_implied.then_some(SecurityProtocol::Plaintext))
+    }
+
+    /// The listeners under `settings`, in which dynamic configs may have replaced `listeners`.
+    ///
+    /// # Errors
+    /// The list is malformed, or changes a listener that needs a restart.
+    pub fn listeners_under(&self, settings: &Settings) -> Result<Vec<Listener>, String> {
+        let is_same = |name| settings.explicit_value(name) == self.settings.explicit_value(name);
+        if is_same("listeners") && is_same(MAP) {
+            return Ok(self.listeners.clone());
+        }
+        let mut map = listener::parse_map(settings.text(MAP))?;
+        for old in &self.listeners {
+            let protocol = map.entry(old.name.clone()).or_insert(old.security_protocol);
+            if *protocol != old.security_protocol {
+                return Err(format!(
+                    "Security protocol cannot be updated for existing listener {}",
+                    old.name
+                ));
+            }
+        }
+        if is_same("listeners") {
+            return Ok(self.listeners.clone());
+        }
+        let listeners = listener::parse_list(settings.text("listeners"), &map)?;
+        let first = self.advertised_listeners.first().map(|first| &first.name);
+        let inter_broker = self.inter_broker_listener.as_ref().or(first);
+        let is_fixed =
+            |name| self.controller_listener_names.contains(name) || Some(name) == inter_broker;
+        for old in &self.listeners {
+            match listeners.iter().find(|new| new.name == old.name) {
+                Some(new) if new != old => {
+                    return Err(format!(
+                        "The address of listener {} cannot be updated without a restart",
+                        old.name
+                    ));
+                }
+                None if is_fixed(&old.name) => {
+                    return Err(format!(
+                        "Listener {} connects the nodes and cannot be removed without a restart",
+                        old.name
+                    ));
+                }
+                _ => {}
+            }
+        }
+        for new in listeners.iter().filter(|new| !self.listeners.contains(new)) {
+            let is_taken = |other: &Listener| other != new && other.port == new.port;
+            if is_fixed(&new.name) {
+                return Err(format!(
+                    "Controller listener {} cannot be added without a restart",
+                    new.name
+                ));
+            } else if new.port == 0 || listeners.iter().any(is_taken) {
+                return Err(format!("Listener {} needs a port of its own", new.name));
+            }
+        }
+        Ok(listeners)
+    }
+
+    /// Security settings that are valid, but probably do not do what the operator intends.
+    #[must_use]
+    pub fn security_warnings(&self) -> Vec<String> {
+        const CLIENT_AUTH: &str = "ssl.client.auth";
+        const MECHANISM: &str = "sasl.mechanism.controller.protocol";
+        let (settings, mut warnings) = (&self.settings, Vec::new());
+        let names = self.listeners.iter().map(|it| &*it.name);
+        let names = names.chain(self.controller_listener_names.iter().map(String::as_str));
+        let prefixes: Vec<_> =
+            names.chain(["kelda_admin"]).map(|name| prefixed(name, "")).collect();
+        for (name, _) in settings.iter().filter(|(name, _)| name.starts_with("listener.name.")) {
+            let is_security =
+                definition::find_prefixed(name).is_some_and(|it| is_listener_security(it.name));
+            if is_security && !prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+                warnings.push(format!("{name} is ignored: its prefix is not the lower-case name of a listener of this node"));
+            }
+        }
+        for listener in
+            self.listeners.iter().filter(|it| it.security_protocol == SecurityProtocol::SaslSsl)
+        {
+            let own = prefixed(&listener.name, CLIENT_AUTH);
+            if settings.text(CLIENT_AUTH) != "none" && settings.explicit_value(&own).is_none() {
+                warnings.push(format!("{CLIENT_AUTH} does not apply to SASL_SSL listeners: set {own} to request client certificates"));
+            }
+        }
+        let first = self.controller_listener_names.first();
+        let uses_sasl = first
+            .and_then(|name| self.security_protocol(name))
+            .is_some_and(SecurityProtocol::uses_sasl);
+        if uses_sasl
+            && self.roles.controller
+            && !self.is_alone
+            && settings.text(MECHANISM).starts_with("SCRAM")
+        {
+            warnings.push(format!(
+                "{MECHANISM} is SCRAM, whose credentials are in the metadata log: several \
+                 controllers may be unable to elect a leader after all of them were stopped; use \
+                 PLAIN or mutual TLS between controllers"
+            ));
+        }
+        warnings
     }
 }
 
@@ -111,4 +214,16 @@ impl SecurityProtocol {
 
 pub(crate) fn super_users(settings: &Settings) -> impl Iterator<Item = &str> {
     settings.text("super.users").split(';').map(str::trim).filter(|user| !user.is_empty())
+}
+
+/// Whether a security setting can differ between listeners.
+pub(crate) fn is_listener_security(name: &str) -> bool {
+    name.starts_with("ssl.")
+        || name.starts_with("sasl.")
+        || ["connections.max.reauth.ms", PRINCIPAL_BUILDER].contains(&name)
+}
+
+pub(crate) fn is_default_principal_builder(class: &str) -> bool {
+    let default = definition::find(PRINCIPAL_BUILDER).and_then(|it| it.default);
+    class.trim().is_empty() || Some(class.trim()) == default
 }

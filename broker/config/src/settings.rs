@@ -12,12 +12,15 @@ use storage::format::names::META_PROPERTIES;
 use super::definition::{self, Definition};
 use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
-use super::security::STANDARD_AUTHORIZER;
+use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
-use super::{environment, properties};
+use super::{environment, image_secrets, properties};
 
-/// The settings that take effect with the prefix `listener.name.NAME.`.
-const PER_LISTENER: [&str; 2] = ["max.connections", "max.connection.creation.rate"];
+/// Whether a setting takes effect with the prefix `listener.name.NAME.`.
+fn is_per_listener(name: &str) -> bool {
+    ["max.connections", "max.connection.creation.rate"].contains(&name)
+        || is_listener_security(name)
+}
 
 /// A value that someone set.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -80,9 +83,13 @@ impl Settings {
         overrides: &[String],
     ) -> Result<Self, ConfigError> {
         let environment: BTreeMap<_, _> = environment.into_iter().collect();
+        let mut variables = environment_layer(environment.clone());
+        variables
+            .values
+            .extend(image_secrets::settings(&environment, image_secrets::DIRECTORY.as_ref())?);
         let layers = [
             file.map(file_layer).transpose()?.unwrap_or_default(),
-            environment_layer(environment.clone()),
+            variables,
             override_layer(overrides)?,
         ];
         Self::merge(&layers)?.expand_and_check(&environment)
@@ -119,7 +126,7 @@ impl Settings {
             let name = shown(name);
             match known {
                 Some(known) if known.without_effect.is_some() => idle.push(name),
-                Some(known) if known.name != name && !PER_LISTENER.contains(&known.name) => {
+                Some(known) if known.name != name && !is_per_listener(known.name) => {
                     idle.push(name)
                 }
                 Some(_) => {}

@@ -17,6 +17,7 @@ use protocol_compat::ids::BrokerId;
 use protocol_compat::mentions::repeated;
 
 use super::describe_configs::BROKER_LOGGER;
+use super::listener_configs;
 use crate::core::Core;
 use crate::kraft::active::applied;
 use crate::kraft::changes;
@@ -58,7 +59,7 @@ pub async fn alter(
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let is_change = !request.validate_only;
-    let response = core.shared.controller.ask(request).await;
+    let response = listener_configs::alter(core, request).await;
     applied(core).await;
     if is_change {
         let answers = response.responses.iter();
@@ -102,7 +103,7 @@ async fn alter_each(
 ) -> IncrementalAlterConfigsResponse {
     let is_logger = |resource: &AlterConfigsResource| resource.resource_type == BROKER_LOGGER;
     if !request.resources.iter().any(is_logger) {
-        let response = core.shared.controller.ask(request).await;
+        let response = listener_configs::incremental_alter(core, request).await;
         applied(core).await;
         return response;
     }
@@ -112,7 +113,7 @@ async fn alter_each(
     let mut others = if request.resources.is_empty() {
         Vec::new()
     } else {
-        core.shared.controller.ask(request).await.responses
+        listener_configs::incremental_alter(core, request).await.responses
     }
     .into_iter();
     applied(core).await;

@@ -110,7 +110,10 @@ impl ControllerCall<'_> {
 }
 
 pub(super) async fn raft(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    call.session.links.receive(&call.header, &body, &call.session.responses).await?;
+    call.session
+        .links
+        .receive(&call.peer.listener, &call.header, &body, &call.session.responses)
+        .await?;
     Ok(None)
 }
 
@@ -168,7 +171,7 @@ pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Bytes) -> 
     }
     let image = call.controller()?.image();
     let controllers = image.cluster().controllers().filter_map(|controller| {
-        let endpoint = controller.endpoints.first()?;
+        let endpoint = controller.endpoints.iter().find(|it| *it.name == *call.peer.listener)?;
         let node = DescribeClusterBroker::default().with_broker_id(m::BrokerId(controller.id.0));
         Some(node.with_host(text(&endpoint.host)).with_port(i32::from(endpoint.port)))
     });

@@ -23,6 +23,7 @@ mod handlers;
 pub mod init_producer_id;
 pub mod list_config_resources;
 pub mod list_offsets;
+mod listener_configs;
 pub mod metadata;
 pub mod offset_delete;
 pub mod offset_for_leader_epoch;

@@ -68,7 +68,7 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
     let request = admit(
         ListenerKind::Broker,
         &connection.peer,
-        &connection.principal,
+        connection.principal(),
         connection.protocol,
         header,
     )?;
@@ -203,7 +203,7 @@ pub async fn answer(
     let request = admit(
         ListenerKind::Broker,
         &connection.peer,
-        &connection.principal,
+        connection.principal(),
         connection.protocol,
         header,
     )?;

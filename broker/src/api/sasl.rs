@@ -1,5 +1,5 @@
 //! SaslHandshake and SaslAuthenticate outside a login: the listener has no SASL, or the client is
-//! already authenticated. Logins never reach the request pipeline (`net/login.rs`).
+//! already authenticated. Logins never reach the request pipeline (`net/authenticator.rs`).
 
 use bytes::Bytes;
 use kafka_protocol::messages as m;

@@ -115,9 +115,26 @@ fn namesake(shared: &Shared) -> String {
     other.map(|at| format!(", at {}:{}", at.host, at.port)).unwrap_or_default()
 }
 
+/// The advertised listeners, after the dynamic config `listeners` has added or removed some. An
+/// added listener that binds every address has the host of the first advertised listener.
+fn advertised(shared: &Shared) -> Vec<kelda_config::Listener> {
+    let (config, open) = (&shared.config, shared.security.broker_listeners());
+    let mut all = config.advertised_listeners.clone();
+    let host = all.first().map(|first| first.host.clone()).unwrap_or_default();
+    all.retain(|listener| open.iter().any(|it| it.name == listener.name));
+    for mut added in open.into_iter().filter(|it| !config.listeners.contains(it)) {
+        if matches!(&*added.host, "" | "0.0.0.0" | "::") {
+            added.host.clone_from(&host);
+        }
+        all.push(added);
+    }
+    all
+}
+
 fn registration(shared: &Shared) -> BrokerRegistrationRequest {
     let config = &shared.config;
-    let listeners = config.advertised_listeners.iter().map(|listener| {
+    let advertised = advertised(shared);
+    let listeners = advertised.iter().map(|listener| {
         // Port 0 stands for the port that the system gave.
         let got = shared.listening.iter().find(|(name, _)| **name == *listener.name);
         let port = match (listener.port, got) {
@@ -227,10 +244,12 @@ pub(crate) async fn keep_alive(shared: &Shared) {
 }
 
 /// Registers anew when the controller knows the broker no longer (UnregisterBroker), and when the cluster's `metadata.version`
-/// changes, as a registration holds what the version allows.
+/// changes, as a registration holds what the version allows, or its listeners change.
 async fn send_heartbeats(shared: &Shared) {
     let metadata_version = || shared.controller.image().features().metadata_version();
     let mut level = metadata_version();
+    // The first registration may have preceded the dynamic configs.
+    let mut listeners = shared.config.advertised_listeners.clone();
     let mut leadership = shared.controller.leadership();
     loop {
         tokio::select! {
@@ -245,9 +264,10 @@ async fn send_heartbeats(shared: &Shared) {
         if is_unknown {
             tracing::warn!("broker registration is stale: registering again");
         }
-        if is_unknown || level_now != level {
+        let listeners_now = advertised(shared);
+        if is_unknown || level_now != level || listeners_now != listeners {
             match register(shared).await {
-                Ok(()) => level = level_now,
+                Ok(()) => (level, listeners) = (level_now, listeners_now),
                 Err(error) => tracing::error!("{error}"),
             }
         } else if answer.error_code != 0 {

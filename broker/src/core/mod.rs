@@ -36,6 +36,7 @@ use crate::coordination::host::{Coordinators, Host};
 use crate::coordination::transactions::verification::Entrances;
 use crate::fetch::session::Sessions;
 use crate::kraft::producer_ids::ProducerIdBlock;
+use crate::net::listener::OpenListeners;
 use crate::net::nodes::Nodes;
 use crate::net::partial::Partials;
 use crate::net::software::Programs;
@@ -120,6 +121,7 @@ pub struct Core {
     pub counters: Counters,
     /// Answers to ApiVersions.
     pub api_versions: RefCell<api_versions::Answers>,
+    pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
     image: RefCell<Arc<MetadataImage>>,
     engine: RefCell<Box<dyn Engine>>,
@@ -162,6 +164,7 @@ impl Core {
             polls: Polls::default(),
             following: Following::default(),
             accepting: RefCell::default(),
+            listeners: OpenListeners::default(),
             nodes: Nodes::default(),
             handover: Handover::default(),
             in_sync: InSync::default(),

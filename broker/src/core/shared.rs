@@ -27,6 +27,7 @@ use crate::runtime::clock::monotonic;
 use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
 use crate::runtime::stats::registry::Metrics;
+use crate::security::Security;
 use crate::telemetry::Telemetry;
 
 /// Where a broker is in its life; the numbers are those of Kafka's metric `BrokerState`.
@@ -152,6 +153,7 @@ pub struct Shared {
     /// For each core, the metadata offset of the last topic deletion whose directories it renamed.
     pub(crate) deleted: Vec<watch::Sender<i64>>,
     pub(crate) assignments: Assignments,
+    pub(crate) security: Arc<Security>,
     pub(crate) replicas: Replicas,
     pub(crate) progress: Progress,
 }
@@ -183,6 +185,11 @@ impl Shared {
     /// Of a broker that begins.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
+        let security = Security::unloaded(&parts.config);
+        Self::with_security(parts, security)
+    }
+
+    pub(crate) fn with_security(parts: Parts, security: Arc<Security>) -> Self {
         let Parts { config, mailboxes, .. } = parts;
         let cores = u16::try_from(mailboxes.len()).unwrap_or(u16::MAX);
         Self {
@@ -190,6 +197,7 @@ impl Shared {
             placement: Placement::new(cores),
             deleted: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
             assignments: Assignments::default(),
+            security,
             replicas: Replicas::default(),
             progress: Progress::new(cores, &parts.directories),
             applied: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),

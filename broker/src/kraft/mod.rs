@@ -38,6 +38,8 @@ use crate::net::transport;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
 use crate::runtime::log_limiter::Quiet;
+use crate::security::Security;
+use crate::security::dialer::Dialer;
 
 pub use active::ActiveController;
 
@@ -61,6 +63,7 @@ const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(10);
 struct Asker {
     api_key: i16,
     correlation_id: i32,
+    listener: Arc<str>,
     frames: mpsc::Sender<Bytes>,
 }
 
@@ -95,6 +98,7 @@ struct Shared {
     /// Lines of the log about controllers of other clusters.
     strangers: Mutex<Quiet>,
     config: Arc<BrokerConfig>,
+    security: Arc<Security>,
     controller: OnceLock<ControllerHandle>,
 }
 
@@ -116,6 +120,7 @@ pub struct Said {
 struct Roads {
     book: Book,
     runtime: Spawner,
+    dialer: Arc<Dialer>,
     patience: Duration,
     links: Mutex<BTreeMap<BrokerId, Link>>,
 }
@@ -133,7 +138,12 @@ impl Roads {
             let (host, port) = lock(&book).get(&id)?.clone();
             Some(transport::address(&host, port))
         };
-        let link = Link::start_on(&self.runtime, Box::new(address), self.patience);
+        let link = Link::start_on(
+            &self.runtime,
+            Arc::clone(&self.dialer),
+            Box::new(address),
+            self.patience,
+        );
         links.insert(id, link.clone());
         Some(link)
     }
@@ -151,20 +161,22 @@ pub struct LinksThread {
 }
 
 impl Links {
-    /// Starts the network thread, which runs `serve` if this node has a controller listener.
+    /// Starts the network thread, which runs `serve` for each controller listener.
     pub(crate) fn start_with<F: Future<Output = io::Result<()>> + Send + 'static>(
         speaker: Speaker,
         others: BTreeMap<BrokerId, Address>,
         is_fixed: bool,
-        listener: Option<BoundListener>,
+        listeners: Vec<(Arc<str>, BoundListener)>,
         config: Arc<BrokerConfig>,
-        serve: fn(Self, BoundListener) -> F,
+        security: Arc<Security>,
+        serve: fn(Self, Arc<str>, BoundListener) -> F,
     ) -> io::Result<(Self, LinksThread)> {
         let runtime = EventLoop::new()?;
         let book: Book = Arc::new(Mutex::new(others));
         let roads = |patience| Roads {
             book: Arc::clone(&book),
             runtime: runtime.spawner(),
+            dialer: Arc::clone(&security.to_controllers),
             patience,
             links: Mutex::default(),
         };
@@ -181,18 +193,22 @@ impl Links {
             said: Mutex::default(),
             strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
             config,
+            security,
             controller: OnceLock::new(),
         };
         let links = Self { shared: Arc::new(shared) };
-        if let Some(listener) = &listener {
+        for (_, listener) in &listeners {
             listener.set_nonblocking(true)?;
         }
         let carried = links.clone();
         let thread = runtime.start("quorum-net", move || async move {
-            if let Some(listener) = listener {
+            if !listeners.is_empty() {
                 host::spawn(failure_detector::watch(carried.clone()));
+            }
+            for (name, listener) in listeners {
+                let carried = carried.clone();
                 host::spawn(async move {
-                    if let Err(error) = serve(carried, listener).await {
+                    if let Err(error) = serve(carried, name, listener).await {
                         tracing::error!(%error, "failed to start the controller listener");
                     }
                 });
@@ -211,6 +227,7 @@ impl Links {
     /// Gives a message of another node to the quorum, which answers when it can.
     pub(crate) async fn receive(
         &self,
+        listener: &Arc<str>,
         header: &RequestHeader,
         body: &[u8],
         frames: &mpsc::Sender<Bytes>,
@@ -220,7 +237,12 @@ impl Links {
         match self.shared.speaker.read_request(key, header.api_version, body) {
             Ok(request) => {
                 let token = Token(TOKENS.fetch_add(1, Ordering::Relaxed));
-                let asker = Asker { api_key: key, correlation_id, frames: frames.clone() };
+                let asker = Asker {
+                    api_key: key,
+                    correlation_id,
+                    listener: Arc::clone(listener),
+                    frames: frames.clone(),
+                };
                 let mut askers = self.askers();
                 // Of connections that are gone.
                 askers.retain(|_, asker| !asker.frames.is_closed());
@@ -233,7 +255,7 @@ impl Links {
             }
             Err(code) => {
                 let nobody = Standing { epoch: LeaderEpoch(0), leader: None };
-                let body = self.write_answer(key, nobody, &Answer::Refused(code));
+                let body = self.write_answer(listener, key, nobody, &Answer::Refused(code));
                 let _ = frames.send(frame(&answer_header(correlation_id), &body)).await;
             }
         }
@@ -246,6 +268,10 @@ impl Links {
 
     pub(crate) fn config(&self) -> &BrokerConfig {
         &self.shared.config
+    }
+
+    pub(crate) fn security(&self) -> &Security {
+        &self.shared.security
     }
 
     pub(crate) fn controller(&self) -> Option<&ControllerHandle> {
@@ -300,13 +326,23 @@ impl Links {
         roads.to(to)
     }
 
-    /// The body of an answer, with the leader's address.
-    fn write_answer(&self, api_key: i16, standing: Standing, answer: &Answer) -> Bytes {
+    /// The body of an answer, with the leader's address on the listener that received the request.
+    fn write_answer(
+        &self,
+        listener: &str,
+        api_key: i16,
+        standing: Standing,
+        answer: &Answer,
+    ) -> Bytes {
         let own = &self.shared.speaker;
         let leader_at = standing.leader.and_then(|leader| {
             if leader == own.id {
-                return own.endpoints.first().map(|own| (own.host.clone(), own.port));
+                let own = own.endpoints.iter().find(|own| own.name == listener);
+                return own.map(|own| (own.host.clone(), own.port));
             }
+            // The book has the addresses of the listener that this node connects to.
+            let first = self.shared.config.controller_listener_names.first();
+            first.filter(|first| *first == listener)?;
             lock(&self.shared.book).get(&leader).cloned()
         });
         wire::answer(api_key, standing, answer, leader_at.as_ref())
@@ -368,7 +404,7 @@ impl Peers for Links {
 
     fn answer(&self, token: Token, standing: Standing, answer: Answer) {
         let Some(asker) = self.askers().remove(&token) else { return };
-        let body = self.write_answer(asker.api_key, standing, &answer);
+        let body = self.write_answer(&asker.listener, asker.api_key, standing, &answer);
         // Whoever does not read asks again.
         let _ = asker.frames.try_send(frame(&answer_header(asker.correlation_id), &body));
     }

@@ -15,6 +15,7 @@ pub mod exporter;
 pub mod jmx;
 pub mod lag;
 pub mod own;
+pub(crate) mod security;
 pub mod view;
 
 #[doc(hidden)]
@@ -50,6 +51,7 @@ pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
         None => Text::default(),
     };
     crate::health::write_metrics(&mut text, shared);
+    security::write(&mut text, &shared.security);
     shared.telemetry.write(&mut text, began);
     shared.metrics.scrape_seconds.observe((monotonic() - began).as_secs_f64());
     let mut page = text.finish().into_bytes();

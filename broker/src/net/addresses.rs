@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use controller::image::BrokerRegistration;
-use kelda_config::BrokerConfig;
+use kelda_config::{BrokerConfig, SecurityProtocol};
 
 use crate::core::Core;
 use crate::net::connection::Peer;
@@ -20,12 +20,15 @@ pub struct Address {
     pub port: u16,
 }
 
-/// Where other brokers reach one: by `inter.broker.listener.name`, or else its first listener.
+/// Where other brokers reach one: by `inter.broker.listener.name`, or else its first plaintext listener.
 #[must_use]
 pub fn between_brokers(config: &BrokerConfig, broker: &BrokerRegistration) -> Option<Address> {
     let endpoint = match &config.inter_broker_listener {
         Some(name) => broker.endpoint(name),
-        None => broker.endpoints.first(),
+        None => broker
+            .endpoints
+            .iter()
+            .find(|it| it.security_protocol == SecurityProtocol::Plaintext.id()),
     }?;
     Some(Address { host: endpoint.host.as_str().into(), port: endpoint.port })
 }

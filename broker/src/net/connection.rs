@@ -4,24 +4,26 @@
 //! answered later, from the owner of its partitions, while the next requests are read. Sending is the turn's: answers of
 //! one turn leave in one system call. A task of its own waits where the socket is full.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kelda_config::SecurityProtocol;
 use protocol_compat::frame::other_protocol;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
+use super::authenticator::{self, Authenticator, Verdict};
 use super::context::is_produce;
 use super::limits::Admitted;
 use super::pending_produce::PendingProduce;
 use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
-use super::transport::{self, QueueWriter, Reader};
+use super::transport::{QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
 use crate::runtime::clock::monotonic;
@@ -64,6 +66,9 @@ impl CloseReason {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Eof => "eof",
+            Self::Io(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                "authentication_failed"
+            }
             Self::Io(_) => "io_error",
             Self::FrameLength(_) => "frame_length",
             Self::BadRequest(_) => "bad_request",
@@ -117,7 +122,10 @@ pub struct Connection {
     pub number: u64,
     /// The other side.
     pub peer: Peer,
-    pub(crate) principal: Principal,
+    /// Set once, when authentication succeeds.
+    principal: OnceCell<Principal>,
+    /// Until then, when the connection is closed.
+    login_deadline: Cell<Option<Instant>>,
     pub(crate) protocol: SecurityProtocol,
     writer: QueueWriter,
     sending: RefCell<Sending>,
@@ -161,14 +169,22 @@ impl Connection {
     /// Starts serving a socket on this core.
     pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, admitted: Admitted) {
         let number = core.next_connection_number();
-        let (reader, writer) = transport::split(stream);
+        // The listener may have been removed since it accepted the connection.
+        let Some(listener) = core.shared.security.listener(&peer.listener) else { return };
+        let (reader, writer, authenticator) =
+            match authenticator::accept(stream, peer.address, &listener) {
+                Ok(accepted) => accepted,
+                Err(error) => return tracing::warn!(%error, "failed to start a TLS session"),
+            };
+        let login_deadline = authenticator.as_ref().map(|it| monotonic() + it.timeout());
         let writer = writer.into_queue_writer();
         core.shared.sockets.insert(core.id, number, writer.handle());
         let connection = Rc::new(Self {
             number,
             peer,
-            principal: Principal::anonymous(),
-            protocol: SecurityProtocol::Plaintext,
+            principal: OnceCell::new(),
+            login_deadline: Cell::new(login_deadline),
+            protocol: listener.protocol(),
             writer,
             sending: RefCell::default(),
             room: Notify::new(),
@@ -192,7 +208,7 @@ impl Connection {
         };
         let task = tokio::task::spawn_local(async move {
             let Served { core, connection, .. } = &served;
-            let reason = connection.serve(core, reader).await;
+            let reason = connection.serve(core, reader, authenticator).await;
             match &reason {
                 CloseReason::Eof | CloseReason::Closed | CloseReason::Io(_) => {
                     tracing::debug!(peer = %connection.peer.address, %reason, "connection ended");
@@ -211,18 +227,42 @@ impl Connection {
         connection.task.replace(Some(task.abort_handle()));
     }
 
-    async fn serve(self: &Rc<Self>, core: &Rc<Core>, mut input: Reader) -> CloseReason {
+    async fn serve(
+        self: &Rc<Self>,
+        core: &Rc<Core>,
+        mut input: Reader,
+        mut authenticator: Option<Box<Authenticator>>,
+    ) -> CloseReason {
+        if let Some(authenticator) = &mut authenticator
+            && let Err(reason) = Box::pin(self.handshake(authenticator, &mut input)).await
+        {
+            return reason;
+        }
         let mut part = core.partials.part(self.number);
         let limit = core.config().socket_request_max_bytes;
         loop {
             loop {
-                let frame = match input.buffered_frame(limit) {
+                let limit = authenticator.as_ref().map_or(limit, |it| it.frame_limit(limit));
+                let mut frame = match input.buffered_frame(limit) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
-                    Err(reason) => return reason,
+                    Err(reason) => match &mut authenticator {
+                        Some(authenticator) => {
+                            return Box::pin(authenticator.invalid_frame(reason)).await;
+                        }
+                        None => return reason,
+                    },
                 };
                 part.set(input.buffered_bytes(), core.now());
                 self.has_more.set(input.buffered_bytes() > 0);
+                if let Some(authenticator) = authenticator.as_mut().filter(|it| !it.passes(&frame))
+                {
+                    frame = match Box::pin(self.authenticate(core, authenticator, frame)).await {
+                        Ok(Some(frame)) => frame,
+                        Ok(None) => continue,
+                        Err(reason) => return reason,
+                    };
+                }
                 if self.is_crowded() {
                     self.wait_for_room().await;
                 }
@@ -262,6 +302,67 @@ impl Connection {
                 },
                 () = self.end.notified() => return CloseReason::Closed,
             }
+        }
+    }
+
+    async fn handshake(
+        &self,
+        authenticator: &mut Authenticator,
+        input: &mut Reader,
+    ) -> Result<(), CloseReason> {
+        let principal = tokio::select! {
+            principal = authenticator.handshake(input) => principal?,
+            () = self.end.notified() => return Err(CloseReason::Closed),
+        };
+        principal.into_iter().for_each(|principal| self.authenticated(principal));
+        Ok(())
+    }
+
+    /// Passes a frame to the login. Returns the frame if it is for the request pipeline.
+    async fn authenticate(
+        self: &Rc<Self>,
+        core: &Rc<Core>,
+        authenticator: &mut Authenticator,
+        frame: Bytes,
+    ) -> Result<Option<Bytes>, CloseReason> {
+        self.wait_for_room().await;
+        let (response, result) =
+            match authenticator.receive(frame, core.shared.controller.image()).await {
+                Verdict::Serve(frame) => (None, Ok(Some(frame))),
+                Verdict::Respond(response) => (Some(response), Ok(None)),
+                Verdict::Authenticated(principal, response) => {
+                    self.authenticated(principal);
+                    (response, Ok(None))
+                }
+                Verdict::Close(reason, response) => (response, Err(reason)),
+            };
+        if let Some(response) = response {
+            self.complete(core, self.reserve(), |queue| queue.push_bytes(response));
+        }
+        result
+    }
+
+    fn authenticated(&self, principal: Principal) {
+        self.principal.get_or_init(|| principal);
+        self.login_deadline.set(None);
+        // ApiVersions has looked up the quotas of the anonymous user.
+        self.limits.take();
+    }
+
+    /// Anonymous on a plaintext listener, and for ApiVersions before a login.
+    pub(crate) fn principal(&self) -> &Principal {
+        static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
+        self.principal.get().unwrap_or_else(|| &ANONYMOUS)
+    }
+
+    /// Closes the connection if its time to authenticate has passed.
+    pub(crate) fn check_login_deadline(&self, core: &Core) {
+        if self.login_deadline.get().is_some_and(|deadline| deadline <= core.now()) {
+            self.login_deadline.set(None);
+            if let Some(listener) = core.shared.security.listener(&self.peer.listener) {
+                authenticator::timed_out(&listener, self.peer.address);
+            }
+            self.abort();
         }
     }
 

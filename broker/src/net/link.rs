@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -12,8 +13,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::transport::{self, Reader, Writer};
+use super::outbound::Outbound;
 use crate::runtime::host::{self, Spawner};
+use crate::security::dialer::Dialer;
 
 /// Requests that wait for one node.
 const WAITING_MAX: usize = 256;
@@ -51,19 +53,29 @@ pub struct Link {
 }
 
 impl Link {
-    /// A link whose connections live on the runtime that this is called on. `patience` is for a connection, and for the next
+    /// A plaintext link whose connections live on the runtime that this is called on. `patience` is for a connection, and for the next
     /// answer while something is asked.
     #[must_use]
     pub fn start(address: Address, patience: Duration) -> Self {
+        Self::start_with(Arc::new(Dialer::plaintext()), address, patience)
+    }
+
+    /// As [`Link::start`], with the security protocol and credentials of `dialer`.
+    pub(crate) fn start_with(dialer: Arc<Dialer>, address: Address, patience: Duration) -> Self {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        host::spawn(run(address, patience, waiting));
+        host::spawn(run(dialer, address, patience, waiting));
         Self { waiting: sender }
     }
 
-    /// As [`Link::start`], on the event loop of another thread.
-    pub(crate) fn start_on(spawner: &Spawner, address: Address, patience: Duration) -> Self {
+    /// As [`Link::start_with`], on the event loop of another thread.
+    pub(crate) fn start_on(
+        spawner: &Spawner,
+        dialer: Arc<Dialer>,
+        address: Address,
+        patience: Duration,
+    ) -> Self {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        spawner.spawn(run(address, patience, waiting));
+        spawner.spawn(run(dialer, address, patience, waiting));
         Self { waiting: sender }
     }
 
@@ -100,18 +112,26 @@ impl Link {
 /// What waits for its answer, by correlation id: with the key of its API.
 type Pending = BTreeMap<i32, (i16, Then)>;
 
-async fn run(address: Address, patience: Duration, mut waiting: mpsc::Receiver<Call>) {
+async fn run(
+    dialer: Arc<Dialer>,
+    address: Address,
+    patience: Duration,
+    mut waiting: mpsc::Receiver<Call>,
+) {
     while let Some(first) = waiting.recv().await {
         let Some(address) = address() else {
             (first.then)(None);
             continue;
         };
-        let ended = match transport::connect(&address, patience).await {
-            Ok(stream) => {
+        let ended = match Outbound::connect(&dialer, &address, patience).await {
+            Ok(mut stream) => {
                 let mut pending = Pending::new();
-                let ended = talk(stream, patience, first, &mut waiting, &mut pending).await;
+                let ended = talk(&mut stream, patience, first, &mut waiting, &mut pending).await;
                 pending.into_values().for_each(|(_, then)| then(None));
-                ended
+                match ended {
+                    Ok(()) => Ok(()),
+                    Err(error) => Err(stream.ended(error).await),
+                }
             }
             Err(error) => {
                 (first.then)(None);
@@ -129,7 +149,7 @@ async fn run(address: Address, patience: Duration, mut waiting: mpsc::Receiver<C
 }
 
 async fn talk(
-    (mut input, mut output): (Reader, Writer),
+    stream: &mut Outbound,
     patience: Duration,
     first: Call,
     waiting: &mut mpsc::Receiver<Call>,
@@ -140,21 +160,22 @@ async fn talk(
     let mut since = Instant::now();
     loop {
         if let Some(Call { key, version, body, then }) = next.take() {
-            if pending.is_empty() {
-                since = Instant::now();
-            }
+            let was_idle = pending.is_empty();
             correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
             pending.insert(correlation_id, (key, then));
             let header = request_header(key, version, correlation_id);
-            output.write(&frame(&header, &body)).await?;
+            stream.write(&frame(&header, &body), FRAME_BYTES_MAX).await?;
+            if was_idle {
+                since = Instant::now();
+            }
         }
-        let is_waited_for = !pending.is_empty();
+        let (is_waited_for, has_early) = (!pending.is_empty(), stream.has_early_response());
         tokio::select! {
             call = waiting.recv() => match call {
                 Some(call) => next = Some(call),
                 None => return Ok(()),
             },
-            answer = input.frame(FRAME_BYTES_MAX) => {
+            answer = stream.frame(FRAME_BYTES_MAX) => {
                 let answer = answer?;
                 let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
                 // Its answers have no tagged fields in their headers, whatever the version.
@@ -165,7 +186,7 @@ async fn talk(
                 }
                 since = Instant::now();
             }
-            () = sleep_until(since + patience), if is_waited_for => {
+            () = sleep_until(since + patience), if is_waited_for && !has_early => {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }

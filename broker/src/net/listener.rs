@@ -1,23 +1,93 @@
 //! Accepting connections: one task on the first core hands sockets to all cores in turn.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kelda_config::{BrokerConfig, Listener};
+use tokio::task::JoinHandle;
+
 use super::connection::Connection;
 use super::limits::{Admission, Admitted};
 use super::transport::{self, unmapped};
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
-use crate::runtime::host::{BoundListener, TcpListener, TcpStream};
+use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 
 #[doc(hidden)]
 pub use crate::runtime::bind::{SocketOptions, bind};
 
 /// Pause after `accept` failed, such as for want of descriptors.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// The broker listeners that accept connections, on the first core.
+#[derive(Debug, Default)]
+pub(crate) struct OpenListeners(RefCell<BTreeMap<String, (Listener, JoinHandle<()>)>>);
+
+pub(crate) fn socket_options(config: &BrokerConfig) -> SocketOptions {
+    SocketOptions {
+        backlog: config.socket_listen_backlog_size,
+        send_buffer_bytes: config.socket_send_buffer_bytes,
+        receive_buffer_bytes: config.socket_receive_buffer_bytes,
+    }
+}
+
+/// Starts to accept on a bound socket.
+pub(crate) fn open(core: &Rc<Core>, listener: Listener, socket: BoundListener) {
+    let name: Arc<str> = listener.name.as_str().into();
+    let task = tokio::task::spawn_local(accept(Rc::clone(core), socket, name));
+    core.accepting.borrow_mut().retain(|task| !task.is_finished());
+    core.accepting.borrow_mut().push(task.abort_handle());
+    core.listeners.0.borrow_mut().insert(listener.name.clone(), (listener, task));
+}
+
+/// Opens and closes listeners to match the dynamic config `listeners`. The caller holds the core's
+/// metadata updates. Does nothing before the broker serves.
+pub(crate) async fn reconcile(core: &Rc<Core>) {
+    if core.listeners.0.borrow().is_empty() || core.shared.is_stopping() {
+        return;
+    }
+    let wanted = core.shared.security.broker_listeners();
+    let removed: Vec<_> =
+        core.listeners.0.borrow_mut().extract_if(.., |_, (it, _)| !wanted.contains(it)).collect();
+    for (name, (_, task)) in removed {
+        task.abort();
+        // The port is free once the task has ended.
+        let _ = task.await;
+        tracing::info!(listener = %name, "closed listener");
+        for mailbox in &core.shared.mailboxes {
+            let name = name.clone();
+            mailbox.answer(move |core| {
+                let connections = core.connections.borrow();
+                connections
+                    .values()
+                    .filter(|it| *it.peer.listener == *name)
+                    .for_each(|it| it.abort());
+            });
+        }
+    }
+    for listener in wanted {
+        if core.listeners.0.borrow().contains_key(&listener.name) {
+            continue;
+        }
+        let (name, port) = (listener.host.clone(), listener.port);
+        let options = socket_options(core.config());
+        let bound = core.shared.pool.call(move || host::bind(&name, port, options)).await;
+        match bound.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(socket) => {
+                tracing::info!(listener = %listener.name, port, "opened listener");
+                open(core, listener, socket);
+            }
+            Err(error) => {
+                tracing::error!(listener = %listener.name, port, %error, "failed to open listener")
+            }
+        }
+    }
+}
 
 /// Accepts on a listener until it is told to end.
 pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {

@@ -1,6 +1,7 @@
 //! Sockets: accepting, cutting frames, answering in order, sending with zero copies.
 
 pub mod addresses;
+pub(crate) mod authenticator;
 pub mod connection;
 pub(crate) mod context;
 pub(crate) mod leaders;
@@ -8,12 +9,14 @@ pub mod limits;
 pub mod link;
 pub mod listener;
 pub mod nodes;
+pub(crate) mod outbound;
 pub mod partial;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;
 pub mod replies;
 mod sockets;
 pub mod software;
+mod tls;
 pub(crate) mod transport;
 
 #[doc(hidden)]

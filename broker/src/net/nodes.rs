@@ -31,7 +31,7 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
             let address = addresses::between_brokers(&shared.config, image.broker(to)?)?;
             Some(transport::address(&address.host, address.port))
         };
-        Link::start(Box::new(address), PATIENCE)
+        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(address), PATIENCE)
     };
     core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
 }

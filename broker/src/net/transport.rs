@@ -1,14 +1,18 @@
 //! The sockets of all Kafka protocol connections, inbound and outbound, and their framing.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest, ReadBuf};
 
 use super::connection::{CloseReason, Peer};
+use super::tls::{self, STEP_BYTES, Tls};
 use crate::runtime::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
 
@@ -17,11 +21,11 @@ pub(crate) fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Connects to another node.
-pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<(Reader, Writer)> {
+/// Opens a TCP connection to another node.
+pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(timeout, TcpStream::connect(address)).await??;
     configure(&stream)?;
-    Ok(split(stream))
+    Ok(stream)
 }
 
 /// Checks that one of the addresses accepts connections, and sends nothing.
@@ -50,15 +54,20 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     host::set_keepalive(stream)
 }
 
-pub(crate) fn split(stream: TcpStream) -> (Reader, Writer) {
-    let (reader, writer) = stream.into_split();
-    (Reader { half: reader, input: Input::default() }, Writer(writer))
+/// With `tls`, the caller runs the handshake first: see [`Reader::handshake_records`].
+pub(super) fn split(stream: TcpStream, tls: Option<Tls>) -> (Reader, Writer) {
+    let (half, writer) = stream.into_split();
+    let reader = Reader { half, input: Input::default(), tls: tls.clone(), is_closed: false };
+    (reader, Writer(writer, tls))
 }
 
 /// Reads frames. Its futures can be cancelled without losing bytes.
 pub(crate) struct Reader {
     half: OwnedReadHalf,
     input: Input,
+    tls: Option<Tls>,
+    /// The peer has sent a TLS close_notify.
+    is_closed: bool,
 }
 
 impl Reader {
@@ -75,6 +84,18 @@ impl Reader {
         }
     }
 
+    /// As [`Self::frame`], on a listener.
+    pub(crate) async fn request(&mut self, limit: usize) -> Result<Bytes, CloseReason> {
+        loop {
+            if let Some(frame) = self.buffered_frame(limit)? {
+                return Ok(frame);
+            }
+            if self.fill().await? == 0 {
+                return Err(CloseReason::Eof);
+            }
+        }
+    }
+
     pub(super) fn buffered_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
         self.input.next_frame(limit)
     }
@@ -85,26 +106,100 @@ impl Reader {
 
     /// Reads once from the socket. Returns 0 at the end of the stream.
     pub(super) async fn fill(&mut self) -> io::Result<usize> {
-        self.input.read(&mut self.half).await
+        let Some(tls) = &self.tls else { return self.input.read(&mut self.half).await };
+        let before = self.input.buffer.len();
+        if before == 0 {
+            self.input.buffer = BytesMut::new();
+        }
+        while !self.is_closed && self.input.buffer.len() == before {
+            let read = poll_fn(|context| {
+                tls::with_scratch(|scratch| {
+                    let size = self.input.read_size();
+                    let mut records =
+                        ReadBuf::new(&mut scratch[..STEP_BYTES.min(size + TLS_OVERHEAD)]);
+                    ready!(Pin::new(&mut self.half).poll_read(context, &mut records))?;
+                    if records.filled().is_empty() {
+                        return Poll::Ready(Ok(true));
+                    }
+                    let buffer = &mut self.input.buffer;
+                    // A small request must not leave a large buffer behind.
+                    let size = if size > READ_BYTES_MIN { size } else { records.filled().len() };
+                    if buffer.capacity() - buffer.len() < size {
+                        buffer.reserve(size + TLS_OVERHEAD);
+                    }
+                    Poll::Ready(tls.decrypt(records.filled(), buffer, self.half.as_ref()))
+                })
+            });
+            self.is_closed = read.await?;
+        }
+        Ok(self.input.buffer.len() - before)
+    }
+
+    pub(super) fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
+    /// Sends this side's handshake messages, and waits for bytes from the peer, which the caller
+    /// passes to [`Self::decrypt`]. Returns `None` when the handshake is complete.
+    pub(super) async fn handshake_records(&mut self) -> io::Result<Option<BytesMut>> {
+        let Some(tls) = &self.tls else { return Ok(None) };
+        flush(tls, self.half.as_ref()).await?;
+        if !tls.is_handshaking() {
+            return Ok(None);
+        }
+        self.half.readable().await?;
+        let mut records = BytesMut::with_capacity(HANDSHAKE_READ_BYTES);
+        if self.is_closed || self.half.read_buf(&mut records).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(Some(records))
+    }
+
+    pub(super) fn decrypt(&mut self, records: &[u8]) -> io::Result<()> {
+        let Some(tls) = &self.tls else { return Ok(()) };
+        self.is_closed = tls.decrypt(records, &mut self.input.buffer, self.half.as_ref())?;
+        Ok(())
+    }
+}
+
+/// Waits until the socket has taken all encrypted records.
+async fn flush(tls: &Tls, socket: &TcpStream) -> io::Result<()> {
+    let mut result = would_block(tls.flush(socket));
+    while result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        socket.writable().await?;
+        result = socket.try_io(Interest::WRITABLE, || would_block(tls.flush(socket)));
+    }
+    result
+}
+
+fn would_block(sent: io::Result<Sent>) -> io::Result<()> {
+    match sent? {
+        Sent::All => Ok(()),
+        Sent::Full => Err(io::ErrorKind::WouldBlock.into()),
     }
 }
 
 /// Writes frames from one task.
-pub(crate) struct Writer(OwnedWriteHalf);
+pub(crate) struct Writer(OwnedWriteHalf, Option<Tls>);
 
 impl Writer {
     pub(crate) async fn write(&mut self, frame: &[u8]) -> io::Result<()> {
-        self.0.write_all(frame).await
+        let Some(tls) = &self.1 else { return self.0.write_all(frame).await };
+        for step in frame.chunks(STEP_BYTES) {
+            tls.encrypt(step)?;
+            flush(tls, self.0.as_ref()).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn into_queue_writer(self) -> QueueWriter {
-        QueueWriter(Arc::new(self.0))
+        QueueWriter(Arc::new(self.0), self.1)
     }
 }
 
-/// Writes queued responses without blocking, and file ranges with `sendfile`.
+/// Writes queued responses without blocking, and on plaintext file ranges with `sendfile`.
 #[derive(Debug)]
-pub(super) struct QueueWriter(Arc<OwnedWriteHalf>);
+pub(super) struct QueueWriter(Arc<OwnedWriteHalf>, Option<Tls>);
 
 impl QueueWriter {
     fn socket(&self) -> &TcpStream {
@@ -117,7 +212,10 @@ impl QueueWriter {
     }
 
     pub(super) fn send(&self, queue: &mut OutQueue) -> io::Result<Sent> {
-        host::send(self.socket(), queue)
+        match &self.1 {
+            None => host::send(self.socket(), queue),
+            Some(tls) => tls.send(self.socket(), queue),
+        }
     }
 
     pub(super) async fn writable(&self) -> io::Result<()> {
@@ -126,10 +224,7 @@ impl QueueWriter {
 
     /// Sends after [`Self::writable`]. Fails with `WouldBlock` if the socket is full again.
     pub(super) fn resume(&self, queue: &mut OutQueue) -> io::Result<()> {
-        self.socket().try_io(Interest::WRITABLE, || match self.send(queue)? {
-            Sent::All => Ok(()),
-            Sent::Full => Err(io::ErrorKind::WouldBlock.into()),
-        })
+        self.socket().try_io(Interest::WRITABLE, || would_block(self.send(queue)))
     }
 
     /// Waits until the peer sends more bytes or closes the connection.
@@ -138,9 +233,18 @@ impl QueueWriter {
     }
 
     pub(super) fn shut_down(&self) {
+        if let Some(tls) = &self.1 {
+            tls.close(self.socket());
+        }
         host::shut_down(self.socket());
     }
 }
+
+/// Room for the headers and tags of the TLS records in one read.
+const TLS_OVERHEAD: usize = 512;
+
+/// One flight of a typical handshake.
+const HANDSHAKE_READ_BYTES: usize = 8 << 10;
 
 /// Least size of a read buffer.
 const READ_BYTES_MIN: usize = 16 << 10;

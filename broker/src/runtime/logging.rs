@@ -43,6 +43,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "partitions",
             "quorum",
             "quota",
+            "security",
             "server",
             "share",
             "telemetry",

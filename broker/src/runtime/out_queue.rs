@@ -152,6 +152,41 @@ impl OutQueue {
         Ok(Sent::All)
     }
 
+    /// Moves the front of the queue into `out`, for a connection that cannot use `sendfile`.
+    /// Returns the number of bytes. A queue that becomes empty releases its buffers.
+    pub(crate) fn take_into(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.seal_tail();
+        let mut filled = 0;
+        while filled < out.len()
+            && let Some(piece) = self.pieces.front_mut()
+        {
+            let room = &mut out[filled..];
+            let (size, left) = match piece {
+                Piece::Bytes(bytes) => {
+                    let size = bytes.len().min(room.len());
+                    bytes.copy_to_slice(&mut room[..size]);
+                    (size, bytes.len())
+                }
+                Piece::File { file, pos, len } => {
+                    let size = (*len).min(u32::try_from(room.len()).unwrap_or(u32::MAX));
+                    read_exact(file, &mut room[..size as usize], *pos)?;
+                    *pos += u64::from(size);
+                    *len -= size;
+                    (size as usize, *len as usize)
+                }
+            };
+            filled += size;
+            self.queued -= size;
+            if left == 0 {
+                self.pieces.pop_front();
+            }
+        }
+        if self.pieces.is_empty() {
+            *self = Self::default();
+        }
+        Ok(filled)
+    }
+
     /// Reads the small slices at the front, so that one `sendmsg` covers many partitions.
     fn read_small_slices(&mut self) -> io::Result<()> {
         let below = if self.pieces.len() > 3 { SENDFILE_AMONG_MANY_MIN } else { SENDFILE_MIN };
@@ -272,14 +307,18 @@ impl OutQueue {
 
 fn read_slice(file: &FileRef, pos: u64, len: u32) -> io::Result<Bytes> {
     let mut bytes = vec![0; len as usize];
-    let read = file.read_at(&mut bytes, pos)?;
-    if read < bytes.len() {
+    read_exact(file, &mut bytes, pos)?;
+    Ok(bytes.into())
+}
+
+fn read_exact(file: &FileRef, out: &mut [u8], pos: u64) -> io::Result<()> {
+    if file.read_at(out, pos)? < out.len() {
         return Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "segment was truncated while a Fetch response was being sent",
         ));
     }
-    Ok(bytes.into())
+    Ok(())
 }
 
 #[cfg(test)]

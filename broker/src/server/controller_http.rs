@@ -16,21 +16,29 @@ use tokio::sync::Mutex;
 use super::http::CONTENT_TYPE;
 use crate::kraft::ActiveController;
 use crate::metrics::jmx::controller::{Member, write};
+use crate::metrics::security;
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::registry::Metrics;
+use crate::security::Security;
 
 #[derive(Clone)]
 struct Served {
     controller: ActiveController,
     metrics: Metrics,
     dialects: Dialects,
+    security: Arc<Security>,
     meters: Arc<Mutex<Meters>>,
     /// A controller that lost its disk votes only once it has caught up.
     has_caught_up: Arc<AtomicBool>,
 }
 
 /// The pages.
-pub(super) fn routes(controller: ActiveController, metrics: Metrics, dialects: Dialects) -> Router {
+pub(super) fn routes(
+    controller: ActiveController,
+    metrics: Metrics,
+    dialects: Dialects,
+    security: Arc<Security>,
+) -> Router {
     let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
     Router::new()
         .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
@@ -39,7 +47,14 @@ pub(super) fn routes(controller: ActiveController, metrics: Metrics, dialects: D
         .route("/readyz", get(ready))
         .route("/readyz/news", get(ready))
         .route("/healthz", get(ready))
-        .with_state(Served { controller, metrics, dialects, meters, has_caught_up: Arc::default() })
+        .with_state(Served {
+            controller,
+            metrics,
+            dialects,
+            security,
+            meters,
+            has_caught_up: Arc::default(),
+        })
 }
 
 async fn ready(State(served): State<Served>) -> (StatusCode, &'static str) {
@@ -64,9 +79,11 @@ async fn page(State(served): State<Served>) -> impl IntoResponse {
     let mut text = Text::default();
     if served.dialects.needs_jmx() {
         write(&mut text, &member);
+        security::write_jmx(&mut text, &served.security);
         let mut meters = served.meters.lock().await;
         text = text.map(|page| served.dialects.translate(page, &mut meters, monotonic()));
     }
+    security::write(&mut text, &served.security);
     let mut page = text.finish().into_bytes();
     served.metrics.write(&mut page);
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page)

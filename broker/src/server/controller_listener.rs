@@ -1,4 +1,5 @@
-//! Accepts connections on the controller listener and passes their frames to the request pipeline.
+//! Accepts connections on a controller listener, authenticates them, and passes their frames to
+//! the request pipeline.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,21 +8,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use crate::api::controller::Session;
 use crate::kraft::{Links, failure_detector};
+use crate::net::CloseReason;
+use crate::net::authenticator::{self, Authenticator, Verdict};
 use crate::net::link::FRAME_BYTES_MAX;
-use crate::net::{CloseReason, transport};
+use crate::net::principal::Principal;
+use crate::net::transport::{self, Reader};
 use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 
 /// Responses that may wait for a peer to read them.
 const UNREAD_MAX: usize = 64;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// How long a rejected peer has to read the error.
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(links: Links, listener: BoundListener) -> io::Result<()> {
+pub(super) async fn run(links: Links, name: Arc<str>, listener: BoundListener) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
-    let name: Arc<str> =
-        links.config().controller_listener_names.first().map_or("", String::as_str).into();
+    let config = links.config();
+    let is_early = config.early_start_listeners().iter().any(|early| **early == *name);
+    if config.authorizer().is_some() && !is_early {
+        while !links.controller().is_some_and(|controller| controller.is_loaded()) {
+            sleep(ACCEPT_RETRY).await;
+        }
+    }
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
@@ -34,7 +46,7 @@ pub(super) async fn run(links: Links, listener: BoundListener) -> io::Result<()>
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a controller connection; retrying");
-                tokio::time::sleep(ACCEPT_RETRY).await;
+                sleep(ACCEPT_RETRY).await;
             }
         }
     }
@@ -46,31 +58,95 @@ async fn serve(
     address: SocketAddr,
     listener: Arc<str>,
 ) -> Result<(), CloseReason> {
+    let security = links.security().listener(&listener).ok_or(CloseReason::Closed)?;
     let peer = transport::accepted(&stream, address, listener)?;
-    let (mut reader, mut writer) = transport::split(stream);
+    let (reader, mut writer, authenticator) =
+        authenticator::accept(stream, peer.address, &security)?;
     let (responses, mut unsent) = mpsc::channel::<Bytes>(UNREAD_MAX);
-    let writing = host::spawn(async move {
+    let mut writing = host::spawn(async move {
         while let Some(frame) = unsent.recv().await
             && writer.write(&frame).await.is_ok()
         {}
     });
-    let mut session = Session::new(
-        links.clone(),
-        peer,
-        crate::net::principal::Principal::anonymous(),
-        kelda_config::SecurityProtocol::Plaintext,
-        responses,
-    );
+    let protocol = security.protocol();
+    let open = |principal| {
+        Session::new(links.clone(), peer.clone(), principal, protocol, responses.clone())
+    };
+    let mut session = open(Principal::anonymous());
+    let mut input =
+        Input { reader, authenticator, links: &links, responses: &responses, is_rejected: false };
     let reading = async {
+        if input.authenticator.is_some() {
+            let login = timeout(security.timeout, input.log_in(&mut session)).await;
+            let login = login.inspect_err(|_| authenticator::timed_out(&security, peer.address));
+            session = open(login.map_err(|_| CloseReason::Closed)??);
+        }
         loop {
-            session.handle(reader.frame(FRAME_BYTES_MAX).await?).await?;
+            input.step(&mut session).await?;
         }
     };
     let ended = reading.await;
+    let (is_rejected, broker) = (input.is_rejected, session.into_broker());
+    drop(input);
+    drop(responses);
+    if is_rejected {
+        let _ = timeout(LAST_RESPONSE_TIMEOUT, &mut writing).await;
+    }
     writing.abort();
-    drop(reader);
-    if let Some((id, epoch)) = session.into_broker() {
+    if let Some((id, epoch)) = broker {
         failure_detector::cut(links, id, epoch).await;
     }
     ended
+}
+
+/// The receiving side of a connection.
+struct Input<'a> {
+    reader: Reader,
+    authenticator: Option<Box<Authenticator>>,
+    links: &'a Links,
+    responses: &'a mpsc::Sender<Bytes>,
+    /// The response to a failed login is queued.
+    is_rejected: bool,
+}
+
+impl Input<'_> {
+    /// Until the login succeeds, only ApiVersions reaches `session`.
+    async fn log_in(&mut self, session: &mut Session) -> Result<Principal, CloseReason> {
+        let authenticator = self.authenticator.as_mut().ok_or(CloseReason::Closed)?;
+        let mut principal = authenticator.handshake(&mut self.reader).await?;
+        loop {
+            match principal {
+                Some(principal) => return Ok(principal),
+                None => principal = self.step(session).await?,
+            }
+        }
+    }
+
+    /// Handles one frame. Returns the principal if the frame completed the first login.
+    async fn step(&mut self, session: &mut Session) -> Result<Option<Principal>, CloseReason> {
+        let Some(authenticator) = &mut self.authenticator else {
+            return session.handle(self.reader.frame(FRAME_BYTES_MAX).await?).await.map(|()| None);
+        };
+        let frame = match self.reader.request(authenticator.frame_limit(FRAME_BYTES_MAX)).await {
+            Ok(frame) => frame,
+            Err(reason) => return Err(authenticator.invalid_frame(reason).await),
+        };
+        let verdict = if authenticator.passes(&frame) {
+            Verdict::Serve(frame)
+        } else {
+            let image = self.links.controller().map(|it| it.image()).unwrap_or_default();
+            authenticator.receive(frame, image).await
+        };
+        let (response, result) = match verdict {
+            Verdict::Serve(frame) => return session.handle(frame).await.map(|()| None),
+            Verdict::Respond(response) => (Some(response), Ok(None)),
+            Verdict::Authenticated(principal, response) => (response, Ok(Some(principal))),
+            Verdict::Close(reason, response) => (response, Err(reason)),
+        };
+        if let Some(response) = response {
+            self.is_rejected = result.is_err();
+            self.responses.send(response).await.map_err(|_| CloseReason::Eof)?;
+        }
+        result
+    }
 }

@@ -2,6 +2,7 @@
 //! broker that is told asks them of which cluster they are.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller::QuorumConfig;
@@ -14,6 +15,7 @@ use storage::disk::FileSystem;
 
 use super::ServerError;
 use crate::net::link::Link;
+use crate::security::dialer::Dialer;
 
 /// Key and version of DescribeCluster: the first that can ask for controllers.
 const DESCRIBE_CLUSTER: (i16, i16) = (60, 1);
@@ -36,8 +38,9 @@ pub async fn complete(
     stop: impl Future<Output = ()>,
 ) -> Result<Option<BrokerConfig>, ServerError> {
     let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
+    let dialer = Arc::new(Dialer::to_controllers(&config).map_err(ServerError::Refused)?);
     let found = tokio::select! {
-        found = find(&config, &known) => found,
+        found = find(&config, &known, &dialer) => found,
         () = stop => return Ok(None),
     };
     let cluster_id = found.cluster_id.to_string();
@@ -115,10 +118,14 @@ fn is_of_this_machine(address: SocketAddr) -> bool {
 }
 
 /// Asks one after the other until one knows the controllers.
-async fn find(config: &BrokerConfig, known: &Known) -> DescribeClusterResponse {
+async fn find(
+    config: &BrokerConfig,
+    known: &Known,
+    dialer: &Arc<Dialer>,
+) -> DescribeClusterResponse {
     let link = |(host, port): &(String, u16)| {
         let address = format!("{host}:{port}");
-        Link::start(Box::new(move || Some(address.clone())), PATIENCE)
+        Link::start_with(Arc::clone(dialer), Box::new(move || Some(address.clone())), PATIENCE)
     };
     let links: Vec<_> = known.addresses.iter().map(link).collect();
     let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);

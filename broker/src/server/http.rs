@@ -22,6 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::AbortHandle;
 
+use super::http_security::Protection;
 use crate::coordination::host;
 use crate::core::shared::{BrokerState, Shared};
 use crate::runtime::clock::monotonic;
@@ -63,11 +64,18 @@ impl Admin {
     /// # Errors
     /// The operating system gives no thread.
     pub fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
+        Self::wait_with(socket, Protection::default())
+    }
+
+    pub(super) fn wait_with(
+        socket: &std::net::TcpListener,
+        protection: Protection,
+    ) -> io::Result<Self> {
         let waits = || async {
             (StatusCode::SERVICE_UNAVAILABLE, "not ready: waiting for the metadata quorum\n")
         };
         let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
-        Self::serve(routes, socket.try_clone()?)
+        Self::serve_with(routes, socket.try_clone()?, protection)
     }
 
     /// Starts to answer on a socket that does not block.
@@ -76,6 +84,7 @@ impl Admin {
     /// The operating system gives no thread.
     pub fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
         let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
+        let protection = Protection::new(&shared.config, &shared.security);
         let routes = Router::new()
             .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
             .route("/metrics", get(page))
@@ -85,7 +94,7 @@ impl Admin {
             .route("/healthz", get(healthy))
             .route("/groups/{group}/timeline", get(timeline))
             .with_state(Served { shared, meters, is_told: Arc::default() });
-        Self::serve(routes, socket)
+        Self::serve_with(routes, socket, protection)
     }
 
     /// Answers by these routes.
@@ -93,9 +102,17 @@ impl Admin {
     /// # Errors
     /// The operating system gives no thread.
     pub fn serve(routes: Router, socket: std::net::TcpListener) -> io::Result<Self> {
+        Self::serve_with(routes, socket, Protection::default())
+    }
+
+    pub(super) fn serve_with(
+        routes: Router,
+        socket: std::net::TcpListener,
+        protection: Protection,
+    ) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
-            if let Err(error) = serve(routes, socket, stopped) {
+            if let Err(error) = serve(routes, socket, protection, stopped) {
                 tracing::error!(%error, "admin listener failed");
             }
         })?;
@@ -114,13 +131,14 @@ impl Admin {
 fn serve(
     routes: Router,
     socket: std::net::TcpListener,
+    protection: Protection,
     stopped: oneshot::Receiver<()>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::from_std(socket)?;
         tokio::select! {
-            () = accept(listener, routes) => {}
+            () = accept(listener, routes, protection) => {}
             _ = stopped => {}
         }
         Ok(())
@@ -128,11 +146,11 @@ fn serve(
 }
 
 /// Serves connections until the thread ends.
-async fn accept(listener: TcpListener, routes: Router) {
+async fn accept(listener: TcpListener, routes: Router, protection: Protection) {
     let mut connections: VecDeque<AbortHandle> = VecDeque::with_capacity(CONNECTIONS_MAX);
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "admin listener failed to accept connection");
                 tokio::time::sleep(RETRY).await;
@@ -145,8 +163,12 @@ async fn accept(listener: TcpListener, routes: Router) {
         {
             oldest.abort();
         }
-        let service = TowerToHyperService::new(routes.clone());
+        let service = TowerToHyperService::new(protection.guard(routes.clone(), address));
+        let protection = protection.clone();
         let connection = tokio::spawn(async move {
+            let opened =
+                tokio::time::timeout(HEADER_WITHIN, protection.open(stream, address)).await;
+            let Ok(Ok(stream)) = opened else { return };
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_WITHIN)

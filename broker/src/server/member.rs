@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::bootstrap::{self, NodeIdentity};
+use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::peers::wire::{Address, Speaker};
 use controller::{
     ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig, SUPPORTED_FEATURES,
@@ -13,19 +14,21 @@ use controller::{
 use kafka_protocol::messages::ControllerRegistrationRequest;
 use kafka_protocol::messages::controller_registration_request::{Feature, Listener};
 use kelda_client::client::text;
-use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
+use kelda_config::{BrokerConfig, SecurityProtocol, dynamic};
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
 use uuid::Uuid;
 
 use super::http::Admin;
+use super::http_security::Protection;
 use super::{ServerError, bind_admin, controller_config, controller_http, introduce};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
 use crate::net::transport;
 use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
 use crate::runtime::stats::registry::Metrics;
+use crate::security::Security;
 
 /// When it is told that the quorum has no leader yet.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
@@ -46,19 +49,35 @@ pub struct Member {
     known: BTreeMap<BrokerId, Address>,
 }
 
-/// Opens the controller's listener, if one is set.
+/// Bound sockets with the names of their listeners.
+pub(super) type Sockets = Vec<(Arc<str>, BoundListener)>;
+
+fn controller_listeners(config: &BrokerConfig) -> impl Iterator<Item = &kelda_config::Listener> {
+    let names = &config.controller_listener_names;
+    config.listeners.iter().filter(|it| config.roles.controller && names.contains(&it.name))
+}
+
+/// Opens the controller's first listener, if one is set.
 ///
 /// # Errors
 /// Its address cannot be had.
 pub fn bind_controller(config: &BrokerConfig) -> Result<Option<BoundListener>, ServerError> {
-    let is_controller = |name: &String| config.controller_listener_names.contains(name);
-    let wanted = config.listeners.iter().find(|listener| is_controller(&listener.name));
-    let Some(wanted) = wanted.filter(|_| config.roles.controller) else { return Ok(None) };
+    Ok(bind_controllers(config)?.into_iter().next().map(|(_, socket)| socket))
+}
+
+pub(super) fn bind_controllers(config: &BrokerConfig) -> Result<Sockets, ServerError> {
     let options = SocketOptions {
         backlog: config.socket_listen_backlog_size,
         send_buffer_bytes: None,
         receive_buffer_bytes: None,
     };
+    controller_listeners(config).map(|wanted| bind_listener(wanted, options)).collect()
+}
+
+pub(super) fn bind_listener(
+    wanted: &kelda_config::Listener,
+    options: SocketOptions,
+) -> Result<(Arc<str>, BoundListener), ServerError> {
     let socket =
         bind(&wanted.host, wanted.port, options).map_err(|source| ServerError::Listen {
             name: wanted.name.clone(),
@@ -66,7 +85,24 @@ pub fn bind_controller(config: &BrokerConfig) -> Result<Option<BoundListener>, S
             port: wanted.port,
             source,
         })?;
-    Ok(Some(socket))
+    Ok((wanted.name.as_str().into(), socket))
+}
+
+/// Names the socket that [`bind_controller`] returned, and loads the security settings.
+fn first_listener(
+    config: &Arc<BrokerConfig>,
+    socket: Option<BoundListener>,
+) -> Result<(Sockets, Arc<Security>), String> {
+    let name = controller_listeners(config).next().map(|first| &first.name);
+    let name: Arc<str> =
+        name.or_else(|| config.controller_listener_names.first()).map_or("", String::as_str).into();
+    let security = Security::load(config)?;
+    if socket.is_some()
+        && config.security_protocol(&name).is_none_or(|it| it == SecurityProtocol::Plaintext)
+    {
+        security.add_plaintext(&name);
+    }
+    Ok((socket.map(|socket| (name, socket)).into_iter().collect(), security))
 }
 
 /// Takes this node's place in the quorum.
@@ -75,9 +111,21 @@ pub fn bind_controller(config: &BrokerConfig) -> Result<Option<BoundListener>, S
 /// The metadata log cannot be read, or the voters are others.
 pub fn join(
     config: &Arc<BrokerConfig>,
-    mut controller: ControllerConfig,
+    controller: ControllerConfig,
     fs: Arc<dyn FileSystem>,
     listener: Option<BoundListener>,
+    publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
+) -> Result<Member, ServerError> {
+    let (listeners, security) = first_listener(config, listener).map_err(ServerError::Refused)?;
+    join_with(config, controller, fs, listeners, &security, publisher)
+}
+
+pub(super) fn join_with(
+    config: &Arc<BrokerConfig>,
+    mut controller: ControllerConfig,
+    fs: Arc<dyn FileSystem>,
+    listeners: Sockets,
+    security: &Arc<Security>,
     mut publisher: impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static,
 ) -> Result<Member, ServerError> {
     // The controller holds the lock for as long as it holds its publisher.
@@ -97,14 +145,21 @@ pub fn join(
     let is_fixed = matches!(config.quorum, QuorumConfig::Static(_));
     let known = others.clone();
     let mut links = None;
-    if listener.is_some() || !others.is_empty() {
+    if !listeners.is_empty() || !others.is_empty() {
         let speaker = Speaker {
             cluster_id: controller.cluster_id.clone(),
             id: own,
             endpoints: controller.controller_endpoints.clone(),
         };
-        let (started, thread) =
-            Links::start(speaker, others, is_fixed, listener, Arc::clone(config))?;
+        let (started, thread) = Links::start_with(
+            speaker,
+            others,
+            is_fixed,
+            listeners,
+            Arc::clone(config),
+            Arc::clone(security),
+            super::controller_listener::run,
+        )?;
         controller.peers = Some(Arc::new(started.clone()));
         links = Some((started, thread));
     }
@@ -242,18 +297,24 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
 /// It cannot start, or its metadata log failed.
 pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let (config, mut stop) = (Arc::new(config), std::pin::pin!(stop));
+    let security = Security::load(&config).map_err(ServerError::Refused)?;
     let admin = bind_admin(&config)?;
     let fs = host::file_system();
-    let listener = bind_controller(&config)?;
+    let listeners = bind_controllers(&config)?;
     let identity: NodeIdentity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
     introduce(&config, &identity);
     let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
-    let member = join(&config, controller.clone(), fs, listener, |_, _| {})?;
+    let publisher = reconfigure(&config, &security);
+    let member = join_with(&config, controller.clone(), fs, listeners, &security, publisher)?;
     let admin = admin.map(|socket| {
-        let routes =
-            controller_http::routes(member.active.clone(), metrics, config.metrics_dialects);
-        Admin::serve(routes, socket)
+        let routes = controller_http::routes(
+            member.active.clone(),
+            metrics,
+            config.metrics_dialects,
+            Arc::clone(&security),
+        );
+        Admin::serve_with(routes, socket, Protection::new(&config, &security))
     });
     let admin = admin.transpose()?;
     if member.is_current(&mut stop).await {
@@ -276,6 +337,24 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     Ok(())
 }
 
+/// Applies the dynamic security configs of a node that is only a controller.
+fn reconfigure(
+    config: &Arc<BrokerConfig>,
+    security: &Arc<Security>,
+) -> impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static {
+    let (config, security) = (Arc::clone(config), Arc::clone(security));
+    move |image, delta| {
+        let of_broker = |it: &ConfigResource| it.kind == ConfigResourceKind::Broker;
+        if delta.from_start || delta.changed_configs.iter().any(of_broker) {
+            security.want(dynamic::effective(&config.settings, image.configs(), config.node_id));
+            let security = Arc::clone(&security);
+            if let Err(error) = host::spawn_low_priority(move || security.reload()) {
+                tracing::error!(%error, "failed to apply dynamic security configs");
+            }
+        }
+    }
+}
+
 impl Links {
     /// Begins to carry messages between this node and the controllers that it knows. `listener` takes
     /// theirs, and those of brokers and administrators, where this node is one. Nothing is heard before [`Links::attach`].
@@ -289,12 +368,14 @@ impl Links {
         listener: Option<BoundListener>,
         config: Arc<BrokerConfig>,
     ) -> io::Result<(Self, LinksThread)> {
+        let (listeners, security) = first_listener(&config, listener).map_err(io::Error::other)?;
         Self::start_with(
             speaker,
             others,
             is_fixed,
-            listener,
+            listeners,
             config,
+            security,
             super::controller_listener::run,
         )
     }

@@ -4,6 +4,7 @@ pub(crate) mod controller_http;
 mod controller_listener;
 pub mod discover;
 pub mod http;
+mod http_security;
 pub mod member;
 pub mod timers;
 
@@ -22,6 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 
 use self::http::Admin;
+use self::http_security::Protection;
 use self::member::{Member, QUORUM_STOPPED};
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
@@ -39,6 +41,7 @@ use crate::runtime::host::{self, BoundListener};
 use crate::runtime::placement::CoreId;
 use crate::runtime::pool::PoolThreads;
 use crate::runtime::stats::registry::Metrics;
+use crate::security::Security;
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
@@ -186,10 +189,12 @@ impl Server {
         }
         let config = Arc::new(config);
         let fs = host::file_system();
+        let security = Security::load(&config).map_err(ServerError::Refused)?;
         let sockets = bind_all(&config)?;
-        let controller_socket = member::bind_controller(&config)?;
+        let controller_sockets = member::bind_controllers(&config)?;
         let admin = bind_admin(&config)?;
-        let waiting = admin.as_ref().map(Admin::wait).transpose()?;
+        let wait = |socket| Admin::wait_with(socket, Protection::new(&config, &security));
+        let waiting = admin.as_ref().map(wait).transpose()?;
         let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
         introduce(&config, &identity);
         let mut directories = Directories::open(&fs, &identity)?;
@@ -200,11 +205,12 @@ impl Server {
             Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
         let controller = controller_config(&config, &identity, metrics.quorum.observer());
         let publisher = apply::publisher(mailboxes.clone());
-        let member = member::join(
+        let member = member::join_with(
             &config,
             controller.clone(),
             Arc::clone(&fs),
-            controller_socket,
+            controller_sockets,
+            &security,
             publisher,
         )?;
         if !member.is_current(&mut stop).await {
@@ -220,17 +226,20 @@ impl Server {
         let listening = |(name, socket): &(Arc<str>, BoundListener)| {
             Some((Arc::clone(name), socket.local_addr().ok()?))
         };
-        let shared = Arc::new(Shared::new(Parts {
-            config,
-            cluster_id: identity.cluster_id.as_str().into(),
-            mailboxes,
-            pool,
-            controller: member.active.clone(),
-            fs,
-            directories,
-            metrics,
-            listening: sockets.iter().filter_map(listening).collect(),
-        }));
+        let shared = Arc::new(Shared::with_security(
+            Parts {
+                config,
+                cluster_id: identity.cluster_id.as_str().into(),
+                mailboxes,
+                pool,
+                controller: member.active.clone(),
+                fs,
+                directories,
+                metrics,
+                listening: sockets.iter().filter_map(listening).collect(),
+            },
+            security,
+        ));
         let mut threads = Vec::with_capacity(inboxes.len());
         for (id, inbox) in shared.placement.cores().zip(inboxes) {
             let setting = shared.config.engine;
@@ -281,6 +290,7 @@ impl Server {
     ) -> Result<(), String> {
         self.on_first_core(move |core| async move {
             register::register(&core.shared).await?;
+            let _no_updates = core.updates.hold().await;
             if core.shared.is_stopping() {
                 return Ok(());
             }
@@ -290,6 +300,7 @@ impl Server {
                 member::introduce_controller(&shared.controller, &controller, joins).await;
             });
             open_doors(&core, sockets);
+            listener::reconcile(&core).await;
             Ok(())
         })
         .await
@@ -346,9 +357,9 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     let directories = Arc::clone(&core.shared.directories);
     core.shared.pool.spawn(move || directories.recovered());
     for (name, socket) in sockets {
-        let accepting = listener::accept(Rc::clone(core), socket, name);
-        let accepting = tokio::task::spawn_local(accepting);
-        core.accepting.borrow_mut().push(accepting.abort_handle());
+        if let Some(endpoint) = core.config().listeners.iter().find(|it| *it.name == *name) {
+            listener::open(core, endpoint.clone(), socket);
+        }
     }
     let shared = Arc::clone(&core.shared);
     core.shared.pool.spawn_long(move || {
@@ -411,28 +422,9 @@ async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {
 }
 
 fn bind_all(config: &BrokerConfig) -> Result<Vec<(Arc<str>, BoundListener)>, ServerError> {
-    let options = SocketOptions {
-        backlog: config.socket_listen_backlog_size,
-        send_buffer_bytes: config.socket_send_buffer_bytes,
-        receive_buffer_bytes: config.socket_receive_buffer_bytes,
-    };
-    let mut sockets = Vec::new();
-    for wanted in &config.listeners {
-        // Those of the controller are its own.
-        if config.controller_listener_names.contains(&wanted.name) {
-            continue;
-        }
-        let socket = host::bind(&wanted.host, wanted.port, options).map_err(|source| {
-            ServerError::Listen {
-                name: wanted.name.clone(),
-                host: wanted.host.clone(),
-                port: wanted.port,
-                source,
-            }
-        })?;
-        sockets.push((wanted.name.as_str().into(), socket));
-    }
-    Ok(sockets)
+    let own =
+        config.listeners.iter().filter(|it| !config.controller_listener_names.contains(&it.name));
+    own.map(|wanted| member::bind_listener(wanted, listener::socket_options(config))).collect()
 }
 
 /// The admin listener, unless `kelda.admin.listener` is empty. Without a word about it in the settings, a port that is taken

@@ -139,6 +139,7 @@ fn close_idle(core: &Rc<Core>) {
     let limit = core.config().connections_max_idle;
     let now = core.now();
     for connection in core.connections.borrow().values() {
+        connection.check_login_deadline(core);
         if now.duration_since(connection.last_active()) > limit {
             core.shared.metrics.closed.with_label_values(&[CloseReason::Closed.name()]).inc();
             tracing::debug!(peer = %connection.peer.address, "connection closed: idle for connections.max.idle.ms");

@@ -84,6 +84,8 @@ pub(crate) struct Node {
     quorum: Quorum,
     peers: Option<Arc<dyn Peers>>,
     me: Replica,
+    /// The first of `controller.listener.names`, at which this node reaches the voters.
+    listener: String,
     /// Voters where the log does not have them.
     fixed_voters: Voters,
     is_static: bool,
@@ -478,7 +480,8 @@ impl Node {
         let Some(peers) = &self.peers else { return };
         for voter in self.said.now().voters.iter().flatten().filter(|voter| voter.id != self.me.id)
         {
-            if let Some((_, host, port)) = voter.endpoints.first() {
+            let named = voter.endpoints.iter().find(|(name, ..)| *name == self.listener);
+            if let Some((_, host, port)) = named.or_else(|| voter.endpoints.first()) {
                 peers.meet(voter.id, host, *port);
             }
         }

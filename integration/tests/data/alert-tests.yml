@@ -177,6 +177,38 @@ tests:
     input_series: [{series: 'kelda_log_dir_low_space{instance="a",logDirectory="/data"}', values: 0x5}]
     alert_rule_test: [{alertname: KeldaLowSpace, eval_time: 5m, exp_alerts: []}]
 
+  - name: KeldaCertificateExpiry fires
+    interval: 1m
+    input_series: [{series: 'kelda_tls_certificate_expiry_timestamp_seconds{instance="a",listener="SSL",store="keystore",subject="CN=a"}', values: 86400x5}]
+    alert_rule_test:
+      - alertname: KeldaCertificateExpiry
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {instance: a, listener: SSL, subject: CN=a, severity: warning}
+            exp_annotations:
+              summary: "The certificate CN=a of listener SSL on a expires within 14 days"
+              description: "Replace the key store file. The node reloads it without closing connections."
+  - name: KeldaCertificateExpiry is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_tls_certificate_expiry_timestamp_seconds{instance="a",listener="SSL",store="keystore",subject="CN=a"}', values: 1300000x5}]
+    alert_rule_test: [{alertname: KeldaCertificateExpiry, eval_time: 1m, exp_alerts: []}]
+
+  - name: KeldaSecurityReloadFailed fires
+    interval: 1m
+    input_series: [{series: 'kelda_security_reload_failed{instance="a"}', values: 1x10}]
+    alert_rule_test:
+      - alertname: KeldaSecurityReloadFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot apply changed certificates or listener settings"
+              description: "The node keeps its previous configuration, and may fail to restart. Its log names the cause."
+  - name: KeldaSecurityReloadFailed is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_security_reload_failed{instance="a"}', values: 1 1 0x8}]
+    alert_rule_test: [{alertname: KeldaSecurityReloadFailed, eval_time: 6m, exp_alerts: []}]
+
   - name: KeldaSpaceForecast fires
     interval: 1m
     input_series: [{series: 'kelda_log_dir_usable_bytes{instance="a",logDirectory="/data"}', values: 1000-1x40}]

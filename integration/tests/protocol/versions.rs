@@ -159,6 +159,7 @@ fn empty_request(key: i16, version: i16) -> Option<(i16, BytesMut, DecodeRespons
         AlterConfigsRequest,
         AlterReplicaLogDirsRequest,
         DescribeLogDirsRequest,
+        SaslAuthenticateRequest,
         CreatePartitionsRequest,
         DeleteGroupsRequest,
         ElectLeadersRequest,

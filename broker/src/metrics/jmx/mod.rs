@@ -39,6 +39,7 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]
     controller::applied(text, &member, shared.applied_everywhere());
     requests::write(text, scrape);
     network::write(text, shared, scrape);
+    super::security::write_jmx(text, &shared.security);
     quotas::write(text, shared);
     groups(text, scrape);
     shares::write(text, &scrape.view.shares);

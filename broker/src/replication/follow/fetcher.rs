@@ -24,7 +24,8 @@ use super::round::{Rounds, Taken, are_markers};
 use crate::core::Core;
 use crate::net::addresses;
 use crate::net::link::{frame, open_answer, request_header};
-use crate::net::transport::{self, Reader, Writer};
+use crate::net::outbound::Outbound;
+use crate::net::transport;
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 
@@ -70,7 +71,11 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
         let ended = match connect(&core, &feed).await {
             Ok(stream) => {
                 core.shared.suspects.remove(feed.leader);
-                Fetcher::new(&core, &feed, stream).run().await
+                let mut fetcher = Fetcher::new(&core, &feed, stream);
+                match fetcher.run().await {
+                    Ok(()) => Ok(()),
+                    Err(error) => Err(fetcher.stream.ended(error).await),
+                }
             }
             Err(error) => Err(error),
         };
@@ -83,19 +88,19 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
     }
 }
 
-async fn connect(core: &Core, feed: &Feed) -> io::Result<(Reader, Writer)> {
+async fn connect(core: &Core, feed: &Feed) -> io::Result<Outbound> {
     let image = core.image();
     let broker = image.broker(feed.leader);
     let address = broker.and_then(|broker| addresses::between_brokers(core.config(), broker));
     let address = address.ok_or_else(|| io::Error::other("the leader has no address"))?;
-    transport::connect(&transport::address(&address.host, address.port), CONNECT).await
+    let address = transport::address(&address.host, address.port);
+    Outbound::connect(&core.shared.security.to_brokers, &address, CONNECT).await
 }
 
 struct Fetcher<'a> {
     core: &'a Rc<Core>,
     feed: &'a Rc<Feed>,
-    output: Writer,
-    input: Reader,
+    stream: Outbound,
     frame_bytes_max: usize,
     asked: VecDeque<Asked>,
     /// Since when an answer is waited for.
@@ -106,14 +111,13 @@ struct Fetcher<'a> {
 }
 
 impl<'a> Fetcher<'a> {
-    fn new(core: &'a Rc<Core>, feed: &'a Rc<Feed>, (input, output): (Reader, Writer)) -> Self {
+    fn new(core: &'a Rc<Core>, feed: &'a Rc<Feed>, stream: Outbound) -> Self {
         let most = usize::try_from(core.config().replica_fetch_response_max_bytes).unwrap_or(0);
         let frame_bytes_max = most.max(core.config().message_max_bytes) + ANSWER_EXTRA_BYTES;
         Self {
             core,
             feed,
-            output,
-            input,
+            stream,
             frame_bytes_max,
             asked: VecDeque::new(),
             since: Instant::now(),
@@ -140,7 +144,7 @@ impl<'a> Fetcher<'a> {
             let suspect_at = self.since + Duration::from_millis(wait_ms) + LATE;
             let answer = tokio::select! {
                 biased;
-                answer = self.input.frame(self.frame_bytes_max) => answer?,
+                answer = self.stream.frame(self.frame_bytes_max) => answer?,
                 // The leader ends its wait when it sees the next request.
                 () = self.feed.news.notified(), if may_ask => {
                     self.ask().await?;
@@ -184,7 +188,7 @@ impl<'a> Fetcher<'a> {
         self.correlation_id = self.correlation_id.wrapping_add(1) & i32::MAX;
         self.asked.push_back(Asked { correlation_id: self.correlation_id, what });
         let header = request_header(key, version, self.correlation_id);
-        self.output.write(&frame(&header, body)).await
+        self.stream.write(&frame(&header, body), self.frame_bytes_max).await
     }
 
     fn following(&self, (topic, index): Key) -> Option<Rc<Partition>> {

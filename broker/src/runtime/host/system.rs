@@ -44,6 +44,11 @@ pub(crate) fn send(stream: &TcpStream, queue: &mut OutQueue) -> io::Result<Sent>
     queue.send(stream.as_fd())
 }
 
+/// Sends as much as the socket takes, or fails with `WouldBlock`.
+pub(crate) fn send_slices(stream: &TcpStream, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    SockRef::from(stream).send_vectored_with_flags(slices, libc::MSG_NOSIGNAL)
+}
+
 /// Shuts down both directions. Any thread may call this.
 pub(crate) fn shut_down(stream: &TcpStream) {
     // The call fails only if the connection has already ended.

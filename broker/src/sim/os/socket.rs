@@ -158,6 +158,17 @@ pub(crate) fn send(stream: &TcpStream, queue: &mut OutQueue) -> io::Result<Sent>
     }
 }
 
+pub(crate) fn send_slices(stream: &TcpStream, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    match &stream.0 {
+        Real(stream) => system::send_slices(stream, slices),
+        Simulated(stream) => {
+            let bytes: Bytes = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
+            let size = bytes.len();
+            stream.write(bytes).map(|()| size)
+        }
+    }
+}
+
 pub(crate) fn shut_down(stream: &TcpStream) {
     match &stream.0 {
         Real(stream) => system::shut_down(stream),
@@ -171,6 +182,12 @@ pub(crate) struct OwnedReadHalf(Arc<TcpStream>);
 impl OwnedReadHalf {
     pub(crate) async fn readable(&self) -> io::Result<()> {
         self.0.peek(&mut [0]).await.map(drop)
+    }
+}
+
+impl AsRef<TcpStream> for OwnedReadHalf {
+    fn as_ref(&self) -> &TcpStream {
+        &self.0
     }
 }
 

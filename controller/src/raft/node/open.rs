@@ -106,7 +106,10 @@ impl Node {
             high_watermark: from,
         };
         let mut out = Vec::new();
+        let names = config.static_configs.get("controller.listener.names");
+        let listener = names.and_then(|names| names.split(',').next()).unwrap_or("CONTROLLER");
         let mut node = Self {
+            listener: listener.trim().to_ascii_uppercase(),
             disk: Disk::new(Arc::clone(&fs), dir.clone(), log, recent.end().offset),
             fs,
             dir,

@@ -1,0 +1,257 @@
+//! Authenticates a connection on a secured broker or controller listener: runs the TLS handshake,
+//! and drives the SASL state machine in `security/login.rs`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use controller::MetadataImage;
+use kelda_client::clock::wall_clock;
+use kelda_sasl::{Credentials, DelegationToken, Mechanism, ScramCredential};
+use kelda_tls::Side;
+use protocol_compat::frame::other_protocol;
+use tokio::sync::{Mutex, Semaphore, oneshot};
+
+use super::connection::CloseReason;
+use super::principal::Principal;
+use super::tls::Tls;
+use super::transport::{self, Reader, Writer};
+use crate::runtime::clock::monotonic;
+use crate::runtime::host::{self, TcpStream};
+use crate::security::events::{Attempt, Counter};
+use crate::security::listener::ListenerSecurity;
+use crate::security::login::{Action, Evaluated, Login, Token};
+
+/// Limits the threads that run blocking SASL steps for clients.
+static BLOCKING_STEPS: Semaphore = Semaphore::const_new(4);
+
+thread_local! {
+    static TURN: Arc<Mutex<()>> = Arc::default();
+}
+
+/// Runs one step of a handshake or login in each iteration of the thread's event loop. A flood of
+/// logins then delays an authenticated request by one step, and not by the whole backlog.
+async fn paced<R>(step: impl FnOnce() -> R) -> R {
+    let _turn = TURN.with(Arc::clone).lock_owned().await;
+    // The sockets are polled before this task continues.
+    tokio::task::yield_now().await;
+    step()
+}
+
+/// Runs a job on a thread of its own, once `threads` has a permit.
+pub(super) async fn blocking<R: Send + 'static>(
+    threads: &'static Semaphore,
+    job: impl FnOnce() -> R + Send + 'static,
+) -> io::Result<R> {
+    let permit = threads.acquire().await.map_err(io::Error::other)?;
+    let (sender, result) = oneshot::channel();
+    host::spawn_low_priority(move || {
+        let _permit = permit;
+        let _ = sender.send(job());
+    })?;
+    result.await.map_err(io::Error::other)
+}
+
+/// What a connection does with a frame.
+pub(crate) enum Verdict {
+    Serve(Bytes),
+    Respond(Bytes),
+    /// The first login has succeeded.
+    Authenticated(Principal, Option<Bytes>),
+    /// Send the response, if any, and close.
+    Close(CloseReason, Option<Bytes>),
+}
+
+/// The authentication state of one inbound connection.
+pub(crate) struct Authenticator {
+    listener: Arc<ListenerSecurity>,
+    address: SocketAddr,
+    login: Option<Login>,
+}
+
+fn rejected() -> CloseReason {
+    CloseReason::Io(io::Error::new(io::ErrorKind::PermissionDenied, "authentication failed"))
+}
+
+/// Splits an accepted socket. There is no authenticator on a plaintext listener.
+pub(crate) fn accept(
+    stream: TcpStream,
+    address: SocketAddr,
+    listener: &Arc<ListenerSecurity>,
+) -> io::Result<(Reader, Writer, Option<Box<Authenticator>>)> {
+    let session = listener.tls().map(|server| rustls::ServerConnection::new(server.config()));
+    let tls = session.transpose().map_err(io::Error::other)?.map(Tls::new);
+    let login = listener.sasl.clone().map(Login::new);
+    let authenticator = (tls.is_some() || login.is_some())
+        .then(|| Box::new(Authenticator { listener: Arc::clone(listener), address, login }));
+    let (reader, writer) = transport::split(stream, tls);
+    Ok((reader, writer, authenticator))
+}
+
+impl Authenticator {
+    /// The time that a connection has for its handshake and its first login.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.listener.timeout
+    }
+
+    /// Runs the TLS handshake, if any. Returns the principal unless a SASL login must follow.
+    pub(crate) async fn handshake(
+        &mut self,
+        reader: &mut Reader,
+    ) -> Result<Option<Principal>, CloseReason> {
+        let listener = Arc::clone(&self.listener);
+        let (Some(server), Some(tls)) = (listener.tls(), reader.tls().cloned()) else {
+            return Ok(None);
+        };
+        while let Some(records) = reader.handshake_records().await? {
+            if let Err(error) = paced(|| reader.decrypt(&records)).await {
+                let cause = kelda_tls::explain_io(&error, Side::Server);
+                let cause = cause.unwrap_or_else(|| error.to_string());
+                return Err(self.fail(None, &format!("TLS handshake: {cause}")).await);
+            }
+        }
+        if self.login.is_some() {
+            return Ok(None);
+        }
+        match tls.with_peer_certificates(|chain| server.principal(chain)) {
+            Ok(name) => {
+                let principal = name.as_deref().map_or_else(Principal::anonymous, Principal::user);
+                self.listener.events.succeeded(self.attempt(), &principal, false);
+                Ok(Some(principal))
+            }
+            Err(error) => Err(self.fail(None, &error.to_string()).await),
+        }
+    }
+
+    /// The size limit of the next frame, given the limit for ordinary requests.
+    pub(crate) fn frame_limit(&self, ordinary: usize) -> usize {
+        self.login.as_ref().and_then(Login::frame_limit).unwrap_or(ordinary)
+    }
+
+    /// Whether a frame goes to the request pipeline without [`Self::receive`].
+    pub(crate) fn passes(&self, frame: &[u8]) -> bool {
+        self.login.as_ref().is_none_or(|login| login.passes(frame, monotonic))
+    }
+
+    /// Counts an invalid frame length during a login as a failed login.
+    pub(crate) async fn invalid_frame(&mut self, reason: CloseReason) -> CloseReason {
+        let limit = self.login.as_ref().and_then(Login::frame_limit);
+        let (CloseReason::FrameLength(length), Some(limit)) = (&reason, limit) else {
+            return reason;
+        };
+        let expected = self.listener.protocol().name();
+        let cause = match other_protocol(length.to_be_bytes()) {
+            Some(other) => {
+                format!("received {other}: set the client's security.protocol={expected}")
+            }
+            None => format!("frame size {length} exceeds sasl.server.max.receive.size ({limit})"),
+        };
+        self.fail(None, &cause).await
+    }
+
+    /// `image` has the SCRAM credentials and delegation tokens.
+    pub(crate) async fn receive(&mut self, frame: Bytes, image: Arc<MetadataImage>) -> Verdict {
+        let Some(login) = &mut self.login else { return Verdict::Serve(frame) };
+        let is_reauthentication = login.has_session();
+        let mut action = login.receive(frame, monotonic());
+        loop {
+            action = match action {
+                Action::Serve(frame) => return Verdict::Serve(frame),
+                Action::Respond(response) => return Verdict::Respond(response),
+                Action::Evaluate(token) => match evaluate(token, &image).await {
+                    Ok(evaluated) => login.evaluated(evaluated, monotonic(), wall_clock().0),
+                    Err(error) => return Verdict::Close(error.into(), None),
+                },
+                Action::Authenticated { response, identity, can_reauthenticate } => {
+                    let has_token = identity.token_authenticated;
+                    let principal = Principal::user(&identity.name).with_token(has_token);
+                    let attempt = Attempt { is_reauthentication, ..self.attempt() };
+                    self.listener.events.succeeded(attempt, &principal, has_token);
+                    if is_reauthentication {
+                        return Verdict::Respond(response.unwrap_or_default());
+                    }
+                    if !can_reauthenticate {
+                        self.listener.events.count(Counter::SuccessfulWithoutReauthentication);
+                    }
+                    return Verdict::Authenticated(principal, response);
+                }
+                Action::Fail { response, user, cause } => {
+                    return Verdict::Close(self.fail(user.as_deref(), &cause).await, response);
+                }
+                Action::Expire => {
+                    self.listener.events.expired(self.address);
+                    return Verdict::Close(CloseReason::Closed, None);
+                }
+            };
+        }
+    }
+
+    fn attempt(&self) -> Attempt {
+        Attempt {
+            address: self.address,
+            mechanism: self.login.as_ref().and_then(Login::mechanism),
+            is_reauthentication: self.login.as_ref().is_some_and(Login::has_session),
+        }
+    }
+
+    /// Reports a failure, and delays the client's next attempt (KIP-306).
+    async fn fail(&mut self, user: Option<&str>, cause: &str) -> CloseReason {
+        self.listener.events.failed(self.attempt(), user, cause);
+        tokio::time::sleep(self.listener.failure_delay).await;
+        rejected()
+    }
+}
+
+/// Reports a rejected token whose client disconnected instead of acknowledging the error.
+impl Drop for Authenticator {
+    fn drop(&mut self) {
+        if let Some(error) = self.login.as_ref().and_then(Login::pending_failure) {
+            self.listener.events.failed(self.attempt(), error.user.as_deref(), &error.cause);
+        }
+    }
+}
+
+/// Reports a connection that did not authenticate in time.
+pub(crate) fn timed_out(listener: &ListenerSecurity, address: SocketAddr) {
+    let cause = format!(
+        "the client did not authenticate within kelda.authentication.timeout.ms: check that its \
+         security.protocol is {}",
+        listener.protocol().name()
+    );
+    listener.events.failed(Attempt::first(address), None, &cause);
+}
+
+async fn evaluate(token: Token, image: &MetadataImage) -> io::Result<Evaluated> {
+    if token.blocks() {
+        return blocking(&BLOCKING_STEPS, move || token.evaluate(&(), wall_clock().0)).await;
+    }
+    Ok(paced(|| token.evaluate(&Stored(image), wall_clock().0)).await)
+}
+
+/// The credentials in the cluster metadata.
+struct Stored<'a>(&'a MetadataImage);
+
+impl Credentials for Stored<'_> {
+    fn scram(&self, mechanism: Mechanism, user: &str) -> Option<ScramCredential> {
+        let code = match mechanism {
+            Mechanism::ScramSha256 => 1,
+            Mechanism::ScramSha512 => 2,
+            _ => return None,
+        };
+        let stored = self.0.scram().get(code, user)?;
+        Some(ScramCredential {
+            salt: stored.salt.to_vec(),
+            stored_key: stored.stored_key.to_vec(),
+            server_key: stored.server_key.to_vec(),
+            iterations: u32::try_from(stored.iterations).ok()?,
+        })
+    }
+
+    fn delegation_token(&self, token_id: &str) -> Option<DelegationToken> {
+        let token = self.0.delegation_tokens().get(token_id)?;
+        let owner = token.owner.strip_prefix("User:")?;
+        Some(DelegationToken { owner: owner.to_owned(), expires_ms: token.expiration_timestamp_ms })
+    }
+}

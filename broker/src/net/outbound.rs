@@ -1,0 +1,219 @@
+//! A connection to another node, with the TLS handshake and the SASL login of its listener.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use kafka_protocol::messages as m;
+use kafka_protocol::protocol::{Decodable, Encodable};
+use kelda_sasl::ClientConfig;
+use kelda_tls::Side;
+use protocol_compat::{ErrorCode, codec};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::authenticator::blocking;
+use super::link::{frame, request_header};
+use super::tls::Tls;
+use super::transport::{self, Reader, Writer};
+use crate::security::dialer::Dialer;
+use crate::security::login::{SASL_AUTHENTICATE, SASL_HANDSHAKE};
+
+/// Both APIs are used in version 1: it has the session lifetime, and no tagged fields.
+const SASL_VERSION: i16 = 1;
+/// Other requests between nodes have non-negative correlation ids.
+const SASL_CORRELATION_ID: i32 = i32::MIN;
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A re-authentication waits behind the requests that are in flight.
+const REAUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The part of a session's lifetime after which the next request re-authenticates first.
+const RENEWAL_FACTOR: f64 = 0.8;
+/// Callers retry within milliseconds, and each failed handshake costs both nodes CPU time.
+const FAILURE_BACKOFF: Duration = Duration::from_millis(250);
+const LOGIN_FRAME_BYTES_MAX: usize = 1 << 20;
+/// Responses that may arrive during a re-authentication.
+const EARLY_MAX: usize = 4_096;
+
+/// Limits the threads that derive keys or wait for a KDC or a token endpoint.
+static BLOCKING_STEPS: Semaphore = Semaphore::const_new(8);
+
+/// An authenticated connection to another node.
+pub(crate) struct Outbound {
+    reader: Reader,
+    writer: Writer,
+    dialer: Arc<Dialer>,
+    address: String,
+    sasl: Option<ClientConfig>,
+    renewal: Option<Instant>,
+    /// Responses that arrived during a re-authentication.
+    early: VecDeque<Bytes>,
+}
+
+impl Outbound {
+    /// Connects to `host:port`. `patience` limits the time for the TCP connection.
+    pub(crate) async fn connect(
+        dialer: &Arc<Dialer>,
+        address: &str,
+        patience: Duration,
+    ) -> io::Result<Self> {
+        let stream = transport::connect(address, patience).await?;
+        let opened = dialer.credentials().and_then(|credentials| {
+            let session = credentials.tls.as_ref().map(|client| client.connect(host_of(address)));
+            let session =
+                session.transpose().map_err(|it| kelda_tls::explain(&it, Side::Client))?;
+            Ok((session.map(Tls::new), credentials.sasl.clone()))
+        });
+        let (tls, sasl) = match opened {
+            Ok(opened) => opened,
+            Err(cause) => return Err(back_off(dialer, address, denied(cause)).await),
+        };
+        let is_secured = tls.is_some() || sasl.is_some();
+        let (reader, writer) = transport::split(stream, tls);
+        let (dialer, address, early) = (Arc::clone(dialer), address.to_owned(), VecDeque::new());
+        let mut this = Self { reader, writer, dialer, address, sasl, renewal: None, early };
+        if is_secured {
+            let result = timeout(LOGIN_TIMEOUT, Box::pin(this.authenticate())).await;
+            if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                return Err(back_off(&this.dialer, &this.address, error).await);
+            }
+        }
+        Ok(this)
+    }
+
+    async fn authenticate(&mut self) -> io::Result<()> {
+        while let Some(records) = self.reader.handshake_records().await? {
+            self.reader.decrypt(&records)?;
+        }
+        self.log_in(LOGIN_FRAME_BYTES_MAX).await
+    }
+
+    /// The next response of at most `limit` bytes. Can be cancelled without losing bytes.
+    pub(crate) async fn frame(&mut self, limit: usize) -> io::Result<Bytes> {
+        if let Some(frame) = self.early.pop_front() {
+            return Ok(frame);
+        }
+        self.reader.frame(limit).await
+    }
+
+    /// Whether [`Self::frame`] has a response that arrived during a re-authentication.
+    pub(crate) fn has_early_response(&self) -> bool {
+        !self.early.is_empty()
+    }
+
+    /// Sends a request. `limit` is the size limit of the responses that are outstanding.
+    pub(crate) async fn write(&mut self, frame: &[u8], limit: usize) -> io::Result<()> {
+        if self.renewal.is_some_and(|renewal| renewal <= Instant::now()) {
+            timeout(REAUTHENTICATION_TIMEOUT, Box::pin(self.log_in(limit))).await??;
+        }
+        self.writer.write(frame).await
+    }
+
+    /// Reports the error that ended the connection, if the peer rejected this node. With TLS 1.3,
+    /// a rejected client certificate shows only in place of the first response.
+    pub(crate) async fn ended(&self, error: io::Error) -> io::Error {
+        let is_rejected = error.kind() == io::ErrorKind::PermissionDenied
+            || kelda_tls::explain_io(&error, Side::Client).is_some();
+        if is_rejected { back_off(&self.dialer, &self.address, error).await } else { error }
+    }
+
+    async fn log_in(&mut self, limit: usize) -> io::Result<()> {
+        let Some(config) = self.sasl.clone() else { return Ok(()) };
+        let mechanism = config.mechanism().name();
+        let request = m::SaslHandshakeRequest::default().with_mechanism(mechanism.into());
+        let response: m::SaslHandshakeResponse = self.call(SASL_HANDSHAKE, &request, limit).await?;
+        if response.error_code != 0 {
+            let enabled: Vec<&str> = response.mechanisms.iter().map(|it| &**it).collect();
+            return Err(denied(format!(
+                "{}: this node uses {mechanism}, and the peer's listener has [{}]",
+                code_name(response.error_code),
+                enabled.join(", ")
+            )));
+        }
+        let (mut session, mut challenge) = (config.start(host_of(&self.address)), Bytes::new());
+        self.renewal = None;
+        loop {
+            let blocks = session.blocks();
+            let step = move || (session.step(&challenge), session);
+            let stepped;
+            (stepped, session) =
+                if blocks { blocking(&BLOCKING_STEPS, step).await? } else { step() };
+            let Some(message) = stepped.map_err(|error| denied(error.message))? else {
+                return Ok(());
+            };
+            let (request, sent) = (
+                m::SaslAuthenticateRequest::default().with_auth_bytes(message.into()),
+                Instant::now(),
+            );
+            let response: m::SaslAuthenticateResponse =
+                self.call(SASL_AUTHENTICATE, &request, limit).await?;
+            if response.error_code != 0 {
+                return Err(denied(format!(
+                    "{}: check this node's {mechanism} credentials in sasl.jaas.config",
+                    response
+                        .error_message
+                        .as_deref()
+                        .unwrap_or_else(|| code_name(response.error_code))
+                )));
+            }
+            if let Ok(ms @ 1..) = u64::try_from(response.session_lifetime_ms) {
+                self.renewal = sent.checked_add(Duration::from_millis(ms).mul_f64(RENEWAL_FACTOR));
+            }
+            challenge = response.auth_bytes;
+        }
+    }
+
+    async fn call<R: Decodable>(
+        &mut self,
+        key: i16,
+        request: &impl Encodable,
+        limit: usize,
+    ) -> io::Result<R> {
+        let body = codec::encode_request(SASL_VERSION, request).map_err(io::Error::other)?;
+        let header = request_header(key, SASL_VERSION, SASL_CORRELATION_ID);
+        // Without the count of tagged fields.
+        self.writer.write(&frame(&header[..header.len() - 1], &body)).await?;
+        while self.early.len() < EARLY_MAX {
+            let mut response = self.reader.frame(limit).await?;
+            if response.starts_with(&SASL_CORRELATION_ID.to_be_bytes()) {
+                response.advance(4);
+                return codec::decode_answer(key, SASL_VERSION, response).map_err(io::Error::other);
+            }
+            self.early.push_back(response);
+        }
+        Err(io::Error::other("too many responses during a SASL login"))
+    }
+}
+
+fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+fn code_name(code: i16) -> &'static str {
+    ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError).name()
+}
+
+fn denied(cause: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, cause)
+}
+
+/// Logs a failed handshake or login, and delays the caller's retry if the peer rejected it.
+async fn back_off(dialer: &Dialer, address: &str, error: io::Error) -> io::Error {
+    match kelda_tls::explain_io(&error, Side::Client) {
+        Some(cause) => dialer.failed(address, &format!("TLS handshake: {cause}")),
+        None if error.kind() == io::ErrorKind::PermissionDenied => {
+            dialer.failed(address, &error.to_string());
+        }
+        None => {
+            let cause = format!(
+                "{error}: the peer is starting or stopping, or its listener has another security protocol"
+            );
+            dialer.interrupted(address, &cause);
+            return error;
+        }
+    }
+    sleep(FAILURE_BACKOFF).await;
+    error
+}

@@ -1,0 +1,177 @@
+//! The credentials with which this node connects to brokers or to controllers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kelda_config::{BrokerConfig, SecurityProtocol};
+use kelda_sasl::{ClientConfig, Mechanism};
+
+use super::listener::Sources;
+use super::lock;
+use crate::runtime::clock::monotonic;
+use crate::runtime::log_limiter::Quiet;
+
+/// The listener at which other nodes are reached.
+#[derive(Debug)]
+pub(super) struct Target {
+    listener: String,
+    protocol: SecurityProtocol,
+    /// The setting that names the SASL mechanism.
+    mechanism: &'static str,
+    /// False for a single node, which starts without credentials that it may never use.
+    is_required: bool,
+}
+
+impl Target {
+    pub(super) fn brokers(config: &BrokerConfig) -> Self {
+        let first = config.advertised_listeners.first().map(|first| &first.name);
+        let listener = config.inter_broker_listener.as_ref().or(first);
+        let listener = listener.filter(|_| config.roles.broker);
+        Self::new(config, listener, "sasl.mechanism.inter.broker.protocol")
+    }
+
+    pub(super) fn controllers(config: &BrokerConfig) -> Self {
+        let listener = config.controller_listener_names.first();
+        Self::new(config, listener, "sasl.mechanism.controller.protocol")
+    }
+
+    fn new(config: &BrokerConfig, listener: Option<&String>, mechanism: &'static str) -> Self {
+        let protocol = listener.and_then(|name| config.security_protocol(name));
+        Self {
+            listener: listener.cloned().unwrap_or_default(),
+            protocol: protocol.unwrap_or(SecurityProtocol::Plaintext),
+            mechanism,
+            is_required: !config.is_alone,
+        }
+    }
+}
+
+/// What one connection presents.
+#[derive(Default)]
+pub(crate) struct Credentials {
+    pub(crate) tls: Option<kelda_tls::Client>,
+    pub(crate) sasl: Option<ClientConfig>,
+    sasl_built_from: BTreeMap<String, String>,
+}
+
+/// The current credentials for one kind of peer.
+pub(crate) struct Dialer {
+    target: Target,
+    current: Mutex<Result<Arc<Credentials>, String>>,
+    failures: Mutex<Quiet>,
+    interruptions: Mutex<Quiet>,
+}
+
+impl std::fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.target.fmt(f)
+    }
+}
+
+impl Dialer {
+    pub(crate) fn plaintext() -> Self {
+        let (listener, protocol) = (String::new(), SecurityProtocol::Plaintext);
+        Self::new(Target { listener, protocol, mechanism: "", is_required: false })
+    }
+
+    pub(super) fn new(target: Target) -> Self {
+        let current = match target.protocol {
+            SecurityProtocol::Plaintext => Ok(Arc::default()),
+            _ => Err("the credentials are not loaded".to_owned()),
+        };
+        let lines = || Mutex::new(Quiet::new(1, Duration::from_secs(5)));
+        Self { target, current: Mutex::new(current), failures: lines(), interruptions: lines() }
+    }
+
+    /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.
+    pub(crate) fn to_controllers(config: &BrokerConfig) -> Result<Self, String> {
+        let dialer = Self::new(Target { is_required: true, ..Target::controllers(config) });
+        let jaas = dialer.protocol().uses_sasl().then(kelda_sasl::JaasFile::from_env).transpose();
+        let jaas = jaas.map_err(|error| error.to_string())?.flatten();
+        dialer.reload(Sources { settings: &config.settings, jaas: jaas.as_ref() })?;
+        Ok(dialer)
+    }
+
+    pub(crate) fn protocol(&self) -> SecurityProtocol {
+        self.target.protocol
+    }
+
+    pub(crate) fn credentials(&self) -> Result<Arc<Credentials>, String> {
+        lock(&self.current).clone()
+    }
+
+    /// Logs why a handshake or login with another node failed.
+    pub(crate) fn failed(&self, address: &str, cause: &str) {
+        if let Some(held_back) = lock(&self.failures).line(monotonic()) {
+            let (listener, protocol) = (&self.target.listener, self.protocol().name());
+            tracing::error!(%address, %listener, %protocol, held_back, "failed to authenticate with another node: {cause}");
+        }
+    }
+
+    /// Logs a handshake or login that ended without a verdict from the peer.
+    pub(crate) fn interrupted(&self, address: &str, cause: &str) {
+        if let Some(held_back) = lock(&self.interruptions).line(monotonic()) {
+            let (listener, protocol) = (&self.target.listener, self.protocol().name());
+            tracing::info!(%address, %listener, %protocol, held_back, "connection to another node ended during authentication: {cause}");
+        }
+    }
+
+    /// Whether other nodes are expected to connect to this listener with these credentials.
+    pub(super) fn is_required_for(&self, listener: &str) -> bool {
+        self.target.is_required && self.target.listener == listener
+    }
+
+    pub(super) fn error_prefix(&self) -> String {
+        format!("listener {}: ", self.target.listener)
+    }
+
+    pub(super) fn reload(&self, sources: Sources<'_>) -> Result<(), String> {
+        let old = self.credentials().ok();
+        let is_required = self.target.is_required
+            || self.protocol().uses_sasl() && sources.get(self.target.mechanism).is_some();
+        match self.build(sources, old.as_deref()) {
+            Ok(new) => *lock(&self.current) = Ok(Arc::new(new)),
+            Err(error) if !is_required && old.is_none() => *lock(&self.current) = Err(error),
+            Err(error) => {
+                return Err(format!(
+                    "{}cannot connect to other nodes: {error}",
+                    self.error_prefix()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn build(
+        &self,
+        sources: Sources<'_>,
+        old: Option<&Credentials>,
+    ) -> Result<Credentials, String> {
+        let Target { listener, protocol, mechanism: setting, .. } = &self.target;
+        let tls = || {
+            let settings = sources.tls(listener, *protocol)?;
+            match old.and_then(|old| old.tls.as_ref()) {
+                Some(old) if old.fingerprint() == settings.fingerprint() => Ok(old.clone()),
+                _ => kelda_tls::Client::new(&settings).map_err(|error| error.to_string()),
+            }
+        };
+        let sasl_built_from = sources.sasl(listener);
+        let sasl = || {
+            let old = old.filter(|old| old.sasl_built_from == sasl_built_from);
+            if let Some(old) = old.and_then(|old| old.sasl.as_ref()) {
+                return Ok(old.clone());
+            }
+            let name = sources.settings.text(setting);
+            let mechanism = Mechanism::from_name(name)
+                .ok_or_else(|| format!("{setting}={name} is not a supported mechanism"))?;
+            ClientConfig::for_listener(listener, mechanism, &|it| sources.get(it), sources.jaas)
+                .map_err(|error| format!("{setting}={name}: {error}"))
+        };
+        Ok(Credentials {
+            tls: protocol.uses_tls().then(tls).transpose()?,
+            sasl: protocol.uses_sasl().then(sasl).transpose()?,
+            sasl_built_from,
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! TLS and the optional login of the admin HTTP listener.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kelda_config::{BrokerConfig, Listener, SecurityProtocol};
+use kelda_tls::Side;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use crate::security::events::{Attempt, Events};
+use crate::security::{ADMIN, Security};
+
+/// Probes of orchestrators and load balancers carry no credentials.
+const OPEN_ROUTES: [&str; 4] = ["/livez", "/readyz", "/readyz/news", "/healthz"];
+
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// What the admin listener requires of its clients. The default is nothing.
+#[derive(Clone, Default)]
+pub(crate) struct Protection {
+    tls: Option<Arc<Security>>,
+    login: Option<Arc<Login>>,
+}
+
+struct Login {
+    /// Of `user:password`. Digests have one length, so the comparison reveals none.
+    digest: Vec<u8>,
+    events: Events,
+    failure_delay: Duration,
+}
+
+impl Protection {
+    pub(crate) fn new(config: &BrokerConfig, security: &Arc<Security>) -> Self {
+        let settings = &config.settings;
+        let uses_tls = settings.text("kelda.admin.security.protocol") == "SSL";
+        let user = settings.text("kelda.admin.username");
+        let login = (!user.is_empty()).then(|| {
+            let security_protocol =
+                if uses_tls { SecurityProtocol::Ssl } else { SecurityProtocol::Plaintext };
+            let listener = Listener {
+                name: ADMIN.to_owned(),
+                host: String::new(),
+                port: 0,
+                security_protocol,
+            };
+            let digest =
+                Sha256::digest(format!("{user}:{}", settings.text("kelda.admin.password")));
+            let delay_ms = settings.int("connection.failed.authentication.delay.ms");
+            let failure_delay = Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0));
+            Arc::new(Login {
+                digest: digest.to_vec(),
+                events: Events::new(&listener),
+                failure_delay,
+            })
+        });
+        Self { tls: uses_tls.then(|| Arc::clone(security)), login }
+    }
+
+    /// Runs the TLS handshake, if the listener has TLS.
+    pub(super) async fn open(
+        &self,
+        stream: TcpStream,
+        address: SocketAddr,
+    ) -> io::Result<Box<dyn Stream>> {
+        let Some(security) = &self.tls else { return Ok(Box::new(stream)) };
+        let not_loaded = || io::Error::other("the key store is not loaded");
+        let listener = security.listener(ADMIN).ok_or_else(not_loaded)?;
+        let acceptor = TlsAcceptor::from(listener.tls().ok_or_else(not_loaded)?.config());
+        let stream = acceptor.accept(stream).await.inspect_err(|error| {
+            if let Some(cause) = kelda_tls::explain_io(error, Side::Server) {
+                listener.events.failed(
+                    Attempt::first(address),
+                    None,
+                    &format!("TLS handshake: {cause}"),
+                );
+            }
+        })?;
+        Ok(Box::new(stream))
+    }
+
+    /// The routes for one client.
+    pub(super) fn guard(&self, routes: Router, address: SocketAddr) -> Router {
+        match &self.login {
+            Some(login) => routes.layer(from_fn_with_state((Arc::clone(login), address), check)),
+            None => routes,
+        }
+    }
+}
+
+async fn check(
+    State((login, address)): State<(Arc<Login>, SocketAddr)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if OPEN_ROUTES.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    if let Some(given) = basic_credentials(request.headers()) {
+        if Sha256::digest(given).as_slice().ct_eq(&login.digest).into() {
+            return next.run(request).await;
+        }
+        let cause = "the credentials differ from kelda.admin.username and kelda.admin.password";
+        login.events.failed(Attempt::first(address), None, cause);
+        tokio::time::sleep(login.failure_delay).await;
+    }
+    let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"kelda\", charset=\"UTF-8\"")];
+    (StatusCode::UNAUTHORIZED, challenge, "login required\n").into_response()
+}
+
+fn basic_credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
+}

@@ -1,0 +1,7 @@
+//! TLS and SASL on the listeners of real nodes, and between them.
+
+mod admin;
+mod cluster;
+mod node;
+mod sasl;
+mod tls;
