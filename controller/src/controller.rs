@@ -37,7 +37,7 @@ pub enum QuorumConfig {
 }
 
 /// Everything the controller is told at start.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ControllerConfig {
     /// `node.id`.
     pub node_id: BrokerId,
@@ -81,6 +81,19 @@ pub struct ControllerConfig {
     pub is_controller: bool,
     /// Carries the messages of a quorum of several.
     pub peers: Option<Arc<dyn Peers>>,
+}
+
+/// Omits `static_configs`, which include passwords.
+impl std::fmt::Debug for ControllerConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ControllerConfig")
+            .field("node_id", &self.node_id)
+            .field("cluster_id", &self.cluster_id)
+            .field("metadata_log_dir", &self.metadata_log_dir)
+            .field("quorum", &self.quorum)
+            .field("is_controller", &self.is_controller)
+            .finish_non_exhaustive()
+    }
 }
 
 impl ControllerConfig {

@@ -17,6 +17,7 @@ use crate::clock::{self, Monotonic};
 use crate::controller::{ControllerConfig, QuorumConfig};
 use crate::decide::quorum::{QuorumView, ReplicaView, VoterView};
 use crate::decide::sessions::Sessions;
+use crate::decide::tokens::Tokens;
 use crate::decide::{Context, Decision, Settings, activation, brokers, elections, features, text};
 use crate::driver::{Leadership, Spawn};
 use crate::error::{ControllerError, RequestError};
@@ -72,6 +73,7 @@ pub(crate) struct Core {
     node: Node,
     replay: Replay,
     sessions: Sessions,
+    tokens: Tokens,
     clock: Monotonic,
     /// What was appended, and no flush was asked for.
     unflushed: Option<Unflushed>,
@@ -122,6 +124,7 @@ impl Core {
         let published = Arc::new(replay.image().clone());
         let mut core = Self {
             config,
+            tokens: Tokens::new(&settings),
             settings,
             node,
             replay,
@@ -504,6 +507,17 @@ impl Core {
         Ok(decision.response)
     }
 
+    /// As [`Core::decide`], for a delegation token request, with the wall clock time.
+    pub(crate) fn decide_token<R>(
+        &mut self,
+        decide: impl FnOnce(&mut Tokens, &mut Context<'_>, i64) -> Decision<R>,
+    ) -> Result<R, ControllerError> {
+        let mut tokens = std::mem::take(&mut self.tokens);
+        let response = self.decide(|context, _, _| decide(&mut tokens, context, clock::now_ms()));
+        self.tokens = tokens;
+        response
+    }
+
     pub(crate) fn heartbeat(
         &mut self,
         request: &BrokerHeartbeatRequest,
@@ -659,6 +673,14 @@ impl Core {
     /// Timed work of the log.
     pub(crate) fn tick(&mut self) -> Result<(), ControllerError> {
         self.balance_leaders()?;
+        if self.leads() {
+            let now = self.clock.now_ms();
+            let records = self.tokens.sweep(self.replay.image(), now, clock::now_ms());
+            if !records.is_empty() {
+                tracing::info!(count = records.len(), "removed expired delegation tokens");
+            }
+            self.append(&records)?;
+        }
         self.node.tick(self.clock.now_ms(), clock::now_ms());
         Ok(())
     }

@@ -1,7 +1,10 @@
 //! Answers of a controller that has stopped: every row says NOT_CONTROLLER, so that clients ask again.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as AlterRow;
+use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
@@ -12,19 +15,26 @@ use kafka_protocol::messages::{
     AllocateProducerIdsResponse, AlterClientQuotasRequest, AlterClientQuotasResponse,
     AlterConfigsRequest, AlterConfigsResponse, AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse, AlterPartitionRequest, AlterPartitionResponse,
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, BrokerHeartbeatRequest,
     BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse,
-    ControllerRegistrationRequest, ControllerRegistrationResponse, CreatePartitionsRequest,
-    CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
-    DeleteTopicsResponse, DescribeQuorumRequest, DescribeQuorumResponse, ElectLeadersRequest,
-    ElectLeadersResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-    RemoveRaftVoterRequest, RemoveRaftVoterResponse, UnregisterBrokerRequest,
+    ControllerRegistrationRequest, ControllerRegistrationResponse, CreateAclsRequest,
+    CreateAclsResponse, CreateDelegationTokenRequest, CreateDelegationTokenResponse,
+    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    DeleteAclsRequest, DeleteAclsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+    DescribeQuorumRequest, DescribeQuorumResponse, ElectLeadersRequest, ElectLeadersResponse,
+    ExpireDelegationTokenRequest, ExpireDelegationTokenResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+    RenewDelegationTokenRequest, RenewDelegationTokenResponse, UnregisterBrokerRequest,
     UnregisterBrokerResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
     UpdateRaftVoterRequest, UpdateRaftVoterResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{UnregisterControllerRequest, UnregisterControllerResponse};
+
+use crate::decide::{acls, tokens};
+use crate::token::TokenRequest;
 
 const CODE: i16 = ErrorCode::NotController as i16;
 
@@ -242,5 +252,61 @@ impl NotController for DescribeQuorumRequest {
     fn not_controller(&self) -> DescribeQuorumResponse {
         // Its text is a field that old versions lack.
         DescribeQuorumResponse::default().with_error_code(CODE)
+    }
+}
+
+impl NotController for CreateAclsRequest {
+    type Response = CreateAclsResponse;
+
+    fn not_controller(&self) -> CreateAclsResponse {
+        acls::create_failed(self, ErrorCode::NotController, message().as_deref())
+    }
+}
+
+impl NotController for DeleteAclsRequest {
+    type Response = DeleteAclsResponse;
+
+    fn not_controller(&self) -> DeleteAclsResponse {
+        acls::delete_failed(self, ErrorCode::NotController, message().as_deref())
+    }
+}
+
+impl NotController for AlterUserScramCredentialsRequest {
+    type Response = AlterUserScramCredentialsResponse;
+
+    fn not_controller(&self) -> AlterUserScramCredentialsResponse {
+        let deleted = self.deletions.iter().map(|deletion| &deletion.name);
+        let users: BTreeSet<_> = deleted.chain(self.upsertions.iter().map(|it| &it.name)).collect();
+        let rows = users.into_iter().map(|user| {
+            AlterUserScramCredentialsResult::default()
+                .with_user(user.clone())
+                .with_error_code(CODE)
+                .with_error_message(message())
+        });
+        AlterUserScramCredentialsResponse::default().with_results(rows.collect())
+    }
+}
+
+impl NotController for TokenRequest<CreateDelegationTokenRequest> {
+    type Response = CreateDelegationTokenResponse;
+
+    fn not_controller(&self) -> CreateDelegationTokenResponse {
+        tokens::create_rejected(self, ErrorCode::NotController)
+    }
+}
+
+impl NotController for TokenRequest<RenewDelegationTokenRequest> {
+    type Response = RenewDelegationTokenResponse;
+
+    fn not_controller(&self) -> RenewDelegationTokenResponse {
+        RenewDelegationTokenResponse::default().with_error_code(CODE)
+    }
+}
+
+impl NotController for TokenRequest<ExpireDelegationTokenRequest> {
+    type Response = ExpireDelegationTokenResponse;
+
+    fn not_controller(&self) -> ExpireDelegationTokenResponse {
+        ExpireDelegationTokenResponse::default().with_error_code(CODE)
     }
 }

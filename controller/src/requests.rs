@@ -6,23 +6,25 @@ use kafka_protocol::messages::update_raft_voter_response::CurrentLeader;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, AllocateProducerIdsRequest,
     AlterClientQuotasRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
-    AlterPartitionRequest, AssignReplicasToDirsRequest, BrokerHeartbeatRequest, BrokerId,
-    BrokerRegistrationRequest, ControllerRegistrationRequest, CreatePartitionsRequest,
-    CreateTopicsRequest, DeleteTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest,
-    IncrementalAlterConfigsRequest, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
-    UnregisterBrokerRequest, UpdateFeaturesRequest, UpdateRaftVoterRequest,
-    UpdateRaftVoterResponse,
+    AlterPartitionRequest, AlterUserScramCredentialsRequest, AssignReplicasToDirsRequest,
+    BrokerHeartbeatRequest, BrokerId, BrokerRegistrationRequest, ControllerRegistrationRequest,
+    CreateAclsRequest, CreateDelegationTokenRequest, CreatePartitionsRequest, CreateTopicsRequest,
+    DeleteAclsRequest, DeleteTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest,
+    ExpireDelegationTokenRequest, IncrementalAlterConfigsRequest, RemoveRaftVoterRequest,
+    RemoveRaftVoterResponse, RenewDelegationTokenRequest, UnregisterBrokerRequest,
+    UpdateFeaturesRequest, UpdateRaftVoterRequest, UpdateRaftVoterResponse,
 };
 use protocol_compat::codec::UnregisterControllerRequest;
 
 use crate::core::{Core, ToldWhen};
 use crate::decide::{
-    PartitionQuota, activation, brokers, configs, directories, elections, isr, partitions,
-    producer_ids, quorum, quotas, reassignments, topics,
+    PartitionQuota, acls, activation, brokers, configs, directories, elections, isr, partitions,
+    producer_ids, quorum, quotas, reassignments, scram, topics,
 };
 use crate::error::ControllerError;
 use crate::not_controller::NotController;
 use crate::records::control::Voter;
+use crate::token::TokenRequest;
 
 /// The newest version whose answers depend on it.
 const NEWEST: i16 = 2;
@@ -81,11 +83,22 @@ requests! {
         context.quota = asked.quota;
         topics::delete(context, r)
     });
+    30 CreateAclsRequest = |core, _asked, r| core.decide(|context, _, _| acls::create(context, r));
+    31 DeleteAclsRequest = |core, _asked, r| core.decide(|context, _, _| acls::delete(context, r));
     33 AlterConfigsRequest = |core, _asked, r| core.decide(|context, _, _| configs::replace(context, r));
     37 CreatePartitionsRequest = |core, asked, r| core.decide(|context, _, _| {
         context.quota = asked.quota;
         partitions::create(context, r)
     });
+    38 TokenRequest<CreateDelegationTokenRequest> = |core, _asked, r| {
+        core.decide_token(|tokens, context, now_ms| tokens.create(context, r, now_ms))
+    };
+    39 TokenRequest<RenewDelegationTokenRequest> = |core, _asked, r| {
+        core.decide_token(|tokens, context, now_ms| tokens.renew(context.image, r, now_ms))
+    };
+    40 TokenRequest<ExpireDelegationTokenRequest> = |core, _asked, r| {
+        core.decide_token(|tokens, context, now_ms| tokens.expire(context.image, r, now_ms))
+    };
     43 ElectLeadersRequest = |core, _asked, r| {
         core.decide(|context, sessions, _| elections::elect(context, &sessions.reports, r))
     };
@@ -97,6 +110,9 @@ requests! {
     };
     49 AlterClientQuotasRequest = |core, asked, r| {
         core.decide(|context, _, _| quotas::alter(context, r, &asked.unknown_hosts))
+    };
+    51 AlterUserScramCredentialsRequest = |core, _asked, r| {
+        core.decide(|context, _, _| scram::alter(context.image, r))
     };
     55 DescribeQuorumRequest = |core, asked, r| {
         Ok(quorum::describe(&core.quorum_view(), r, asked.version.unwrap_or(NEWEST)))

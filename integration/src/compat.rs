@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kafka_protocol::messages::ApiKey;
+use protocol_compat::api_table::TABLE;
 
 use crate::differences::intended;
 use crate::harness::{Kind, repository, run};
@@ -213,12 +214,15 @@ pub fn not_served() -> Result<Vec<(Vec<i16>, String)>> {
     text.lines().filter(|line| !line.starts_with('#')).map(reason).collect()
 }
 
-/// The part of the page about APIs that are missing.
+/// The part of the page about APIs.
 fn missing() -> Result<String> {
-    let mut text = String::from(
-        "\n## Unsupported APIs\n\nKelda supports every version of every API that Apache Kafka 4.4.0 advertises, except:\n\n",
+    let missing = not_served()?;
+    let mut text = format!(
+        "\n## APIs\n\nKelda supports every version of the {} APIs that a broker of Apache Kafka 4.4.0 can advertise{}\n",
+        TABLE.len() + missing.iter().map(|(keys, _)| keys.len()).sum::<usize>(),
+        if missing.is_empty() { "." } else { ", except:\n" },
     );
-    for (keys, why) in not_served()? {
+    for (keys, why) in missing {
         let name = |key| ApiKey::try_from(key).ok().context("a key").map(|api| format!("{api:?}"));
         let names = keys.into_iter().map(name).collect::<Result<Vec<_>>>()?;
         writeln!(text, "- {}. {why}", names.join(", "))?;
@@ -273,7 +277,7 @@ pub fn page() -> Result<String> {
     let clients = clients()?;
     let mut text = String::from(
         "# Compatibility with Apache Kafka\n\n\
-         This page lists the tested clients and tools, the unsupported APIs and the intended \
+         This page lists the tested clients and tools, the supported APIs and the intended \
          differences from Apache Kafka 4.4.0. `make compat-docs` generates it from test data.\n\n\
          ## Clients\n\n\
          The [compatibility suite](../integration/compat/README.md) runs the same checks with each \

@@ -176,6 +176,9 @@ api_rows! {
     WriteTxnMarkers = 27, 1..=2, 1, Broker, InterBroker;
     TxnOffsetCommit = 28, 0..=6, 3, Broker,
         Needs(&[(Write, TransactionalId), (Read, Group), (Read, Topic)]);
+    DescribeAcls = 29, 0..=3, 2, Both, Needs(&[(Describe, Cluster)]), crate_min: 1;
+    CreateAcls = 30, 0..=3, 2, Forwarded, Needs(&[(Alter, Cluster)]), crate_min: 1;
+    DeleteAcls = 31, 0..=3, 2, Forwarded, Needs(&[(Alter, Cluster)]), crate_min: 1;
     DescribeConfigs = 32, 0..=4, 4, Both, Needs(&[(DescribeConfigs, Config)]), crate_min: 1;
     AlterConfigs = 33, 0..=2, 2, Forwarded, Needs(&[(AlterConfigs, Config)]);
     AlterReplicaLogDirs = 34, 0..=2, 2, Broker, Needs(&[(Alter, Cluster)]), crate_min: 1;
@@ -184,6 +187,11 @@ api_rows! {
         crate_min: 1, request_max: 4;
     SaslAuthenticate = 36, 0..=2, 2, Both, Open;
     CreatePartitions = 37, 0..=3, 2, Forwarded, Needs(&[(Alter, Topic)]);
+    // Only the tokens of other owners need ACLs.
+    CreateDelegationToken = 38, 0..=3, 2, Forwarded, Authenticated, crate_min: 1;
+    RenewDelegationToken = 39, 0..=2, 2, Forwarded, Authenticated, crate_min: 1;
+    ExpireDelegationToken = 40, 0..=2, 2, Forwarded, Authenticated, crate_min: 1;
+    DescribeDelegationToken = 41, 0..=3, 2, Both, Authenticated, crate_min: 1;
     DeleteGroups = 42, 0..=3, 2, Broker, Needs(&[(Delete, Group)]), request_max: 2;
     ElectLeaders = 43, 0..=2, 2, Forwarded, Needs(&[(Alter, Cluster)]);
     IncrementalAlterConfigs = 44, 0..=1, 1, Forwarded, Needs(&[(AlterConfigs, Config)]);
@@ -192,6 +200,8 @@ api_rows! {
     OffsetDelete = 47, 0..=0, 1, Broker, Needs(&[(Delete, Group), (Read, Topic)]);
     DescribeClientQuotas = 48, 0..=1, 1, Broker, Needs(&[(DescribeConfigs, Cluster)]);
     AlterClientQuotas = 49, 0..=1, 1, Forwarded, Needs(&[(AlterConfigs, Cluster)]);
+    DescribeUserScramCredentials = 50, 0..=0, 0, Both, Needs(&[(Describe, Cluster)]);
+    AlterUserScramCredentials = 51, 0..=0, 0, Forwarded, Needs(&[(Alter, Cluster)]);
     Vote = 52, 2..=2, 0, Quorum, InterBroker;
     BeginQuorumEpoch = 53, 1..=1, 1, Quorum, InterBroker;
     EndQuorumEpoch = 54, 1..=1, 1, Quorum, InterBroker;
@@ -332,12 +342,19 @@ macro_rules! cold_apis {
             24 AddPartitionsToTxnRequest AddPartitionsToTxnResponse,
             25 AddOffsetsToTxnRequest AddOffsetsToTxnResponse,
             26 EndTxnRequest EndTxnResponse,
+            29 DescribeAclsRequest DescribeAclsResponse,
+            30 CreateAclsRequest CreateAclsResponse,
+            31 DeleteAclsRequest DeleteAclsResponse,
             32 DescribeConfigsRequest DescribeConfigsResponse,
             33 AlterConfigsRequest AlterConfigsResponse,
             34 AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse,
             35 DescribeLogDirsRequest DescribeLogDirsResponse,
             36 SaslAuthenticateRequest SaslAuthenticateResponse,
             37 CreatePartitionsRequest CreatePartitionsResponse,
+            38 CreateDelegationTokenRequest CreateDelegationTokenResponse,
+            39 RenewDelegationTokenRequest RenewDelegationTokenResponse,
+            40 ExpireDelegationTokenRequest ExpireDelegationTokenResponse,
+            41 DescribeDelegationTokenRequest DescribeDelegationTokenResponse,
             42 DeleteGroupsRequest DeleteGroupsResponse,
             43 ElectLeadersRequest ElectLeadersResponse,
             44 IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse,
@@ -346,6 +363,8 @@ macro_rules! cold_apis {
             47 OffsetDeleteRequest OffsetDeleteResponse,
             48 DescribeClientQuotasRequest DescribeClientQuotasResponse,
             49 AlterClientQuotasRequest AlterClientQuotasResponse,
+            50 DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse,
+            51 AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse,
             55 DescribeQuorumRequest DescribeQuorumResponse,
             56 AlterPartitionRequest AlterPartitionResponse,
             57 UpdateFeaturesRequest UpdateFeaturesResponse,

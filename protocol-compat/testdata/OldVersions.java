@@ -15,6 +15,8 @@ import org.apache.kafka.common.record.*;
 public class OldVersions {
     /** Key, and the oldest version that 4.0 kept. */
     static final int[][] KEPT = {{0, 3}, {1, 4}, {2, 1}, {8, 2}, {9, 1}, {19, 2}, {20, 1}, {23, 2}, {32, 1}, {34, 1}, {35, 1}};
+    /** These follow the messages, so that adding one changes no earlier row. */
+    static final int[][] SECURITY = {{29, 1}, {30, 1}, {31, 1}, {38, 1}, {39, 1}, {40, 1}, {41, 1}};
     static final int EACH = 4;
     static final Random RANDOM = new Random(896);
 
@@ -37,6 +39,11 @@ public class OldVersions {
             case "INT32": return RANDOM.nextInt();
             case "INT64": return RANDOM.nextLong();
             case "STRING": return "text-é-".substring(RANDOM.nextInt(7)) + RANDOM.nextInt(100);
+            case "BYTES": {
+                byte[] bytes = new byte[RANDOM.nextInt(20)];
+                RANDOM.nextBytes(bytes);
+                return ByteBuffer.wrap(bytes);
+            }
             case "RECORDS": {
                 byte[] bytes = new byte[RANDOM.nextInt(20)];
                 RANDOM.nextBytes(bytes);
@@ -70,6 +77,11 @@ public class OldVersions {
         if (message instanceof DescribeConfigsResponseData)
             for (var result : ((DescribeConfigsResponseData) message).results())
                 result.configs().forEach(config -> config.setIsDefault(config.configSource() == 1));
+        // Version 0 has only literal patterns.
+        if (message instanceof DescribeAclsResponseData)
+            ((DescribeAclsResponseData) message).resources().forEach(resource -> resource.setPatternType((byte) 3));
+        if (message instanceof DeleteAclsResponseData)
+            for (var result : ((DeleteAclsResponseData) message).filterResults()) result.matchingAcls().forEach(acl -> acl.setPatternType((byte) 3));
         return MessageUtil.toByteBuffer(message, (short) to);
     }
 
@@ -80,8 +92,8 @@ public class OldVersions {
         return MessageUtil.toByteBuffer(message, (short) 1);
     }
 
-    static void bodies() {
-        for (int[] row : KEPT) {
+    static void bodies(int[][] rows) {
+        for (int[] row : rows) {
             ApiMessageType api = ApiMessageType.fromApiKey((short) row[0]);
             int kept = row[1];
             for (int version = 0; version < kept; version++) {
@@ -128,7 +140,8 @@ public class OldVersions {
     public static void main(String[] arguments) {
         System.out.println("# Made by OldVersions.java: request or response, key, version, body, the same in the oldest version that Kafka 4.0 kept;");
         System.out.println("# messages, magic, codec, their bytes, the same records as a batch.");
-        bodies();
+        bodies(KEPT);
         messages();
+        bodies(SECURITY);
     }
 }

@@ -33,7 +33,7 @@ use crate::runtime::host;
 const CONTROLLERS: i8 = 2;
 
 /// The frame of a response, or `None` if Raft sends it later.
-type Response = Result<Option<Bytes>, CloseReason>;
+pub(super) type Response = Result<Option<Bytes>, CloseReason>;
 pub(super) type Reply<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 
 /// One connection to a controller listener.
@@ -97,14 +97,18 @@ impl<'a> Deref for ControllerCall<'a> {
 }
 
 impl ControllerCall<'_> {
-    fn controller(&self) -> io::Result<&ControllerHandle> {
+    pub(super) fn config(&self) -> &kelda_config::BrokerConfig {
+        self.session.links.config()
+    }
+
+    pub(super) fn controller(&self) -> io::Result<&ControllerHandle> {
         self.session
             .links
             .controller()
             .ok_or_else(|| io::Error::other("the controller is starting"))
     }
 
-    fn respond(&self, response: &impl Encodable) -> Response {
+    pub(super) fn respond(&self, response: &impl Encodable) -> Response {
         self.encode(response).map(Some)
     }
 }
@@ -122,7 +126,11 @@ pub(super) fn decide<'a, Q: Forwarded>(call: &'a ControllerCall<'a>, body: Bytes
     Box::pin(async move { decide_as(call, call.decode::<Q>(body)?, Asked::default()).await })
 }
 
-async fn decide_as(call: &ControllerCall<'_>, request: impl Forwarded, asked: Asked) -> Response {
+pub(super) async fn decide_as(
+    call: &ControllerCall<'_>,
+    request: impl Forwarded,
+    asked: Asked,
+) -> Response {
     let refused = request.not_controller();
     let asked = Asked { version: Some(call.version()), ..asked };
     let decided = call.controller()?.decide(request, asked).await;
@@ -228,7 +236,7 @@ async fn run_forwarded(
     }
     let request = admit(ListenerKind::Controller, &peer, &principal, session.protocol, header)
         .map_err(unsupported)?;
-    session.run(request, body).await.map_err(unsupported)
+    session.run(RequestContext { is_forwarded: true, ..request }, body).await.map_err(unsupported)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use protocol_compat::codec;
 
 use super::controller::{self, ControllerCall, Reply, decide};
 use super::route::BrokerCall;
+use super::{acls, delegation_tokens, scram_credentials};
 use super::{
     add_to_txn, alter_replica_log_dirs, api_versions, client_quotas, configs, consumer_groups,
     controlled, delete_records, describe_cluster, describe_log_dirs, describe_producers,
@@ -126,6 +127,12 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::TxnOffsetCommit => {
             on!(|c, r| offsets::commit_in_transaction(c.core, &c.context(), r).await)
         }
+        Api::DescribeAcls => on!(|c, r| acls::describe(c.core.config(), &c.core.image(), &r)?)
+            .and(|c, body| Box::pin(acls::describe_on_controller(c, body))),
+        Api::CreateAcls => on!(|c, r| acls::alter::<m::CreateAclsRequest>(c, r).await?)
+            .and(acls::alter_on_controller::<m::CreateAclsRequest>),
+        Api::DeleteAcls => on!(|c, r| acls::alter::<m::DeleteAclsRequest>(c, r).await?)
+            .and(acls::alter_on_controller::<m::DeleteAclsRequest>),
         Api::DescribeConfigs => {
             on!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
                 .and(|c, body| Box::pin(controller::describe_configs(c, body)))
@@ -138,6 +145,14 @@ pub(super) const fn handler(api: Api) -> Handler {
             on!(|c, r| topics::create_partitions(c.core, &c.context(), c.limits, r).await)
                 .and(decide::<m::CreatePartitionsRequest>)
         }
+        Api::CreateDelegationToken => on!(|c, r| delegation_tokens::create(c, r).await)
+            .and(|c, body| Box::pin(delegation_tokens::create_on_controller(c, body))),
+        Api::RenewDelegationToken => on!(|c, r| delegation_tokens::renew(c, r).await)
+            .and(|c, body| Box::pin(delegation_tokens::renew_on_controller(c, body))),
+        Api::ExpireDelegationToken => on!(|c, r| delegation_tokens::expire(c, r).await)
+            .and(|c, body| Box::pin(delegation_tokens::expire_on_controller(c, body))),
+        Api::DescribeDelegationToken => on!(|c, r| delegation_tokens::describe(c, r))
+            .and(|c, body| Box::pin(delegation_tokens::describe_on_controller(c, body))),
         Api::DeleteGroups => on!(|c, r| groups::delete_groups(c.core, &c.context(), r).await),
         Api::ElectLeaders => on!(|c, r| controlled::elect_leaders(c.core, r).await)
             .and(decide::<m::ElectLeadersRequest>),
@@ -159,6 +174,10 @@ pub(super) const fn handler(api: Api) -> Handler {
         }
         Api::AlterClientQuotas => on!(|c, r| client_quotas::alter(c.core, r).await)
             .and(|c, body| Box::pin(controller::alter_client_quotas(c, body))),
+        Api::DescribeUserScramCredentials => on!(|c, r| scram_credentials::describe(c.core, &r))
+            .and(|c, body| Box::pin(scram_credentials::describe_on_controller(c, body))),
+        Api::AlterUserScramCredentials => on!(|c, r| scram_credentials::alter(c.core, r).await)
+            .and(decide::<m::AlterUserScramCredentialsRequest>),
         Api::DescribeQuorum => {
             on!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
                 .and(decide::<m::DescribeQuorumRequest>)

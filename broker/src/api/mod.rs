@@ -1,5 +1,6 @@
 //! The request pipeline ([`route`]), the handler of each API (`handlers`), and their modules.
 
+mod acls;
 pub mod add_to_txn;
 pub mod alter_replica_log_dirs;
 pub mod api_versions;
@@ -8,6 +9,7 @@ pub mod configs;
 pub mod consumer_groups;
 pub mod controlled;
 pub(crate) mod controller;
+mod delegation_tokens;
 pub mod delete_records;
 pub mod describe_cluster;
 pub mod describe_configs;
@@ -31,6 +33,7 @@ pub mod offsets;
 pub mod produce;
 pub mod route;
 mod sasl;
+mod scram_credentials;
 pub mod share_fetch;
 pub mod share_groups;
 pub mod share_state;

@@ -56,7 +56,7 @@ pub(super) fn admit<'a>(
         peer = %peer.address, %principal, client_id = header.client_id.as_deref(),
         "received request"
     );
-    Ok(RequestContext { spec, header, peer, principal, protocol })
+    Ok(RequestContext { spec, header, peer, principal, protocol, is_forwarded: false })
 }
 
 /// Handles one frame of a broker listener.

@@ -31,6 +31,15 @@ impl<Q> Forwarded for Q where
 {
 }
 
+/// A request that may be sent to another node's controller. Unlike a [`Forwarded`] request, it may
+/// hold more than its wire form.
+pub trait Sendable: ControllerRequest<Response: Decodable + Encodable + Codes> + Encodable {}
+
+impl<Q> Sendable for Q where
+    Q: ControllerRequest<Response: Decodable + Encodable + Codes> + Encodable
+{
+}
+
 /// Whether an answer says that another controller leads.
 pub(crate) fn is_refused(answer: &impl Codes) -> bool {
     let mut is_refused = false;
@@ -85,17 +94,17 @@ impl ActiveController {
     }
 
     /// Asks, and where there is no leader waits for one.
-    pub async fn ask<Q: Forwarded>(&self, request: Q) -> Q::Response {
+    pub async fn ask<Q: Sendable>(&self, request: Q) -> Q::Response {
         self.ask_as(request, Asked::default()).await
     }
 
     /// As [`Self::ask`], for a client.
-    pub async fn ask_as<Q: Forwarded>(&self, request: Q, asked: Asked) -> Q::Response {
+    pub async fn ask_as<Q: Sendable>(&self, request: Q, asked: Asked) -> Q::Response {
         self.ask_within(request, asked, PATIENCE).await
     }
 
     /// As [`Self::ask_as`], but answers NOT_CONTROLLER where there is no leader for so long.
-    pub async fn ask_within<Q: Forwarded>(
+    pub async fn ask_within<Q: Sendable>(
         &self,
         request: Q,
         asked: Asked,
@@ -129,7 +138,7 @@ impl ActiveController {
         }
     }
 
-    async fn send<Q: Forwarded>(
+    async fn send<Q: Sendable>(
         &self,
         to: BrokerId,
         request: &Q,

@@ -87,6 +87,17 @@ codes! {
     m::OffsetForLeaderEpochResponse: |a| {
         a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code)
     };
+    m::DescribeAclsResponse: |a| [a.error_code];
+    m::CreateAclsResponse: |a| a.results.iter().map(|r| r.error_code);
+    m::DeleteAclsResponse: |a| a.filter_results.iter().map(|r| r.error_code);
+    m::CreateDelegationTokenResponse: |a| [a.error_code];
+    m::RenewDelegationTokenResponse: |a| [a.error_code];
+    m::ExpireDelegationTokenResponse: |a| [a.error_code];
+    m::DescribeDelegationTokenResponse: |a| [a.error_code];
+    m::DescribeUserScramCredentialsResponse: |a| {
+        a.results.iter().map(|r| r.error_code).chain([a.error_code])
+    };
+    m::AlterUserScramCredentialsResponse: |a| a.results.iter().map(|r| r.error_code);
     m::DescribeConfigsResponse: |a| a.results.iter().map(|r| r.error_code);
     m::AlterConfigsResponse: |a| a.responses.iter().map(|r| r.error_code);
     m::IncrementalAlterConfigsResponse: |a| a.responses.iter().map(|r| r.error_code);

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use kafka_protocol::protocol::{Request, StrBytes};
 use protocol_compat::{ErrorCode, codec};
 
-use super::active::Forwarded;
+use super::active::Sendable;
 use crate::net::context::RequestContext;
 use crate::net::link::{Link, header_of, open_answer};
 
@@ -42,7 +42,7 @@ pub(crate) async fn on_behalf_of<F: Future>(request: &RequestContext<'_>, handle
 }
 
 /// Sends a request to a controller: in an Envelope, unless it is the broker's own request.
-pub(super) async fn send<Q: Forwarded>(
+pub(super) async fn send<Q: Sendable>(
     link: &Link,
     version: i16,
     request: &Q,

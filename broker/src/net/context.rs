@@ -21,6 +21,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) principal: &'a Principal,
     /// The security protocol of the listener that received the request.
     pub(crate) protocol: SecurityProtocol,
+    /// Whether the request arrived in an Envelope.
+    pub(crate) is_forwarded: bool,
 }
 
 /// The table row of a request, if the listener serves its API and version.

@@ -2,6 +2,7 @@
 //!
 //! Error codes and texts are those of Apache Kafka 4.4.0's controller (observed where the source left doubt).
 
+pub mod acls;
 pub mod activation;
 pub(crate) mod brokers;
 pub(crate) mod configs;
@@ -19,9 +20,11 @@ pub(crate) mod quorum;
 pub mod quotas;
 pub mod reassignments;
 pub(crate) mod recovery;
+pub mod scram;
 pub(crate) mod sessions;
 #[cfg(test)]
 pub(crate) mod testkit;
+pub mod tokens;
 pub(crate) mod topics;
 
 use std::collections::BTreeMap;
@@ -45,7 +48,7 @@ const MIN_ISR: &str = "min.insync.replicas";
 const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 
 /// What does not change while the process runs.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) node_id: BrokerId,
     pub(crate) cluster_id: String,
@@ -54,7 +57,23 @@ pub(crate) struct Settings {
     pub(crate) broker_config_rules: BrokerConfigRules,
 }
 
+/// Omits the configs, which include passwords.
+impl std::fmt::Debug for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Settings").field("node_id", &self.node_id).finish_non_exhaustive()
+    }
+}
+
 impl Settings {
+    /// A value of `server.properties`, unless it is absent or empty.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.static_configs.get(name).map(|text| text.trim()).filter(|text| !text.is_empty())
+    }
+
+    pub(crate) fn has_authorizer(&self) -> bool {
+        self.text("authorizer.class.name").is_some()
+    }
+
     /// A number of `server.properties`, or its default.
     pub(crate) fn number<T: std::str::FromStr>(&self, name: &str, default: T) -> T {
         self.static_configs.get(name).and_then(|text| text.trim().parse().ok()).unwrap_or(default)
