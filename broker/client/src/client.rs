@@ -4,7 +4,6 @@ mod login;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, RawFd};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::{
@@ -332,12 +331,6 @@ impl Client {
             _ => PLAINTEXT_HINT,
         };
         broken(&self.address, self.timeout, source, hint)
-    }
-}
-
-impl AsRawFd for Client {
-    fn as_raw_fd(&self) -> RawFd {
-        self.stream.as_raw_fd()
     }
 }
 

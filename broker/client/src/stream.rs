@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, RawFd};
 
 use rustls::ClientConnection;
 
@@ -163,12 +162,6 @@ impl Drop for Tls {
             self.connection.send_close_notify();
             let _ = self.send();
         }
-    }
-}
-
-impl AsRawFd for Stream {
-    fn as_raw_fd(&self) -> RawFd {
-        self.socket().as_raw_fd()
     }
 }
 

@@ -30,7 +30,7 @@ use kelda_client::transport;
 use protocol_compat::ErrorCode;
 use serde_json::json;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
@@ -443,7 +443,9 @@ fn put_topic(out: &mut BytesMut, topic: &str) {
 }
 
 struct Wire {
-    client: AsyncFd<Client>,
+    client: Client,
+    /// A duplicate of the client's socket, on which the runtime waits for readiness.
+    socket: TcpStream,
     correlation_id: i32,
 }
 
@@ -452,11 +454,12 @@ impl Wire {
         let connect = move || endpoint.for_frames(STABLE_WITHIN).map_err(io::Error::other);
         let mut client = tokio::task::spawn_blocking(connect).await??;
         client.stream().socket().set_nonblocking(true)?;
-        Ok(Self { client: AsyncFd::new(client)?, correlation_id: 0 })
+        let socket = TcpStream::from_std(client.stream().socket().try_clone()?)?;
+        Ok(Self { client, socket, correlation_id: 0 })
     }
 
     async fn call<R: Request>(&mut self, version: i16, request: &R) -> io::Result<R::Response> {
-        let client = self.client.get_mut();
+        let client = &mut self.client;
         if client.must_reauthenticate() {
             // This pauses all members for a few round trips.
             client.stream().socket().set_nonblocking(false)?;
@@ -475,28 +478,28 @@ impl Wire {
     }
 
     async fn send(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        let write = |client: &mut Client| {
+        let write = || {
             while !bytes.is_empty() {
-                bytes = &bytes[client.stream().write(bytes)?..];
+                bytes = &bytes[self.client.stream().write(bytes)?..];
             }
-            client.stream().flush()
+            self.client.stream().flush()
         };
-        self.client.async_io_mut(Interest::WRITABLE, write).await
+        self.socket.async_io(Interest::WRITABLE, write).await
     }
 
     /// Readiness lasts until a read would block, so it covers what TLS has buffered.
     async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         let mut filled = 0;
-        let read = |client: &mut Client| {
+        let read = || {
             while filled < buffer.len() {
-                match client.stream().read(&mut buffer[filled..])? {
+                match self.client.stream().read(&mut buffer[filled..])? {
                     0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                     count => filled += count,
                 }
             }
             Ok(())
         };
-        self.client.async_io_mut(Interest::READABLE, read).await
+        self.socket.async_io(Interest::READABLE, read).await
     }
 }
 
