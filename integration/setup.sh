@@ -4,8 +4,8 @@
 #   lint       system packages and cargo-deny for `make verify`
 #   runner     system packages for test.sh
 #   faults     system packages to start brokers and to inject disk and network faults
-#   clients    system packages for the stock clients and Apache Kafka
-#   downloads  the stock clients and jars, into $KELDA_CACHE (default: ~/.cache/kelda)
+#   clients    system packages for the stock clients, Apache Kafka and the KDC
+#   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
 PATH=$PATH:/usr/sbin:/sbin
@@ -46,6 +46,15 @@ install_sample_tools() {
   install_missing --no-install-recommends
 }
 
+# MIT Kerberos. The packages' services do not run without a realm; the tests start their own KDC.
+install_kdc() {
+  local missing=()
+  need krb5kdc krb5-kdc
+  need kadmin.local krb5-admin-server
+  need kinit krb5-user
+  install_missing --no-install-recommends
+}
+
 # Sequential, because Maven's local repository does not support concurrent writers.
 download_jars() {
   local version folder
@@ -66,6 +75,7 @@ download() {
   for folder in python node kcat go rust; do
     compat/compat.sh --installed "$folder" || status=1
   done
+  oidc/oidc.sh || status=1
   wait "$jars"
   return "$status"
 }
@@ -104,6 +114,7 @@ for group in "$@"; do
       need g++ g++
       python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
       install_sample_tools
+      install_kdc
       ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;

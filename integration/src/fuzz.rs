@@ -2,6 +2,8 @@
 //! without end, or allocate without bound. `make fuzz` runs them under libFuzzer (`integration/fuzz`); `tests/fuzz.rs` runs
 //! them over Kafka's own bytes, whole and damaged.
 
+mod sasl;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,6 +42,8 @@ use storage::format::{
 };
 use storage::log::{LeaderAppend, Log, LogConfig, LogIo, OpenArgs, ReadError};
 
+pub use self::sasl::sasl;
+
 /// A name and what it does with bytes.
 pub type Target = (&'static str, fn(&[u8]));
 
@@ -52,6 +56,7 @@ pub const TARGETS: &[Target] = &[
     ("files", files),
     ("logs", logs),
     ("records", internal_records),
+    ("sasl", sasl),
     ("settings", settings),
 ];
 

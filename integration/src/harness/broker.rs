@@ -67,6 +67,8 @@ pub struct Broker {
     release: &'static str,
     /// The `kelda` that runs; `None` is that of this tree.
     program: Option<PathBuf>,
+    /// Further environment variables.
+    variables: Vec<(String, String)>,
     _temporary: Option<TempDir>,
 }
 
@@ -145,8 +147,22 @@ impl Broker {
             child: None,
             jvm_options,
             release,
+            variables: Vec::new(),
             _temporary: Some(temporary),
         }
+    }
+
+    /// A broker with these settings that has not been started.
+    #[must_use]
+    pub fn configured(kind: Kind, settings: &[(&str, &str)]) -> Self {
+        let broker = Self::unstarted(kind, free_port_pair(), temporary());
+        broker.configure(settings);
+        broker
+    }
+
+    /// Sets an environment variable for the next start.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.push((name.to_owned(), value.to_owned()));
     }
 
     /// Starts the selected broker, of Apache Kafka this release.
@@ -325,6 +341,7 @@ impl Broker {
                 command
             }
         };
+        command.envs(self.variables.iter().cloned());
         command.current_dir(&self.folder).env("KELDA_TEST_LOG", self.folder.join("broker.log"));
         self.child = Some(spawn_bound(&command).expect("the broker starts"));
     }
