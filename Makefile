@@ -39,6 +39,12 @@ compat:
 compat-kafka:
 	KELDA_TEST_BROKER=kafka integration/test.sh -p integration
 
+# Every stock client over TLS and with each SASL mechanism. CELLS=sarama/scram selects some pairs.
+.PHONY: compat-secure
+compat-secure:
+	integration/setup.sh clients gssapi
+	KELDA_TEST_CELLS='$(CELLS)' integration/test.sh --workspace --test secure_clients -- --nocapture --test-threads 2 matrix::
+
 # Runs every stock client against both, records what they say, and writes docs/compat.md of it.
 compat-docs:
 	KELDA_TEST_BROKER=kafka UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat:: --skip the_page

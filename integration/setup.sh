@@ -5,6 +5,7 @@
 #   runner     system packages for test.sh
 #   faults     system packages to start brokers and to inject disk and network faults
 #   clients    system packages for the stock clients, Apache Kafka and the KDC
+#   gssapi     the system package that kcat needs for Kerberos
 #   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -112,9 +113,13 @@ for group in "$@"; do
       need node nodejs
       need npm npm
       need g++ g++
+      need openssl openssl
       python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
       install_sample_tools
       install_kdc
+      ;;
+    gssapi)
+      compgen -G '/usr/lib*/*/sasl2/libgssapiv2.so*' > /dev/null || missing+=(libsasl2-modules-gssapi-mit)
       ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;

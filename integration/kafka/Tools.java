@@ -22,7 +22,7 @@ public class Tools {
     static final Map<String, String> CLASSES = new HashMap<>();
     static {
         for (String pair : new String[] {
-            "topics TopicCommand", "configs ConfigCommand", "consumer-groups consumer.group.ConsumerGroupCommand", "groups GroupsCommand",
+            "acls AclCommand", "topics TopicCommand", "configs ConfigCommand", "consumer-groups consumer.group.ConsumerGroupCommand", "groups GroupsCommand",
             "console-producer ConsoleProducer", "console-consumer consumer.ConsoleConsumer", "get-offsets GetOffsetShell",
             "delete-records DeleteRecordsCommand", "log-dirs LogDirsCommand", "leader-election LeaderElectionCommand",
             "reassign-partitions reassign.ReassignPartitionsCommand", "features FeatureCommand", "cluster ClusterTool",
@@ -58,6 +58,8 @@ public class Tools {
         // Versions of APIs have tests of their own.
         {"(?m)^(\\t\\w+\\(\\d+\\)): .*", "$1"},
         {"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "-UUID"},
+        // Kafka's tool repeats passwords in its errors; Kelda's does not.
+        {"(with args '.*?password=).*'", "$1[hidden]'"},
         {"[ \\t]+", " "},
     };
     /** Numbers that a measurement gives. Those who measure are told to take 1000 records. */
@@ -99,6 +101,17 @@ public class Tools {
         }
         Arrays.sort(lines);
         return String.join("\n", lines);
+    }
+
+    /** Resources, their entries and lists of operations come in the order of hash codes that differ from run to run. */
+    static String aclsInOrder(String text) {
+        Matcher operations = Pattern.compile("(?<=supports operations )\\[(.*)\\]").matcher(text);
+        text = operations.replaceAll(list -> Arrays.stream(list.group(1).split(", ")).sorted().toList().toString());
+        return Arrays.stream(text.split("\n(?=\\S)")).map(block -> {
+            String[] lines = block.split("\n");
+            if (lines.length > 1) Arrays.sort(lines, 1, lines.length);
+            return String.join("\n", lines);
+        }).sorted().collect(Collectors.joining("\n"));
     }
 
     static List<String> words(String line) {
@@ -169,7 +182,7 @@ public class Tools {
             boolean reads = parts.length > 1 && parts[1].startsWith("<");
             List<String> words = words(parts[0]);
             for (ListIterator<String> at = words.listIterator(); at.hasNext();) {
-                String word = at.next().replace("ADDRESS", address).replace("DATA", args[1]);
+                String word = at.next().replace("ADDRESS", address).replace("CONTROLLER", address.replace(port, next)).replace("DATA", args[1]);
                 if (word.startsWith("{")) {
                     Path file = Files.createTempFile("tools", ".json");
                     file.toFile().deleteOnExit();
@@ -191,6 +204,8 @@ public class Tools {
             // It writes fields, and what its threads say, in any order.
             if (line.contains("-verifiable-producer")) text = inOrder(text);
             if (line.startsWith("$ kafka-groups") || line.contains("-groups --bootstrap-server ADDRESS --list")) text = sorted(text);
+            if (text.contains("SCRAM credential configs for")) text = sorted(text);
+            if (line.startsWith("$ kafka-acls")) text = aclsInOrder(text);
             out.println(line);
             for (String row : text.split("\n")) if (!row.isBlank()) out.println(row.stripTrailing());
             if (code != null && code != 0) out.println("exit " + code);

@@ -23,6 +23,7 @@ func openFranz(address string) Client {
 }
 
 func (f *franz) client(options ...kgo.Opt) *kgo.Client {
+	options = append(options, franzSecurity()...)
 	return must(kgo.NewClient(append(options, kgo.SeedBrokers(f.address), kgo.FetchMaxWait(50*time.Millisecond))...))
 }
 

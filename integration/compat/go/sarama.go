@@ -19,6 +19,7 @@ type saramaClient struct {
 func saramaConfig() *sarama.Config {
 	config := sarama.NewConfig()
 	config.Version = sarama.MaxVersion
+	secureSarama(config)
 	config.Consumer.MaxWaitTime = 50 * time.Millisecond
 	config.Consumer.Return.Errors = false
 	return config

@@ -15,7 +15,7 @@ type segmentio struct {
 }
 
 func openSegmentio(address string) Client {
-	return &segmentio{address, &kafka.Client{Addr: kafka.TCP(address), Timeout: patience}}
+	return &segmentio{address, &kafka.Client{Addr: kafka.TCP(address), Timeout: patience, Transport: segmentioTransport}}
 }
 
 func (s *segmentio) EmptyIsNull() {}
@@ -62,6 +62,7 @@ func (s *segmentio) Produce(topic string, partition int, records []Record, codec
 	writer := &kafka.Writer{
 		Addr: kafka.TCP(s.address), Topic: topic, BatchSize: len(records), BatchBytes: 10 << 20, BatchTimeout: 20 * time.Millisecond,
 		Compression:  codecs[codec],
+		Transport:    segmentioTransport,
 		RequiredAcks: map[string]kafka.RequiredAcks{"all": kafka.RequireAll, "1": kafka.RequireOne, "0": kafka.RequireNone}[acks],
 		Balancer:     kafka.BalancerFunc(func(kafka.Message, ...int) int { return partition }),
 		Completion: func(messages []kafka.Message, err error) {
@@ -85,6 +86,7 @@ func (s *segmentio) Produce(topic string, partition int, records []Record, codec
 
 func (s *segmentio) reader(config kafka.ReaderConfig) *kafka.Reader {
 	config.Brokers, config.MaxWait, config.MaxBytes = []string{s.address}, 50*time.Millisecond, 10<<20
+	config.Dialer = segmentioDialer
 	return kafka.NewReader(config)
 }
 

@@ -1,3 +1,4 @@
+import java.io.*;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.Future;
@@ -50,6 +51,14 @@ public class Compat {
 
     Properties config(Object... pairs) {
         Properties all = new Properties();
+        String security = System.getenv("COMPAT_SECURITY");
+        if (security != null) {
+            try (InputStream file = new FileInputStream(security + "/java.properties")) {
+                all.load(file);
+            } catch (IOException error) {
+                throw new UncheckedIOException(error);
+            }
+        }
         all.put("bootstrap.servers", address);
         all.put("request.timeout.ms", "20000");
         for (int n = 0; n < pairs.length; n += 2) all.put(pairs[n], pairs[n + 1]);

@@ -1,5 +1,6 @@
 // The features of features.tsv for kafkajs: compat.js CLIENT ADDRESS [FEATURE...]
 import { randomBytes } from 'node:crypto'
+import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { isDeepStrictEqual } from 'node:util'
 import kafkajs from 'kafkajs'
@@ -13,7 +14,19 @@ const ACKS = { all: -1, 1: 1, 0: 0 }
 
 class Unsupported extends Error {}
 
+/** The options for the settings in the directory COMPAT_SECURITY. */
+function security(directory = process.env.COMPAT_SECURITY) {
+  if (!directory) return {}
+  const { ca, identity, mechanism, user, password, token } = JSON.parse(readFileSync(`${directory}/settings.json`))
+  const pem = identity && readFileSync(identity)
+  return {
+    ssl: ca && { ca: readFileSync(ca), key: pem, cert: pem },
+    sasl: mechanism && { mechanism: mechanism.toLowerCase(), username: user, password, oauthBearerProvider: async () => ({ value: token }) },
+  }
+}
+
 const kafka = new Kafka({
+  ...security(),
   brokers: [address], clientId: 'compat', logLevel: logLevel.NOTHING, requestTimeout: PATIENCE_MS, connectionTimeout: 5000,
   retry: { retries: 8, initialRetryTime: 50 },
 })

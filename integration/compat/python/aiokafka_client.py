@@ -6,13 +6,26 @@ import time
 
 import aiokafka
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import ProducerFenced
 
+import security
 from unsupported import Unsupported
 
 PATIENCE = 30
+
+
+class Token(AbstractTokenProvider):
+    def __init__(self, value):
+        self.value = value
+
+    async def token(self):
+        return self.value
+
+
+SECURITY = security.keywords(Token)
 
 
 def version():
@@ -42,7 +55,7 @@ class Transactional:
     def __init__(self, client, identity):
         self.run = client.run
         self.producer = client.run(client.started(lambda: AIOKafkaProducer(
-            bootstrap_servers=client.address, transactional_id=identity, linger_ms=20,
+            bootstrap_servers=client.address, **SECURITY, transactional_id=identity, linger_ms=20,
         )))
 
     def begin(self, topic, values):
@@ -68,7 +81,7 @@ class Client:
     def __init__(self, address):
         self.address, self.loop = address, asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
-        self.admin = self.run(self.started(lambda: AIOKafkaAdminClient(bootstrap_servers=address)))
+        self.admin = self.run(self.started(lambda: AIOKafkaAdminClient(bootstrap_servers=address, **SECURITY)))
 
     def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(PATIENCE)
@@ -81,7 +94,7 @@ class Client:
         return made
 
     def consumer(self, **settings):
-        settings = {"bootstrap_servers": self.address, "enable_auto_commit": False, "fetch_max_wait_ms": 50, **settings}
+        settings = {"bootstrap_servers": self.address, **SECURITY, "enable_auto_commit": False, "fetch_max_wait_ms": 50, **settings}
         return self.run(self.started(lambda: AIOKafkaConsumer(**settings)))
 
     def create(self, topic, partitions):
@@ -101,7 +114,7 @@ class Client:
 
     def produce(self, topic, made, codec, acks, partition=0):
         producer = self.run(self.started(lambda: AIOKafkaProducer(
-            bootstrap_servers=self.address, compression_type=None if codec == "none" else codec, linger_ms=20,
+            bootstrap_servers=self.address, **SECURITY, compression_type=None if codec == "none" else codec, linger_ms=20,
             acks=acks if acks == "all" else int(acks), enable_idempotence=acks == "all",
         )))
 

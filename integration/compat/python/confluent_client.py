@@ -6,6 +6,8 @@ from confluent_kafka.admin import (
     AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic,
 )
 
+import security
+
 PATIENCE = 30
 
 
@@ -61,7 +63,7 @@ class Transactional:
 
 class Client:
     def __init__(self, address):
-        self.settings = {"bootstrap.servers": address}
+        self.settings = {"bootstrap.servers": address, **security.librdkafka()}
         self.admin = AdminClient(self.settings)
 
     def consumer(self, **extra):

@@ -7,9 +7,23 @@ import kafka
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.errors import InvalidProducerEpochError, ProducerFencedError
+from kafka.net.sasl.oauth import AbstractTokenProvider
 from kafka.structs import OffsetAndMetadata
 
+import security
+
 PATIENCE = 30
+
+
+class Token(AbstractTokenProvider):
+    def __init__(self, value):
+        self.value = value
+
+    def token(self):
+        return self.value
+
+
+SECURITY = security.keywords(Token)
 
 
 def version():
@@ -60,7 +74,7 @@ class Member:
 
 class Transactional:
     def __init__(self, address, identity):
-        self.producer = KafkaProducer(bootstrap_servers=address, transactional_id=identity, linger_ms=20)
+        self.producer = KafkaProducer(bootstrap_servers=address, **SECURITY, transactional_id=identity, linger_ms=20)
         self.producer.init_transactions()
 
     def begin(self, topic, values):
@@ -83,10 +97,10 @@ class Transactional:
 class Client:
     def __init__(self, address):
         self.address = address
-        self.admin = KafkaAdminClient(bootstrap_servers=address, bootstrap_timeout_ms=20_000)
+        self.admin = KafkaAdminClient(bootstrap_servers=address, **SECURITY, bootstrap_timeout_ms=20_000)
 
     def consumer(self, **settings):
-        return KafkaConsumer(bootstrap_servers=self.address, fetch_max_wait_ms=50, enable_auto_commit=False, **settings)
+        return KafkaConsumer(bootstrap_servers=self.address, **SECURITY, fetch_max_wait_ms=50, enable_auto_commit=False, **settings)
 
     def create(self, topic, partitions):
         self.admin.create_topics([NewTopic(name=topic, num_partitions=partitions, replication_factor=1)])
@@ -105,7 +119,7 @@ class Client:
 
     def produce(self, topic, made, codec, acks, partition=0):
         producer = KafkaProducer(
-            bootstrap_servers=self.address, compression_type=None if codec == "none" else codec, linger_ms=20,
+            bootstrap_servers=self.address, **SECURITY, compression_type=None if codec == "none" else codec, linger_ms=20,
             acks=acks if acks == "all" else int(acks), enable_idempotence=acks == "all",
         )
         sent = [

@@ -186,6 +186,7 @@ fn kafkas_tools_run_a_cluster_of_either_kind() {
 fn own_tools() -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     for tool in [
+        "acls",
         "cluster",
         "configs",
         "console-consumer",
@@ -272,6 +273,24 @@ fn the_console_tools_say_what_kafkas_own_say() {
 #[test]
 fn tools_that_configure_and_show_say_what_kafkas_own_say() {
     own_tools_say("configs.txt");
+}
+
+#[test]
+fn kafka_configs_manages_users_as_kafkas_own_does() {
+    own_tools_say("users.txt");
+}
+
+/// Also with Kafka's own tool, which compares the brokers.
+#[test]
+fn kafka_acls_says_what_kafkas_own_says() {
+    let tools = own_tools();
+    for programs in [None, Some(tools.path())] {
+        let broker = Broker::start(&[
+            ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+            ("super.users", "User:ANONYMOUS"),
+        ]);
+        say_the_same(&broker, "acls.txt", programs);
+    }
 }
 
 #[test]
