@@ -16,7 +16,7 @@ enum Credential {
     /// The whole message.
     Plain(Zeroizing<Vec<u8>>),
     Scram(scram::client::Client),
-    OAuth(Box<oauth::login::Client>),
+    OAuth(Arc<oauth::login::Client>),
     Gssapi(gssapi::Client),
 }
 
@@ -79,7 +79,7 @@ impl ClientConfig {
                 Credential::password(mechanism, user, password, token)
             }
             Mechanism::OAuthBearer => {
-                Credential::OAuth(Box::new(oauth::login::Client::new(handler, settings, &login)?))
+                Credential::OAuth(Arc::new(oauth::login::Client::new(handler, settings, &login)?))
             }
             Mechanism::Gssapi => Credential::Gssapi(gssapi::Client::new(settings, &login)?),
         };
@@ -145,11 +145,12 @@ pub struct ClientSession {
 impl ClientSession {
     /// Whether the next step may block: it derives a key, or calls the token endpoint or the KDC.
     pub fn blocks(&self) -> bool {
-        match (&*self.config.credential, &self.state) {
-            (Credential::Scram(client), State::ScramFirst { .. }) => !client.is_warm(),
-            (Credential::OAuth(_) | Credential::Gssapi(_), State::Start) => true,
-            _ => false,
-        }
+        // A SCRAM challenge may bring a salt that is not cached.
+        matches!(
+            (&*self.config.credential, &self.state),
+            (_, State::ScramFirst { .. })
+                | (Credential::OAuth(_) | Credential::Gssapi(_), State::Start)
+        )
     }
 
     /// Whether the client needs no further message. GSSAPI is complete when it returns its last

@@ -133,7 +133,7 @@ impl Verifier {
             Mechanism::OAuthBearer => {
                 Self::OAuth(oauth::Server::new(handler, settings, &login, warnings)?)
             }
-            Mechanism::Gssapi => Self::Gssapi(gssapi::Server::new(settings, &login)?),
+            Mechanism::Gssapi => Self::Gssapi(gssapi::Server::new(settings, &login, warnings)?),
         })
     }
 }
@@ -198,7 +198,7 @@ impl ServerSession {
                 (State::Scram(Box::new(exchange)), ServerStep::Challenge(challenge))
             }
             (Verifier::Scram(server), State::Scram(exchange)) => {
-                (State::Ended, server.last(*exchange, message)?)
+                (State::Ended, server.last(*exchange, message, credentials, now_ms)?)
             }
             (Verifier::OAuth(server), State::Start) => {
                 match server.authenticate(message, now_ms)? {

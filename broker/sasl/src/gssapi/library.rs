@@ -246,7 +246,7 @@ impl Library {
             .collect();
         let store = Store { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let kerberos = Oid::KERBEROS;
-        let mut credential = Credential(self, ptr::null_mut());
+        let (mut credential, mut lifetime) = (Credential(self, ptr::null_mut()), 0);
         // SAFETY: the inputs outlive the call, and the null pointers are optional arguments.
         self.call(|minor, _| unsafe {
             (self.gss_acquire_cred_from)(
@@ -259,9 +259,12 @@ impl Library {
                 &mut credential.1,
                 ptr::null_mut(),
                 // Asking for the lifetime makes the library get the ticket now.
-                &mut 0,
+                &mut lifetime,
             )
         })?;
+        if matches!(usage, Usage::Initiate) && lifetime == 0 {
+            return Err("the ticket has expired; run kinit".into());
+        }
         Ok(credential)
     }
 }

@@ -6,8 +6,9 @@
 mod library;
 mod rules;
 
-use std::env;
+use std::path::Path;
 use std::sync::Mutex;
+use std::{env, fs};
 
 pub use rules::PrincipalRules;
 
@@ -48,6 +49,18 @@ fn file_option(entry: &Entry, name: &str) -> Option<String> {
     Some(url.unwrap_or(value).to_owned())
 }
 
+/// A warning if the library's default replay cache cannot be written. `krb5.conf` may name another.
+fn check_replay_cache() -> Option<String> {
+    let directory = env::var("KRB5RCACHEDIR").or_else(|_| env::var("TMPDIR"));
+    let directory = directory.as_deref().unwrap_or("/var/tmp");
+    let probe = Path::new(directory).join(format!("kelda-{}", scram::random_text()));
+    let error = fs::File::create_new(&probe).and_then(|_| fs::remove_file(&probe)).err()?;
+    Some(format!(
+        "GSSAPI logins fail without a replay cache, and {directory} is not writable: {error}. Set \
+         KRB5RCACHEDIR to a writable directory"
+    ))
+}
+
 /// The GSSAPI mechanism of a listener.
 pub(crate) struct Server {
     library: &'static Library,
@@ -75,7 +88,11 @@ fn rejected(error: Error) -> AuthError {
 }
 
 impl Server {
-    pub(crate) fn new(settings: &Settings, login: &Login) -> Result<Self, ConfigError> {
+    pub(crate) fn new(
+        settings: &Settings,
+        login: &Login,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ConfigError> {
         let entry = login.entry(Mechanism::Gssapi)?;
         let (Some(principal), true) = (entry.option("principal"), entry.is_true("useKeyTab"))
         else {
@@ -96,6 +113,7 @@ impl Server {
         server
             .credential()
             .map_err(|e| login.error(format!("cannot use the keytab: {}", e.text)))?;
+        warnings.extend(check_replay_cache());
         Ok(server)
     }
 

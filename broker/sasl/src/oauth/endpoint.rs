@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -74,6 +75,16 @@ impl Endpoint {
 
     pub(super) fn is_file(&self) -> bool {
         matches!(self.location, Location::File(_))
+    }
+
+    /// A warning if the URL leaves this machine without TLS.
+    pub(super) fn cleartext_warning(&self) -> Option<String> {
+        let Location::Http(_, uri) = &self.location else { return None };
+        let host = uri.host()?.trim_matches(['[', ']']);
+        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        (uri.scheme_str() == Some("http") && !is_local).then(|| {
+            format!("{} does not use https, so others can read and forge its content", self.setting)
+        })
     }
 
     pub(super) fn get(&self) -> Result<Content, ClientError> {

@@ -56,17 +56,14 @@ impl Key {
     }
 }
 
-fn fetch(endpoint: &Endpoint) -> Result<Arc<[Key]>, ClientError> {
+fn fetch(endpoint: &Endpoint) -> Result<Vec<Value>, ClientError> {
     let set: Value = serde_json::from_slice(&endpoint.get()?).unwrap_or_default();
-    let keys = set.get("keys").and_then(Value::as_array);
-    let keys = keys.ok_or_else(|| ClientError::fatal("the content is not a JSON web key set"))?;
-    let keys: Arc<[Key]> = keys.iter().filter_map(Key::parse).collect();
-    if keys.is_empty() {
-        return Err(ClientError::fatal(
-            "the key set has no RSA, P-256, P-384 or Ed25519 signing key",
-        ));
-    }
-    Ok(keys)
+    let keys = set.get("keys").and_then(Value::as_array).cloned();
+    keys.ok_or_else(|| ClientError::fatal("the content is not a JSON web key set"))
+}
+
+fn usable(set: &[Value]) -> Arc<[Key]> {
+    set.iter().filter_map(Key::parse).collect()
 }
 
 pub(super) struct Keys {
@@ -77,16 +74,33 @@ pub(super) struct Keys {
 
 impl Keys {
     /// Fetches the keys, with retries, and starts the thread.
-    pub(super) fn new(settings: &Settings, login: &Login) -> Result<Self, ConfigError> {
+    pub(super) fn new(
+        settings: &Settings,
+        login: &Login,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ConfigError> {
         let endpoint = Endpoint::new(settings, URL, login)?;
         let backoff = Backoff::new(settings, "sasl.oauthbearer.jwks.endpoint")?;
         let ms = settings.parse("sasl.oauthbearer.jwks.endpoint.refresh.ms", 3_600_000_u64)?;
         let period = Duration::from_millis(ms.max(1));
         let period = if endpoint.is_file() { period.min(FILE_POLL) } else { period };
         let setting = endpoint.setting().to_owned();
-        let keys = backoff.retry(|| fetch(&endpoint));
-        let current =
-            Arc::new(Mutex::new(keys.map_err(|e| ConfigError::new(&setting, e.message))?));
+        let set = backoff.retry(|| fetch(&endpoint));
+        let set = set.map_err(|error| ConfigError::new(&setting, error.message))?;
+        let keys = usable(&set);
+        let supported = "RSA, P-256, P-384 or Ed25519";
+        if keys.is_empty() {
+            return Err(ConfigError::new(
+                setting,
+                format!("the key set has no {supported} signing key"),
+            ));
+        }
+        if set.iter().filter(|jwk| jwk["use"] != "enc").count() > keys.len() {
+            warnings
+                .push(format!("{setting}: keys other than {supported} signing keys are ignored"));
+        }
+        warnings.extend(endpoint.cleartext_warning());
+        let current = Arc::new(Mutex::new(keys));
         let (refresh, requests) = mpsc::sync_channel(1);
         let refresher = Refresher {
             endpoint,
@@ -149,7 +163,8 @@ impl Refresher {
             let fetched = fetch(&self.endpoint);
             let Some(current) = self.current.upgrade() else { return };
             match &fetched {
-                Ok(keys) => *lock(&current) = Arc::clone(keys),
+                // An empty set counts too: the provider has withdrawn its keys.
+                Ok(set) => *lock(&current) = usable(set),
                 Err(error) if !failing => tracing::warn!(
                     setting = self.endpoint.setting(),
                     %error,

@@ -6,14 +6,17 @@ use serde_json::{Map, Value};
 
 use crate::error::quoted;
 
-/// Bounds the JSON that an unauthenticated client can have parsed.
+/// Bounds the text that an unauthenticated client can have hashed.
 const MAX_BYTES: usize = 128 * 1024;
+/// Bounds the JSON that is parsed before the signature is checked.
+const MAX_HEADER_BYTES: usize = 16 * 1024;
+const MALFORMED: &str = "the token is not a JSON web token";
 
 pub(super) type Object = Map<String, Value>;
 
 pub(super) struct Jwt<'a> {
     pub(super) header: Object,
-    pub(super) claims: Object,
+    encoded_claims: &'a str,
     /// The encoded header and claims, which the signature covers.
     pub(super) signed: &'a str,
     pub(super) signature: &'a str,
@@ -21,24 +24,33 @@ pub(super) struct Jwt<'a> {
 
 impl<'a> Jwt<'a> {
     pub(super) fn parse(token: &'a str) -> Result<Self, &'static str> {
-        if token.len() > MAX_BYTES {
-            return Err("the token is larger than 128 KiB");
+        let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+        let (header, encoded_claims) = signed.split_once('.').ok_or(MALFORMED)?;
+        if token.len() > MAX_BYTES || header.len() > MAX_HEADER_BYTES {
+            return Err("the token is larger than 128 KiB, or its header than 16 KiB");
         }
-        let parts = || {
-            let (signed, signature) = token.rsplit_once('.')?;
-            let (header, claims) = signed.split_once('.')?;
-            Some(Self { header: decode(header)?, claims: decode(claims)?, signed, signature })
-        };
-        parts().ok_or("the token is not a JSON web token")
+        Ok(Self { header: decode(header).ok_or(MALFORMED)?, encoded_claims, signed, signature })
     }
 
     pub(super) fn header_text(&self, name: &str) -> Option<&str> {
         self.header.get(name)?.as_str()
     }
 
+    pub(super) fn claims(&self) -> Result<Claims, &'static str> {
+        decode(self.encoded_claims).map(Claims).ok_or(MALFORMED)
+    }
+}
+
+pub(super) struct Claims(Object);
+
+impl Claims {
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name)?.as_str()
+    }
+
     /// A time claim, in milliseconds since the epoch.
     pub(super) fn time_ms(&self, name: &str) -> Result<Option<i64>, String> {
-        let Some(value) = self.claims.get(name) else { return Ok(None) };
+        let Some(value) = self.0.get(name) else { return Ok(None) };
         let seconds = value.as_f64().filter(|seconds| *seconds >= 0.0);
         let seconds = seconds.ok_or_else(|| format!("the token's {name} claim is not a time"))?;
         Ok(Some((seconds * 1000.0).round() as i64))
@@ -54,14 +66,14 @@ impl<'a> Jwt<'a> {
     }
 
     pub(super) fn principal(&self, claim: &str) -> Result<&str, String> {
-        let name = self.claims.get(claim).and_then(Value::as_str);
+        let name = self.text(claim);
         name.filter(|name| !name.trim().is_empty())
             .ok_or_else(|| format!("the token has no user name in its claim {}", quoted(claim)))
     }
 
     /// A claim that is one string or a list of strings.
     pub(super) fn strings(&self, claim: &str) -> Vec<&str> {
-        match self.claims.get(claim) {
+        match self.0.get(claim) {
             Some(Value::String(one)) => vec![one],
             Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).collect(),
             _ => Vec::new(),

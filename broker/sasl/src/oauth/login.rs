@@ -1,8 +1,11 @@
 //! Obtains and caches a client's token.
 //!
-//! The first login after the refresh time fetches the next token, so no thread is needed.
+//! The first login after the refresh time starts a thread that fetches the next token, and uses
+//! the current one. A login waits for the provider only if there is no valid token.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::Instant;
 
 use base64::Engine;
@@ -30,6 +33,8 @@ const RETRIEVERS: [&str; 4] = [
 ];
 /// How soon a token is replaced after a server rejected it or its refresh failed.
 const RETRY_MS: i64 = 5_000;
+/// A token with less life than this, or than a twentieth of its whole life, may expire in transit.
+const MARGIN_MS: i64 = 5_000;
 
 /// The client's first message, with the token in it.
 pub(crate) type Message = Arc<Zeroizing<String>>;
@@ -80,7 +85,8 @@ struct Cached {
     message: Message,
     fetched_ms: i64,
     refresh_ms: i64,
-    expires_ms: i64,
+    /// When logins stop using the token, shortly before it expires.
+    retired_ms: i64,
 }
 
 /// A login, shared by all connections.
@@ -90,6 +96,8 @@ pub(crate) struct Client {
     extensions: Zeroizing<String>,
     refresh: Refresh,
     cached: Mutex<Option<Cached>>,
+    /// Whether the refresh thread runs.
+    refreshing: AtomicBool,
     /// Held during a fetch. Logins that waited for a failed fetch share its error.
     failure: Mutex<Option<(Instant, ClientError)>>,
 }
@@ -110,6 +118,9 @@ impl Source {
         ];
         builtin(settings.find("sasl.oauthbearer.jwt.validator.class"), &validators)?;
         let endpoint = Endpoint::new(settings, URL, login)?;
+        if let Some(warning) = endpoint.cleartext_warning() {
+            tracing::warn!("{warning}");
+        }
         if endpoint.is_file() {
             return Ok(Self::File(endpoint));
         } else if retriever == Some(FILE) {
@@ -213,53 +224,70 @@ impl Client {
             extensions,
             refresh,
             cached: Mutex::default(),
+            refreshing: AtomicBool::new(false),
             failure: Mutex::default(),
         })
     }
 
-    /// The message, if its token is not yet due for a refresh.
-    pub(crate) fn cached(&self) -> Option<Message> {
-        let cached = lock(&self.cached);
-        cached.as_ref().filter(|it| now_ms() < it.refresh_ms).map(|it| Arc::clone(&it.message))
+    /// The message, if there is a valid token. Starts a refresh if one is due.
+    pub(crate) fn cached(self: &Arc<Self>) -> Option<Message> {
+        let (now, cached) = (now_ms(), lock(&self.cached));
+        let cached = cached.as_ref().filter(|it| now < it.retired_ms)?;
+        if now >= cached.refresh_ms && !self.refreshing.swap(true, Ordering::AcqRel) {
+            let client = Arc::clone(self);
+            let thread = thread::Builder::new().name("oauth-refresh".to_owned());
+            if thread.spawn(move || client.refresh()).is_err() {
+                self.refreshing.store(false, Ordering::Release);
+            }
+        }
+        Some(Arc::clone(&cached.message))
     }
 
-    /// Returns the message, and fetches a token first if one is due. This blocks.
-    pub(crate) fn message(&self) -> Result<Message, ClientError> {
+    fn refresh(&self) {
+        if let Err(error) = self.fetch(&mut lock(&self.failure)) {
+            tracing::warn!(%error, "failed to refresh the OAuth token; the previous one stays in use");
+            if let Some(cached) = lock(&self.cached).as_mut() {
+                cached.refresh_ms = now_ms() + RETRY_MS;
+            }
+        }
+        self.refreshing.store(false, Ordering::Release);
+    }
+
+    /// Returns the message, and fetches a token first if there is no valid one. This blocks.
+    pub(crate) fn message(self: &Arc<Self>) -> Result<Message, ClientError> {
         let called = Instant::now();
         let mut failure = lock(&self.failure);
-        if let Some(message) = self.cached() {
-            return Ok(message);
+        match (self.cached(), &*failure) {
+            (Some(message), _) => Ok(message),
+            (None, Some((failed, error))) if *failed > called => Err(error.clone()),
+            (None, _) => self.fetch(&mut failure),
         }
-        if let Some((_, error)) = failure.as_ref().filter(|(failed, _)| *failed > called) {
-            return Err(error.clone());
-        }
-        let error = match self.source.fetch() {
-            Ok((token, lifetime)) => return Ok(self.store(&token, lifetime)),
-            Err(error) => error,
-        };
-        let now = now_ms();
-        if let Some(cached) = lock(&self.cached).as_mut().filter(|it| now < it.expires_ms) {
-            tracing::warn!(%error, "failed to refresh the OAuth token; the previous one stays in use");
-            cached.refresh_ms = cached.expires_ms.min(now + RETRY_MS);
-            return Ok(Arc::clone(&cached.message));
-        }
-        *failure = Some((Instant::now(), error.clone()));
-        Err(error)
+    }
+
+    fn fetch(&self, failure: &mut Option<(Instant, ClientError)>) -> Result<Message, ClientError> {
+        let fetched = self.source.fetch();
+        *failure = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));
+        fetched.map(|(token, lifetime)| self.store(&token, lifetime))
     }
 
     fn store(&self, token: &str, lifetime_seconds: Option<i64>) -> Message {
         let now = now_ms();
-        let claimed = Jwt::parse(token).ok().and_then(|jwt| jwt.time_ms("exp").ok()?);
+        let claims = Jwt::parse(token).and_then(|jwt| jwt.claims());
+        let claimed = claims.ok().and_then(|claims| claims.time_ms("exp").ok()?);
         let stated = lifetime_seconds.map(|it| now.saturating_add(it.saturating_mul(1000)));
-        let expires_ms = claimed.or(stated).unwrap_or(now).max(now);
+        let life_ms = claimed.or(stated).unwrap_or(now).max(now) - now;
         // The clock's milliseconds differ enough between clients to serve as jitter.
         let random = (now % 1000) as f64 / 1000.0;
-        let refresh_ms =
-            now + self.refresh.delay_ms(expires_ms - now, random).min(expires_ms - now);
+        let refresh_ms = now + self.refresh.delay_ms(life_ms, random).clamp(0, life_ms);
+        let retired_ms = match self.source {
+            // Making the next token takes no time.
+            Source::Unsecured(_) => refresh_ms,
+            _ => now + life_ms - MARGIN_MS.min(life_ms / 20),
+        };
         let parts = ["n,,\x01auth=Bearer ", token, SEPARATOR, &self.extensions, SEPARATOR];
         let message = Arc::new(Zeroizing::new(parts.concat()));
         *lock(&self.cached) =
-            Some(Cached { message: Arc::clone(&message), fetched_ms: now, refresh_ms, expires_ms });
+            Some(Cached { message: Arc::clone(&message), fetched_ms: now, refresh_ms, retired_ms });
         message
     }
 

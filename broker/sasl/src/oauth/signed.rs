@@ -56,29 +56,30 @@ impl Validator {
             principal_claim: claim("sub"),
             scope_claim: claim("scope"),
             skew_ms: i64::from(skew_seconds) * 1000,
-            keys: Keys::new(settings, login)?,
+            keys: Keys::new(settings, login, warnings)?,
         })
     }
 
     pub(super) fn validate(&self, jwt: &Jwt, now_ms: i64) -> Result<Identity, Rejection> {
         self.keys.verify(jwt)?;
-        let expires_ms = jwt.expiry_ms(now_ms, self.skew_ms)?;
-        let issued_ms = jwt.time_ms("iat")?.ok_or("the token has no iat claim")?;
-        let not_before_ms = jwt.time_ms("nbf")?.unwrap_or(0);
+        let claims = jwt.claims()?;
+        let expires_ms = claims.expiry_ms(now_ms, self.skew_ms)?;
+        let issued_ms = claims.time_ms("iat")?.ok_or("the token has no iat claim")?;
+        let not_before_ms = claims.time_ms("nbf")?.unwrap_or(0);
         if not_before_ms > now_ms.saturating_add(self.skew_ms) {
             return Err("the token is not valid yet".into());
         }
         if expires_ms < issued_ms.max(not_before_ms) {
             return Err("the token expires before its iat or nbf claim".into());
         }
-        let issuer = jwt.claims.get("iss").and_then(|issuer| issuer.as_str()).unwrap_or_default();
+        let issuer = claims.text("iss").unwrap_or_default();
         if self.issuer.as_ref().is_some_and(|expected| expected != issuer) {
             let issuer = quoted(issuer);
             return Err(
                 format!("the issuer {issuer} is not sasl.oauthbearer.expected.issuer").into()
             );
         }
-        let audiences = jwt.strings("aud");
+        let audiences = claims.strings("aud");
         if let Some(expected) = &self.audiences
             && !expected.iter().any(|audience| audiences.contains(&audience.as_str()))
         {
@@ -88,12 +89,12 @@ impl Validator {
             return Err(cause.into());
         }
         let mut scopes: Vec<_> =
-            jwt.strings(&self.scope_claim).into_iter().map(str::trim).collect();
+            claims.strings(&self.scope_claim).into_iter().map(str::trim).collect();
         scopes.sort_unstable();
         if scopes.contains(&"") || scopes.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err("the token has an empty or repeated scope".into());
         }
-        let name = jwt.principal(&self.principal_claim)?.trim_ascii();
+        let name = claims.principal(&self.principal_claim)?.trim_ascii();
         Ok(Identity { expires_ms: Some(expires_ms), ..Identity::user(name) })
     }
 }

@@ -40,13 +40,14 @@ impl Validator {
         if jwt.header_text("alg") != Some("none") || !jwt.signature.is_empty() {
             return Err("the token is signed, but the listener has the unsecured validator".into());
         }
-        let name = jwt.principal(&self.principal_claim)?;
-        let expires_ms = jwt.expiry_ms(now_ms, self.skew_ms)?;
+        let claims = jwt.claims()?;
+        let name = claims.principal(&self.principal_claim)?;
+        let expires_ms = claims.expiry_ms(now_ms, self.skew_ms)?;
         let latest_ms = now_ms.saturating_add(self.skew_ms);
-        if jwt.time_ms("iat")?.is_some_and(|issued| issued > latest_ms || issued >= expires_ms) {
+        if claims.time_ms("iat")?.is_some_and(|issued| issued > latest_ms || issued >= expires_ms) {
             return Err("the token's iat claim is in the future or after its expiry".into());
         }
-        let scopes = jwt.strings(&self.scope_claim);
+        let scopes = claims.strings(&self.scope_claim);
         if !self.required_scopes.iter().all(|it| scopes.iter().any(|scope| scope.trim() == it)) {
             let scope = Some(format!("[{}]", self.required_scopes.join(", ")));
             return Err(Rejection { cause: "the token lacks a required scope".to_owned(), scope });

@@ -41,11 +41,6 @@ impl Client {
         Self { hash, user: user.to_owned(), password, token, cache: Mutex::default() }
     }
 
-    /// Whether a salted password is cached. It serves until the credential changes.
-    pub(crate) fn is_warm(&self) -> bool {
-        !lock(&self.cache).is_empty()
-    }
-
     fn bare(&self, nonce: &str) -> String {
         let extension = if self.token { ",tokenauth=true" } else { "" };
         format!("n={},r={nonce}{extension}", gs2::escape(&self.user))

@@ -36,8 +36,8 @@ pub(crate) struct Exchange {
     /// The first two parts of the AuthMessage.
     transcript: String,
     credential: ScramCredential,
-    /// Who a valid proof authenticates, or why no proof is valid.
-    identity: Result<Identity, &'static str>,
+    /// The user is the id of a delegation token.
+    token: bool,
 }
 
 impl Server {
@@ -60,19 +60,14 @@ impl Server {
         if let Some(other) = first.header.authorization_id.filter(|id| *id != first.user) {
             return Err(AuthError::impersonation(&other).of_user(&first.user));
         }
-        let salt = self.derived_salt(&first.user, first.token);
-        let found = if first.token {
-            self.token(&first.user, &salt, credentials, now_ms)
-        } else {
-            self.user(&first.user, credentials)
-        };
-        let (credential, identity) = match found {
-            Ok((credential, identity)) => (credential, Ok(identity)),
-            Err(cause) => {
-                let (stored_key, server_key) = (vec![0; self.hash.len()], Vec::new());
-                let iterations = MIN_ITERATIONS.get();
-                (ScramCredential { salt, stored_key, server_key, iterations }, Err(cause))
-            }
+        let credential = match self.find(&first.user, first.token, credentials, now_ms) {
+            Ok((credential, _)) => credential,
+            Err(_) => ScramCredential {
+                salt: self.derived_salt(&first.user, first.token),
+                stored_key: vec![0; self.hash.len()],
+                server_key: Vec::new(),
+                iterations: MIN_ITERATIONS.get(),
+            },
         };
         let nonce = format!("{}{server_nonce}", first.nonce);
         let salt = BASE64_STANDARD.encode(&credential.salt);
@@ -84,7 +79,7 @@ impl Server {
             nonce,
             transcript: format!("{},{challenge}", first.bare),
             credential,
-            identity,
+            token: first.token,
         };
         Ok((exchange, challenge.into_bytes()))
     }
@@ -94,6 +89,17 @@ impl Server {
     fn derived_salt(&self, name: &str, token: bool) -> Vec<u8> {
         let key = if token { "" } else { DECOY_KEY.as_str() };
         base36(self.hash.hmac(key.as_bytes(), name.as_bytes()).as_ref()).into_bytes()
+    }
+
+    /// The current credential of a user or token, and who it authenticates.
+    fn find(
+        &self,
+        name: &str,
+        token: bool,
+        credentials: &dyn Credentials,
+        now_ms: i64,
+    ) -> Result<(ScramCredential, Identity), &'static str> {
+        if token { self.token(name, credentials, now_ms) } else { self.user(name, credentials) }
     }
 
     fn user(
@@ -112,7 +118,6 @@ impl Server {
     fn token(
         &self,
         id: &str,
-        salt: &[u8],
         credentials: &dyn Credentials,
         now_ms: i64,
     ) -> Result<(ScramCredential, Identity), &'static str> {
@@ -125,8 +130,9 @@ impl Server {
         let credential = cached.unwrap_or_else(|| {
             let hmac = Zeroizing::new(super::token_hmac(secret, id));
             let password = Zeroizing::new(BASE64_STANDARD.encode(&*hmac));
-            let salted = self.hash.salted(&password, salt, MIN_ITERATIONS);
-            let credential = self.hash.credential(&salted, salt, MIN_ITERATIONS.get());
+            let salt = self.derived_salt(id, true);
+            let salted = self.hash.salted(&password, &salt, MIN_ITERATIONS);
+            let credential = self.hash.credential(&salted, &salt, MIN_ITERATIONS.get());
             let mut keys = lock(&self.token_keys);
             if keys.len() >= MAX_CACHED_TOKENS {
                 keys.clear();
@@ -138,9 +144,15 @@ impl Server {
         Ok((credential, Identity { name: token.owner, token_authenticated: true, expires_ms }))
     }
 
-    /// Verifies the client's proof.
-    pub(crate) fn last(&self, exchange: Exchange, message: &[u8]) -> Result<ServerStep, AuthError> {
-        let Exchange { user, header, client_nonce, nonce, transcript, credential, identity } =
+    /// Verifies the client's proof, and that the credential has not changed since the challenge.
+    pub(crate) fn last(
+        &self,
+        exchange: Exchange,
+        message: &[u8],
+        credentials: &dyn Credentials,
+        now_ms: i64,
+    ) -> Result<ServerStep, AuthError> {
+        let Exchange { user, header, client_nonce, nonce, transcript, credential, token } =
             exchange;
         let invalid = |cause: &str| AuthError::invalid(self.hash.mechanism(), cause).of_user(&user);
         let last =
@@ -157,7 +169,10 @@ impl Server {
         let signature = self.hash.hmac(&credential.stored_key, signed.as_bytes());
         let stored_key = self.hash.digest(&xor(&last.proof, signature.as_ref()));
         let matches = bool::from(stored_key.as_ref().ct_eq(&credential.stored_key));
-        let identity = identity.map_err(invalid)?;
+        let (current, identity) = self.find(&user, token, credentials, now_ms).map_err(invalid)?;
+        if current != credential {
+            return Err(invalid("the credential changed during the login"));
+        }
         if !matches || last.proof.len() != self.hash.len() {
             return Err(invalid("wrong password"));
         }

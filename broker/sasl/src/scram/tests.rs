@@ -40,7 +40,7 @@ impl Credentials for OneUser {
 fn serve(first: &str, nonce: &str, last: &str) -> Result<ServerStep, AuthError> {
     let server = Server::new(Hash::Sha256, None);
     let (exchange, _) = server.first(first.as_bytes(), nonce, &OneUser, 0)?;
-    server.last(exchange, last.as_bytes())
+    server.last(exchange, last.as_bytes(), &OneUser, 0)
 }
 
 /// A final message with a correct proof, so that only its other attributes can be wrong.
@@ -59,15 +59,15 @@ fn the_server_follows_rfc_7677() {
         server.first(CLIENT_FIRST.as_bytes(), SERVER_NONCE, &OneUser, 0).unwrap();
     assert_eq!(challenge, SERVER_FIRST.as_bytes());
     let done = ServerStep::Done { response: SERVER_FINAL.into(), identity: Identity::user("user") };
-    assert_eq!(server.last(exchange, CLIENT_FINAL.as_bytes()), Ok(done));
+    assert_eq!(server.last(exchange, CLIENT_FINAL.as_bytes(), &OneUser, 0), Ok(done));
 }
 
 #[test]
 fn the_client_follows_rfc_7677() {
     let client = Client::new(Hash::Sha256, "user", "pencil", false);
     assert_eq!(client.first(CLIENT_NONCE), CLIENT_FIRST.as_bytes());
-    for warm in [false, true] {
-        assert_eq!(client.is_warm(), warm);
+    // The second round uses the cached salted password.
+    for _ in 0..2 {
         let (message, expected) = client.prove(CLIENT_NONCE, SERVER_FIRST.as_bytes()).unwrap();
         assert_eq!(message, CLIENT_FINAL.as_bytes());
         assert_eq!(verify(&expected, SERVER_FINAL.as_bytes()), Ok(()));

@@ -91,6 +91,7 @@ fn a_client_setting_that_cannot_be_honoured_is_named() {
         ("sasl.mechanism", "plain"),
         ("sasl.jaas.config", &format!("{PLAIN} password=canary;")),
         ("sasl.client.callback.handler.class", "com.example.Handler"),
+        ("sasl.login.class", "com.example.Login"),
     ] {
         let error = client(&format!("{valid}\n{setting}={value}")).unwrap_err();
         assert_eq!(error.setting, setting, "{error}");

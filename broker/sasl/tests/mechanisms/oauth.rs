@@ -1,15 +1,21 @@
 //! OAUTHBEARER with unsigned tokens, and with tokens and key sets that the tests make.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::hmac;
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use aws_lc_rs::rsa::KeySize;
+use aws_lc_rs::signature::{
+    Ed25519KeyPair, KeyPair, RSA_PKCS1_2048_8192_SHA256, RsaKeyPair, UnparsedPublicKey,
+};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use kelda_sasl::{AuthError, Identity, Mechanism, ServerConfig, ServerStep};
+use kelda_sasl::{AuthError, ClientConfig, Identity, Mechanism, ServerConfig, ServerStep};
+use pkcs8::pkcs5::pbes2;
+use pkcs8::{LineEnding, PrivateKeyInfoRef};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -147,6 +153,8 @@ fn claims_are_checked_with_the_clock_skew() {
     let server = with_keys(&[jwk(1)], custom);
     assert_eq!(present(&server, &token(1, &json!({"name": "bob"}))).unwrap().name, "bob");
     assert!(present(&server, &token(1, &json!({"name": "bob", "exp": NOW}))).is_err());
+    let server = with_keys(&[jwk(1)], "sasl.oauthbearer.scope.claim.name=scp");
+    assert!(present(&server, &token(1, &json!({"scp": [""]}))).is_err());
 }
 
 #[test]
@@ -155,6 +163,7 @@ fn only_a_signing_key_of_the_set_can_sign() {
     encryption["use"] = "enc".into();
     let symmetric = json!({"kty": "oct", "kid": "s", "k": BASE64.encode("secret")});
     let server = with_keys(&[json!({"kty": "new"}), encryption, symmetric, jwk(3), jwk(1)], "");
+    assert!(server.warnings()[0].contains("are ignored"));
     let same = json!({});
     assert!(present(&server, &sign(1, &json!({"alg": "EdDSA"}), &same)).is_ok());
     let with_hmac = |id: &str, secret: &[u8]| {
@@ -194,23 +203,31 @@ fn a_validator_needs_keys_an_issuer_and_an_audience() {
     let class = "sasl.oauthbearer.jwt.validator.class";
     let unverifying = "org.apache.kafka.common.security.oauthbearer.ClientJwtValidator";
     assert_eq!(error(&format!("{class}={unverifying}")), class);
-    for (what, claim) in [("issuer", "iss"), ("audience", "aud")] {
-        let expected = format!("sasl.oauthbearer.expected.{what}");
+    for (expected, consent, claim) in [
+        ("sasl.oauthbearer.expected.issuer", "sasl.oauthbearer.allow.unverified.issuer", "iss"),
+        ("sasl.oauthbearer.expected.audience", "sasl.oauthbearer.allow.unverified.audience", "aud"),
+    ] {
         assert_eq!(error(&format!("{expected}=")), expected);
-        let consent = format!("{expected}=\nsasl.oauthbearer.allow.unverified.{what}=true");
+        let consent = format!("{expected}=\n{consent}=true");
         let server = with_keys(&[jwk(1)], &consent);
         assert_eq!(server.warnings().len(), 1);
         assert!(present(&server, &token(1, &json!({claim: "any"}))).is_ok());
     }
 }
 
-/// Waits for one request without a body and responds.
-fn respond(listener: &TcpListener, status: u16, body: &str) {
+/// Waits for one request, responds, and returns the request.
+fn respond(listener: &TcpListener, status: u16, body: &str) -> String {
     let (mut stream, _) = listener.accept().expect("a connection");
-    BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+    let mut reader = BufReader::new(&stream);
+    let headers = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+    let mut request = headers.collect::<Vec<_>>().join("\n");
+    let length = request.lines().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+    request.push('\n');
+    reader.take(length.unwrap_or(0)).read_to_string(&mut request).expect("the body");
     let length = body.len();
     let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}");
     stream.write_all(response.as_bytes()).expect("the response is sent");
+    request
 }
 
 #[test]
@@ -220,6 +237,7 @@ fn refreshes_are_spaced_and_keep_the_last_good_keys() {
     let properties = format!(
         "{SIGNED}\nsasl.oauthbearer.jwks.endpoint.url=http://{}/keys
         sasl.oauthbearer.jwks.endpoint.retry.backoff.ms=1
+        sasl.oauthbearer.jwks.endpoint.refresh.ms=600000
         sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms=200",
         listener.local_addr().unwrap()
     );
@@ -230,7 +248,7 @@ fn refreshes_are_spaced_and_keep_the_last_good_keys() {
 
     let start = Instant::now();
     assert!(!accepts(2));
-    for (status, body) in [(503, set(2)), (200, "<html>".into()), (200, r#"{"keys":[]}"#.into())] {
+    for (status, body) in [(503, set(2)), (200, "<html>".into()), (200, "{}".into())] {
         respond(&listener, status, &body);
         assert!(accepts(1) && !(0..20).any(|_| accepts(2)));
     }
@@ -240,6 +258,11 @@ fn refreshes_are_spaced_and_keep_the_last_good_keys() {
     assert!(!accepts(3));
     respond(&listener, 503, "");
     assert!(accepts(2) && !accepts(1));
+
+    respond(&listener, 200, r#"{"keys":[]}"#);
+    assert!(!accepts(3));
+    respond(&listener, 503, "");
+    assert!(!accepts(2), "a withdrawn key is not trusted");
 }
 
 #[test]
@@ -258,4 +281,105 @@ fn a_client_reads_its_token_from_a_file() {
     assert!(client.start("").blocks());
     assert_eq!(login(&client, &with_keys(&[jwk(1)], ""), &()).unwrap().name, "alice");
     assert!(!client.start("").blocks());
+}
+
+/// A client of a token endpoint that the test plays.
+fn endpoint_client(listener: &TcpListener, properties: &str) -> ClientConfig {
+    let address = listener.local_addr().expect("an address");
+    let properties = format!(
+        "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=http://{address}/token
+        sasl.login.callback.handler.class=\
+        org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler
+        sasl.login.connect.timeout.ms=600000\nsasl.login.read.timeout.ms=600000\n{properties}"
+    );
+    client(&properties).expect("valid settings")
+}
+
+fn first_message(client: &ClientConfig) -> String {
+    let message = client.start("").step(&[]).expect("a token").expect("a message");
+    String::from_utf8(message).expect("text")
+}
+
+fn issue(listener: &TcpListener, token: &str) -> String {
+    respond(listener, 200, &json!({"access_token": token, "expires_in": 3600}).to_string())
+}
+
+#[test]
+fn a_login_with_a_valid_token_does_not_wait_for_the_provider() {
+    // The port stays bound, because the last refresh outlives the test.
+    let listener = &*Box::leak(Box::new(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let client = endpoint_client(
+        listener,
+        "sasl.oauthbearer.client.credentials.client.id=a b
+        sasl.oauthbearer.client.credentials.client.secret=c:d
+        sasl.oauthbearer.header.urlencode=true
+        sasl.oauthbearer.scope=x y
+        sasl.login.retry.backoff.ms=1
+        sasl.login.retry.backoff.max.ms=600000
+        sasl.login.refresh.window.factor=0
+        sasl.login.refresh.window.jitter=0
+        sasl.login.refresh.buffer.seconds=0
+        sasl.login.refresh.min.period.seconds=0",
+    );
+    thread::scope(|scope| {
+        scope.spawn(|| first_message(&client));
+        respond(listener, 503, "");
+        let request = issue(listener, "old");
+        assert!(request.contains("Basic YSUyMGI6YyUzQWQ="), "{request}");
+        assert!(request.ends_with("\ngrant_type=client_credentials&scope=x%20y"), "{request}");
+    });
+    // The refresh is due, and the provider does not respond yet.
+    assert!(!client.start("").blocks());
+    assert_eq!(first_message(&client), "n,,\x01auth=Bearer old\x01\x01");
+    issue(listener, "new");
+    let start = Instant::now();
+    while first_message(&client).contains("old") {
+        assert!(start.elapsed() < Duration::from_secs(60), "the token was not replaced");
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn the_jwt_bearer_grant_sends_a_signed_or_stored_assertion() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let assertion = |properties: &str| {
+        let retriever = "sasl.oauthbearer.jwt.retriever.class=\
+            org.apache.kafka.common.security.oauthbearer.JwtBearerJwtRetriever";
+        let client = endpoint_client(&listener, &format!("{retriever}\n{properties}"));
+        thread::scope(|scope| {
+            scope.spawn(|| first_message(&client));
+            let request = issue(&listener, "token");
+            request.split_once("jwt-bearer&assertion=").expect(&request).1.to_owned()
+        })
+    };
+    let file = NamedTempFile::new().unwrap();
+    let path = file.path().display();
+    fs::write(&file, "a.b.c\n").unwrap();
+    assert_eq!(assertion(&format!("sasl.oauthbearer.assertion.file={path}")), "a.b.c");
+
+    let pair = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
+    let der = pair.as_der().unwrap();
+    let (salt, iv) = ([1; 16], [2; 16]);
+    let scheme = pbes2::Parameters::generate_pbkdf2_sha256_aes256cbc(1000, &salt, iv).unwrap();
+    let key = PrivateKeyInfoRef::try_from(der.as_ref()).unwrap();
+    let key = key.encrypt_with_params(scheme, "phrase").unwrap();
+    fs::write(&file, key.to_pem("ENCRYPTED PRIVATE KEY", LineEnding::LF).unwrap()).unwrap();
+    let template = NamedTempFile::new().unwrap();
+    fs::write(&template, r#"{"header": {"kid": "k"}, "payload": {"tenant": "t"}}"#).unwrap();
+    let signed = assertion(&format!(
+        "sasl.oauthbearer.assertion.private.key.file={path}
+        sasl.oauthbearer.assertion.private.key.passphrase=phrase
+        sasl.oauthbearer.assertion.template.file={}
+        sasl.oauthbearer.assertion.claim.exp.seconds=100
+        sasl.oauthbearer.assertion.claim.nbf.seconds=10",
+        template.path().display()
+    ));
+    let (text, signature) = signed.rsplit_once('.').unwrap();
+    let public = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, pair.public_key());
+    public.verify(text.as_bytes(), &BASE64.decode(signature).unwrap()).unwrap();
+    let decode = |part| serde_json::from_slice(&BASE64.decode(part).unwrap()).unwrap();
+    let parts: Vec<Value> = text.split('.').map(decode).collect();
+    assert_eq!(parts[0], json!({"alg": "RS256", "typ": "JWT", "kid": "k"}));
+    let now = parts[1]["iat"].as_i64().unwrap();
+    assert_eq!(parts[1], json!({"tenant": "t", "iat": now, "exp": now + 100, "nbf": now - 10}));
 }

@@ -12,15 +12,14 @@ use crate::{PLAIN, SCRAM, client, login, server};
 const USER: &str = "a=b,c";
 const BOTH: &str = "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512";
 
-/// One user, whose salt changes at each login, and two tokens.
-struct Metadata;
+/// One user with this salt, and two tokens.
+struct Metadata(Vec<u8>);
 
 impl Credentials for Metadata {
     fn scram(&self, mechanism: Mechanism, user: &str) -> Option<ScramCredential> {
-        let salt = random_salt();
-        let salted =
-            salted_password(mechanism, "pässword", &salt, 4096).filter(|_| user == USER)?;
-        ScramCredential::from_salted_password(mechanism, &salted, &salt, 4096)
+        let salt = &self.0;
+        let salted = salted_password(mechanism, "pässword", salt, 4096).filter(|_| user == USER)?;
+        ScramCredential::from_salted_password(mechanism, &salted, salt, 4096)
     }
 
     fn delegation_token(&self, id: &str) -> Option<DelegationToken> {
@@ -61,9 +60,9 @@ fn scram_authenticates_only_the_right_password() {
         let client = |password| ClientConfig::with_password(mechanism, USER, password).unwrap();
         let right = client("pässword");
         for _ in 0..2 {
-            assert_eq!(login(&right, &server, &Metadata).unwrap().name, USER);
+            assert_eq!(login(&right, &server, &Metadata(random_salt())).unwrap().name, USER);
         }
-        let error = login(&client("password"), &server, &Metadata).unwrap_err();
+        let error = login(&client("password"), &server, &Metadata(random_salt())).unwrap_err();
         assert_eq!(error.user.as_deref(), Some(USER));
         let expected = format!("due to invalid credentials with SASL mechanism {mechanism}");
         assert_eq!(
@@ -93,7 +92,7 @@ fn a_delegation_token_logs_in_as_its_owner() {
             token_authenticated: true,
             expires_ms: Some(i64::MAX),
         };
-        assert_eq!(login(&live, &enabled, &Metadata), Ok(identity));
+        assert_eq!(login(&live, &enabled, &Metadata(random_salt())), Ok(identity));
         // The cached keys do not outlive the token.
         assert_eq!(login(&live, &enabled, &()).unwrap_err().cause, "unknown delegation token");
         for (client, server, cause) in [
@@ -102,8 +101,27 @@ fn a_delegation_token_logs_in_as_its_owner() {
             (token("expired", "secret", true), &enabled, "expired"),
             (token("live", "", true), &server(BOTH, "").unwrap(), "delegation.token.secret.key"),
         ] {
-            let error = login(&client, server, &Metadata).unwrap_err();
+            let error = login(&client, server, &Metadata(random_salt())).unwrap_err();
             assert!(error.cause.contains(cause), "{error}");
         }
+    }
+}
+
+#[test]
+fn a_credential_that_changes_during_the_login_is_rejected() {
+    let (server, mechanism) = (server(BOTH, "").unwrap(), Mechanism::ScramSha256);
+    let config = ClientConfig::with_password(mechanism, USER, "pässword").unwrap();
+    let replaced = Metadata(random_salt());
+    for (later, cause) in [(&() as &dyn Credentials, "no credential"), (&replaced, "changed")] {
+        let (mut client, mut server) = (config.start(""), server.start(mechanism).unwrap());
+        let first = client.step(&[]).unwrap().unwrap();
+        let Ok(ServerStep::Challenge(challenge)) = server.step(&first, &Metadata(random_salt()), 0)
+        else {
+            panic!("no challenge");
+        };
+        // The salt is new, so the client derives a key although it has one cached.
+        assert!(client.blocks());
+        let last = client.step(&challenge).unwrap().unwrap();
+        assert!(server.step(&last, later, 0).unwrap_err().cause.contains(cause));
     }
 }
