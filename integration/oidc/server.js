@@ -2,15 +2,17 @@
 //
 // It serves HTTP on PORT, and HTTPS with DIRECTORY/server.pem on PORT + 1. Each start generates a
 // new signing key. A client's secret is its name followed by "-secret", except that carol signs
-// assertions with DIRECTORY/carol.pem.
-import { createPublicKey, generateKeyPairSync } from 'node:crypto';
-import { readFileSync } from 'node:fs';
+// assertions with the key that this program writes to DIRECTORY/carol.pem.
+import { generateKeyPairSync } from 'node:crypto';
+import { readFileSync, writeFileSync } from 'node:fs';
 import http from 'node:http';
 import https from 'node:https';
 import Provider from 'oidc-provider';
 
 const port = Number(process.argv[2]);
-const read = (name) => readFileSync(`${process.argv[3]}/${name}`);
+const directory = process.argv[3];
+const carol = generateKeyPairSync('ec', { namedCurve: 'P-256' });
+writeFileSync(`${directory}/carol.pem`, carol.privateKey.export({ type: 'pkcs8', format: 'pem' }));
 const { privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 });
 const client = (name, login = { client_secret: `${name}-secret` }) => ({
   client_id: name,
@@ -25,7 +27,7 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
     ...['kafka', 'alice', 'bob', 'billing', 'brief'].map((name) => client(name)),
     client('carol', {
       token_endpoint_auth_method: 'private_key_jwt',
-      jwks: { keys: [createPublicKey(read('carol.pem')).export({ format: 'jwk' })] },
+      jwks: { keys: [carol.publicKey.export({ format: 'jwk' })] },
     }),
   ],
   jwks: { keys: [privateKey.export({ format: 'jwk' })] },
@@ -46,7 +48,7 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
 });
 provider.on('grant.success', ({ oidc }) => console.log(`issued a token to ${oidc.client.clientId}`));
 
-const pem = read('server.pem');
+const pem = readFileSync(`${directory}/server.pem`);
 https.createServer({ key: pem, cert: pem }, provider.callback()).listen(port + 1, '127.0.0.1', () => {
   http.createServer(provider.callback()).listen(port, '127.0.0.1');
 });

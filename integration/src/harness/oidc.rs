@@ -32,12 +32,10 @@ impl Oidc {
     pub fn start() -> Self {
         let mut oidc = Self { folder: temporary(), port: free_port_pair(), child: None };
         let authority = Authority::new("OIDC test CA").expect("a CA");
-        let issue = |subject| authority.issue(subject, &["127.0.0.1"]).expect("a certificate");
-        for (name, pem) in [
-            ("ca.pem", authority.certificate_pem()),
-            ("server.pem", issue("CN=oidc").keystore_pem()),
-            ("carol.pem", issue("CN=carol").key_pem.clone()),
-        ] {
+        let server = authority.issue("CN=oidc", &["127.0.0.1"]).expect("a certificate");
+        for (name, pem) in
+            [("ca.pem", authority.certificate_pem()), ("server.pem", server.keystore_pem())]
+        {
             fs::write(oidc.path(name), pem).expect("the file is written");
         }
         oidc.restart();

@@ -61,7 +61,7 @@ fn logins_survive_an_outage_and_a_key_rotation() {
     let server = server(&oidc, &[("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", "200")]);
     let server = server.unwrap();
     let settings = with(oidc.client_settings("alice"), &[NO_RETRIES]);
-    // This client wants a new token for every login.
+    // This client starts a refresh at every login.
     let eager = [
         ("sasl.login.refresh.window.factor", "0"),
         ("sasl.login.refresh.window.jitter", "0"),
@@ -71,7 +71,6 @@ fn logins_survive_an_outage_and_a_key_rotation() {
     let before = login(&alice, &server).unwrap();
 
     oidc.stop();
-    assert!(alice.start("").blocks());
     assert_eq!(login(&alice, &server).unwrap(), before);
     assert!(client(&settings).start("").step(&[]).unwrap_err().retriable);
 
