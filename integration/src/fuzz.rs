@@ -3,6 +3,7 @@
 //! them over Kafka's own bytes, whole and damaged.
 
 mod sasl;
+pub mod tls;
 
 use std::path::Path;
 use std::sync::Arc;

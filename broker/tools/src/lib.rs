@@ -17,6 +17,7 @@ mod produce;
 mod refusal;
 mod releases;
 mod scram;
+mod security;
 pub mod stock;
 mod time;
 mod topic;
@@ -54,6 +55,8 @@ pub enum Tool {
     Bench(bench::Bench),
     /// Check through the admin listener whether a broker is ready.
     Health(health::Health),
+    /// Generate certificates and config files for a secure node or cluster.
+    Security(security::Security),
 }
 
 impl Tool {
@@ -74,6 +77,7 @@ impl Tool {
             Self::Log(log) => log.run(),
             Self::Bench(bench) => bench.run(),
             Self::Health(health) => health.run(),
+            Self::Security(security) => security.run(),
         }
     }
 }

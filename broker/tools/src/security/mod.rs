@@ -1,0 +1,197 @@
+//! `kelda security init`: generates a CA, certificates and config files.
+
+mod files;
+mod plan;
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use kelda_client::CliError;
+use kelda_tls::ca::{Authority, Identity};
+
+use self::plan::{Node, Plan};
+use crate::say;
+
+/// The super user for operators.
+const ADMIN: &str = "admin";
+/// Records the nodes, so that later runs need not repeat them.
+const PLAN_FILE: &str = "nodes.json";
+const SECRET: u32 = 0o600;
+const PUBLIC: u32 = 0o644;
+
+#[derive(Debug, Args)]
+pub(super) struct Security {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Generate a CA, certificates, an admin user and config files. Existing files are kept.
+    Init(Init),
+}
+
+#[derive(Debug, Args)]
+struct Init {
+    /// The directory to write to.
+    #[arg(default_value = "kelda-security")]
+    directory: PathBuf,
+    /// A node's address; repeat it for a cluster. The node listens on PORT (certificates), PORT+1
+    /// (controller) and PORT+2 (passwords). Default: localhost:9092.
+    #[arg(long = "node", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    nodes: Vec<Node>,
+    /// Another host name or IP address for every node's certificate. Repeatable.
+    #[arg(long = "alt-name", value_name = "HOST", value_delimiter = ',')]
+    alt_names: Vec<String>,
+    /// The absolute path that each node's directory will be copied to, such as /etc/kelda.
+    #[arg(long, value_name = "DIRECTORY")]
+    install_dir: Option<String>,
+    /// Also issue a client certificate for this user. Repeatable.
+    #[arg(long = "client", value_name = "NAME", value_delimiter = ',', value_parser = user_name)]
+    clients: Vec<String>,
+    /// How long new node and client certificates are valid.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+    /// Replace the certificates of the nodes, the admin and each --client.
+    #[arg(long)]
+    renew: bool,
+}
+
+impl Security {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let Action::Init(init) = self.action;
+        init.run()
+    }
+}
+
+impl Init {
+    fn run(self) -> Result<(), CliError> {
+        let root =
+            std::path::absolute(&self.directory).map_err(|it| failed(&self.directory, &it))?;
+        let plan = self.plan(&root)?;
+        let authority = authority(&root)?;
+        create(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
+        for (index, node) in plan.nodes.iter().enumerate() {
+            let name = Plan::node_name(index);
+            let directory = root.join(&name);
+            create(&directory.join("ca.pem"), &authority.certificate_pem(), PUBLIC)?;
+            if self.renew || !directory.join("keystore.pem").exists() {
+                let identity = self.issue(&authority, &name, &plan.hosts(node))?;
+                replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
+            }
+            let properties = files::server(&plan, index, &directory);
+            create(&directory.join("server.properties"), &properties, SECRET)?;
+        }
+        let others = self.clients.iter().map(String::as_str).filter(|name| *name != ADMIN);
+        for name in std::iter::once(ADMIN).chain(others) {
+            let directory = root.join("clients").join(name);
+            let trusted = authority.certificate_pem();
+            create(&directory.join("ca.pem"), &trusted, PUBLIC)?;
+            create(&directory.join("kcat.conf"), &files::kcat(&plan, &directory), PUBLIC)?;
+            if self.renew || !directory.join("client.properties").exists() {
+                let identity = self.issue(&authority, name, &[])?;
+                replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
+                let properties = files::client(&plan, name, &identity, &trusted);
+                replace(&directory.join("client.properties"), &properties, SECRET)?;
+            }
+        }
+        say!("");
+        files::next_steps(&plan, &root).lines().for_each(|line| say!("{line}"));
+        Ok(())
+    }
+
+    /// The nodes of the command line, which must equal those of an earlier run.
+    fn plan(&self, root: &Path) -> Result<Plan, CliError> {
+        let given = Plan::new(self.nodes.clone(), self.alt_names.clone(), self.install_dir.clone())
+            .map_err(CliError::Usage)?;
+        let path = root.join(PLAN_FILE);
+        if !path.exists() {
+            return Ok(given);
+        }
+        let recorded = Plan::from_json(&read(&path)?)
+            .ok_or_else(|| CliError::Failed(format!("{} is invalid", path.display())))?;
+        let is_given =
+            !self.nodes.is_empty() || !self.alt_names.is_empty() || self.install_dir.is_some();
+        if is_given && given != recorded {
+            return Err(CliError::Usage(format!(
+                "{} lists other nodes; omit --node, --alt-name and --install-dir, or use another \
+                 directory",
+                path.display()
+            )));
+        }
+        Ok(recorded)
+    }
+
+    fn issue(&self, ca: &Authority, name: &str, hosts: &[&str]) -> Result<Identity, CliError> {
+        ca.issue_for_days(&format!("CN={name}"), hosts, self.days).map_err(|error| {
+            CliError::Failed(format!("cannot issue {name}'s certificate: {error}"))
+        })
+    }
+}
+
+/// Loads the directory's CA, or creates one.
+fn authority(root: &Path) -> Result<Authority, CliError> {
+    let (certificate, key) = (root.join("ca.pem"), root.join("ca.key"));
+    if [&certificate, &key, &root.join(PLAN_FILE)].iter().any(|path| path.exists()) {
+        return Authority::from_pem(&read(&certificate)?, &read(&key)?)
+            .map_err(|error| failed(&certificate, &error));
+    }
+    // A unique name lets peers report a certificate from another cluster's CA as unknown.
+    let name = format!("Kelda CA {:08x}", uuid::Uuid::new_v4().as_fields().0);
+    let authority = Authority::new(&name).map_err(|error| failed(&certificate, &error))?;
+    replace(&key, &authority.key_pem(), SECRET)?;
+    replace(&certificate, &authority.certificate_pem(), PUBLIC)?;
+    Ok(authority)
+}
+
+/// A name that is safe as a directory, in a distinguished name and in a list of super users.
+fn user_name(name: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
+    if name.len() > 64
+        || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        || !name.chars().all(is_allowed)
+    {
+        return Err(
+            "expected up to 64 letters, digits and ._-@, starting with a letter or digit".into()
+        );
+    }
+    if name.strip_prefix("node-").is_some_and(|id| id.parse::<u32>().is_ok()) {
+        return Err("this name is reserved for a node, which is a super user".into());
+    }
+    Ok(name.to_owned())
+}
+
+fn failed(path: &Path, error: &dyn std::error::Error) -> CliError {
+    CliError::Failed(format!("{}: {error}", path.display()))
+}
+
+fn read(path: &Path) -> Result<String, CliError> {
+    fs::read_to_string(path).map_err(|error| failed(path, &error))
+}
+
+/// Writes a file unless it exists.
+fn create(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
+    if path.exists() { Ok(()) } else { replace(path, text, mode) }
+}
+
+/// Writes a file through a rename, so that a running node never reloads half of it.
+fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
+    let temporary = path.with_extension(format!("{}.tmp", uuid::Uuid::new_v4().simple()));
+    let write = || -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    };
+    write().map_err(|error| {
+        let _ = fs::remove_file(&temporary);
+        failed(path, &error)
+    })?;
+    say!("Wrote {}", path.display());
+    Ok(())
+}
