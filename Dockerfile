@@ -7,8 +7,9 @@ COPY . .
 RUN cargo build --release --locked -p broker --bin kelda && strip -o /kelda target/release/kelda
 
 FROM debian:bookworm-slim
-# Many a compose file has `nc -z localhost 9092` for a health check.
-RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd \
+# Many a compose file has `nc -z localhost 9092` for a health check. OAUTHBEARER needs the CA
+# certificates for HTTPS, and GSSAPI loads the Kerberos library.
+RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd ca-certificates libgssapi-krb5-2 \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
 RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash appuser \
  && install -d -o appuser -g appuser /var/lib/kafka/data /etc/kafka /etc/kafka/secrets /mnt/shared/config \

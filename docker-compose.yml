@@ -1,6 +1,8 @@
 # `docker compose up` starts one broker: localhost:9092 from the host, kelda:19092 from containers.
 # `--profile cluster` adds three nodes in three racks: localhost:9192, :9292 and :9392 from the
 # host, kelda-1:19092 to kelda-3:19092 from containers.
+# `--profile secure` adds a broker with TLS and ACLs: localhost:9492 for users with a certificate,
+# localhost:9494 for users with a password (docs/security.md).
 # `--profile compat` adds the compatibility suite (integration/compat). Each client is a service
 # that logs its results. The clients run one at a time because their timeouts are short.
 x-cluster: &cluster
@@ -73,6 +75,30 @@ services:
       - "9392:9392"
     volumes:
       - data-3:/var/lib/kafka/data
+
+  kelda-secure:
+    profiles: [secure]
+    build: .
+    image: kelda
+    # The first start generates a CA and the certificates; later starts keep them.
+    command:
+      - sh
+      - -c
+      - >-
+        kelda security init /etc/kafka/secrets --node localhost:9492 &&
+        exec kelda serve /etc/kafka/secrets/node-1/server.properties
+    environment:
+      KAFKA_LISTENERS: SSL://:9492,SASL_SSL://:9494
+      KAFKA_LOG_DIRS: /var/lib/kafka/data
+      # Commands that run through `docker compose exec` connect as the admin.
+      KELDA_CLIENT_CONFIG: /etc/kafka/secrets/clients/admin/client.properties
+    ports:
+      - "9492:9492"
+      - "9494:9494"
+    volumes:
+      - data-secure:/var/lib/kafka/data
+      - secrets:/etc/kafka/secrets
+    stop_grace_period: 30s
 
   java-4-4:
     profiles: [compat]
@@ -227,3 +253,5 @@ volumes:
   data-1:
   data-2:
   data-3:
+  data-secure:
+  secrets:

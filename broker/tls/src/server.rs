@@ -45,6 +45,12 @@ impl Server {
             builder.with_no_client_auth()
         } else {
             if settings.trust.is_none() {
+                if let Some(setting) = settings.empty_trust {
+                    return Err(Error::new(
+                        setting,
+                        "is empty, but ssl.client.auth needs a trust store",
+                    ));
+                }
                 stores.warnings.push(format!(
                     "{TRUSTSTORE} is not set, so any certificate from a CA that the system trusts \
                      authenticates a client"
@@ -57,11 +63,15 @@ impl Server {
         };
         let mut config = builder.with_cert_resolver(Arc::new(Keys(stores.keys.clone())));
         config.ignore_client_order = true;
-        // Tickets need no memory for each client and no cache that cores share. A reload creates
-        // new ticket keys, so no session outlives the trust store that admitted it.
-        config.ticketer = Ticketer::new().map_err(|it| Error::new(KEYSTORE, it.to_string()))?;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 1;
+        config.send_tls13_tickets = 0;
+        // rustls does not verify a resumed session's certificate again and keeps renewing its
+        // ticket, so resumption would let a client outlive its certificate.
+        if options.client_auth == ClientAuth::None {
+            // Tickets need no memory for each client and no cache that cores share.
+            config.ticketer = Ticketer::new().map_err(|it| Error::new(KEYSTORE, it.to_string()))?;
+            config.send_tls13_tickets = 1;
+        }
         Ok(Self { config: config.into(), stores: stores.into(), settings: settings.clone().into() })
     }
 
@@ -131,7 +141,10 @@ impl Server {
                  configured; restart the node",
             ));
         }
-        if inter_broker {
+        if inter_broker && self.verify_inter_broker().is_err() {
+            // The old certificate has expired, which must not prevent its renewal.
+            new.verify_inter_broker()?;
+        } else if inter_broker {
             self.accept(new, "a broker with the new stores cannot connect to one with the old")?;
             new.accept(self, "a broker with the old stores cannot connect to one with the new")?;
         }

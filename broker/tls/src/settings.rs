@@ -97,6 +97,8 @@ pub struct Settings {
     pub(crate) key: Option<Source>,
     pub(crate) chain: Option<Source>,
     pub(crate) trust: Option<Source>,
+    /// A trust store setting that is present but empty, as after an unset template variable.
+    pub(crate) empty_trust: Option<&'static str>,
     pub(crate) keystore_password: Option<Secret>,
     pub(crate) key_password: Option<Secret>,
     pub(crate) truststore_password: Option<Secret>,
@@ -117,6 +119,7 @@ pub(crate) struct Options {
 impl Settings {
     /// Parses the settings that `lookup` returns for names without a listener prefix. `None`
     /// selects Kafka's default. librdkafka's names for keys and certificates are accepted too.
+    /// Without a trust store setting, `-Djavax.net.ssl.trustStore` in `KAFKA_OPTS` applies.
     pub fn from_lookup(lookup: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
         Self::parse(&Lookup(&lookup))
     }
@@ -167,14 +170,33 @@ impl Settings {
                 return Err(Error::new(location, format!("is not set, but {password} is")));
             }
         }
+        let options = Options::parse(lookup)?;
+        const REVOCATION: &str = "com.sun.net.ssl.checkRevocation";
+        if java_property(REVOCATION).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Err(Error::new(
+                REVOCATION,
+                "revocation checks are not supported; remove it from KAFKA_OPTS",
+            ));
+        }
+        let mut truststore_password = lookup.get("ssl.truststore.password");
+        let trust = trust.or_else(|| {
+            let setting = "javax.net.ssl.trustStore";
+            let content = Content::File(java_property(setting)?.as_str().into());
+            truststore_password = java_property("javax.net.ssl.trustStorePassword");
+            Some(Source { setting, content })
+        });
+        let empty_trust = ["ssl.truststore.location", "ssl.truststore.certificates"]
+            .into_iter()
+            .find(|name| trust.is_none() && (lookup.0)(name).is_some());
         Ok(Self {
             key,
             chain,
             trust,
+            empty_trust,
             keystore_password: lookup.get("ssl.keystore.password"),
             key_password: lookup.get("ssl.key.password"),
-            truststore_password: lookup.get("ssl.truststore.password"),
-            options: Options::parse(lookup)?,
+            truststore_password,
+            options,
         })
     }
 }
@@ -260,6 +282,18 @@ impl Lookup<'_> {
             (first, _) => Ok(first),
         }
     }
+}
+
+/// The value of `-Dname=value` among the JVM options that Kafka would start with.
+fn java_property(name: &str) -> Option<Secret> {
+    ["KAFKA_OPTS", "JAVA_TOOL_OPTIONS"].into_iter().find_map(|variable| {
+        let options = Zeroizing::new(std::env::var(variable).ok()?);
+        let value = options
+            .split_whitespace()
+            .rev()
+            .find_map(|option| option.strip_prefix("-D")?.strip_prefix(name)?.strip_prefix('='));
+        value.filter(|value| !value.is_empty()).map(|value| Zeroizing::new(value.to_owned()))
+    })
 }
 
 fn conflict(first: &'static str, second: &str) -> Error {

@@ -1,8 +1,8 @@
 //! Decides whether a peer's certificate chain leads to the trust store.
 //!
-//! webpki validates ordinary chains. Java also accepts three kinds of peer certificate that webpki
-//! rejects: X.509 version 1, one that is marked as a CA, and one with `anyExtendedKeyUsage`.
-//! `Trust::verify_legacy` validates those.
+//! webpki validates ordinary chains. Java also accepts some that webpki rejects: a peer
+//! certificate with X.509 version 1, the CA flag or `anyExtendedKeyUsage`, and critical certificate
+//! policies. `Trust::verify_legacy` validates those.
 
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use crate::certificate::parse;
 
 /// Java's default for `jdk.tls.maxCertificateChainLength`. Bounds the signature checks for a peer.
 const MAX_CHAIN: usize = 10;
+/// Java clients reject a handshake message above 32 KiB. An empty list of issuers means any.
+const MAX_SUBJECT_BYTES: usize = 30_000;
 
 #[derive(Debug)]
 pub(crate) struct Trust {
@@ -54,6 +56,9 @@ impl Trust {
                 issuers.push((subject, der.clone()));
             }
         }
+        if subjects.iter().map(|name| name.as_ref().len() + 2).sum::<usize>() > MAX_SUBJECT_BYTES {
+            subjects.clear();
+        }
         let roots = Arc::new(roots);
         let algorithms = provider.signature_verification_algorithms;
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider);
@@ -76,7 +81,9 @@ impl Trust {
         if intermediates.len() >= MAX_CHAIN {
             return Err(rustls::Error::General("the certificate chain is too long".to_owned()));
         }
-        if leaf.version() != X509Version::V3 || leaf.is_ca() || any_purpose {
+        let has_policies = has_critical_policies(&leaf)
+            || intermediates.iter().any(|it| parse(it).is_ok_and(|it| has_critical_policies(&it)));
+        if leaf.version() != X509Version::V3 || leaf.is_ca() || any_purpose || has_policies {
             return Ok(self.verify_legacy(leaf, intermediates, now)?);
         }
         match (peer, &self.clients) {
@@ -112,7 +119,7 @@ impl Trust {
             let mut error = CertificateError::UnknownIssuer;
             for (_, der) in self.issuers.iter().filter(|(subject, _)| subject == issuer_name) {
                 let root = parse(der)?;
-                match self.check_signature(&current, &root) {
+                match check_signature(&self.algorithms, &current, &root) {
                     Ok(()) if has_name_constraints(&root) => {
                         return Err(CertificateError::UnhandledCriticalExtension);
                     }
@@ -120,39 +127,62 @@ impl Trust {
                     Err(cause) => error = cause,
                 }
             }
-            let next = unused.iter().position(|it| it.subject().as_raw() == issuer_name);
-            let issuer = unused.remove(next.ok_or_else(|| error.clone())?);
+            // A CA that has a new key may appear twice under one name.
+            let next = unused.iter().position(|it| {
+                it.subject().as_raw() == issuer_name
+                    && check_signature(&self.algorithms, &current, it)
+                        .map_err(|cause| error = cause)
+                        .is_ok()
+            });
+            let Some(issuer) = next.map(|index| unused.remove(index)) else { return Err(error) };
             let constraints = issuer.basic_constraints().ok().flatten();
             let limit = constraints.and_then(|it| it.value.path_len_constraint);
             if !may_issue(&issuer) || limit.is_some_and(|limit| intermediates_below > limit) {
                 return Err(error);
             }
-            self.check_signature(&current, &issuer)?;
             current = issuer;
             intermediates_below += 1;
         }
     }
 
-    fn check_signature(
+    /// Whether name constraints apply to a chain, from an intermediate or from the trust store.
+    pub(crate) fn is_constrained(
         &self,
-        certificate: &X509Certificate<'_>,
-        issuer: &X509Certificate<'_>,
-    ) -> Result<(), CertificateError> {
-        if certificate.signature_algorithm != certificate.tbs_certificate.signature {
-            return Err(CertificateError::BadEncoding);
-        }
-        let id = field(certificate.as_raw(), 1).ok_or(CertificateError::BadEncoding)?;
-        let mut algorithms = self.algorithms.all.to_vec();
-        algorithms.retain(|algorithm| algorithm.signature_alg_id().as_ref() == id);
-        if algorithms.is_empty() {
-            return Err(CertificateError::UnsupportedSignatureAlgorithmContext {
-                signature_algorithm_id: id.to_vec(),
-                supported_algorithms: Vec::new(),
-            });
-        }
-        let signed = certificate.tbs_certificate.as_ref();
-        verify_signature(&algorithms, issuer, signed, &certificate.signature_value.data)
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> bool {
+        let constrains = |der: &[u8]| parse(der).map_or(true, |it| has_name_constraints(&it));
+        let has_constrained_root = |der: &[u8]| {
+            parse(der).is_ok_and(|it| {
+                self.issuers
+                    .iter()
+                    .any(|(name, root)| name == it.issuer().as_raw() && constrains(root))
+            })
+        };
+        has_constrained_root(leaf)
+            || intermediates.iter().any(|it| constrains(it) || has_constrained_root(it))
     }
+}
+
+pub(crate) fn check_signature(
+    algorithms: &WebPkiSupportedAlgorithms,
+    certificate: &X509Certificate<'_>,
+    issuer: &X509Certificate<'_>,
+) -> Result<(), CertificateError> {
+    if certificate.signature_algorithm != certificate.tbs_certificate.signature {
+        return Err(CertificateError::BadEncoding);
+    }
+    let id = field(certificate.as_raw(), 1).ok_or(CertificateError::BadEncoding)?;
+    let mut algorithms = algorithms.all.to_vec();
+    algorithms.retain(|algorithm| algorithm.signature_alg_id().as_ref() == id);
+    if algorithms.is_empty() {
+        return Err(CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: id.to_vec(),
+            supported_algorithms: Vec::new(),
+        });
+    }
+    let signed = certificate.tbs_certificate.as_ref();
+    verify_signature(&algorithms, issuer, signed, &certificate.signature_value.data)
 }
 
 /// Verifies a signature with the first of `algorithms` that fits the signer's key.
@@ -170,8 +200,14 @@ pub(crate) fn verify_signature(
         .ok_or(CertificateError::BadSignature)
 }
 
-pub(crate) fn has_name_constraints(certificate: &X509Certificate<'_>) -> bool {
+fn has_name_constraints(certificate: &X509Certificate<'_>) -> bool {
     !matches!(certificate.name_constraints(), Ok(None))
+}
+
+fn has_critical_policies(certificate: &X509Certificate<'_>) -> bool {
+    certificate.extensions().iter().any(|it| {
+        it.critical && matches!(it.parsed_extension(), ParsedExtension::CertificatePolicies(_))
+    })
 }
 
 /// The content of one field of a DER sequence.
@@ -230,6 +266,7 @@ fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Certificate
             && !matches!(
                 extension.parsed_extension(),
                 ParsedExtension::BasicConstraints(_)
+                    | ParsedExtension::CertificatePolicies(_)
                     | ParsedExtension::KeyUsage(_)
                     | ParsedExtension::ExtendedKeyUsage(_)
                     | ParsedExtension::SubjectAlternativeName(_)

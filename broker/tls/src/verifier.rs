@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
 
 use crate::certificate::parse;
-use crate::trust::{Trust, has_name_constraints, verify_signature};
+use crate::trust::{Trust, verify_signature};
 use crate::{Side, host_name};
 
 /// A client's checks of a server.
@@ -34,9 +34,7 @@ impl ServerCertVerifier for ServerVerifier {
         self.trust.verify(leaf, intermediates, Side::Server, now)?;
         if self.verify_host_name {
             // webpki applies name constraints to alternative names, but not to the common name.
-            let constrained = intermediates
-                .iter()
-                .any(|it| parse(it).map_or(true, |it| has_name_constraints(&it)));
+            let constrained = self.trust.is_constrained(leaf, intermediates);
             host_name::verify(&parse(leaf)?, host, !constrained)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -1,13 +1,15 @@
-//! `kelda security init`: the generated files.
+//! `kelda security init`: the generated files, and nodes and clients that run with them.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::Command;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::time::Duration;
 
-use anyhow::Result;
-use integration::harness::{build_kelda, run};
+use anyhow::{Context, Result, ensure};
+use integration::harness::{
+    build_kelda, eventually, free_port_pair, kafka_script, repository, run, spawn_bound,
+};
 
 use crate::support::assert_has;
 
@@ -68,5 +70,135 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     ] {
         assert_has(&init(directory, options).expect_err(options).to_string(), expected);
     }
+    Ok(())
+}
+
+/// A process that is killed when dropped, and prints its log if the test failed.
+struct Node(Child, PathBuf);
+
+impl Node {
+    fn start(mut command: Command, log: PathBuf) -> Result<Self> {
+        command.env("KELDA_TEST_LOG", &log).env("KELDA_CORES", "1");
+        Ok(Self(spawn_bound(&command)?, log))
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+        eprintln!("{}", fs::read_to_string(&self.1).unwrap_or_default());
+    }
+}
+
+/// The first of four free ports.
+fn free_ports() -> u16 {
+    loop {
+        let port = free_port_pair();
+        if free_port_pair() == port + 2 {
+            return port;
+        }
+    }
+}
+
+#[test]
+fn a_generated_cluster_serves_stock_clients_and_enforces_acls() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let directory = temporary.path();
+    let ports = [free_ports(), free_ports(), free_ports()];
+    let nodes = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
+    init(directory, &format!("--node {nodes} --client app"))?;
+    let start = |id| {
+        let line = format!(
+            "serve out/node-{id}/server.properties --override kelda.ssl.reload.interval.ms=100"
+        );
+        Node::start(kelda(directory, &line), directory.join(format!("{id}.log")))
+    };
+    let _nodes = [start(1)?, start(2)?, start(3)?];
+    let admin = |line: &str| {
+        let mut command = kelda(directory, line);
+        run(command.env("KELDA_CLIENT_CONFIG", "out/clients/admin/client.properties"), LIMIT)
+    };
+    let kcat = |line: &str| {
+        let mut command = Command::new("kcat");
+        run(command.current_dir(directory).args(line.split(' ')), LIMIT)
+    };
+    eventually(|| admin("topic create orders --if-not-exists"))?;
+
+    fs::write(directory.join("record"), "paid")?;
+    let produce = "-F out/clients/app/kcat.conf -P -t orders record";
+    assert_has(&kcat(produce).expect_err("no ACL").to_string(), "authorization failed");
+    admin("acl allow app --producer --topic orders")?;
+    eventually(|| kcat(produce))?;
+
+    let password = admin("user create reader --generate")?;
+    admin("acl allow reader --operation read --topic orders")?;
+    let consume = format!(
+        "-C -t orders -c 1 -o beginning -b 127.0.0.1:{} -X security.protocol=sasl_ssl \
+         -X ssl.ca.location=out/ca.pem -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username=reader \
+         -X sasl.password={}",
+        ports[0] + 2,
+        password.trim()
+    );
+    assert_eq!(eventually(|| kcat(&consume))?, "paid\n");
+
+    // The nodes pick up renewed certificates while they run.
+    init(directory, "--renew")?;
+    let renewed = fs::read_to_string(directory.join("out/node-1/keystore.pem"))?;
+    let renewed = &renewed[renewed.find("-----BEGIN CERTIFICATE").context("a certificate")?..];
+    eventually(|| {
+        let mut openssl = Command::new("openssl");
+        openssl.args(["s_client", "-connect", &format!("127.0.0.1:{}", ports[0] + 2)]);
+        ensure!(run(&openssl, LIMIT)?.contains(renewed), "the old certificate is still in use");
+        Ok(())
+    })?;
+
+    let mut java = kafka_script();
+    java.current_dir(directory).args(["tool", "org.apache.kafka.tools.TopicCommand", "--describe"]);
+    java.args([
+        "--bootstrap-server",
+        &nodes,
+        "--command-config",
+        "out/clients/admin/client.properties",
+    ]);
+    assert_has(&run(&java, LIMIT)?, "ReplicationFactor: 3");
+    Ok(())
+}
+
+/// Runs the service's command and variables without a container, on loopback.
+#[test]
+fn the_secure_compose_service_admits_only_its_users() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (directory, port) = (temporary.path(), free_ports());
+    let compose = fs::read_to_string(repository().join("docker-compose.yml"))?;
+    let service = compose.split("\n\n").find(|it| it.starts_with("  kelda-secure:"));
+    let service =
+        (service.context("the service")?.replace("9492", "PORT_1").replace("9494", "PORT_2"))
+            .replace("PORT_1", &port.to_string())
+            .replace("PORT_2", &(port + 2).to_string())
+            .replace("://:", "://127.0.0.1:")
+            .replace("/etc/kafka/secrets", "secrets")
+            .replace("/var/lib/kafka/data", "data");
+    let script = service.split(">-").nth(1).and_then(|it| it.split("environment:").next());
+    let variables = service.lines().filter_map(|line| line.trim().split_once(": "));
+    let variables: Vec<_> = variables.filter(|(name, _)| name.starts_with('K')).collect();
+    symlink(build_kelda(), directory.join("kelda"))?;
+    let mut command = Command::new("sh");
+    command.current_dir(directory).args(["-c", script.context("the command")?]);
+    command.env("PATH", format!("{}:{}", directory.display(), std::env::var("PATH")?));
+    command.envs(variables.clone()).env("KELDA_ADMIN_LISTENER", "");
+    let _node = Node::start(command, directory.join("log"))?;
+
+    let admin = |line| run(kelda(directory, line).envs(variables.clone()), LIMIT);
+    eventually(|| admin("topic create orders --if-not-exists"))?;
+    assert_has(&admin("topic list")?, "orders");
+    let anonymous =
+        format!("topic list -b localhost:{port} --command-config anonymous --timeout 10");
+    fs::write(
+        directory.join("anonymous"),
+        "security.protocol=SSL\nssl.ca.location=secrets/ca.pem",
+    )?;
+    let error = run(&kelda(directory, &anonymous), LIMIT).expect_err("no certificate");
+    assert_has(&error.to_string(), "presented no certificate");
     Ok(())
 }

@@ -100,6 +100,10 @@ fn trust_decisions_equal_javas() {
          issue outside limited /CN=x $CA subjectAltName=DNS:example.com
          issue marked-ca ca /CN=x $CA
          issue critical ca /CN=x $CA 1.2.3.4=critical,ASN1:NULL
+         issue policy ca /CN=x certificatePolicies=critical,1.2.3.4
+         issue rekeyed ca /CN=middle $CA
+         issue v1-rekeyed middle /CN=x
+         openssl x509 -in v1-rekeyed.crt | cat - rekeyed.crt middle.crt > both; mv both v1-rekeyed.crt
          issue any ca /CN=x extendedKeyUsage=anyExtendedKeyUsage
          issue web ca /CN=x extendedKeyUsage=serverAuth
          issue encipher ca /CN=x keyUsage=keyAgreement
@@ -112,7 +116,7 @@ fn trust_decisions_equal_javas() {
     let table = [
         (
             "ca",
-            "alice v1 v1-deep v3-deep marked-ca any",
+            "alice v1 v1-deep v3-deep marked-ca any policy v1-rekeyed",
             "v1-expired v1-by-v1 v1-by-leaf v3-by-leaf v1-forged v3-forged v1-spliced v1-too-deep \
              v1-by-lapsed v1-by-no-signer outside critical web encipher own by-v1-root",
         ),

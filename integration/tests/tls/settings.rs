@@ -1,7 +1,15 @@
 //! The effect of each `ssl.*` setting on a handshake, and the checks of dynamic changes.
 
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
 use integration::fuzz::tls::{handshake, presenting};
-use kelda_tls::rustls::ServerConnection;
+use integration::harness::{build_kelda, free_port_pair, run};
+use kelda_tls::ca::Authority;
+use kelda_tls::rustls::client::Resumption;
+use kelda_tls::rustls::{ClientConnection, HandshakeKind, ServerConnection};
 use kelda_tls::{Side, explain, looks_like_tls};
 
 use crate::support::{Pairs, Pki, assert_has, connect, connect_to};
@@ -55,6 +63,8 @@ fn a_setting_that_cannot_be_honoured_is_named() {
         ("ssl.endpoint.identification.algorithm", "htps"),
         ("ssl.principal.mapping.rules", "RULE:(/x/"),
         ("ssl.keystore.location", ""),
+        (TRUST, ""),
+        ("ssl.keymanager.algorithm", "Spiffe"),
         ("ssl.crl.location", "ca.crt"),
     ] {
         let error = pki.error("server.pem", &[(name, value)]);
@@ -89,8 +99,9 @@ fn client_authentication_needs_a_trusted_certificate_and_its_key() {
         let (server, client) =
             (pki.server("server.pem", &[(PROTOCOLS, version)]), pki.client("", &[]));
         for name in ["alice", "old"] {
-            let attempt =
-                |key| handshake(&server, presenting(&client, pki.chain(name), &pki.read(key)));
+            let attempt = |key: &str| {
+                handshake(&server, presenting(&client, pki.chain(name), &pki.read(key)))
+            };
             attempt(&format!("{name}.key")).expect("the certificate's own key");
             assert_has(&attempt("stranger.key").expect_err("another key"), "does not verify");
         }
@@ -106,6 +117,7 @@ fn host_names_are_checked_by_javas_rules() {
          issue wild ca /CN=x 'subjectAltName=DNS:*.example.com,DNS:b*.example.org,DNS:*'
          issue limited ca /CN=limited $CA 'nameConstraints=permitted;DNS:example.org'
          issue outside limited /CN=kafka.example.com $V3
+         openssl x509 -in outside.crt | cat outside.key - > outside-alone.pem
          issue other self /CN=other $CA",
     );
     let client = pki.client("alice.pem", &[]);
@@ -127,6 +139,9 @@ fn host_names_are_checked_by_javas_rules() {
             assert_eq!(connect_to(&server, &unchecked, host), "User:CN=alice");
         }
     }
+    let client = pki.client("alice.pem", &[(TRUST, "limited.crt")]);
+    let outside = pki.server("outside-alone.pem", &[]);
+    assert_has(&connect_to(&outside, &client, "kafka.example.com"), "not for");
     // Neither another CA nor the system's CAs vouch for the server, even without the name check.
     for trust in ["other.crt", ""] {
         let client =
@@ -142,6 +157,7 @@ fn dynamic_changes_are_validated() {
          issue renamed ca /CN=renamed subjectAltName=DNS:localhost
          issue moved ca /CN=server subjectAltName=DNS:elsewhere
          issue web ca /CN=server subjectAltName=DNS:localhost extendedKeyUsage=serverAuth
+         DAYS=-1 issue expired ca /CN=server subjectAltName=DNS:localhost
          issue next self /CN=next $CA
          issue rotated next /CN=server subjectAltName=DNS:localhost
          cat ca.crt next.crt > both.crt",
@@ -171,6 +187,8 @@ fn dynamic_changes_are_validated() {
     let error = without.validate_update(&old, false).expect_err("a new trust store");
     assert_has(&error.reason, "Cannot add SSL truststore");
     assert_eq!(old.verify_inter_broker(), Ok(()));
+    assert_eq!(pki.server("expired.pem", &[]).validate_update(&old, true), Ok(()));
+    assert!(old.validate_update(&pki.server("expired.pem", &[]), true).is_err());
     let error = pki.server("web.pem", &[]).verify_inter_broker().expect_err("no clientAuth");
     assert_has(&error.reason, "brokers need serverAuth and clientAuth");
 }
@@ -192,4 +210,64 @@ fn a_protocol_mismatch_is_recognised() {
         .write_tls(&mut hello)
         .expect("a write");
     assert!(looks_like_tls(&hello));
+}
+
+#[test]
+fn a_session_with_a_client_certificate_is_never_resumed() {
+    let pki = Pki::new("");
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        for (mode, second) in [("none", HandshakeKind::Resumed), ("required", HandshakeKind::Full)]
+        {
+            let server =
+                pki.server("server.pem", &[("ssl.client.auth", mode), (PROTOCOLS, version)]);
+            let mut config = pki.client("alice.pem", &[]).config();
+            Arc::make_mut(&mut config).resumption = Resumption::default();
+            for expected in [HandshakeKind::Full, second] {
+                let client =
+                    ClientConnection::new(config.clone(), "localhost".try_into().expect("a name"));
+                let connection =
+                    handshake(&server, client.expect("a client")).expect("a handshake");
+                assert_eq!(connection.handshake_kind(), Some(expected), "{version} {mode}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_large_trust_store_works_and_sha1_is_reported() {
+    let pki = Pki::new("SIGN=-sha1 issue weak ca /CN=localhost $V3");
+    let more =
+        (0..500).map(|n| Authority::new(&format!("{n:0>150}")).expect("a CA").certificate_pem());
+    fs::write(pki.path("many.crt"), more.collect::<String>() + &pki.read("ca.crt"))
+        .expect("a write");
+    let alice = pki.client("alice.pem", &[]);
+    assert_eq!(connect(&pki.server("server.pem", &[(TRUST, "many.crt")]), &alice), "User:CN=alice");
+    let weak = pki.server("weak.pem", &[]);
+    assert_has(&weak.warnings()[0], "signed with SHA-1");
+    assert_has(&connect(&weak, &alice), "SHA-1");
+}
+
+#[test]
+fn jvm_options_name_the_default_trust_store() {
+    let pki = Pki::new("");
+    let properties = format!(
+        "listeners=SSL://127.0.0.1:{}\ninter.broker.listener.name=SSL\nkelda.admin.listener=\n\
+         ssl.keystore.location=server.pem\nssl.client.auth=required",
+        free_port_pair()
+    );
+    fs::write(pki.path("server.properties"), properties).expect("a write");
+    for (options, expected) in [
+        ("-Xmx1g -Djavax.net.ssl.trustStore=absent.jks", "javax.net.ssl.trustStore: cannot read"),
+        ("-Dcom.sun.net.ssl.checkRevocation=true", "revocation checks are not supported"),
+    ] {
+        let mut command = Command::new(build_kelda());
+        command
+            .current_dir(pki.path(""))
+            .args(["serve", "server.properties"])
+            .env("KAFKA_OPTS", options);
+        assert_has(
+            &run(&command, Duration::from_secs(60)).expect_err(options).to_string(),
+            expected,
+        );
+    }
 }

@@ -55,6 +55,7 @@ fn compose_accepts_every_profile() -> Result<()> {
     let compose = if has_plugin { "docker compose" } else { "docker-compose" };
     for (options, expected) in [
         ("--profile cluster", "INTERNAL://kelda-3:19092"),
+        ("--profile secure", "SASL_SSL://:9494"),
         ("-f integration/compat/kafka.yml --profile compat", "image: kelda-compat-kafka"),
     ] {
         let config = in_repository(&format!("{compose} -f docker-compose.yml {options} config"))?;

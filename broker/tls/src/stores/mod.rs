@@ -17,11 +17,14 @@ pub(crate) use self::snapshot::Snapshot;
 use self::snapshot::{Loaded, read_system_trust};
 use crate::certificate::{date, parse};
 use crate::settings::Secret;
-use crate::trust::Trust;
+use crate::trust::{Trust, check_signature};
 use crate::{CertificateInfo, Error, Settings, Store};
 
 /// A certificate that expires within this many seconds causes a warning.
 const EXPIRY_WARNING: i64 = 14 * 24 * 3600;
+
+/// The OIDs of SHA-1 with RSA and with ECDSA.
+const SHA1_SIGNATURES: [&str; 2] = ["1.2.840.113549.1.1.5", "1.2.840.10045.4.1"];
 
 /// The decoded content of a store.
 #[derive(Default)]
@@ -114,6 +117,14 @@ impl Stores {
                 self.warnings
                     .push(format!("certificate {subject:?} in the {store} {verb} on {date}"));
             }
+            let is_issued = store == Store::Key && certificate.issuer() != certificate.subject();
+            if is_issued
+                && SHA1_SIGNATURES
+                    .contains(&&*certificate.signature_algorithm.algorithm.to_id_string())
+            {
+                let subject = &info.subject;
+                self.warnings.push(format!("certificate {subject:?} is signed with SHA-1, which Kelda's nodes and commands reject; reissue it"));
+            }
             self.certificates.push(info);
         }
     }
@@ -189,7 +200,8 @@ fn load_keys(
     let parsed = parsed.collect::<Option<Vec<_>>>();
     let parsed =
         parsed.ok_or_else(|| certificate_file.error("a certificate is not valid X.509"))?;
-    let loader = settings.options.protocols.provider().key_provider;
+    let provider = settings.options.protocols.provider();
+    let (loader, algorithms) = (provider.key_provider, &provider.signature_verification_algorithms);
     let mut keys = Vec::new();
     // A store may hold keys that TLS cannot use, such as DSA, next to one that it can.
     for key in entries.keys.into_iter().filter_map(|key| loader.load_private_key(key).ok()) {
@@ -198,11 +210,14 @@ fn load_keys(
         let mut last =
             leaf.ok_or_else(|| certificate_file.error("no certificate matches the private key"))?;
         let mut chain = vec![last.0.clone()];
-        while last.1.issuer() != last.1.subject()
-            && let Some(issuer) = parsed.iter().find(|(der, it)| {
+        while last.1.issuer() != last.1.subject() {
+            // A CA that has a new key may appear twice under one name.
+            let named = parsed.iter().filter(|(der, it)| {
                 it.subject().as_raw() == last.1.issuer().as_raw() && !chain.contains(der)
-            })
-        {
+            });
+            let issuer =
+                named.min_by_key(|(_, it)| check_signature(algorithms, &last.1, it).is_err());
+            let Some(issuer) = issuer else { break };
             chain.push(issuer.0.clone());
             last = issuer;
         }
