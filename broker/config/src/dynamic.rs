@@ -12,7 +12,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::BrokerId;
 
 use super::definition::{self, Definition, Dynamic, Visibility};
-use super::security::{PRINCIPAL_BUILDER, is_default_principal_builder};
+use super::security::{PRINCIPAL_BUILDER, is_default_principal_builder, is_listener_security};
 use super::settings::Settings;
 use super::topic::dynamic_of;
 use super::{BrokerConfig, valid};
@@ -22,6 +22,24 @@ fn needs_listener_prefix(name: &str) -> bool {
     name == "ssl.key.password"
         || name.starts_with("ssl.keystore.")
         || name.starts_with("ssl.truststore.")
+}
+
+/// As in Kafka, a listener's prefix makes a security setting dynamic, so that a new listener can
+/// have it. A URL or file that the node would send a token to or read from stays static.
+fn is_read_only(name: &str, known: &Definition) -> bool {
+    let is_of_listener = name != known.name && is_listener_security(known.name);
+    let is_location = name.ends_with(".url") || name.ends_with(".file");
+    known.dynamic == Dynamic::ReadOnly && (!is_of_listener || is_location)
+}
+
+/// Why a dynamic security config cannot have the effect that it has in Kafka.
+fn security_objection(known: &Definition, value: &str) -> Option<&'static str> {
+    let mut references = value.split("${").skip(1).filter_map(|rest| rest.split_once('}'));
+    if is_listener_security(known.name) && references.any(|(inside, _)| inside.contains(':')) {
+        return Some("config providers work only in static settings");
+    }
+    (known.name == PRINCIPAL_BUILDER && !is_default_principal_builder(value))
+        .then_some("Kelda cannot load JVM plug-ins")
 }
 
 fn refuse(message: impl Into<String>) -> Result<(), Refusal> {
@@ -55,8 +73,15 @@ pub fn check(
             known.iter().filter(|(.., known)| wanted(known)).map(|(name, ..)| *name).collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
-    if let Some(names) = names(|known| known.dynamic == Dynamic::ReadOnly) {
-        return refuse(format!("Cannot update these configs dynamically: [{names}]"));
+    let fixed = known.iter().filter(|(name, _, known)| is_read_only(name, known));
+    let fixed: Vec<_> = fixed.map(|(name, ..)| *name).collect();
+    if !fixed.is_empty() {
+        return refuse(format!("Cannot update these configs dynamically: [{}]", fixed.join(", ")));
+    }
+    for (name, value, known) in &known {
+        if let Some(reason) = security_objection(known, value) {
+            return refuse(format!("Invalid dynamic config {name}: {reason}"));
+        }
     }
     let unprefixed: Vec<_> =
         known.iter().map(|(name, ..)| *name).filter(|name| needs_listener_prefix(name)).collect();
@@ -67,7 +92,7 @@ pub fn check(
         ));
     }
     if resource.is_empty()
-        && let Some(names) = names(|known| known.dynamic == Dynamic::PerBroker)
+        && let Some(names) = names(|known| known.dynamic != Dynamic::ClusterWide)
     {
         return refuse(format!(
             "Cannot update these configs at default cluster level, broker id must be specified: [{names}]"
@@ -98,11 +123,6 @@ fn check_limits(
     for (_, value, known) in known {
         let is_zero = value.trim() == "0";
         match known.name {
-            PRINCIPAL_BUILDER if !is_default_principal_builder(value) => {
-                return refuse(format!(
-                    "Kelda cannot load JVM plug-ins: {PRINCIPAL_BUILDER}={value}"
-                ));
-            }
             "max.connection.creation.rate" if is_zero => {
                 return refuse("Invalid max.connection.creation.rate 0");
             }
@@ -160,12 +180,26 @@ fn overlaid(settings: &Settings, [own, all]: [Option<&ConfigMap>; 2]) -> Setting
     let mut effective = settings.clone();
     for (name, value) in [all, own].into_iter().flatten().flatten() {
         // What another release allowed, and what is for listeners of another name, is as if it were not there.
-        let is_fine = known(name).is_some_and(|known| {
-            known.dynamic != Dynamic::ReadOnly
-                && valid::check(known.kind, &known.valid, value).is_ok()
-        });
-        if is_fine {
-            effective.overlay(name, value);
+        let Some(known) = known(name) else { continue };
+        let objection = if is_read_only(name, known) {
+            Some("it works only as a static setting")
+        } else if valid::check(known.kind, &known.valid, value).is_err() {
+            Some("the value is invalid")
+        } else {
+            security_objection(known, value)
+        };
+        // Kafka ignores an unprefixed read-only config too.
+        let is_ignored = **name == *known.name && known.dynamic == Dynamic::ReadOnly;
+        let is_static = settings.explicit_value(name) == Some(&**value);
+        match objection {
+            None => {
+                effective.unhonoured.remove(&**name);
+                effective.overlay(name, value);
+            }
+            Some(reason) if is_listener_security(known.name) && !is_ignored && !is_static => {
+                effective.unhonoured.insert(name.to_string(), reason);
+            }
+            Some(_) => {}
         }
     }
     effective
@@ -219,6 +253,27 @@ mod tests {
             ("1", "super.users", "User:a", None),
         ] {
             assert_eq!(said(resource, name, value).as_deref(), due, "{resource} {name}={value}");
+        }
+    }
+
+    #[test]
+    fn a_stored_security_config_is_applied_or_reported() {
+        const PREFIX: &str = "listener.name.x.oauthbearer.";
+        for (name, value, is_applied) in [
+            ("sasl.server.callback.handler.class", "a.Handler", true),
+            ("connections.max.reauth.ms", "5", true),
+            ("sasl.oauthbearer.jwks.endpoint.url", "https://localhost/keys", false),
+            ("sasl.jaas.config", "M required user_a=\"${file:/s:a}\";", false),
+            ("principal.builder.class", "a.Builder", false),
+        ] {
+            let name = format!("{PREFIX}{name}");
+            let stored: ConfigMap =
+                [(Arc::<str>::from(&*name), Arc::<str>::from(value))].into_iter().collect();
+            let effective = overlaid(&Settings::default(), [Some(&stored), None]);
+            assert_eq!(effective.explicit_value(&name).is_some(), is_applied, "{name}");
+            assert_eq!(effective.check_honoured("X").is_ok(), is_applied, "{name}");
+            assert_eq!(said("1", &name, value).is_none(), is_applied, "{name}");
+            assert_eq!(effective.check_honoured("Y"), Ok(()));
         }
     }
 

@@ -180,11 +180,48 @@ impl BrokerConfig {
                  PLAIN or mutual TLS between controllers"
             ));
         }
+        if let Some((host, _)) = &self.admin_listener
+            && host != "localhost"
+            && !host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+        {
+            let has_login = !settings.text("kelda.admin.username").is_empty();
+            let uses_tls = settings.text("kelda.admin.security.protocol") == "SSL";
+            let needs_certificate =
+                uses_tls && settings.text(&prefixed("kelda_admin", CLIENT_AUTH)) == "required";
+            if has_login && !uses_tls {
+                warnings.push("kelda.admin.password crosses the network in clear text: set kelda.admin.security.protocol=SSL".to_owned());
+            } else if !has_login && !needs_certificate && self.authorizer().is_some() {
+                warnings.push("the admin listener shows topic, group and client names regardless of ACLs: set kelda.admin.username and kelda.admin.password".to_owned());
+            }
+        }
         warnings
     }
 }
 
 impl Settings {
+    /// Fails if a stored dynamic config that secures this listener is not applied. The listener
+    /// would be weaker than its operator intended.
+    ///
+    /// # Errors
+    /// The name of the config, and the reason.
+    pub fn check_honoured(&self, listener: &str) -> Result<(), String> {
+        let prefix = prefixed(listener, "");
+        let applies = |name: &str| name.starts_with(&prefix) || !name.starts_with("listener.name.");
+        match self.unhonoured.iter().find(|(name, _)| applies(name)) {
+            Some((name, reason)) => Err(format!("dynamic config {name}: {reason}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the listeners and their security settings are the same in both.
+    #[must_use]
+    pub fn has_same_listeners(&self, other: &Self) -> bool {
+        let relevant =
+            |(name, _): &(&str, _)| name.starts_with("listener") || is_listener_security(name);
+        self.unhonoured == other.unhonoured
+            && self.iter().filter(relevant).eq(other.iter().filter(relevant))
+    }
+
     /// The value that was set for a listener: with its `listener.name.NAME.` prefix, or without.
     #[must_use]
     pub fn of_listener(&self, listener: &str, name: &str) -> Option<&str> {

@@ -38,6 +38,8 @@ pub struct Settings {
     /// The original text of values that a config provider expanded. Errors show this text.
     unexpanded: BTreeMap<String, String>,
     warnings: Vec<String>,
+    /// Stored dynamic security configs that are not applied, with the reasons.
+    pub(super) unhonoured: BTreeMap<String, &'static str>,
 }
 
 /// Omits the values, because some are secrets.

@@ -53,7 +53,7 @@ async fn rejection(core: &Core, new: Configs) -> Option<StrBytes> {
     let (shared, image) = (Arc::clone(&core.shared), core.image());
     let validate = move || {
         let settings = dynamic::proposed(&shared.config.settings, image.configs(), node, &new);
-        shared.security.validate(&settings)
+        shared.security.validate(settings)
     };
     let result = core.shared.pool.call(validate).await;
     result.unwrap_or_else(|error| Err(error.to_string())).err().map(StrBytes::from)

@@ -26,7 +26,6 @@ use crate::log_dirs;
 #[doc(hidden)]
 pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
 use crate::net::limits::LimitConfig;
-use crate::net::listener;
 use crate::partition::place::{place, release};
 use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
@@ -199,13 +198,10 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
         shared.cleaner.configure(&settings);
         shared.throttles.configure(&settings, monotonic());
         shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));
-        shared.security.want(settings);
-        shared.security.reload();
     };
     if let Err(error) = core.shared.pool.call(read).await {
         tracing::debug!(%error, "failed to update connection limits");
     }
-    listener::reconcile(core).await;
 }
 
 /// Three quarters of the open files: logs need some, too.

@@ -118,7 +118,7 @@ fn namesake(shared: &Shared) -> String {
 /// The advertised listeners, after the dynamic config `listeners` has added or removed some. An
 /// added listener that binds every address has the host of the first advertised listener.
 fn advertised(shared: &Shared) -> Vec<kelda_config::Listener> {
-    let (config, open) = (&shared.config, shared.security.broker_listeners());
+    let (config, open) = (&shared.config, shared.security.open_listeners());
     let mut all = config.advertised_listeners.clone();
     let host = all.first().map(|first| first.host.clone()).unwrap_or_default();
     all.retain(|listener| open.iter().any(|it| it.name == listener.name));

@@ -23,6 +23,7 @@ use crate::runtime::host::{self, TcpStream};
 use crate::security::events::{Attempt, Counter};
 use crate::security::listener::ListenerSecurity;
 use crate::security::login::{Action, Evaluated, Login, Token};
+use crate::security::pending::{SMALL_FRAME_BYTES, Ticket};
 
 /// Limits the threads that run blocking SASL steps for clients.
 static BLOCKING_STEPS: Semaphore = Semaphore::const_new(4);
@@ -69,6 +70,8 @@ pub(crate) struct Authenticator {
     listener: Arc<ListenerSecurity>,
     address: SocketAddr,
     login: Option<Login>,
+    /// Held until the first authentication succeeds.
+    ticket: Option<Ticket>,
 }
 
 fn rejected() -> CloseReason {
@@ -84,8 +87,9 @@ pub(crate) fn accept(
     let session = listener.tls().map(|server| rustls::ServerConnection::new(server.config()));
     let tls = session.transpose().map_err(io::Error::other)?.map(Tls::new);
     let login = listener.sasl.clone().map(Login::new);
-    let authenticator = (tls.is_some() || login.is_some())
-        .then(|| Box::new(Authenticator { listener: Arc::clone(listener), address, login }));
+    let authenticator = (tls.is_some() || login.is_some()).then(|| {
+        Box::new(Authenticator { listener: Arc::clone(listener), address, login, ticket: None })
+    });
     let (reader, writer) = transport::split(stream, tls);
     Ok((reader, writer, authenticator))
 }
@@ -94,6 +98,21 @@ impl Authenticator {
     /// The time that a connection has for its handshake and its first login.
     pub(crate) fn timeout(&self) -> Duration {
         self.listener.timeout
+    }
+
+    /// Counts the connection as unauthenticated. Any thread may call `close` to make room.
+    pub(crate) fn admit(&mut self, close: impl FnOnce() + Send + 'static) {
+        let ListenerSecurity { pending, pending_max, events, .. } = &*self.listener;
+        let (events, attempt) = (Arc::clone(events), self.attempt());
+        let close = move || {
+            events.failed(
+                attempt,
+                None,
+                "kelda.authentication.pending.max connections are waiting to authenticate",
+            );
+            close();
+        };
+        self.ticket = Some(pending.admit(self.address.ip(), *pending_max, Box::new(close)));
     }
 
     /// Runs the TLS handshake, if any. Returns the principal unless a SASL login must follow.
@@ -119,15 +138,18 @@ impl Authenticator {
             Ok(name) => {
                 let principal = name.as_deref().map_or_else(Principal::anonymous, Principal::user);
                 self.listener.events.succeeded(self.attempt(), &principal, false);
+                self.ticket = None;
                 Ok(Some(principal))
             }
             Err(error) => Err(self.fail(None, &error.to_string()).await),
         }
     }
 
-    /// The size limit of the next frame, given the limit for ordinary requests.
-    pub(crate) fn frame_limit(&self, ordinary: usize) -> usize {
-        self.login.as_ref().and_then(Login::frame_limit).unwrap_or(ordinary)
+    /// The size limit of a frame that claims `size` bytes, given the limit for ordinary requests.
+    pub(crate) fn frame_limit(&mut self, size: usize, ordinary: usize) -> usize {
+        let Some(limit) = self.login.as_ref().and_then(Login::frame_limit) else { return ordinary };
+        let is_allowed = size > limit || self.ticket.as_mut().is_none_or(|it| it.allows(size));
+        if is_allowed { limit } else { SMALL_FRAME_BYTES }
     }
 
     /// Whether a frame goes to the request pipeline without [`Self::receive`].
@@ -145,6 +167,9 @@ impl Authenticator {
         let cause = match other_protocol(length.to_be_bytes()) {
             Some(other) => {
                 format!("received {other}: set the client's security.protocol={expected}")
+            }
+            None if usize::try_from(*length).is_ok_and(|size| size <= limit) => {
+                "too many connections are sending large login frames".to_owned()
             }
             None => format!("frame size {length} exceeds sasl.server.max.receive.size ({limit})"),
         };
@@ -172,6 +197,7 @@ impl Authenticator {
                     if is_reauthentication {
                         return Verdict::Respond(response.unwrap_or_default());
                     }
+                    self.ticket = None;
                     if !can_reauthenticate {
                         self.listener.events.count(Counter::SuccessfulWithoutReauthentication);
                     }

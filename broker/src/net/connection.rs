@@ -27,7 +27,7 @@ use super::transport::{QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
 use crate::runtime::clock::monotonic;
-use crate::runtime::host::TcpStream;
+use crate::runtime::host::{self, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
 
 /// Bytes that may wait to be sent before the next request is looked at.
@@ -171,13 +171,17 @@ impl Connection {
         let number = core.next_connection_number();
         // The listener may have been removed since it accepted the connection.
         let Some(listener) = core.shared.security.listener(&peer.listener) else { return };
-        let (reader, writer, authenticator) =
+        let (reader, writer, mut authenticator) =
             match authenticator::accept(stream, peer.address, &listener) {
                 Ok(accepted) => accepted,
                 Err(error) => return tracing::warn!(%error, "failed to start a TLS session"),
             };
         let login_deadline = authenticator.as_ref().map(|it| monotonic() + it.timeout());
         let writer = writer.into_queue_writer();
+        if let Some(authenticator) = &mut authenticator {
+            let socket = writer.handle();
+            authenticator.admit(move || host::shut_down(OwnedWriteHalf::as_ref(&socket)));
+        }
         core.shared.sockets.insert(core.id, number, writer.handle());
         let connection = Rc::new(Self {
             number,
@@ -242,7 +246,9 @@ impl Connection {
         let limit = core.config().socket_request_max_bytes;
         loop {
             loop {
-                let limit = authenticator.as_ref().map_or(limit, |it| it.frame_limit(limit));
+                let limit = authenticator
+                    .as_mut()
+                    .map_or(limit, |it| it.frame_limit(input.claimed_size(), limit));
                 let mut frame = match input.buffered_frame(limit) {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,

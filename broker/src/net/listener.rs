@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kelda_config::{BrokerConfig, Listener};
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use super::connection::Connection;
@@ -26,7 +27,11 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// The broker listeners that accept connections, on the first core.
 #[derive(Debug, Default)]
-pub(crate) struct OpenListeners(RefCell<BTreeMap<String, (Listener, JoinHandle<()>)>>);
+pub(crate) struct OpenListeners {
+    open: RefCell<BTreeMap<String, (Listener, JoinHandle<()>)>>,
+    /// Held while listeners are opened and closed. Has those whose failure was logged.
+    failed: Mutex<Vec<Listener>>,
+}
 
 pub(crate) fn socket_options(config: &BrokerConfig) -> SocketOptions {
     SocketOptions {
@@ -42,18 +47,19 @@ pub(crate) fn open(core: &Rc<Core>, listener: Listener, socket: BoundListener) {
     let task = tokio::task::spawn_local(accept(Rc::clone(core), socket, name));
     core.accepting.borrow_mut().retain(|task| !task.is_finished());
     core.accepting.borrow_mut().push(task.abort_handle());
-    core.listeners.0.borrow_mut().insert(listener.name.clone(), (listener, task));
+    core.listeners.open.borrow_mut().insert(listener.name.clone(), (listener, task));
 }
 
-/// Opens and closes listeners to match the dynamic config `listeners`. The caller holds the core's
-/// metadata updates. Does nothing before the broker serves.
+/// Opens and closes listeners to match the dynamic config `listeners`.
 pub(crate) async fn reconcile(core: &Rc<Core>) {
-    if core.listeners.0.borrow().is_empty() || core.shared.is_stopping() {
-        return;
-    }
+    let mut failed = core.listeners.failed.lock().await;
     let wanted = core.shared.security.broker_listeners();
-    let removed: Vec<_> =
-        core.listeners.0.borrow_mut().extract_if(.., |_, (it, _)| !wanted.contains(it)).collect();
+    let removed: Vec<_> = core
+        .listeners
+        .open
+        .borrow_mut()
+        .extract_if(.., |_, (it, _)| !wanted.contains(it))
+        .collect();
     for (name, (_, task)) in removed {
         task.abort();
         // The port is free once the task has ended.
@@ -71,22 +77,29 @@ pub(crate) async fn reconcile(core: &Rc<Core>) {
         }
     }
     for listener in wanted {
-        if core.listeners.0.borrow().contains_key(&listener.name) {
+        if core.listeners.open.borrow().contains_key(&listener.name) {
             continue;
         }
-        let (name, port) = (listener.host.clone(), listener.port);
+        let (address, port) = (listener.host.clone(), listener.port);
         let options = socket_options(core.config());
-        let bound = core.shared.pool.call(move || host::bind(&name, port, options)).await;
+        #[allow(unused_qualifications, reason = "the simulation replaces `host::bind`")]
+        let bound = core.shared.pool.call(move || host::bind(&address, port, options)).await;
         match bound.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            _ if core.shared.is_stopping() => return,
             Ok(socket) => {
                 tracing::info!(listener = %listener.name, port, "opened listener");
+                failed.retain(|it| it.name != listener.name);
                 open(core, listener, socket);
             }
+            Err(_) if failed.contains(&listener) => {}
             Err(error) => {
-                tracing::error!(listener = %listener.name, port, %error, "failed to open listener")
+                tracing::error!(listener = %listener.name, port, %error, "failed to open listener: retrying");
+                failed.push(listener);
             }
         }
     }
+    let open = core.listeners.open.borrow();
+    core.shared.security.set_open_listeners(open.values().map(|(it, _)| it.clone()).collect());
 }
 
 /// Accepts on a listener until it is told to end.

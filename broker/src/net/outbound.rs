@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable};
-use kelda_sasl::ClientConfig;
+use kelda_sasl::{ClientConfig, ClientSession};
 use kelda_tls::Side;
 use protocol_compat::{ErrorCode, codec};
 use tokio::sync::Semaphore;
@@ -121,6 +121,9 @@ impl Outbound {
     async fn log_in(&mut self, limit: usize) -> io::Result<()> {
         let Some(config) = self.sasl.clone() else { return Ok(()) };
         let mechanism = config.mechanism().name();
+        // The peer serves no other request after SaslHandshake, so any token is fetched first.
+        let (mut message, mut session) =
+            step(config.start(host_of(&self.address)), Bytes::new()).await?;
         let request = m::SaslHandshakeRequest::default().with_mechanism(mechanism.into());
         let response: m::SaslHandshakeResponse = self.call(SASL_HANDSHAKE, &request, limit).await?;
         if response.error_code != 0 {
@@ -131,19 +134,10 @@ impl Outbound {
                 enabled.join(", ")
             )));
         }
-        let (mut session, mut challenge) = (config.start(host_of(&self.address)), Bytes::new());
         self.renewal = None;
-        loop {
-            let blocks = session.blocks();
-            let step = move || (session.step(&challenge), session);
-            let stepped;
-            (stepped, session) =
-                if blocks { blocking(&BLOCKING_STEPS, step).await? } else { step() };
-            let Some(message) = stepped.map_err(|error| denied(error.message))? else {
-                return Ok(());
-            };
+        while let Some(token) = message {
             let (request, sent) = (
-                m::SaslAuthenticateRequest::default().with_auth_bytes(message.into()),
+                m::SaslAuthenticateRequest::default().with_auth_bytes(token.into()),
                 Instant::now(),
             );
             let response: m::SaslAuthenticateResponse =
@@ -160,8 +154,9 @@ impl Outbound {
             if let Ok(ms @ 1..) = u64::try_from(response.session_lifetime_ms) {
                 self.renewal = sent.checked_add(Duration::from_millis(ms).mul_f64(RENEWAL_FACTOR));
             }
-            challenge = response.auth_bytes;
+            (message, session) = step(session, response.auth_bytes).await?;
         }
+        Ok(())
     }
 
     async fn call<R: Decodable>(
@@ -184,6 +179,17 @@ impl Outbound {
         }
         Err(io::Error::other("too many responses during a SASL login"))
     }
+}
+
+/// The client's next message. Key derivation and token requests run on another thread.
+async fn step(
+    mut session: ClientSession,
+    challenge: Bytes,
+) -> io::Result<(Option<Vec<u8>>, ClientSession)> {
+    let blocks = session.blocks();
+    let step = move || (session.step(&challenge), session);
+    let (message, session) = if blocks { blocking(&BLOCKING_STEPS, step).await? } else { step() };
+    Ok((message.map_err(|error| denied(error.message))?, session))
 }
 
 fn host_of(address: &str) -> &str {

@@ -84,10 +84,13 @@ impl Reader {
         }
     }
 
-    /// As [`Self::frame`], on a listener.
-    pub(crate) async fn request(&mut self, limit: usize) -> Result<Bytes, CloseReason> {
+    /// As [`Self::frame`], on a listener. `limit` gets the size that the frame claims.
+    pub(crate) async fn request(
+        &mut self,
+        mut limit: impl FnMut(usize) -> usize,
+    ) -> Result<Bytes, CloseReason> {
         loop {
-            if let Some(frame) = self.buffered_frame(limit)? {
+            if let Some(frame) = self.buffered_frame(limit(self.claimed_size()))? {
                 return Ok(frame);
             }
             if self.fill().await? == 0 {
@@ -98,6 +101,12 @@ impl Reader {
 
     pub(super) fn buffered_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
         self.input.next_frame(limit)
+    }
+
+    /// The size in the length field of the next frame, or 0 until that has arrived.
+    pub(super) fn claimed_size(&self) -> usize {
+        let length = self.input.buffer.first_chunk().map_or(0, |it| i32::from_be_bytes(*it));
+        usize::try_from(length).unwrap_or(0)
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {

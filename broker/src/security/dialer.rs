@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kelda_config::{BrokerConfig, SecurityProtocol};
+use kelda_config::{BrokerConfig, SecurityProtocol, Settings};
 use kelda_sasl::{ClientConfig, Mechanism};
 
 use super::listener::Sources;
 use super::lock;
+use super::update::check_replacement;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 
@@ -21,6 +22,8 @@ pub(super) struct Target {
     mechanism: &'static str,
     /// False for a single node, which starts without credentials that it may never use.
     is_required: bool,
+    /// Whether this node binds the listener, whose reload then checks the stores.
+    is_bound: bool,
 }
 
 impl Target {
@@ -43,6 +46,7 @@ impl Target {
             protocol: protocol.unwrap_or(SecurityProtocol::Plaintext),
             mechanism,
             is_required: !config.is_alone,
+            is_bound: config.listeners.iter().any(|it| Some(&it.name) == listener),
         }
     }
 }
@@ -53,6 +57,9 @@ pub(crate) struct Credentials {
     pub(crate) tls: Option<kelda_tls::Client>,
     pub(crate) sasl: Option<ClientConfig>,
     sasl_built_from: BTreeMap<String, String>,
+    /// The same stores as a peer would serve them, to check their replacement against.
+    as_server: Option<kelda_tls::Server>,
+    settings: Option<Arc<Settings>>,
 }
 
 /// The current credentials for one kind of peer.
@@ -72,7 +79,7 @@ impl std::fmt::Debug for Dialer {
 impl Dialer {
     pub(crate) fn plaintext() -> Self {
         let (listener, protocol) = (String::new(), SecurityProtocol::Plaintext);
-        Self::new(Target { listener, protocol, mechanism: "", is_required: false })
+        Self::new(Target { listener, protocol, mechanism: "", is_required: false, is_bound: false })
     }
 
     pub(super) fn new(target: Target) -> Self {
@@ -89,7 +96,7 @@ impl Dialer {
         let dialer = Self::new(Target { is_required: true, ..Target::controllers(config) });
         let jaas = dialer.protocol().uses_sasl().then(kelda_sasl::JaasFile::from_env).transpose();
         let jaas = jaas.map_err(|error| error.to_string())?.flatten();
-        dialer.reload(Sources { settings: &config.settings, jaas: jaas.as_ref() })?;
+        dialer.reload(Sources::new(&config.settings, jaas.as_ref()), false)?;
         Ok(dialer)
     }
 
@@ -126,21 +133,36 @@ impl Dialer {
         format!("listener {}: ", self.target.listener)
     }
 
-    pub(super) fn reload(&self, sources: Sources<'_>) -> Result<(), String> {
+    /// `is_running` allows only the stores to change.
+    pub(super) fn reload(&self, sources: Sources<'_>, is_running: bool) -> Result<(), String> {
+        *lock(&self.current) = self.next(sources, is_running)?;
+        Ok(())
+    }
+
+    /// The result of a reload. The inner error is one that matters only if the node connects.
+    pub(super) fn next(
+        &self,
+        sources: Sources<'_>,
+        is_running: bool,
+    ) -> Result<Result<Arc<Credentials>, String>, String> {
         let old = self.credentials().ok();
+        let fixed = old.as_ref().and_then(|old| old.settings.as_ref()).filter(|_| is_running);
+        let sources = Sources { settings: fixed.unwrap_or(sources.settings), ..sources };
         let is_required = self.target.is_required
             || self.protocol().uses_sasl() && sources.get(self.target.mechanism).is_some();
-        match self.build(sources, old.as_deref()) {
-            Ok(new) => *lock(&self.current) = Ok(Arc::new(new)),
-            Err(error) if !is_required && old.is_none() => *lock(&self.current) = Err(error),
-            Err(error) => {
-                return Err(format!(
-                    "{}cannot connect to other nodes: {error}",
-                    self.error_prefix()
-                ));
+        let new = self.build(sources, old.as_deref()).and_then(|new| {
+            let old = old.as_ref().and_then(|old| old.as_server.as_ref()).filter(|_| is_running);
+            if let Some((old, new)) = old.zip(new.as_server.as_ref()) {
+                check_replacement(old, new, true)?;
             }
+            Ok(Arc::new(new))
+        });
+        match new {
+            Err(error) if is_required || old.is_some() => {
+                Err(format!("{}cannot connect to other nodes: {error}", self.error_prefix()))
+            }
+            new => Ok(new),
         }
-        Ok(())
     }
 
     fn build(
@@ -168,10 +190,18 @@ impl Dialer {
             ClientConfig::for_listener(listener, mechanism, &|it| sources.get(it), sources.jaas)
                 .map_err(|error| format!("{setting}={name}: {error}"))
         };
+        let tls = protocol.uses_tls().then(tls).transpose()?;
+        let as_server = tls.as_ref().filter(|_| !self.target.is_bound).and_then(|tls| {
+            let old = old.and_then(|old| old.as_server.clone());
+            let same = old.filter(|old| old.fingerprint() == tls.fingerprint());
+            same.or_else(|| kelda_tls::Server::new(&sources.tls(listener, *protocol).ok()?).ok())
+        });
         Ok(Credentials {
-            tls: protocol.uses_tls().then(tls).transpose()?,
+            tls,
             sasl: protocol.uses_sasl().then(sasl).transpose()?,
             sasl_built_from,
+            as_server,
+            settings: Some(Arc::clone(sources.settings)),
         })
     }
 }

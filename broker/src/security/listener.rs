@@ -9,6 +9,7 @@ use kelda_config::{Listener, SecurityProtocol, Settings};
 use kelda_sasl::{JaasFile, Mechanism};
 
 use super::events::Events;
+use super::pending::Pending;
 use crate::runtime::audit;
 
 const MAX_REAUTH: &str = "connections.max.reauth.ms";
@@ -16,11 +17,17 @@ const MAX_REAUTH: &str = "connections.max.reauth.ms";
 /// Where a configuration is read from.
 #[derive(Clone, Copy)]
 pub(super) struct Sources<'a> {
-    pub(super) settings: &'a Settings,
+    pub(super) settings: &'a Arc<Settings>,
+    /// The settings for key stores and trust stores, which alone can change on a running listener.
+    pub(super) stores: &'a Settings,
     pub(super) jaas: Option<&'a JaasFile>,
 }
 
-impl Sources<'_> {
+impl<'a> Sources<'a> {
+    pub(super) fn new(settings: &'a Arc<Settings>, jaas: Option<&'a JaasFile>) -> Self {
+        Self { settings, stores: settings, jaas }
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<String> {
         self.settings.explicit_value(name).map(str::to_owned)
     }
@@ -30,7 +37,11 @@ impl Sources<'_> {
         listener: &str,
         protocol: SecurityProtocol,
     ) -> Result<kelda_tls::Settings, String> {
+        self.stores.check_honoured(listener)?;
         let lookup = |name: &str| match name {
+            _ if kelda_tls::RECONFIGURABLE.contains(&name) => {
+                self.stores.of_listener(listener, name).map(str::to_owned)
+            }
             // The unprefixed setting applies only to SSL listeners (KIP-684).
             "ssl.client.auth" if protocol.uses_sasl() || listener == super::ADMIN => {
                 self.get(&prefixed(listener, name))
@@ -63,6 +74,12 @@ pub(crate) struct ListenerSecurity {
     pub(crate) timeout: Duration,
     /// Shared by all configurations of the listener, so that a reload resets no counter.
     pub(crate) events: Arc<Events>,
+    /// Shared in the same way.
+    pub(crate) pending: Arc<Pending>,
+    /// `kelda.authentication.pending.max`.
+    pub(crate) pending_max: usize,
+    /// The settings that the listener was opened with.
+    pub(super) settings: Arc<Settings>,
 }
 
 /// The SASL configuration of a listener.
@@ -72,6 +89,8 @@ pub(crate) struct Sasl {
     pub(super) max_reauth_ms: BTreeMap<Mechanism, i64>,
     /// `sasl.server.max.receive.size`.
     pub(crate) frame_bytes_max: usize,
+    /// The time for one exchange: `kelda.authentication.timeout.ms`.
+    pub(super) timeout: Duration,
     built_from: BTreeMap<String, String>,
 }
 
@@ -84,6 +103,9 @@ impl ListenerSecurity {
             failure_delay: Duration::ZERO,
             timeout: Duration::ZERO,
             events: Arc::new(Events::new(endpoint)),
+            pending: Arc::default(),
+            pending_max: 0,
+            settings: Arc::default(),
         }
     }
 
@@ -95,6 +117,9 @@ impl ListenerSecurity {
     ) -> Result<Self, String> {
         let (name, protocol) = (&endpoint.name, endpoint.security_protocol);
         let old = old.filter(|old| old.endpoint.security_protocol == protocol);
+        if protocol != SecurityProtocol::Plaintext {
+            sources.stores.check_honoured(name)?;
+        }
         let tls = || {
             let settings = sources.tls(name, protocol)?;
             match old.and_then(Self::tls) {
@@ -114,6 +139,10 @@ impl ListenerSecurity {
             sasl: protocol.uses_sasl().then(sasl).transpose()?,
             failure_delay: millis("connection.failed.authentication.delay.ms"),
             timeout: millis("kelda.authentication.timeout.ms"),
+            pending: old.map(|old| Arc::clone(&old.pending)).unwrap_or_default(),
+            pending_max: usize::try_from(sources.settings.int("kelda.authentication.pending.max"))
+                .unwrap_or(1),
+            settings: Arc::clone(sources.settings),
             events: old
                 .map_or_else(|| Arc::new(Events::new(endpoint)), |it| Arc::clone(&it.events)),
         })
@@ -168,6 +197,9 @@ impl Sasl {
             max_reauth_ms: max_reauth_ms.collect(),
             frame_bytes_max: size.trim().parse().map_err(|_| format!("{SIZE} is negative"))?,
             server,
+            timeout: Duration::from_millis(
+                settings.int("kelda.authentication.timeout.ms").unsigned_abs(),
+            ),
             built_from: sources.sasl(listener),
         })
     }

@@ -51,6 +51,7 @@ pub(crate) struct Login {
     /// The last successful login.
     session: Option<Session>,
     mechanism: Option<Mechanism>,
+    /// When the last re-authentication began.
     reauthenticated: Option<Instant>,
 }
 
@@ -137,7 +138,13 @@ impl Login {
         if self.passes(&frame, || now) {
             return Action::Serve(frame);
         }
+        let is_late = |began: Instant| now.duration_since(began) > self.sasl.timeout;
+        let is_late = self.reauthenticated.is_some_and(is_late);
         match std::mem::replace(&mut self.state, State::Blocked) {
+            // The credential that the first message looked up may be revoked by now.
+            State::Exchange { .. } if is_late => {
+                fail("the exchange took longer than kelda.authentication.timeout.ms".to_owned())
+            }
             State::Handshake { api_versions_left } => {
                 if frame.starts_with(&API_VERSIONS.to_be_bytes()) && api_versions_left > 0 {
                     self.state = State::Handshake { api_versions_left: api_versions_left - 1 };
@@ -238,8 +245,12 @@ impl Login {
                 "Cannot change principals during re-authentication from User.{}: User.{}",
                 old.name, identity.name
             );
+            let cause = format!(
+                "cannot change the principal from {:?}",
+                old.name.chars().take(200).collect::<String>()
+            );
             let user = Some(identity.name);
-            return reject(header, AuthError { cause: message.clone(), message, user });
+            return reject(header, AuthError { cause, message, user });
         }
         // A credential that the clock skew allowance accepted may have no time left.
         let remaining = identity.expires_ms.map(|expires| expires.saturating_sub(now_ms).max(0));

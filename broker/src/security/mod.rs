@@ -8,15 +8,18 @@ pub(crate) mod dialer;
 pub(crate) mod events;
 pub(crate) mod listener;
 pub(crate) mod login;
+pub(crate) mod pending;
 mod update;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use kelda_config::{BrokerConfig, Listener, SecurityProtocol, Settings};
+use controller::MetadataImage;
+use kelda_config::{BrokerConfig, Listener, SecurityProtocol, Settings, dynamic};
 use kelda_sasl::JaasFile;
 
 use self::dialer::{Dialer, Target};
@@ -33,19 +36,22 @@ pub(crate) struct Security {
     listeners: Mutex<Listeners>,
     pub(crate) to_brokers: Arc<Dialer>,
     pub(crate) to_controllers: Arc<Dialer>,
-    /// The static settings with the latest dynamic configs applied.
-    wanted: Mutex<Arc<Settings>>,
+    /// The broker listeners that are bound.
+    open: Mutex<Vec<Listener>>,
+    /// The static settings with the dynamic configs at a metadata offset applied.
+    wanted: Mutex<(i64, Arc<Settings>)>,
     /// Held while files are read. Cores never take this lock.
     loader: Mutex<Loader>,
+    /// Wakes the reload thread. A plaintext node has none until a listener setting changes.
+    reloader: OnceLock<SyncSender<()>>,
+    on_reload: OnceLock<Box<dyn Fn() + Send + Sync>>,
     is_failing: AtomicBool,
 }
 
 #[derive(Default)]
 struct Loader {
-    jaas: Option<JaasFile>,
-    /// False until the dynamic configs that were stored at startup have been applied.
-    is_started: bool,
-    is_watching: bool,
+    /// False while the node catches up with the metadata log. Any setting can change until then.
+    is_running: bool,
     /// The errors of the last reload, so that each is logged once.
     errors: Vec<String>,
 }
@@ -58,6 +64,17 @@ impl fmt::Debug for Security {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn is_of_broker(config: &BrokerConfig, listener: &Listener) -> bool {
+    listener.name != ADMIN && !config.controller_listener_names.contains(&listener.name)
+}
+
+fn into_result(errors: &[String]) -> Result<(), String> {
+    match errors {
+        [] => Ok(()),
+        _ => Err(format!("invalid security configuration:\n{}", errors.join("\n"))),
+    }
 }
 
 impl Security {
@@ -73,7 +90,12 @@ impl Security {
             listeners: Mutex::new(listeners.collect()),
             to_brokers: Arc::new(Dialer::new(Target::brokers(config))),
             to_controllers: Arc::new(Dialer::new(Target::controllers(config))),
-            wanted: Mutex::new(Arc::clone(&config.settings)),
+            open: Mutex::new(
+                config.listeners.iter().filter(|it| is_of_broker(config, it)).cloned().collect(),
+            ),
+            wanted: Mutex::new((-1, Arc::clone(&config.settings))),
+            reloader: OnceLock::new(),
+            on_reload: OnceLock::new(),
             loader: Mutex::default(),
             is_failing: AtomicBool::new(false),
             config: Arc::clone(config),
@@ -86,9 +108,11 @@ impl Security {
     /// One line for each listener whose settings cannot be honoured.
     pub(crate) fn load(config: &Arc<BrokerConfig>) -> Result<Arc<Self>, String> {
         let security = Self::unloaded(config);
-        let errors = security.rebuild(&config.settings, &mut lock(&security.loader));
-        if !errors.is_empty() {
-            return Err(format!("invalid security configuration:\n{}", errors.join("\n")));
+        into_result(&security.rebuild(false))?;
+        let protocols = security.listeners().into_iter().map(|it| it.protocol());
+        if protocols.chain(security.dialers().map(Dialer::protocol)).any(SecurityProtocol::uses_tls)
+        {
+            security.reloader();
         }
         for warning in config.security_warnings() {
             tracing::warn!("{warning}");
@@ -118,10 +142,22 @@ impl Security {
 
     /// The listeners that the broker role should have open.
     pub(crate) fn broker_listeners(&self) -> Vec<Listener> {
-        let is_broker =
-            |name: &String| name != ADMIN && !self.config.controller_listener_names.contains(name);
         let all = self.listeners().into_iter().map(|it| it.endpoint.clone());
-        all.filter(|it| is_broker(&it.name)).collect()
+        all.filter(|it| is_of_broker(&self.config, it)).collect()
+    }
+
+    /// The listeners that the broker role has open, and may advertise.
+    pub(crate) fn open_listeners(&self) -> Vec<Listener> {
+        lock(&self.open).clone()
+    }
+
+    pub(crate) fn set_open_listeners(&self, open: Vec<Listener>) {
+        *lock(&self.open) = open;
+    }
+
+    /// Sets the function that the reload thread calls after each reload.
+    pub(crate) fn on_reload(&self, call: impl Fn() + Send + Sync + 'static) {
+        self.on_reload.get_or_init(|| Box::new(call));
     }
 
     /// Whether the last reload left some listener on its previous configuration.
@@ -129,45 +165,98 @@ impl Security {
         self.is_failing.load(Ordering::Relaxed)
     }
 
-    /// Sets what the next [`Self::reload`] applies. Does not block.
-    pub(crate) fn want(&self, settings: Settings) {
-        *lock(&self.wanted) = Arc::new(settings);
-    }
-
-    /// Applies changed settings and changed files. Blocks.
-    pub(crate) fn reload(self: &Arc<Self>) {
-        let mut loader = lock(&self.loader);
-        let settings = Arc::clone(&lock(&self.wanted));
-        let errors = self.rebuild(&settings, &mut loader);
-        for error in errors.iter().filter(|error| !loader.errors.contains(error)) {
-            tracing::error!(
-                "failed to reload, keeping the previous security configuration: {error}"
-            );
-        }
-        self.is_failing.store(!errors.is_empty(), Ordering::Relaxed);
-        loader.errors = errors;
-        loader.is_started |= !Arc::ptr_eq(&settings, &self.config.settings);
-    }
-
-    fn rebuild(self: &Arc<Self>, settings: &Settings, loader: &mut Loader) -> Vec<String> {
-        let endpoints = match self.endpoints(settings) {
-            Ok(endpoints) => endpoints,
-            Err(error) => return vec![error],
-        };
-        let dialers = [&self.to_brokers, &self.to_controllers];
-        let protocols = endpoints.iter().map(|it| it.security_protocol);
-        let protocols: Vec<_> = protocols.chain(dialers.map(|it| it.protocol())).collect();
-        if loader.jaas.is_none() && protocols.iter().any(|protocol| protocol.uses_sasl()) {
-            match JaasFile::from_env() {
-                Ok(file) => loader.jaas = file,
-                Err(error) => return vec![error.to_string()],
+    /// Has the reload thread apply the dynamic configs of `image`. Does not block.
+    pub(crate) fn want(self: &Arc<Self>, image: &MetadataImage) {
+        let config = &self.config;
+        let new = dynamic::effective(&config.settings, image.configs(), config.node_id);
+        let mut wanted = lock(&self.wanted);
+        if image.offset().0 >= wanted.0 {
+            let is_changed = !new.has_same_listeners(&wanted.1);
+            *wanted = (image.offset().0, Arc::new(new));
+            if is_changed {
+                // A full queue means that a reload is due already.
+                let _ = self.reloader().try_send(());
             }
         }
-        let sources = Sources { settings, jaas: loader.jaas.as_ref() };
-        let (mut listeners, mut errors) = (Listeners::new(), Vec::new());
+    }
+
+    /// Applies the current dynamic configs before the node serves. From then on, only the stores
+    /// of an existing listener can change. Blocks.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub(crate) fn start(self: &Arc<Self>, image: &MetadataImage) -> Result<(), String> {
+        self.want(image);
+        let mut loader = lock(&self.loader);
+        let mut errors = self.rebuild(false);
+        for listener in self.listeners() {
+            let name = &listener.endpoint.name;
+            let tls = listener.tls().filter(|_| self.to_brokers.is_required_for(name));
+            let error = tls.and_then(|tls| tls.verify_inter_broker().err());
+            errors.extend(error.map(|error| format!("listener {name}: {error}")));
+        }
+        *loader = Loader { is_running: true, errors: Vec::new() };
+        self.is_failing.store(false, Ordering::Relaxed);
+        into_result(&errors)
+    }
+
+    fn wanted(&self) -> Arc<Settings> {
+        Arc::clone(&lock(&self.wanted).1)
+    }
+
+    fn dialers(&self) -> [&Dialer; 2] {
+        [&self.to_brokers, &self.to_controllers]
+    }
+
+    /// Starts the reload thread at the first call. It ends with the node.
+    fn reloader(self: &Arc<Self>) -> &SyncSender<()> {
+        self.reloader.get_or_init(|| {
+            let (sender, wakes) = sync_channel(1);
+            let interval = match self.config.settings.int("kelda.ssl.reload.interval.ms") {
+                0 => Duration::MAX,
+                ms => Duration::from_millis(ms.unsigned_abs()),
+            };
+            let security = Arc::downgrade(self);
+            let thread = std::thread::Builder::new().name("certificates".to_owned());
+            if let Err(error) = thread.spawn(move || Self::run(&security, &wakes, interval)) {
+                tracing::error!(%error, "failed to start the thread that reloads certificates");
+            }
+            sender
+        })
+    }
+
+    fn run(security: &Weak<Self>, wakes: &Receiver<()>, interval: Duration) {
+        while wakes.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected)
+            && let Some(security) = security.upgrade()
+        {
+            let mut loader = lock(&security.loader);
+            let errors = security.rebuild(loader.is_running);
+            for error in errors.iter().filter(|error| !loader.errors.contains(error)) {
+                tracing::error!(
+                    "failed to reload, keeping the previous security configuration: {error}"
+                );
+            }
+            security.is_failing.store(!errors.is_empty(), Ordering::Relaxed);
+            loader.errors = errors;
+            security.on_reload.get().into_iter().for_each(|call| call());
+        }
+    }
+
+    /// Applies the wanted settings and the current files. Returns what could not be applied.
+    fn rebuild(&self, is_running: bool) -> Vec<String> {
+        let (settings, mut errors) = (self.wanted(), Vec::new());
+        let endpoints = self.endpoints(&settings).unwrap_or_else(|error| {
+            errors.push(format!("dynamic config listeners: {error}"));
+            self.listeners().iter().map(|it| it.endpoint.clone()).collect()
+        });
+        let jaas = self.jaas_file(&endpoints).unwrap_or_else(|error| {
+            errors.push(error);
+            None
+        });
+        let (sources, mut listeners) = (Sources::new(&settings, jaas.as_ref()), Listeners::new());
         for endpoint in &endpoints {
             let old = self.listener(&endpoint.name);
-            let new = match self.build(endpoint, sources, old.as_deref(), loader.is_started) {
+            let new = match self.build(endpoint, sources, old.as_deref(), is_running) {
                 Ok(new) => {
                     new.log_changes(old.as_deref());
                     Some(Arc::new(new))
@@ -179,19 +268,23 @@ impl Security {
             };
             listeners.extend(new.map(|new| (endpoint.name.clone(), new)));
         }
-        for dialer in dialers {
+        for dialer in self.dialers() {
             // A key store that the listener rejected must not be presented to other nodes.
-            let is_rejected = errors.iter().any(|it| it.starts_with(&dialer.error_prefix()));
-            if !is_rejected {
-                errors.extend(dialer.reload(sources).err());
+            if !errors.iter().any(|it| it.starts_with(&dialer.error_prefix())) {
+                errors.extend(dialer.reload(sources, is_running).err());
             }
         }
         *lock(&self.listeners) = listeners;
-        if !loader.is_watching && protocols.iter().any(|protocol| protocol.uses_tls()) {
-            loader.is_watching = true;
-            errors.extend(self.watch_files().err());
-        }
         errors
+    }
+
+    /// The file that `-Djava.security.auth.login.config` names, if anything uses SASL.
+    fn jaas_file(&self, endpoints: &[Listener]) -> Result<Option<JaasFile>, String> {
+        let protocols = endpoints.iter().map(|it| it.security_protocol);
+        if !protocols.chain(self.dialers().map(Dialer::protocol)).any(SecurityProtocol::uses_sasl) {
+            return Ok(None);
+        }
+        JaasFile::from_env().map_err(|error| error.to_string())
     }
 
     /// The listeners that this node binds under `settings`.
@@ -211,39 +304,21 @@ impl Security {
         Ok(endpoints)
     }
 
-    /// Builds a listener's configuration. `is_update` applies Kafka's rules for a running listener.
+    /// Builds a listener's configuration. `is_running` applies Kafka's rules for an update.
     fn build(
         &self,
         endpoint: &Listener,
         sources: Sources<'_>,
         old: Option<&ListenerSecurity>,
-        is_update: bool,
+        is_running: bool,
     ) -> Result<ListenerSecurity, String> {
-        let new = ListenerSecurity::build(endpoint, sources, old)?;
-        let is_inter_broker = self.to_brokers.is_required_for(&endpoint.name);
-        let Some(server) = new.tls() else { return Ok(new) };
-        let checked = match old.and_then(ListenerSecurity::tls) {
-            Some(old) if old.fingerprint() == server.fingerprint() => Ok(()),
-            Some(old) if is_update => old.validate_update(server, is_inter_broker),
-            _ if is_inter_broker => server.verify_inter_broker(),
-            _ => Ok(()),
-        };
-        checked.map(|()| new).map_err(|error| error.to_string())
-    }
-
-    /// Starts the thread that polls the key stores and trust stores. It ends with the node.
-    fn watch_files(self: &Arc<Self>) -> Result<(), String> {
-        let interval = self.config.settings.int("kelda.ssl.reload.interval.ms");
-        let Ok(interval @ 1..) = u64::try_from(interval) else { return Ok(()) };
-        let security = Arc::downgrade(self);
-        let watch = move || {
-            loop {
-                std::thread::sleep(Duration::from_millis(interval));
-                let Some(security) = Weak::upgrade(&security) else { return };
-                security.reload();
-            }
-        };
-        let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-        thread.map(drop).map_err(|error| format!("cannot watch the certificates: {error}"))
+        let running = old.filter(|old| is_running && old.protocol() == endpoint.security_protocol);
+        let settings = running.map_or(sources.settings, |running| &running.settings);
+        let new = ListenerSecurity::build(endpoint, Sources { settings, ..sources }, old)?;
+        if let Some((old, new)) = running.and_then(ListenerSecurity::tls).zip(new.tls()) {
+            let connects_nodes = self.dialers().iter().any(|it| it.is_required_for(&endpoint.name));
+            update::check_replacement(old, new, connects_nodes)?;
+        }
+        Ok(new)
     }
 }

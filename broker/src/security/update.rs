@@ -1,41 +1,62 @@
 //! Validates a change of dynamic broker configs against the running listeners, as Kafka does.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kelda_config::security::prefixed;
 use kelda_config::{Listener, Settings};
-use kelda_sasl::JaasFile;
+use kelda_tls::Server;
 
+use super::Security;
 use super::listener::Sources;
-use super::{Security, lock};
+use crate::runtime::bind::SocketOptions;
+use crate::runtime::host;
 
 /// The prefixed settings that can change on a running listener, besides its key and trust stores.
 const LIMITS: [&str; 3] =
     ["max.connections", "max.connection.creation.rate", "num.network.threads"];
 
 impl Security {
-    /// Checks that [`Self::reload`] would apply `new`, and changes nothing. Blocks.
-    pub(crate) fn validate(&self, new: &Settings) -> Result<(), String> {
-        let current = lock(&self.wanted).clone();
-        let endpoints = self.endpoints(new)?;
-        let uses_sasl = endpoints.iter().any(|it| it.security_protocol.uses_sasl());
-        let jaas = uses_sasl.then(JaasFile::from_env).transpose();
-        let jaas = jaas.map_err(|error| error.to_string())?.flatten();
+    /// Checks that a reload would apply `new`, and changes nothing. Blocks.
+    pub(crate) fn validate(&self, new: Settings) -> Result<(), String> {
+        let (current, new) = (self.wanted(), Arc::new(new));
+        let endpoints = self.endpoints(&new)?;
+        let jaas = self.jaas_file(&endpoints)?;
+        let sources = Sources::new(&new, jaas.as_ref());
+        let failed = |error| format!("Validation of dynamic config update failed: {error}");
         for endpoint in &endpoints {
             let old = self.listener(&endpoint.name);
             if let Some(old) = &old {
-                check_unchanged((&old.endpoint, &current), (endpoint, new))?;
+                check_unchanged((&old.endpoint, &current), (endpoint, &new))?;
             }
-            let sources = Sources { settings: new, jaas: jaas.as_ref() };
-            self.build(endpoint, sources, old.as_deref(), true).map_err(|error| {
-                format!(
-                    "Validation of dynamic config update of listener {} failed: {error}",
-                    endpoint.name
-                )
-            })?;
+            let of_listener = |error| failed(format!("listener {}: {error}", endpoint.name));
+            self.build(endpoint, sources, old.as_deref(), true).map_err(of_listener)?;
+            if !self.listeners().iter().any(|it| it.endpoint.port == endpoint.port) {
+                let options = SocketOptions {
+                    backlog: 1,
+                    send_buffer_bytes: None,
+                    receive_buffer_bytes: None,
+                };
+                let bound = host::bind(&endpoint.host, endpoint.port, options);
+                bound.map_err(|error| of_listener(error.to_string()))?;
+            }
         }
-        Ok(())
+        self.dialers().iter().try_for_each(|it| it.next(sources, true).map(drop)).map_err(failed)
     }
+}
+
+/// Checks that `new` may replace the stores of a running node. On a listener that connects nodes,
+/// the old and the new stores must accept each other, unless the old ones have stopped working.
+pub(super) fn check_replacement(
+    old: &Server,
+    new: &Server,
+    connects_nodes: bool,
+) -> Result<(), String> {
+    if old.fingerprint() == new.fingerprint() {
+        return Ok(());
+    }
+    let must_match = connects_nodes && old.verify_inter_broker().is_ok();
+    old.validate_update(new, must_match).map_err(|error| error.to_string())
 }
 
 fn check_unchanged(old: (&Listener, &Settings), new: (&Listener, &Settings)) -> Result<(), String> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::api::controller::Session;
@@ -76,8 +76,13 @@ async fn serve(
     let mut input =
         Input { reader, authenticator, links: &links, responses: &responses, is_rejected: false };
     let reading = async {
-        if input.authenticator.is_some() {
-            let login = timeout(security.timeout, input.log_in(&mut session)).await;
+        if let Some(authenticator) = &mut input.authenticator {
+            let (evict, evicted) = oneshot::channel();
+            authenticator.admit(move || evict.send(()).unwrap_or(()));
+            let login = tokio::select! {
+                login = timeout(security.timeout, input.log_in(&mut session)) => login,
+                Ok(()) = evicted => return Err(CloseReason::Closed),
+            };
             let login = login.inspect_err(|_| authenticator::timed_out(&security, peer.address));
             session = open(login.map_err(|_| CloseReason::Closed)??);
         }
@@ -127,7 +132,8 @@ impl Input<'_> {
         let Some(authenticator) = &mut self.authenticator else {
             return session.handle(self.reader.frame(FRAME_BYTES_MAX).await?).await.map(|()| None);
         };
-        let frame = match self.reader.request(authenticator.frame_limit(FRAME_BYTES_MAX)).await {
+        let limit = |size| authenticator.frame_limit(size, FRAME_BYTES_MAX);
+        let frame = match self.reader.request(limit).await {
             Ok(frame) => frame,
             Err(reason) => return Err(authenticator.invalid_frame(reason).await),
         };

@@ -15,7 +15,7 @@ use kafka_protocol::messages::ControllerRegistrationRequest;
 use kafka_protocol::messages::controller_registration_request::{Feature, Listener};
 use kelda_client::client::text;
 use kelda_config::bootstrap::bootstrap_config;
-use kelda_config::{BrokerConfig, SecurityProtocol, dynamic};
+use kelda_config::{BrokerConfig, SecurityProtocol};
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
 use uuid::Uuid;
@@ -130,8 +130,13 @@ pub(super) fn join_with(
 ) -> Result<Member, ServerError> {
     // The controller holds the lock for as long as it holds its publisher.
     let lock = lock_metadata_dir(config, &controller, &*fs)?;
-    let publisher = move |image, delta| {
+    let dynamic = Arc::clone(security);
+    let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
         let _held = &lock;
+        let of_broker = |it: &ConfigResource| it.kind == ConfigResourceKind::Broker;
+        if delta.from_start || delta.changed_configs.iter().any(of_broker) {
+            dynamic.want(&image);
+        }
         publisher(image, delta);
     };
     let own = config.node_id;
@@ -305,8 +310,7 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     introduce(&config, &identity);
     let metrics = Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
     let controller = controller_config(&config, &identity, metrics.quorum.observer());
-    let publisher = reconfigure(&config, &security);
-    let member = join_with(&config, controller.clone(), fs, listeners, &security, publisher)?;
+    let member = join_with(&config, controller.clone(), fs, listeners, &security, |_, _| {})?;
     let admin = admin.map(|socket| {
         let routes = controller_http::routes(
             member.active.clone(),
@@ -318,6 +322,10 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     });
     let admin = admin.transpose()?;
     if member.is_current(&mut stop).await {
+        if let Err(error) = security.start(&member.active.image()) {
+            member.stop().await;
+            return Err(ServerError::Refused(error));
+        }
         tracing::info!("Kelda started, as a controller");
         let (active, joins) = (member.active.clone(), config.joins_quorum);
         let introducing = host::spawn(async move {
@@ -335,24 +343,6 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         admin.stop();
     }
     Ok(())
-}
-
-/// Applies the dynamic security configs of a node that is only a controller.
-fn reconfigure(
-    config: &Arc<BrokerConfig>,
-    security: &Arc<Security>,
-) -> impl FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send + 'static {
-    let (config, security) = (Arc::clone(config), Arc::clone(security));
-    move |image, delta| {
-        let of_broker = |it: &ConfigResource| it.kind == ConfigResourceKind::Broker;
-        if delta.from_start || delta.changed_configs.iter().any(of_broker) {
-            security.want(dynamic::effective(&config.settings, image.configs(), config.node_id));
-            let security = Arc::clone(&security);
-            if let Err(error) = host::spawn_low_priority(move || security.reload()) {
-                tracing::error!(%error, "failed to apply dynamic security configs");
-            }
-        }
-    }
 }
 
 impl Links {

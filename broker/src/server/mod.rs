@@ -219,6 +219,10 @@ impl Server {
             return outcome.map(|()| None);
         }
         let image = member.active.image();
+        if let Err(error) = security.start(&image) {
+            member.stop().await;
+            return Err(ServerError::Refused(error));
+        }
         tell_overridden(&config, &image);
         directories.reconcile(&*fs, &image, config.node_id);
         let directories = Arc::new(directories);
@@ -290,7 +294,6 @@ impl Server {
     ) -> Result<(), String> {
         self.on_first_core(move |core| async move {
             register::register(&core.shared).await?;
-            let _no_updates = core.updates.hold().await;
             if core.shared.is_stopping() {
                 return Ok(());
             }
@@ -300,6 +303,13 @@ impl Server {
                 member::introduce_controller(&shared.controller, &controller, joins).await;
             });
             open_doors(&core, sockets);
+            let mailbox = core.shared.mailbox(core.id).clone();
+            core.shared.security.on_reload(move || {
+                mailbox.answer(|core| {
+                    let core = Rc::clone(core);
+                    tokio::task::spawn_local(async move { listener::reconcile(&core).await });
+                });
+            });
             listener::reconcile(&core).await;
             Ok(())
         })

@@ -194,6 +194,18 @@ fn a_node_with_wrong_credentials_logs_the_cause() -> Result<()> {
 }
 
 #[test]
+fn a_controller_keeps_stores_that_its_peers_accept() -> Result<()> {
+    let (pki, next) = (Pki::new()?, Pki::new()?);
+    let mut nodes = cluster(&pki, 2, ["PLAINTEXT", "MUTUAL"])?;
+    nodes[0].set(&[("kelda.ssl.reload.interval.ms", "20")]);
+    start_all(&mut nodes)?;
+    std::fs::copy(next.issue("node", "CN=node")?, pki.path("node1"))?;
+    nodes[0].await_log("keeping the previous security configuration: listener MUTUAL")?;
+    nodes[1].stop()?;
+    nodes[1].start()
+}
+
+#[test]
 fn only_early_start_listeners_serve_before_the_acls_are_loaded() -> Result<()> {
     let pki = Pki::new()?;
     let mut nodes = cluster(&pki, 2, ["PLAINTEXT", "CONTROLLER"])?;

@@ -115,8 +115,16 @@ fn only_a_complete_login_gets_a_request_served() -> Result<()> {
 #[test]
 fn a_silent_client_is_closed_and_an_authenticated_one_is_not() -> Result<()> {
     let pki = Pki::new()?;
-    let node = start(&pki, &[("kelda.authentication.timeout.ms", "1500")])?;
+    let node = start(
+        &pki,
+        &[("kelda.authentication.timeout.ms", "1500"), ("connections.max.reauth.ms", "600000")],
+    )?;
     let tls = pki.client("SSL", &[])?;
+    let mut slow = eventually(|| {
+        let mut raw = node.raw("SASL_SSL", &tls)?;
+        log_in(&mut raw, "alice")?;
+        raw.call(1, &handshake("PLAIN")).map(|_| raw)
+    })?;
     let (mut silent, mut known) = (Vec::new(), Vec::new());
     for listener in ["SASL_SSL", "SECURE"] {
         known.push(eventually(|| {
@@ -127,8 +135,34 @@ fn a_silent_client_is_closed_and_an_authenticated_one_is_not() -> Result<()> {
         silent.push(node.raw(listener, &Security::default())?);
     }
     assert!(silent.iter_mut().all(Raw::is_closed));
+    assert!(slow.call(2, &token("alice", &password("alice"))).is_err());
     assert!(known.iter_mut().all(is_served));
     node.await_log("kelda.authentication.timeout.ms")
+}
+
+#[test]
+fn unauthenticated_connections_and_their_large_frames_are_limited() -> Result<()> {
+    let pki = Pki::new()?;
+    let node = start(
+        &pki,
+        &[
+            ("kelda.authentication.pending.max", "40"),
+            ("kelda.authentication.timeout.ms", "600000"),
+        ],
+    )?;
+    for listener in ["SASL_SSL", "SECURE"] {
+        let open = || node.raw(listener, &pki.client("SSL", &[])?);
+        let mut known = open()?;
+        log_in(&mut known, "alice")?;
+        let mut waiting = (0..40).map(|_| open()).collect::<Result<Vec<_>>>()?;
+        assert_eq!(log_in(&mut open()?, "bob")?.error_code, 0);
+        assert!(waiting.remove(0).is_closed() && is_served(&mut known));
+        let large =
+            ApiVersionsRequest::default().with_client_software_name(text(&"a".repeat(40_000)));
+        let served = waiting.iter_mut().filter_map(|raw| raw.call(3, &large).ok()).count();
+        assert_eq!(served, 32);
+    }
+    Ok(())
 }
 
 #[test]

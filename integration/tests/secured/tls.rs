@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::harness::eventually;
 use integration::wire::requests::{fetch_request, metadata_request};
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest};
 use kelda_client::Security;
 
-use crate::node::{Node, Pki, alter, assert_fails, consume, create, produce, values};
+use crate::node::{Node, PLAIN_JAAS, Pki, alter, assert_fails, consume, create, produce, values};
 
 fn key_serial(node: &Node) -> Result<Vec<String>> {
     let scrape = node.scrape()?;
@@ -142,11 +142,45 @@ fn dynamic_key_stores_are_validated_before_they_are_stored() -> Result<()> {
     }
     assert_eq!(key_serial(&node)?, before);
     alter(&mut client, &[(LOCATION, &good)])?;
-    let after = key_serial(&node)?;
-    assert_ne!(after, before);
+    let after =
+        eventually(|| key_serial(&node).ok().filter(|it| *it != before).context("no reload"))?;
     node.stop()?;
     node.start()?;
     assert_eq!(key_serial(&node)?, after);
+    // The node does not fall back to the static key store.
+    node.stop()?;
+    fs::remove_file(good)?;
+    assert_fails(node.start(), "invalid security configuration");
+    Ok(())
+}
+
+#[test]
+fn only_the_stores_of_a_running_listener_change() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut node = Node::new(1, &pki, &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "CONTROLLER"])?;
+    node.set(&[
+        ("ssl.client.auth", "required"),
+        ("ssl.allow.dn.changes", "true"),
+        ("ssl.allow.san.changes", "true"),
+    ]);
+    node.start()?;
+    let before = key_serial(&node)?;
+    // A controller listener stores a change without asking the broker.
+    let jaas = PLAIN_JAAS.replace("alice", "eve");
+    alter(
+        &mut node.connect("CONTROLLER", &Security::default())?,
+        &[
+            ("ssl.client.auth", "none"),
+            ("listener.name.sasl_plaintext.plain.sasl.jaas.config", &jaas),
+            ("listeners", &node.list(&["SSL"])),
+            ("listener.name.ssl.ssl.keystore.location", &pki.issue("other", "CN=other")?),
+        ],
+    )?;
+    eventually(|| key_serial(&node).ok().filter(|it| *it != before).context("no reload"))?;
+    node.await_log("dynamic config listeners")?;
+    assert!(node.connect("SSL", &pki.client("SSL", &[])?).is_err());
+    let log_in = |user| node.connect("SASL_PLAINTEXT", &pki.user("SASL_PLAINTEXT", "PLAIN", user)?);
+    assert!(log_in("eve").is_err() && log_in("alice").is_ok());
     Ok(())
 }
 
@@ -161,11 +195,16 @@ fn listeners_are_added_and_removed_at_run_time() -> Result<()> {
     old.call(0, &ApiVersionsRequest::default())?;
     let without_ssl = node.list(&["SASL_SSL", "CONTROLLER"]);
     assert_fails(alter(&mut client, &[("listeners", &without_ssl)]), "cannot be removed");
-    alter(&mut client, &[("listeners", &node.list(&["SSL", "SASL_SSL", "CONTROLLER"]))])?;
+    let listeners = node.list(&["SSL", "SASL_SSL", "CONTROLLER"]);
+    let occupant = std::net::TcpListener::bind(node.address("SASL_SSL"))?;
+    assert_fails(alter(&mut client, &[("listeners", &listeners)]), "in use");
+    drop(occupant);
+    alter(&mut client, &[("listeners", &listeners)])?;
     assert!(old.is_closed());
     for restart in [true, false] {
         assert!(node.raw("SASL_PLAINTEXT", &Security::default()).is_err());
-        let mut added = node.connect("SASL_SSL", &pki.user("SASL_SSL", "PLAIN", "alice")?)?;
+        let mut added =
+            eventually(|| node.connect("SASL_SSL", &pki.user("SASL_SSL", "PLAIN", "alice")?))?;
         eventually(|| {
             let brokers = added.call_up_to(&metadata_request(&[], false), 12)?.brokers;
             let addresses: Vec<_> =

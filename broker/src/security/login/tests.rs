@@ -17,8 +17,8 @@ fn login(max_reauth_ms: u32) -> Login {
          PlainLoginModule required user_alice=\"secret\" user_bob=\"other\";"
             .to_owned(),
     ];
-    let settings = Settings::load(None, [], &overrides).expect("valid");
-    let sasl = Sasl::build("L", Sources { settings: &settings, jaas: None }).expect("valid");
+    let settings = Arc::new(Settings::load(None, [], &overrides).expect("valid"));
+    let sasl = Sasl::build("L", Sources::new(&settings, None)).expect("valid");
     Login::new(Arc::new(sasl))
 }
 
