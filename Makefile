@@ -146,6 +146,13 @@ SEQUENCES ?= 0-2000
 differential:
 	KELDA_TEST_SEQUENCES=$(SEQUENCES) integration/test.sh --workspace --test interop -- --nocapture differential::kelda_responds
 
+# Compares Kelda with Apache Kafka under the random ACL sets with these seeds, with both defaults.
+ACL_SETS ?= 0-1000
+.PHONY: acl-differential
+acl-differential:
+	for everyone in false true; do KELDA_TEST_ACL_SETS=$(ACL_SETS) KELDA_TEST_ALLOW_EVERYONE=$$everyone \
+	  integration/test.sh --workspace --test authorization -- --nocapture kafka:: || exit; done
+
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000
 recreate-loop:

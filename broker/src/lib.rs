@@ -1,6 +1,7 @@
 //! The broker: cores, connections, APIs, partitions, coordinators, configuration and the `kelda` commands.
 
 pub mod api;
+mod authorization;
 pub mod cli;
 mod cluster;
 mod compat;

@@ -1,15 +1,18 @@
 //! DescribeAcls (29), CreateAcls (30) and DeleteAcls (31), v0 to v3. KIP-140, KIP-290.
 
+use std::future::ready;
+
 use ::controller::decide::acls;
-use ::controller::{Asked, MetadataImage};
-use bytes::Bytes;
+use ::controller::{Asked, MetadataImage, NotController};
 use kafka_protocol::messages::{
     CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, DescribeAclsResponse,
 };
 use kelda_config::BrokerConfig;
 
 use super::controller::{ControllerCall, Reply, Response, decide_as};
+use super::gate::Body;
 use super::route::BrokerCall;
+use crate::authorization::Rule;
 use crate::kraft::active::{Forwarded, applied};
 use crate::net::CloseReason;
 
@@ -61,8 +64,9 @@ pub(super) fn describe(
     Ok(acls::describe(config.authorizer().map(|_| image.acls()), request))
 }
 
-pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    call.respond(&describe(call.config(), &call.controller()?.image(), &call.decode(body)?)?)
+pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Body) -> Response {
+    let image = call.controller()?.image();
+    call.serve(body, |request| ready(describe(call.config(), &image, &request))).await
 }
 
 /// Forwards CreateAcls or DeleteAcls, and responds when this broker enforces the change.
@@ -76,13 +80,12 @@ pub(super) async fn alter<Q: AclRequest + Forwarded>(
     Ok(response)
 }
 
-pub(super) fn alter_on_controller<'a, Q: AclRequest + Forwarded>(
-    call: &'a ControllerCall<'a>,
-    body: Bytes,
-) -> Reply<'a> {
-    Box::pin(async move {
-        let request: Q = call.decode(body)?;
+pub(super) fn alter_on_controller<'a, Q>(call: &'a ControllerCall<'a>, body: Body) -> Reply<'a>
+where
+    Q: AclRequest + Forwarded + Rule<Response = <Q as NotController>::Response>,
+{
+    Box::pin(call.serve(body, move |request: Q| async move {
         request.check()?;
         decide_as(call, request, Asked::default()).await
-    })
+    }))
 }

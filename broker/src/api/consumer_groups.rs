@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::GroupId;
+use kelda_coordinator::group::consumer::TopicFilter;
 use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
 use protocol_compat::mentions::distinct;
 
 use super::groups::request;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
-use crate::coordination::host::ask;
+use crate::coordination::host::{ask, ask_filtered};
 use crate::core::Core;
 use crate::net::context::Context;
 
@@ -20,9 +21,19 @@ pub async fn heartbeat(
     context: &Context,
     wire: m::ConsumerGroupHeartbeatRequest,
 ) -> m::ConsumerGroupHeartbeatResponse {
+    heartbeat_as(core, context, None, wire).await
+}
+
+/// [`heartbeat`] of a member whose regular expressions match only the topics in `filter`.
+pub(super) async fn heartbeat_as(
+    core: &Rc<Core>,
+    context: &Context,
+    filter: Option<TopicFilter>,
+    wire: m::ConsumerGroupHeartbeatRequest,
+) -> m::ConsumerGroupHeartbeatResponse {
     let group = wire.group_id.to_string();
     let asked = request(context, GroupRequestBody::ConsumerGroupHeartbeat(wire));
-    match ask(core, &group, asked).await {
+    match ask_filtered(core, &group, asked, filter).await {
         GroupResponse::ConsumerGroupHeartbeat(response) => response,
         _ => m::ConsumerGroupHeartbeatResponse::default(),
     }

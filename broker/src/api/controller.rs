@@ -1,5 +1,6 @@
 //! Requests on a controller listener: from Raft peers, brokers and administrators (KIP-919).
 
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
@@ -7,26 +8,32 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use controller::acl::AclOperation;
 use controller::decide::reassignments;
-use controller::{Asked, ControllerHandle};
+use controller::{Asked, ControllerHandle, ControllerRequest, NotController};
 use kafka_protocol::messages as m;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
-use kafka_protocol::protocol::Encodable;
+use kafka_protocol::protocol::{Decodable, Encodable};
 use kelda_client::client::text;
 use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
+use protocol_compat::access::Access;
 use protocol_compat::api_table::{Api, ListenerKind, Route};
 use protocol_compat::ids::{BrokerEpoch, BrokerId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::api_versions::{advertised, describe, unsupported_version};
+use super::gate::{Body, Call};
 use super::handlers::{Handled, handler};
-use super::route::{admit, read_header};
+use super::route::{admit, origin, read_header};
 use super::{client_quotas, configs};
-use crate::kraft::Links;
+use crate::authorization::{Authorizer, Caller, Origin, Rule};
 use crate::kraft::active::Forwarded;
+use crate::kraft::codes::Codes;
+use crate::kraft::{Links, answer_header};
 use crate::net::connection::{CloseReason, Peer};
 use crate::net::context::RequestContext;
+use crate::net::link::frame;
 use crate::net::principal::Principal;
 use crate::runtime::host;
 
@@ -42,6 +49,7 @@ pub(crate) struct Session {
     peer: Peer,
     principal: Principal,
     protocol: SecurityProtocol,
+    authorizer: Option<Authorizer>,
     responses: mpsc::Sender<Bytes>,
     broker: Option<(BrokerId, BrokerEpoch)>,
 }
@@ -54,7 +62,8 @@ impl Session {
         protocol: SecurityProtocol,
         responses: mpsc::Sender<Bytes>,
     ) -> Self {
-        Self { links, peer, principal, protocol, responses, broker: None }
+        let authorizer = Authorizer::of(links.config());
+        Self { links, peer, principal, protocol, authorizer, responses, broker: None }
     }
 
     /// The broker that sent its heartbeats on this connection.
@@ -66,8 +75,10 @@ impl Session {
         let (header, body) = read_header(frame)?;
         let request =
             admit(ListenerKind::Controller, &self.peer, &self.principal, self.protocol, header)?;
+        self.check_acls_are_loaded(&request)?;
         // Every version of a heartbeat starts with the broker's id and epoch.
         if request.spec.api == Api::BrokerHeartbeat
+            && self.caller(&request).is_none_or(|it| it.may_cluster(AclOperation::ClusterAction))
             && let Some(mut start) = body.get(..12)
         {
             self.broker = Some((BrokerId(start.get_i32()), BrokerEpoch(start.get_i64())));
@@ -78,7 +89,26 @@ impl Session {
 
     async fn run(&self, request: RequestContext<'_>, body: Bytes) -> Response {
         let handle = handler(request.spec.api).controller.ok_or(CloseReason::Closed)?;
-        handle(&ControllerCall { request, session: self }, body).await
+        handle(&ControllerCall { request, session: self }, Body::new(body)).await
+    }
+
+    fn caller<'a>(&'a self, request: &'a RequestContext<'_>) -> Option<Caller<'a>> {
+        let authorizer = self.authorizer.as_ref()?;
+        let image = self.links.controller().map(ControllerHandle::image).unwrap_or_default();
+        let origin = origin(ListenerKind::Controller, request);
+        Some(Caller::new(authorizer, origin, image, None))
+    }
+
+    /// The listener opens before the node has the current ACLs, because the quorum needs it to get
+    /// them. Until then it serves only super users, as in Kafka.
+    fn check_acls_are_loaded(&self, request: &RequestContext<'_>) -> Result<(), CloseReason> {
+        let Some(authorizer) = &self.authorizer else { return Ok(()) };
+        if request.spec.access == Access::Open
+            || self.links.controller().is_some_and(ControllerHandle::is_loaded)
+        {
+            return Ok(());
+        }
+        authorizer.admit_before_acls(origin(ListenerKind::Controller, request))
     }
 }
 
@@ -96,7 +126,26 @@ impl<'a> Deref for ControllerCall<'a> {
     }
 }
 
+impl Call for ControllerCall<'_> {
+    fn origin(&self) -> Origin<'_> {
+        origin(ListenerKind::Controller, self)
+    }
+
+    fn caller(&self) -> Option<Caller<'_>> {
+        self.session.caller(self)
+    }
+}
+
 impl ControllerCall<'_> {
+    /// Decodes and authorizes the request, runs `handle`, and encodes the response.
+    pub(super) async fn serve<Q, F>(&self, body: Body, handle: impl FnOnce(Q) -> F) -> Response
+    where
+        Q: Decodable + Rule<Response: Encodable + Codes>,
+        F: Future<Output = Result<Q::Response, CloseReason>>,
+    {
+        self.respond(&body.serve(self, |body| self.decode(body), handle).await?)
+    }
+
     pub(super) fn config(&self) -> &kelda_config::BrokerConfig {
         self.session.links.config()
     }
@@ -108,47 +157,57 @@ impl ControllerCall<'_> {
             .ok_or_else(|| io::Error::other("the controller is starting"))
     }
 
-    pub(super) fn respond(&self, response: &impl Encodable) -> Response {
+    fn respond(&self, response: &impl Encodable) -> Response {
         self.encode(response).map(Some)
     }
 }
 
-pub(super) async fn raft(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    call.session
-        .links
-        .receive(&call.peer.listener, &call.header, &body, &call.session.responses)
-        .await?;
-    Ok(None)
+pub(super) async fn raft(call: &ControllerCall<'_>, body: Body) -> Response {
+    match body.for_raft(call, call.spec.api) {
+        Ok(body) => {
+            call.session
+                .links
+                .receive(&call.peer.listener, &call.header, &body, &call.session.responses)
+                .await?;
+            Ok(None)
+        }
+        Err(denial) => Ok(Some(frame(&answer_header(call.header.correlation_id), &denial))),
+    }
 }
 
 /// Passes a request to this node's controller, which responds with NOT_CONTROLLER unless active.
-pub(super) fn decide<'a, Q: Forwarded>(call: &'a ControllerCall<'a>, body: Bytes) -> Reply<'a> {
-    Box::pin(async move { decide_as(call, call.decode::<Q>(body)?, Asked::default()).await })
+pub(super) fn decide<'a, Q>(call: &'a ControllerCall<'a>, body: Body) -> Reply<'a>
+where
+    Q: Forwarded + Rule<Response = <Q as NotController>::Response>,
+{
+    Box::pin(call.serve(body, |request: Q| decide_as(call, request, Asked::default())))
 }
 
-pub(super) async fn decide_as(
+pub(super) async fn decide_as<Q: ControllerRequest>(
     call: &ControllerCall<'_>,
-    request: impl Forwarded,
+    request: Q,
     asked: Asked,
-) -> Response {
+) -> Result<Q::Response, CloseReason> {
     let refused = request.not_controller();
     let asked = Asked { version: Some(call.version()), ..asked };
-    let decided = call.controller()?.decide(request, asked).await;
-    call.respond(&decided.unwrap_or(refused))
+    Ok(call.controller()?.decide(request, asked).await.unwrap_or(refused))
 }
 
-pub(super) async fn alter_client_quotas(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    let (request, mut asked) = (call.decode(body)?, Asked::default());
-    if let Some(lookup) = client_quotas::host_lookup(&request) {
-        // This thread also carries the Raft traffic, and a controller-only node has no pool.
-        let (sender, unknown) = oneshot::channel();
-        host::spawn_low_priority(move || drop(sender.send(lookup())))?;
-        asked.unknown_hosts = unknown.await.map_err(io::Error::other)?;
-    }
-    decide_as(call, request, asked).await
+pub(super) async fn alter_client_quotas(call: &ControllerCall<'_>, body: Body) -> Response {
+    let handle = |request| async move {
+        let mut asked = Asked::default();
+        if let Some(lookup) = client_quotas::host_lookup(&request) {
+            // This thread also carries the Raft traffic, and a controller-only node has no pool.
+            let (sender, unknown) = oneshot::channel();
+            host::spawn_low_priority(move || drop(sender.send(lookup())))?;
+            asked.unknown_hosts = unknown.await.map_err(io::Error::other)?;
+        }
+        decide_as::<m::AlterClientQuotasRequest>(call, request, asked).await
+    };
+    call.serve(body, handle).await
 }
 
-pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Bytes) -> Response {
+pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Body) -> Response {
     if !call.spec.wire.supports(call.version()) {
         return unsupported_version(&call.header).map(Some).map_err(|error| call.invalid(&error));
     }
@@ -156,26 +215,31 @@ pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Bytes) -> Respons
     call.respond(&describe(&call.controller()?.image(), call.version(), apis))
 }
 
-pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Bytes) -> Response {
+pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Body) -> Response {
     let (config, image) = (call.session.links.config(), call.controller()?.image());
-    call.respond(&configs::describe(config, &image, call.version(), &call.decode(body)?))
+    call.serve(body, |r| ready(Ok(configs::describe(config, &image, call.version(), &r)))).await
 }
 
-pub(super) async fn list_reassignments(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    call.respond(&reassignments::list(call.controller()?.image().topics(), &call.decode(body)?))
+pub(super) async fn list_reassignments(call: &ControllerCall<'_>, body: Body) -> Response {
+    let image = call.controller()?.image();
+    call.serve(body, |r| ready(Ok(reassignments::list(image.topics(), &r)))).await
 }
 
-pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    let request: m::DescribeClusterRequest = call.decode(body)?;
+pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Body) -> Response {
+    call.serve(body, |request| ready(controllers(call, &request))).await
+}
+
+fn controllers(
+    call: &ControllerCall<'_>,
+    request: &m::DescribeClusterRequest,
+) -> Result<m::DescribeClusterResponse, CloseReason> {
     let answer = m::DescribeClusterResponse::default().with_controller_id(m::BrokerId(-1));
     if request.endpoint_type != CONTROLLERS {
         let message = "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER";
-        return call.respond(
-            &answer
-                .with_error_code(ErrorCode::MismatchedEndpointType as i16)
-                .with_error_message(Some(text(message)))
-                .with_endpoint_type(if call.version() > 0 { CONTROLLERS } else { 1 }),
-        );
+        return Ok(answer
+            .with_error_code(ErrorCode::MismatchedEndpointType as i16)
+            .with_error_message(Some(text(message)))
+            .with_endpoint_type(if call.version() > 0 { CONTROLLERS } else { 1 }));
     }
     let image = call.controller()?.image();
     let controllers = image.cluster().controllers().filter_map(|controller| {
@@ -184,23 +248,24 @@ pub(super) async fn describe_cluster(call: &ControllerCall<'_>, body: Bytes) -> 
         Some(node.with_host(text(&endpoint.host)).with_port(i32::from(endpoint.port)))
     });
     let leader = call.controller()?.leadership().borrow().leader;
-    call.respond(
-        &answer
-            .with_endpoint_type(CONTROLLERS)
-            .with_cluster_id(text(&call.session.links.speaker().cluster_id))
-            .with_controller_id(m::BrokerId(leader.map_or(-1, |id| id.0)))
-            .with_brokers(controllers.collect()),
-    )
+    Ok(answer
+        .with_endpoint_type(CONTROLLERS)
+        .with_cluster_id(text(&call.session.links.speaker().cluster_id))
+        .with_controller_id(m::BrokerId(leader.map_or(-1, |id| id.0)))
+        .with_brokers(controllers.collect()))
 }
 
-pub(super) async fn envelope(call: &ControllerCall<'_>, body: Bytes) -> Response {
+pub(super) async fn envelope(call: &ControllerCall<'_>, body: Body) -> Response {
     let leader = call.controller()?.leadership().borrow().leader;
-    let response = m::EnvelopeResponse::default();
-    call.respond(&match run_forwarded(call.session, leader, call.decode(body)?).await {
-        // The embedded response has no length prefix.
-        Ok(frame) => response.with_response_data(frame.map(|frame| frame.slice(4..))),
-        Err(code) => response.with_error_code(code.code()),
-    })
+    let handle = |envelope| async move {
+        let response = m::EnvelopeResponse::default();
+        Ok(match run_forwarded(call.session, leader, envelope).await {
+            // The embedded response has no length prefix.
+            Ok(frame) => response.with_response_data(frame.map(|frame| frame.slice(4..))),
+            Err(code) => response.with_error_code(code.code()),
+        })
+    };
+    call.serve(body, handle).await
 }
 
 /// Runs a forwarded request with the principal and address of the original client.
@@ -236,12 +301,13 @@ async fn run_forwarded(
     }
     let request = admit(ListenerKind::Controller, &peer, &principal, session.protocol, header)
         .map_err(unsupported)?;
+    // The broker retries until this controller has the ACLs.
+    session.check_acls_are_loaded(&request).map_err(|_| ErrorCode::NotController)?;
     session.run(RequestContext { is_forwarded: true, ..request }, body).await.map_err(unsupported)
 }
 
 #[cfg(test)]
 mod tests {
-    use controller::NotController;
     use protocol_compat::api_table::APIS;
 
     use super::*;

@@ -1,10 +1,12 @@
 //! CreateDelegationToken (38), RenewDelegationToken (39), ExpireDelegationToken (40) and
 //! DescribeDelegationToken (41). KIP-48, KIP-373.
 
+use std::future::ready;
+
+use ::controller::acl::{AclOperation, ResourceType};
 use ::controller::decide::tokens;
 use ::controller::token::{TokenRequest, TokenSecret};
 use ::controller::{Asked, MetadataImage, NotController};
-use bytes::Bytes;
 use kafka_protocol::messages::{
     CreateDelegationTokenRequest, CreateDelegationTokenResponse, DescribeDelegationTokenRequest,
     DescribeDelegationTokenResponse, ExpireDelegationTokenRequest, ExpireDelegationTokenResponse,
@@ -14,7 +16,9 @@ use kelda_config::{BrokerConfig, SecurityProtocol};
 use protocol_compat::ErrorCode;
 
 use super::controller::{ControllerCall, Response};
+use super::gate::{Body, Call};
 use super::route::BrokerCall;
+use crate::authorization::Caller;
 use crate::kraft::active::{Sendable, applied};
 use crate::net::context::RequestContext;
 use crate::net::principal::Principal;
@@ -54,14 +58,16 @@ async fn decide<Q: Sendable>(
 
 fn check_create(
     call: &RequestContext<'_>,
-    config: &BrokerConfig,
+    caller: Option<Caller<'_>>,
     asked: &TokenRequest<CreateDelegationTokenRequest>,
 ) -> Result<(), ErrorCode> {
     if !is_allowed(call) {
         return Err(NOT_ALLOWED);
     }
     let owner = tokens::owner_of(asked);
-    if owner != asked.requester && config.authorizer().is_some() {
+    let may_create =
+        |caller: Caller<'_>| caller.allows(AclOperation::CreateTokens, ResourceType::User, &owner);
+    if owner != asked.requester && !caller.is_none_or(may_create) {
         return Err(ErrorCode::DelegationTokenAuthorizationFailed);
     }
     if !tokens::has_valid_principal_types(&asked.request) {
@@ -75,7 +81,7 @@ pub(super) async fn create(
     request: CreateDelegationTokenRequest,
 ) -> CreateDelegationTokenResponse {
     let asked = with_requester(call, request);
-    let checked = check_create(call, call.core.config(), &asked);
+    let checked = check_create(call, call.caller(), &asked);
     let response = match checked {
         Ok(()) => forward(call, asked).await,
         Err(code) => tokens::create_rejected(&asked, code),
@@ -83,14 +89,17 @@ pub(super) async fn create(
     tokens::in_version(response, call.version())
 }
 
-pub(super) async fn create_on_controller(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    let asked = with_requester(call, call.decode(body)?);
-    let checked = check_create(call, call.config(), &asked);
-    let response = match checked {
-        Ok(()) => decide(call, asked).await?,
-        Err(code) => tokens::create_rejected(&asked, code),
+pub(super) async fn create_on_controller(call: &ControllerCall<'_>, body: Body) -> Response {
+    let handle = |request: CreateDelegationTokenRequest| async move {
+        let asked = with_requester(call, request);
+        let checked = check_create(call, call.caller(), &asked);
+        let response = match checked {
+            Ok(()) => decide(call, asked).await?,
+            Err(code) => tokens::create_rejected(&asked, code),
+        };
+        Ok(tokens::in_version(response, call.version()))
     };
-    call.respond(&tokens::in_version(response, call.version()))
+    call.serve(body, handle).await
 }
 
 /// Defines the two handlers of an API that changes a token's expiry time.
@@ -103,13 +112,15 @@ macro_rules! expiry_handlers {
             <$response>::default().with_error_code(NOT_ALLOWED.code()).with_expiry_timestamp_ms(-1)
         }
 
-        pub(super) async fn $on_controller(call: &ControllerCall<'_>, body: Bytes) -> Response {
-            let request: $request = call.decode(body)?;
-            if is_allowed(call) {
-                return call.respond(&decide(call, with_requester(call, request)).await?);
-            }
-            let response = <$response>::default().with_error_code(NOT_ALLOWED.code());
-            call.respond(&response.with_expiry_timestamp_ms(-1))
+        pub(super) async fn $on_controller(call: &ControllerCall<'_>, body: Body) -> Response {
+            let handle = |request: $request| async move {
+                if is_allowed(call) {
+                    return Ok(decide(call, with_requester(call, request)).await?);
+                }
+                let response = <$response>::default().with_error_code(NOT_ALLOWED.code());
+                Ok(response.with_expiry_timestamp_ms(-1))
+            };
+            call.serve(body, handle).await
         }
     };
 }
@@ -131,12 +142,13 @@ pub(super) fn describe(
     call: &BrokerCall<'_>,
     request: DescribeDelegationTokenRequest,
 ) -> DescribeDelegationTokenResponse {
-    visible_tokens(call, call.core.config(), &call.core.image(), request)
+    visible_tokens(call, call.caller(), call.core.config(), &call.core.image(), request)
 }
 
 /// Without an authorizer, every authenticated client sees every token, as in Kafka.
 fn visible_tokens(
     call: &RequestContext<'_>,
+    caller: Option<Caller<'_>>,
     config: &BrokerConfig,
     image: &MetadataImage,
     request: DescribeDelegationTokenRequest,
@@ -146,12 +158,16 @@ fn visible_tokens(
     }
     let secret = config.delegation_tokens().map(|tokens| TokenSecret::new(&tokens.secret_key));
     let (stored, asked) = (image.delegation_tokens(), with_requester(call, request));
-    tokens::describe(stored, secret.as_ref(), &asked, call.version(), |_, _| {
-        config.authorizer().is_none()
+    tokens::describe(stored, secret.as_ref(), &asked, call.version(), |id, token| {
+        caller.as_ref().is_none_or(|caller| {
+            caller.may(AclOperation::Describe, ResourceType::DelegationToken, id)
+                || caller.may(AclOperation::DescribeTokens, ResourceType::User, &token.owner)
+        })
     })
 }
 
-pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Bytes) -> Response {
+pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Body) -> Response {
     let image = call.controller()?.image();
-    call.respond(&visible_tokens(call, call.config(), &image, call.decode(body)?))
+    let handle = |r| ready(Ok(visible_tokens(call, call.caller(), call.config(), &image, r)));
+    call.serve(body, handle).await
 }

@@ -13,6 +13,7 @@ use protocol_compat::hot::fetch_response::{Chunk, FetchPartitionResponse, FetchR
 use protocol_compat::hot::{TopicRef, TopicSpan};
 
 use super::RequestHeader;
+use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 use crate::core::Core;
 use crate::fetch::assemble::{name_fetch_leaders, trim};
 use crate::fetch::closest::send_away;
@@ -47,32 +48,51 @@ pub async fn handle(
     limits: Option<&ClientLimits>,
 ) -> Result<(), CloseReason> {
     let version = header.api_version;
-    let request = FetchRequest::parse(version, body)
+    let mut request = FetchRequest::parse(version, body)
         .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version}: {error}")))?;
-    // Any client can send a replica id, so the listener counts as well.
-    let limits = limits.filter(|_| {
-        request.replica_id.is_none_or(|id| id.0 < 0)
-            || !is_inter_broker(core.config(), &connection.peer.listener)
-    });
+    let access = DataAccess::of(core, connection, header);
+    let claims_replica = request.replica_id.is_some_and(|id| id.0 >= 0);
+    let is_follower = claims_replica && access.is_none_or(|access| access.allows_replication());
+    // Without an authorizer any client can send a replica id, so the listener counts as well.
+    let limits = limits
+        .filter(|_| !is_follower || !is_inter_broker(core.config(), &connection.peer.listener));
     let place = connection.reserve();
+    if access.is_some()
+        && core.sessions.borrow().is_foreign(request.session_id, connection.principal())
+    {
+        // No session has this id.
+        request.session_id = 0;
+    }
     let opened = core.sessions.borrow_mut().open(version, &request, core.now());
     let mut withheld = None;
     let (mut response, reads) = match opened {
         Ok((context, planned)) => {
             let most = limits.map_or(u32::MAX, |limits| limits.fetch_max_bytes(core.now()));
             let max_bytes = most.min(core.config().fetch_max_bytes);
-            let reads = read(core, connection, version, &request, max_bytes, &planned).await;
+            let read = async |planned: &[Planned]| {
+                read(core, connection, version, &request, max_bytes, planned).await
+            };
+            let reads = match access {
+                None => read(&planned).await,
+                Some(_) if claims_replica && !is_follower => {
+                    vec![Read::failed(ErrorCode::TopicAuthorizationFailed); planned.len()]
+                }
+                Some(access) => read_allowed(access, is_follower, &planned, read).await,
+            };
             withheld = limits.and_then(|limits| {
                 let size_bytes = reads.iter().map(|read| u64::from(read.size_bytes())).sum();
                 limits.admit_fetch(monotonic(), size_bytes).err()
             });
             match withheld {
-                None => answer(core, connection, version, &request, context, &planned, reads),
+                None => answer(core, connection, version, is_follower, context, &planned, reads),
                 Some(_) => (throttled(context), Vec::new()),
             }
         }
         Err(code) => (empty(code), Vec::new()),
     };
+    if access.is_some() && response.session_id != 0 {
+        guard_session(core, connection, is_follower, &mut response);
+    }
     let encode = |response: &FetchResponse| {
         encode(version, header.correlation_id, response)
             .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))
@@ -89,7 +109,7 @@ pub async fn handle(
         }
     }
     core.counters.told(FETCH, core.now(), response.error_code, 1);
-    core.counters.mark_fetch(request.replica_id.is_some_and(|id| id.0 >= 0));
+    core.counters.mark_fetch(is_follower);
     connection.complete(core, place, |out| {
         for chunk in chunks {
             match chunk {
@@ -106,6 +126,29 @@ pub async fn handle(
         }
     });
     Ok(())
+}
+
+/// Reserves the response's session for its principal, or closes it if too much of it is unreadable.
+fn guard_session(
+    core: &Core,
+    connection: &Connection,
+    is_follower: bool,
+    response: &mut FetchResponse,
+) {
+    use ErrorCode::{TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition};
+    // Every response of a session lists all of its partitions that have errors.
+    let unreadable = response.partitions.iter().filter(|partition| {
+        matches!(
+            partition.error_code,
+            TopicAuthorizationFailed | UnknownTopicId | UnknownTopicOrPartition
+        )
+    });
+    let mut sessions = core.sessions.borrow_mut();
+    if is_follower || unreadable.count() <= UNREADABLE_IN_SESSION_MAX {
+        sessions.set_owner(response.session_id, connection.principal());
+    } else {
+        sessions.close(std::mem::take(&mut response.session_id));
+    }
 }
 
 /// The size of a response without its records.
@@ -136,6 +179,39 @@ fn empty(error_code: ErrorCode) -> FetchResponse {
         partitions: Vec::new(),
         node_endpoints: Vec::new(),
     }
+}
+
+/// Reads the partitions that the sender may read, and fails the others.
+async fn read_allowed(
+    access: DataAccess<'_>,
+    is_follower: bool,
+    planned: &[Planned],
+    read: impl AsyncFn(&[Planned]) -> Vec<Read>,
+) -> Vec<Read> {
+    let acl_version = access.acl_version();
+    let errors = if is_follower { Vec::new() } else { access.unreadable(false, planned) };
+    let mut reads = if errors.is_empty() {
+        read(planned).await
+    } else {
+        let mut failed = vec![None; planned.len()];
+        for (at, code) in errors {
+            failed[at] = Some(Read::failed(code));
+        }
+        let allowed = planned.iter().zip(&failed).filter(|(_, failed)| failed.is_none());
+        let allowed: Vec<_> = allowed.map(|(planned, _)| planned.clone()).collect();
+        let mut reads =
+            if allowed.is_empty() { Vec::new() } else { read(&allowed).await }.into_iter();
+        failed.into_iter().filter_map(|failed| failed.or_else(|| reads.next())).collect()
+    };
+    // A request that waited for records gets none that it has since lost the right to read.
+    if access.acl_version() != acl_version {
+        for (at, code) in access.unreadable(is_follower, planned) {
+            if let Some(read) = reads.get_mut(at) {
+                *read = Read::failed(code);
+            }
+        }
+    }
+    reads
 }
 
 async fn read(
@@ -189,12 +265,11 @@ fn answer(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     version: i16,
-    request: &FetchRequest,
+    is_follower: bool,
     context: Context,
     planned: &[Planned],
     mut reads: Vec<Read>,
 ) -> (FetchResponse, Vec<Read>) {
-    let is_follower = request.replica_id.is_some_and(|id| id.0 >= 0);
     let mut partitions: Vec<_> = planned
         .iter()
         .zip(&mut reads)

@@ -3,12 +3,12 @@
 use std::pin::Pin;
 
 use ::controller::decide::{quotas, reassignments};
-use bytes::Bytes;
 use kafka_protocol::messages as m;
 use protocol_compat::api_table::{APIS, Api, ListenerKind};
 use protocol_compat::codec;
 
 use super::controller::{self, ControllerCall, Reply, decide};
+use super::gate::{Body, Call};
 use super::route::BrokerCall;
 use super::{acls, delegation_tokens, scram_credentials};
 use super::{
@@ -19,16 +19,17 @@ use super::{
     offset_for_leader_epoch, offsets, produce, sasl, share_fetch, share_groups, share_state,
     streams_groups, telemetry, topics, write_txn_markers,
 };
+use crate::authorization::rules::partitions::OffsetsBeforeRequest;
 use crate::net::CloseReason;
 
 pub(super) type Handled = Result<(), CloseReason>;
 pub(super) type Handling<'a> = Pin<Box<dyn Future<Output = Handled> + 'a>>;
-type Async = for<'a> fn(&'a BrokerCall<'a>, Bytes) -> Handling<'a>;
-type OnController = for<'a> fn(&'a ControllerCall<'a>, Bytes) -> Reply<'a>;
+type Async = for<'a> fn(&'a BrokerCall<'a>, Body) -> Handling<'a>;
+type OnController = for<'a> fn(&'a ControllerCall<'a>, Body) -> Reply<'a>;
 
 pub(super) enum OnBroker {
     /// Returns at once, so that the connection reads on. The handler times its own response.
-    Inline(fn(&BrokerCall<'_>, Bytes) -> Handled),
+    Inline(fn(&BrokerCall<'_>, Body) -> Handled),
     /// The connection waits for the handler. The future is boxed to keep idle connections small.
     Async(Async),
 }
@@ -50,20 +51,15 @@ const fn only(handler: OnController) -> Handler {
     Handler { broker: None, controller: Some(handler) }
 }
 
-/// A broker handler that decodes its request and sends its response itself.
+/// A broker handler that opens its [`Body`] and sends its response itself.
 const fn raw(handler: Async) -> Handler {
     Handler { broker: Some(OnBroker::Async(handler)), controller: None }
 }
 
-/// A broker handler that maps the call and the decoded request to a response.
+/// A broker handler that maps the call and the authorized request to a response.
 macro_rules! on {
     (|$call:ident, $request:ident| $response:expr) => {
-        raw(|$call, body| {
-            Box::pin(async move {
-                let $request = $call.decode(body)?;
-                $call.respond($response)
-            })
-        })
+        raw(|$call, body| Box::pin($call.serve(body, move |$request| async move { Ok($response) })))
     };
 }
 
@@ -71,22 +67,28 @@ pub(super) const fn handler(api: Api) -> Handler {
     match api {
         Api::Produce => Handler {
             broker: Some(OnBroker::Inline(|c, body| {
-                produce::handle(c.core, c.connection, &c.header, body, c.limits)
+                produce::handle(c.core, c.connection, &c.header, body.unscreened(c.spec)?, c.limits)
             })),
             controller: None,
         },
-        Api::Fetch => {
-            raw(|c, body| Box::pin(fetch::handle(c.core, c.connection, &c.header, body, c.limits)))
-        }
+        Api::Fetch => raw(|c, body| match body.unscreened(c.spec) {
+            Ok(body) => Box::pin(fetch::handle(c.core, c.connection, &c.header, body, c.limits)),
+            Err(reason) => Box::pin(async { Err(reason) }),
+        }),
         Api::ListOffsets => raw(|c, body| {
             Box::pin(async move {
                 if c.version() > 0 {
-                    return c.respond(
-                        list_offsets::handle(c.core, &c.context(), c.decode(body)?).await,
-                    );
+                    let handle = async |r| Ok(list_offsets::handle(c.core, &c.context(), r).await);
+                    return c.serve(body, handle).await;
                 }
-                let wanted = codec::offsets_wanted(&body);
-                c.respond(list_offsets::handle_before(c.core, c.decode(body)?, &wanted).await)
+                let decode = |body: bytes::Bytes| {
+                    let counts = codec::offsets_wanted(&body);
+                    Ok(OffsetsBeforeRequest { request: c.decode(body)?, counts })
+                };
+                let handle = async |r: OffsetsBeforeRequest| {
+                    Ok(list_offsets::handle_before(c.core, r.request, &r.counts).await)
+                };
+                c.respond(body.serve(c, decode, handle).await?)
             })
         }),
         Api::Metadata => on!(|c, r| metadata::respond(c.core, &c.context(), c.limits, r).await),
@@ -101,6 +103,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::ListGroups => on!(|c, r| groups::list_groups(c.core, &c.context(), r).await),
         Api::ApiVersions => raw(|c, body| {
             Box::pin(async move {
+                let body = body.unscreened(c.spec)?;
                 let response = api_versions::handle(c.core, c.connection, &c.header, body);
                 let (code, frame) = response.map_err(|error| c.invalid(&error))?;
                 c.count(code.code());
@@ -199,7 +202,10 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::ListTransactions => on!(|c, r| describe_transactions::list(c.core, r).await),
         Api::AllocateProducerIds => only(decide::<m::AllocateProducerIdsRequest>),
         Api::ConsumerGroupHeartbeat => {
-            on!(|c, r| consumer_groups::heartbeat(c.core, &c.context(), r).await)
+            on!(|c, r| {
+                let filter = c.caller().and_then(|caller| caller.describable_topics());
+                consumer_groups::heartbeat_as(c.core, &c.context(), filter, r).await
+            })
         }
         Api::ConsumerGroupDescribe => {
             on!(|c, r| consumer_groups::describe(c.core, &c.context(), r).await)
@@ -225,13 +231,22 @@ pub(super) const fn handler(api: Api) -> Handler {
             on!(|c, r| share_groups::describe(c.core, &c.context(), r).await)
         }
         Api::ShareFetch => raw(|c, body| {
-            Box::pin(share_fetch::handle(c.core, c.connection, &c.header, body, c.limits))
+            Box::pin(async move {
+                let body = body.unscreened(c.spec)?;
+                share_fetch::handle(c.core, c.connection, &c.header, body, c.limits).await
+            })
         }),
         Api::ShareAcknowledge => raw(|c, body| {
             Box::pin(async move {
-                let modes = codec::ShareModes::read(c.header.api_key, c.version(), &body);
-                let request = c.decode(body)?;
-                c.respond(share_fetch::acknowledge_only(c.core, c.connection, modes, request).await)
+                let modes = std::cell::Cell::default();
+                let decode = |body| {
+                    modes.set(codec::ShareModes::read(c.header.api_key, c.version(), &body));
+                    c.decode(body)
+                };
+                let handle = async |r| {
+                    Ok(share_fetch::acknowledge_only(c.core, c.connection, modes.get(), r).await)
+                };
+                c.respond(body.serve(c, decode, handle).await?)
             })
         }),
         Api::AddRaftVoter => {
@@ -249,7 +264,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::DeleteShareGroupState => on!(|c, r| share_state::delete(c.core, r).await),
         Api::ReadShareGroupStateSummary => on!(|c, r| share_state::summary(c.core, r).await),
         Api::StreamsGroupHeartbeat => {
-            on!(|c, r| streams_groups::heartbeat(c.core, &c.context(), r).await)
+            on!(|c, r| streams_groups::heartbeat_as(c.core, &c.context(), c.caller(), r).await)
         }
         Api::StreamsGroupDescribe => {
             on!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)

@@ -20,6 +20,7 @@ pub mod describe_transactions;
 pub mod end_txn;
 pub mod fetch;
 pub mod find_coordinator;
+mod gate;
 pub mod groups;
 mod handlers;
 pub mod init_producer_id;

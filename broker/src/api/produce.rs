@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use controller::acl::AclOperation;
 use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::produce::{
@@ -20,6 +21,7 @@ use protocol_compat::hot::{TopicRef, TopicSpan};
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::RequestHeader;
+use crate::authorization::DataAccess;
 use crate::core::Core;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::link;
@@ -87,6 +89,8 @@ pub fn handle(
         -1 => Some(Acks::All),
         _ => None,
     };
+    let access = DataAccess::of(core, connection, header);
+    let is_transaction_denied = access.is_some_and(|access| !access.allows_transaction(&request));
     let parts_bytes = request.partitions.len() * size_of::<ProducePartitionResponse>();
     let held_bytes = size_bytes + size_of::<PendingProduce>() + parts_bytes;
     let pending = Rc::new(PendingProduce {
@@ -120,7 +124,16 @@ pub fn handle(
     let mut remote: Vec<(CoreId, Vec<RemotePart>)> = Vec::new();
     let mut parts = request.partitions.into_iter();
     for span in &request.topics {
-        let topic = resolve(core, span, header.client_id.as_deref());
+        // The records of a denied topic are neither validated nor decompressed.
+        let allowed = match access {
+            None => Ok(()),
+            Some(_) if is_transaction_denied => Err(ErrorCode::TransactionalIdAuthorizationFailed),
+            Some(access) => access.check_topic(AclOperation::Write, &span.topic),
+        };
+        let topic = match allowed {
+            Ok(()) => resolve(core, span, header.client_id.as_deref()),
+            Err(code) => Err(code.into()),
+        };
         let rules = topic.as_ref().ok().map(|topic| rules(core, topic, version));
         for (at, part) in span.partitions.clone().zip(parts.by_ref()) {
             let at = u32::try_from(at).unwrap_or(u32::MAX);

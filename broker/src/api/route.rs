@@ -1,7 +1,7 @@
 //! The request pipeline.
 //!
 //! ```text
-//! transport > frame > header > table row > context > handler > throttle, metrics > encode
+//! transport > frame > header > table row > context > rule > handler > throttle, metrics > encode
 //! ```
 //!
 //! Every request enters through `admit`: on a broker listener, on a controller listener, or inside
@@ -13,14 +13,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::protocol::Encodable;
+use controller::acl::AclOperation;
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::protocol::{Decodable, Encodable, Request};
 use kelda_config::SecurityProtocol;
 use protocol_compat::ErrorCode;
 use protocol_compat::access::Access;
 use protocol_compat::api_table::{Api, ListenerKind, Route};
 use protocol_compat::frame::{self, RequestHeader};
 
+use super::gate::{Body, Call};
 use super::handlers::{Handled, Handling, OnBroker, handler};
+use crate::authorization::{Caller, Origin, Rule};
 use crate::core::Core;
 use crate::kraft::codes::Codes;
 use crate::kraft::envelope;
@@ -79,7 +83,7 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
 
 /// Whether a request is inter-broker traffic, to which client quotas do not apply.
 ///
-/// Clients can share the listener and the principal of brokers, so the API counts as well.
+/// Clients can share the listener of brokers, and without an authorizer their permissions too.
 fn is_exempt(core: &Core, request: &RequestContext<'_>) -> bool {
     let is_inter_broker = match request.spec.api {
         Api::AddPartitionsToTxn => request.version() >= VERIFICATION_SINCE,
@@ -87,7 +91,12 @@ fn is_exempt(core: &Core, request: &RequestContext<'_>) -> bool {
     };
     is_inter_broker
         && addresses::is_inter_broker(core.config(), &request.peer.listener)
-        && *request.principal == Principal::anonymous()
+        && Caller::on_core(core, origin(ListenerKind::Broker, request))
+            .is_none_or(|caller| caller.may_cluster(AclOperation::ClusterAction))
+}
+
+pub(super) fn origin<'a>(listener: ListenerKind, request: &'a RequestContext<'_>) -> Origin<'a> {
+    Origin { listener, header: &request.header, peer: request.peer, principal: request.principal }
 }
 
 /// A request on a broker listener.
@@ -106,19 +115,52 @@ impl<'a> Deref for BrokerCall<'a> {
     }
 }
 
+impl Call for BrokerCall<'_> {
+    fn origin(&self) -> Origin<'_> {
+        origin(ListenerKind::Broker, self)
+    }
+
+    fn caller(&self) -> Option<Caller<'_>> {
+        Caller::on_core(self.core, self.origin())
+    }
+}
+
 impl BrokerCall<'_> {
     async fn run(&self, body: Bytes) -> Handled {
+        let body = Body::new(body);
         let mut handling = match handler(self.spec.api).broker.ok_or(CloseReason::Closed)? {
             OnBroker::Inline(handle) => return handle(self, body),
             OnBroker::Async(handle) => handle(self, body),
         };
-        if self.spec.route == Route::Forwarded {
-            handling = Box::pin(envelope::on_behalf_of(self, handling));
+        if let Some(key) = self.forwarded_api() {
+            let acls =
+                self.core.shared.authorizer.as_ref().map(|_| self.core.acls.borrow().version());
+            handling = Box::pin(envelope::on_behalf_of(self, key, acls, handling));
         }
         let row = &self.spec.wire;
         // An unsupported ApiVersions version must not create a metric series.
         let version = self.version().clamp(row.min, row.max);
         timed(self.core, row.key, version, self.limits, handling).await
+    }
+
+    /// The API whose requests the handler sends to the controller under the client's principal.
+    fn forwarded_api(&self) -> Option<i16> {
+        match self.spec.api {
+            // Auto-creation needs the client's permission, and not the broker's.
+            Api::Metadata | Api::StreamsGroupHeartbeat => {
+                self.core.shared.authorizer.is_some().then_some(CreateTopicsRequest::KEY)
+            }
+            _ => (self.spec.route == Route::Forwarded).then_some(self.header.api_key),
+        }
+    }
+
+    /// Decodes and authorizes the request, runs `handle`, and sends the response.
+    pub(super) async fn serve<Q, F>(&self, body: Body, handle: impl FnOnce(Q) -> F) -> Handled
+    where
+        Q: Decodable + Rule<Response: Encodable + Codes>,
+        F: Future<Output = Result<Q::Response, CloseReason>>,
+    {
+        self.respond(body.serve(self, |body| self.decode(body), handle).await?)
     }
 
     pub(super) fn respond(&self, mut response: impl Encodable + Codes) -> Handled {

@@ -6,6 +6,7 @@ use kafka_protocol::messages as m;
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::Api;
 
+use super::gate::Body;
 use super::handlers::Handled;
 use super::route::BrokerCall;
 use crate::net::CloseReason;
@@ -13,14 +14,15 @@ use crate::net::context::RequestContext;
 
 const CODE: i16 = ErrorCode::IllegalSaslState as i16;
 
-pub(super) async fn on_broker(call: &BrokerCall<'_>, body: Bytes) -> Handled {
+pub(super) async fn on_broker(call: &BrokerCall<'_>, body: Body) -> Handled {
     let frame = reject(call, body)?;
     call.count(CODE);
     call.send(frame);
     Ok(())
 }
 
-pub(super) fn reject(request: &RequestContext<'_>, body: Bytes) -> Result<Bytes, CloseReason> {
+pub(super) fn reject(request: &RequestContext<'_>, body: Body) -> Result<Bytes, CloseReason> {
+    let body = body.unscreened(request.spec)?;
     if request.spec.api == Api::SaslHandshake {
         request.decode::<m::SaslHandshakeRequest>(body)?;
         return request.encode(&m::SaslHandshakeResponse::default().with_error_code(CODE));

@@ -1,13 +1,15 @@
 //! DescribeUserScramCredentials (50) and AlterUserScramCredentials (51), v0. KIP-554.
 
+use std::future::ready;
+
 use ::controller::decide::scram;
-use bytes::Bytes;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 
 use super::controller::{ControllerCall, Response};
+use super::gate::Body;
 use crate::core::Core;
 use crate::kraft::active::applied;
 
@@ -18,8 +20,9 @@ pub(super) fn describe(
     scram::describe(core.image().scram(), request)
 }
 
-pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Bytes) -> Response {
-    call.respond(&scram::describe(call.controller()?.image().scram(), &call.decode(body)?))
+pub(super) async fn describe_on_controller(call: &ControllerCall<'_>, body: Body) -> Response {
+    let image = call.controller()?.image();
+    call.serve(body, |request| ready(Ok(scram::describe(image.scram(), &request)))).await
 }
 
 /// Responds when the users can log in on this broker.

@@ -8,12 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use controller::acl::AclOperation;
 use indexmap::IndexMap;
 use kafka_protocol::messages as m;
 use kelda_client::client::text;
 use kelda_coordinator::share_partition::{AckBatch, AckError, Acknowledge};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{self, CodecError, ShareAcknowledgeResponse, ShareModes};
+use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::fetch_response::Chunk;
 use protocol_compat::hot::share_fetch::{
     AcquiredRecords, ShareFetchResponse, SharePartitionResponse, encode,
@@ -21,6 +23,7 @@ use protocol_compat::hot::share_fetch::{
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::RequestHeader;
+use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 use crate::core::Core;
 use crate::net::connection::{CloseReason, Connection};
 use crate::quota::{self, ClientLimits};
@@ -55,7 +58,9 @@ pub async fn handle(
     let modes = ShareModes::read(SHARE_FETCH, version, &body);
     let request: m::ShareFetchRequest =
         codec::decode_request(SHARE_FETCH, version, body).map_err(unreadable)?;
-    let (mut response, taken) = match fetch(core, connection, &request, modes, limits).await {
+    let access = DataAccess::of(core, connection, header);
+    let fetched = fetch(core, connection, &request, modes, limits, access).await;
+    let (mut response, taken) = match fetched {
         Ok(answer) => answer,
         Err(code) => (empty(code, 0), Vec::new()),
     };
@@ -104,7 +109,19 @@ async fn fetch(
     request: &m::ShareFetchRequest,
     modes: ShareModes,
     limits: Option<&ClientLimits>,
+    access: Option<DataAccess<'_>>,
 ) -> Result<(ShareFetchResponse, Slices), ErrorCode> {
+    let check_group = || match access.zip(request.group_id.as_ref()) {
+        Some((access, group)) if !access.allows_share_group(group) => {
+            Err(ErrorCode::GroupAuthorizationFailed)
+        }
+        _ => Ok(()),
+    };
+    let check_topic = |id: TopicId| {
+        access.map_or(Ok(()), |access| access.check_topic(AclOperation::Read, &TopicRef::Id(id)))
+    };
+    check_group()?;
+    let acl_version = access.map(|access| access.acl_version());
     let reader = reader(request.group_id.as_ref(), request.member_id.as_deref())?;
     let epoch = request.share_session_epoch;
     let named = request.topics.iter().flat_map(|topic| {
@@ -116,7 +133,9 @@ async fn fetch(
         let batches = partition.acknowledgement_batches.iter();
         let batches = batches.map(|b| (b.first_offset, b.last_offset, &*b.acknowledge_types));
         let place = (id, PartitionIndex(partition.partition_index));
-        acks.insert(place, checked(batches, modes.is_renew));
+        let allowed = check_topic(id).map_err(|code| AckError { code, message: None });
+        let batches = checked(batches, modes.is_renew);
+        acks.insert(place, batches.and_then(|batches| allowed.map(|()| batches)));
     }
     let sizes = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
     if (epoch == INITIAL_EPOCH && !acks.is_empty()) || (modes.is_renew && sizes != [0; 4]) {
@@ -135,21 +154,50 @@ async fn fetch(
         topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
     });
     let places = core.shares.sessions.borrow_mut().plan(&reader, added, forgotten)?;
+    let denied: BTreeMap<Place, ErrorCode> =
+        places.iter().filter_map(|place| Some((*place, check_topic(place.0).err()?))).collect();
+    // The response still reports the partitions that the session drops.
+    let drops_denied = denied.len() > UNREADABLE_IN_SESSION_MAX;
+    if drops_denied {
+        core.shares.sessions.borrow_mut().retain(&reader, |place| !denied.contains_key(place));
+    }
+    let filtered: Places;
+    let allowed = if denied.is_empty() {
+        &places
+    } else {
+        filtered = places.iter().filter(|place| !denied.contains_key(place)).copied().collect();
+        &filtered
+    };
+    // A request that waits acquires no records that it has since lost the right to read.
+    let recheck = |id: TopicId| {
+        if access.map(|access| access.acl_version()) == acl_version {
+            return Ok(());
+        }
+        check_group().and_then(|()| check_topic(id))
+    };
     // Renewed locks are answered at once.
     let taken = match request.max_records.min(request.max_bytes) {
         ..=0 => Vec::new(),
-        _ => long_poll::fetch(core, &reader, &places, request, modes.is_record_limit, limits).await,
+        _ => {
+            let is_strict = modes.is_record_limit;
+            long_poll::fetch(core, &reader, allowed, request, is_strict, limits, &recheck).await
+        }
     };
+    if taken.iter().any(|taken| taken.error == ErrorCode::GroupAuthorizationFailed) {
+        return Err(ErrorCode::GroupAuthorizationFailed);
+    }
     let mut answers = Vec::new();
     let mut taken = taken.into_iter();
     for place in &places {
-        let taken = taken.next().or_else(|| {
+        let denial = denied.get(place).map(|code| Taken::nothing(*code));
+        let taken = denial.or_else(|| taken.next()).or_else(|| {
             let is_unknown = core.partitions.topic_by_id(place.0).is_none();
             is_unknown.then(|| Taken::nothing(ErrorCode::UnknownTopicId))
         });
         let has_news = taken.as_ref().is_some_and(|taken| {
             let has_failed = taken.error != ErrorCode::None;
-            let is_due = core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);
+            let is_due = (drops_denied && denied.contains_key(place))
+                || core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);
             is_due || taken.slice.is_some()
         });
         if has_news || acks.contains_key(place) {

@@ -22,6 +22,8 @@ use protocol_compat::mentions::distinct;
 use super::groups::request;
 use super::metadata::is_valid_name;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
+use crate::authorization::Caller;
+use crate::authorization::rules::streams::{check_topology, uncreatable};
 use crate::coordination::host::ask;
 use crate::core::Core;
 use crate::net::context::Context;
@@ -40,7 +42,18 @@ pub async fn heartbeat(
     context: &Context,
     wire: StreamsGroupHeartbeatRequest,
 ) -> StreamsGroupHeartbeatResponse {
-    if let Some(why) = wire.topology.as_ref().and_then(wrong_names) {
+    heartbeat_as(core, context, None, wire).await
+}
+
+/// [`heartbeat`] with the member's permissions, if the broker has an authorizer.
+pub(super) async fn heartbeat_as(
+    core: &Rc<Core>,
+    context: &Context,
+    caller: Option<Caller<'_>>,
+    wire: StreamsGroupHeartbeatRequest,
+) -> StreamsGroupHeartbeatResponse {
+    let topics = wire.topology.as_ref().map(topics_of).unwrap_or_default();
+    if let Some(why) = wrong_names(&topics) {
         return StreamsGroupHeartbeatResponse {
             error_code: ErrorCode::StreamsInvalidTopology as i16,
             error_message: Some(text(&why)),
@@ -49,6 +62,9 @@ pub async fn heartbeat(
             ..StreamsGroupHeartbeatResponse::default()
         };
     }
+    if let Some(denial) = caller.as_ref().and_then(|caller| check_topology(caller, &topics)) {
+        return denial;
+    }
     let group = wire.group_id.to_string();
     let asked = request(context, GroupRequestBody::StreamsGroupHeartbeat(Box::new(wire)));
     let GroupResponse::StreamsGroupHeartbeat(answer) = ask(core, &group, asked).await else {
@@ -56,25 +72,34 @@ pub async fn heartbeat(
     };
     let mut response = answer.response;
     if !answer.missing.is_empty() {
-        let failed = create(core, context, answer.missing).await;
+        let denied = caller.map(|it| uncreatable(&it, &answer.missing)).unwrap_or_default();
+        let failed = if denied.is_empty() {
+            create(core, context, answer.missing).await.map(|it| format!("Creation failed: {it}"))
+        } else {
+            Some(format!("Unauthorized to CREATE on topics {}", denied.join(", ")))
+        };
         let status = response.status.iter_mut().flatten();
         let status = status.filter(|status| status.status_code == MISSING_INTERNAL_TOPICS);
         if let Some((status, failed)) = status.last().zip(failed) {
             let Status { status_detail, .. } = status;
-            *status_detail = text(&format!("{status_detail}; Creation failed: {failed}."));
+            *status_detail = text(&format!("{status_detail}; {failed}."));
         }
     }
     response
 }
 
-/// Topics that no application may use.
-fn wrong_names(topology: &Topology) -> Option<String> {
+fn topics_of(topology: &Topology) -> Vec<&StrBytes> {
     let mut names: Vec<&StrBytes> = Vec::new();
     for part in &topology.subtopologies {
         names.extend(part.source_topics.iter().chain(&part.repartition_sink_topics));
         let own = part.repartition_source_topics.iter().chain(&part.state_changelog_topics);
         names.extend(own.map(|topic| &topic.name));
     }
+    names
+}
+
+/// Topics that no application may use.
+fn wrong_names(names: &[&StrBytes]) -> Option<String> {
     let those = |is_wrong: &dyn Fn(&str) -> bool| {
         let wrong = names.iter().map(|name| name.as_str()).filter(|name| is_wrong(name));
         let wrong = distinct(wrong.collect(), |name| *name);

@@ -56,6 +56,7 @@ pub fn publisher(
         for mailbox in &mailboxes {
             let (image, delta) = (Arc::clone(&image), Arc::clone(&delta));
             mailbox.answer(move |core| {
+                core.acls.replace(image.acls().clone());
                 core.updates.queue.borrow_mut().push_back((image, delta));
                 core.updates.notify.notify_one();
             });

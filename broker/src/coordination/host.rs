@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use controller::{MetadataDelta, MetadataImage};
 use kelda_config::BrokerConfig;
-use kelda_coordinator::group::consumer::MatchTopics;
+use kelda_coordinator::group::consumer::{MatchTopics, TopicFilter};
 use kelda_coordinator::group::lost::Removed;
 use kelda_coordinator::group::timeline::{Told, millis};
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
@@ -63,6 +63,9 @@ pub trait Kind:
         partition: PartitionIndex,
         job: Self::Job,
     ) -> impl Future<Output = Option<Self::Job>>;
+
+    /// Limits a job to the topics that the sender of the request behind it may describe.
+    fn restrict(_job: &mut Self::Job, _filters: &HashMap<Token, TopicFilter>) {}
 }
 
 /// The coordinators of one kind, as what happens on their core reaches them.
@@ -99,6 +102,12 @@ impl Kind for GroupShard {
             job
         });
         done.await.ok()
+    }
+
+    fn restrict(job: &mut MatchTopics, filters: &HashMap<Token, TopicFilter>) {
+        if let Some(filter) = filters.get(&job.heartbeat()) {
+            job.restrict(filter.clone());
+        }
     }
 
     fn transaction(request: &GroupRequest) -> Option<(Transactional, Entry)> {
@@ -139,6 +148,8 @@ pub struct Coordinators<S: Kind = GroupShard> {
     runtime: RefCell<Runtime<S>>,
     tokens: Cell<u64>,
     waiting: RefCell<HashMap<Token, oneshot::Sender<S::Response>>>,
+    /// The filters of the unanswered requests that have one.
+    filters: RefCell<HashMap<Token, TopicFilter>>,
     /// The runtime has heard something since the last end of a turn.
     touched: Cell<bool>,
     /// How many milliseconds they took.
@@ -227,6 +238,7 @@ impl<S: Kind> Coordinators<S> {
             runtime: RefCell::new(runtime),
             tokens: Cell::new(0),
             waiting: RefCell::default(),
+            filters: RefCell::default(),
             touched: Cell::new(false),
             loads_ms: RefCell::default(),
         }
@@ -243,6 +255,7 @@ impl<S: Kind> Coordinators<S> {
     }
 
     fn carry_out(&self, core: &Rc<Core>, mut actions: Actions<S>) {
+        let mut answered = Vec::new();
         while !actions.is_empty() {
             let mut more = Vec::new();
             for action in actions {
@@ -251,8 +264,12 @@ impl<S: Kind> Coordinators<S> {
                         if let Some(waiting) = self.waiting.borrow_mut().remove(&token) {
                             let _ = waiting.send(response);
                         }
+                        if !self.filters.borrow().is_empty() {
+                            answered.push(token);
+                        }
                     }
-                    Action::Work { partition, job } => {
+                    Action::Work { partition, mut job } => {
+                        S::restrict(&mut job, &self.filters.borrow());
                         let core = Rc::clone(core);
                         tokio::task::spawn_local(async move {
                             if let Some(job) = S::work(&core, partition, job).await {
@@ -282,6 +299,10 @@ impl<S: Kind> Coordinators<S> {
             }
             actions = more;
         }
+        // One step can both answer a request and start a job for it, in either order.
+        for token in answered {
+            self.filters.borrow_mut().remove(&token);
+        }
     }
 
     /// Has the runtime do something that is no event.
@@ -302,6 +323,7 @@ impl<S: Kind> Coordinators<S> {
         core: Rc<Core>,
         partition: PartitionIndex,
         request: S::Request,
+        filter: Option<TopicFilter>,
     ) -> S::Response {
         let this = S::of(&core);
         if let Some((who, entry)) = S::transaction(&request)
@@ -314,6 +336,7 @@ impl<S: Kind> Coordinators<S> {
         this.tokens.set(token.0 + 1);
         let (sender, receiver) = oneshot::channel();
         this.waiting.borrow_mut().insert(token, sender);
+        this.filters.borrow_mut().extend(filter.map(|filter| (token, filter)));
         this.feed(&core, partition, Event::Request { token, request });
         match receiver.await {
             Ok(response) => response,
@@ -450,8 +473,18 @@ pub fn tell_removed(core: &Core, removed: Vec<Removed>) {
 
 /// Asks the shard of `__consumer_offsets` that a group belongs to.
 pub async fn ask(core: &Rc<Core>, group: &str, request: GroupRequest) -> GroupResponse {
+    ask_filtered(core, group, request, None).await
+}
+
+/// [`ask`] for a request that may resolve regular expressions, to the topics in `filter`.
+pub(crate) async fn ask_filtered(
+    core: &Rc<Core>,
+    group: &str,
+    request: GroupRequest,
+    filter: Option<TopicFilter>,
+) -> GroupResponse {
     match shard_of(core, group) {
-        Some(partition) => ask_shard(core, partition, request).await,
+        Some(partition) => send::<GroupShard>(core, partition, request, filter).await,
         None => GroupShard::refuse(request, ErrorCode::CoordinatorNotAvailable),
     }
 }
@@ -516,13 +549,22 @@ pub async fn ask_in<S: Kind>(
     partition: PartitionIndex,
     request: S::Request,
 ) -> S::Response {
+    send::<S>(core, partition, request, None).await
+}
+
+async fn send<S: Kind>(
+    core: &Rc<Core>,
+    partition: PartitionIndex,
+    request: S::Request,
+    filter: Option<TopicFilter>,
+) -> S::Response {
     let Some(topic) = core.partitions.topic_by_name(S::TOPIC) else {
         return S::refuse(request, ErrorCode::CoordinatorNotAvailable);
     };
     let owner = match topic.place(partition) {
         Place::Remote(owner) => owner,
         Place::Online(_) => {
-            return Coordinators::<S>::request(Rc::clone(core), partition, request).await;
+            return Coordinators::<S>::request(Rc::clone(core), partition, request, filter).await;
         }
         Place::Opening => {
             return S::refuse(request, ErrorCode::CoordinatorLoadInProgress);
@@ -532,9 +574,11 @@ pub async fn ask_in<S: Kind>(
         }
     };
     let refused = request.clone();
-    core.on_core_async(owner, move |core| Coordinators::<S>::request(core, partition, request))
-        .await
-        .unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
+    core.on_core_async(owner, move |core| {
+        Coordinators::<S>::request(core, partition, request, filter)
+    })
+    .await
+    .unwrap_or_else(|_| S::refuse(refused, ErrorCode::NotCoordinator))
 }
 
 fn append_records(

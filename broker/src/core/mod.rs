@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use controller::MetadataImage;
+use controller::image::AclImage;
 use kelda_client::clock::wall_clock;
 use kelda_config::BrokerConfig;
 use kelda_coordinator::{ShareShard, TxnShard};
@@ -123,6 +124,8 @@ pub struct Core {
     pub api_versions: RefCell<api_versions::Answers>,
     pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
+    /// The newest ACLs, so that a revocation does not wait for earlier metadata to be applied.
+    pub(crate) acls: RefCell<AclImage>,
     image: RefCell<Arc<MetadataImage>>,
     engine: RefCell<Box<dyn Engine>>,
     connection_numbers: Cell<u64>,
@@ -181,6 +184,7 @@ impl Core {
             turn: Turn::default(),
             counters: Counters::idle(),
             api_versions: RefCell::default(),
+            acls: RefCell::default(),
             image: RefCell::default(),
             engine: RefCell::new(engine),
             connection_numbers: Cell::new(0),
@@ -227,6 +231,11 @@ impl Core {
     #[must_use]
     pub fn image(&self) -> Arc<MetadataImage> {
         Arc::clone(&self.image.borrow())
+    }
+
+    /// The versions of the newest and of the applied ACLs. A request needs the consent of both.
+    pub(crate) fn acl_versions(&self) -> [u64; 2] {
+        [self.acls.borrow().version(), self.image.borrow().acls().version()]
     }
 
     /// Takes newer metadata.

@@ -12,6 +12,7 @@ use storage::log::DirectoryFailed;
 use tokio::sync::watch;
 
 use super::mailbox::Mailbox;
+use crate::authorization::Authorizer;
 use crate::cluster::suspects::Suspects;
 use crate::health::replicas::Replicas;
 use crate::health::watchdog::Progress;
@@ -152,6 +153,7 @@ pub struct Shared {
     pub broker_epoch: AtomicI64,
     /// For each core, the metadata offset of the last topic deletion whose directories it renamed.
     pub(crate) deleted: Vec<watch::Sender<i64>>,
+    pub(crate) authorizer: Option<Authorizer>,
     pub(crate) assignments: Assignments,
     pub(crate) security: Arc<Security>,
     pub(crate) replicas: Replicas,
@@ -196,6 +198,7 @@ impl Shared {
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
             deleted: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
+            authorizer: Authorizer::of(&config),
             assignments: Assignments::default(),
             security,
             replicas: Replicas::default(),

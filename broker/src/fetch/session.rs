@@ -17,6 +17,7 @@ use protocol_compat::mentions::distinct;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
+use crate::net::principal::Principal;
 use crate::runtime::placement::CoreId;
 
 /// The epoch of a full request that may begin a session.
@@ -80,6 +81,8 @@ struct Session {
     partitions: IndexMap<(TopicKey, PartitionIndex), Cached>,
     last_used: Instant,
     is_follower: bool,
+    /// With an authorizer, the only principal that can use or close the session.
+    owner: Option<Principal>,
 }
 
 impl Session {
@@ -225,6 +228,7 @@ impl Sessions {
             partitions: IndexMap::with_capacity(planned.len()),
             last_used: now,
             is_follower,
+            owner: None,
         };
         for (planned, answer) in planned.iter().zip(answered) {
             let mut cached = Cached {
@@ -240,6 +244,22 @@ impl Sessions {
         let id = self.new_id();
         self.sessions.insert(id, session);
         id
+    }
+
+    /// Reserves a session for one principal.
+    pub(crate) fn set_owner(&mut self, id: i32, owner: &Principal) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.owner.get_or_insert_with(|| owner.clone());
+        }
+    }
+
+    /// Whether the session is reserved for another principal.
+    pub(crate) fn is_foreign(&self, id: i32, principal: &Principal) -> bool {
+        self.sessions.get(&id).and_then(|it| it.owner.as_ref()).is_some_and(|it| it != principal)
+    }
+
+    pub(crate) fn close(&mut self, id: i32) {
+        self.sessions.remove(&id);
     }
 
     /// Which of the answers an incremental answer contains, and remembers what it tells.

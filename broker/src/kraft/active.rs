@@ -112,10 +112,19 @@ impl ActiveController {
     ) -> Q::Response {
         let deadline = Instant::now() + patience;
         let mut leadership = self.leadership();
+        let acl_version = super::envelope::authorized_by(Q::KEY);
+        let mut is_retry = false;
         loop {
-            let leader = leadership.borrow_and_update().leader;
+            let Leadership { leader, is_current, .. } = *leadership.borrow_and_update();
             let answer = match leader {
+                Some(id) if id == self.node && acl_version.is_some() && !is_current => None,
                 Some(id) if id == self.node => {
+                    // Only a remote controller authorizes the request again. If the ACLs changed
+                    // while it waited for this one, the client has to send it again.
+                    if is_retry && acl_version.is_some_and(|it| it != self.image().acls().version())
+                    {
+                        return request.not_controller();
+                    }
                     self.own.decide(request.clone(), asked.clone()).await
                 }
                 Some(id) => tokio::select! {
@@ -127,6 +136,7 @@ impl ActiveController {
             if let Some(answer) = answer.filter(|answer| !is_refused(answer)) {
                 return answer;
             }
+            is_retry = true;
             let has_stopped = leadership.has_changed().is_err();
             if has_stopped || self.links.is_none() || Instant::now() >= deadline {
                 return request.not_controller();

@@ -166,6 +166,7 @@ codes! {
         let parts = a.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
         parts.chain([a.error_code])
     };
+    m::EnvelopeResponse [nowhere]: |a| [a.error_code];
     m::BrokerRegistrationResponse: |a| [a.error_code];
     m::BrokerHeartbeatResponse: |a| [a.error_code];
     m::AllocateProducerIdsResponse: |a| [a.error_code];

@@ -24,21 +24,34 @@ struct Origin {
     client_id: StrBytes,
     principal: Bytes,
     address: IpAddr,
+    /// The version of the ACLs that allowed the request, if the broker has an authorizer.
+    acl_version: Option<u64>,
 }
 
 tokio::task_local! {
     static ORIGIN: Origin;
 }
 
-/// Runs the handler of a forwarded API.
-pub(crate) async fn on_behalf_of<F: Future>(request: &RequestContext<'_>, handler: F) -> F::Output {
+/// Runs a handler whose controller requests with this API key are sent for the client.
+pub(crate) async fn on_behalf_of<F: Future>(
+    request: &RequestContext<'_>,
+    api_key: i16,
+    acl_version: Option<u64>,
+    handler: F,
+) -> F::Output {
     let origin = Origin {
-        api_key: request.header.api_key,
+        api_key,
         client_id: request.header.client_id.clone().unwrap_or_default(),
         principal: request.principal.encode(),
         address: request.peer.address.ip(),
+        acl_version,
     };
     ORIGIN.scope(origin, handler).await
+}
+
+/// The version of the ACLs that allowed the current client's request with this API key.
+pub(super) fn authorized_by(api_key: i16) -> Option<u64> {
+    ORIGIN.try_with(|it| it.acl_version.filter(|_| it.api_key == api_key)).ok().flatten()
 }
 
 /// Sends a request to a controller: in an Envelope, unless it is the broker's own request.

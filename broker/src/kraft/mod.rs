@@ -422,7 +422,7 @@ impl LinksThread {
 }
 
 /// Version 1: no tagged fields.
-fn answer_header(correlation_id: i32) -> [u8; 5] {
+pub(crate) fn answer_header(correlation_id: i32) -> [u8; 5] {
     let mut header = [0; 5];
     header[..4].copy_from_slice(&correlation_id.to_be_bytes());
     header

@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 
 use super::authenticator::{self, Authenticator, Verdict};
 use super::context::is_produce;
+use super::grants::Grants;
 use super::limits::Admitted;
 use super::pending_produce::PendingProduce;
 use super::principal::Principal;
@@ -127,6 +128,7 @@ pub struct Connection {
     /// Until then, when the connection is closed.
     login_deadline: Cell<Option<Instant>>,
     pub(crate) protocol: SecurityProtocol,
+    pub(crate) grants: Grants,
     writer: QueueWriter,
     sending: RefCell<Sending>,
     /// Something left: there may be room again.
@@ -190,6 +192,7 @@ impl Connection {
             login_deadline: Cell::new(login_deadline),
             protocol: listener.protocol(),
             writer,
+            grants: Grants::default(),
             sending: RefCell::default(),
             room: Notify::new(),
             end: Notify::new(),
@@ -548,7 +551,7 @@ impl Connection {
         let client = client_id.unwrap_or_default();
         let mut known = self.limits.borrow_mut();
         if !known.as_ref().is_some_and(|limits| limits.are_of(generation, client)) {
-            *known = Some(Rc::new(quotas.of(client, core.now())));
+            *known = Some(Rc::new(quotas.of_user(self.principal().name(), client, core.now())));
         }
         known.clone()
     }

@@ -4,6 +4,7 @@ pub mod addresses;
 pub(crate) mod authenticator;
 pub mod connection;
 pub(crate) mod context;
+pub(crate) mod grants;
 pub(crate) mod leaders;
 pub mod limits;
 pub mod link;

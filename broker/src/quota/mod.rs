@@ -31,7 +31,7 @@ use bucket::Bucket;
 use rules::Sharers;
 use window::{Steps, Window};
 
-/// Who a client is that has not said so: everyone, without authentication.
+/// The user of a connection without authentication.
 const ANONYMOUS: &str = "ANONYMOUS";
 /// Limits that are kept for clients that may come back; beyond, a connection has one of its own.
 const LIMITS_MAX: usize = 65_536;
@@ -453,12 +453,17 @@ impl Quotas {
         Some(self.generation.load(Ordering::Acquire)).filter(|generation| *generation != 0)
     }
 
-    /// The limits of a client id.
+    /// The limits of a client id of the anonymous user.
     #[must_use]
     pub fn of(&self, client: &str, now: Instant) -> ClientLimits {
+        self.of_user(ANONYMOUS, client, now)
+    }
+
+    /// The limits of a user's client id. `user` is the principal's name without its type.
+    pub(crate) fn of_user(&self, user: &str, client: &str, now: Instant) -> ClientLimits {
         let name = &client[..client.floor_char_boundary(CLIENT_ID_MAX)];
         let mut table = self.lock();
-        let mut limit = |kind| self.limit(&mut table, kind, name, now);
+        let mut limit = |kind| self.limit(&mut table, kind, (user, name), now);
         let (produce, fetch) = (limit(Kind::Produce), limit(Kind::Fetch));
         let (request, mutation) = (limit(Kind::Request), limit(Kind::Mutation));
         ClientLimits {
@@ -478,11 +483,11 @@ impl Quotas {
         &self,
         table: &mut Table,
         kind: Kind,
-        client: &str,
+        (user, client): (&str, &str),
         now: Instant,
     ) -> Option<Arc<Limit>> {
         let quota_of = |entity: &QuotaEntity| table.quotas.of(entity)?.get(kind.key()).copied();
-        let (sharers, rate) = rules::find(quota_of, ANONYMOUS, client)?;
+        let (sharers, rate) = rules::find(quota_of, user, client)?;
         let fresh = self.windows.allowance(kind, rate, now);
         let key = (kind, sharers);
         if let Some(limit) = table.limits.get(&key) {

@@ -303,6 +303,10 @@ async fn bring(
             let answer =
                 answer.and_then(|mut answer| answer.responses.pop()?.partition_responses.pop());
             let Some(answer) = answer else { return refused() };
+            // This broker has authorized the producer. A denial concerns its own principal.
+            if answer.error_code == ErrorCode::TopicAuthorizationFailed.code() {
+                return refused();
+            }
             // It may not know yet that it leads.
             if answer.error_code != ErrorCode::NotLeaderOrFollower.code() {
                 return outcome(answer);

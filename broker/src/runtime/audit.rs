@@ -42,6 +42,10 @@ pub(crate) fn start(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn is_enabled() -> bool {
+    QUEUE.get().is_some()
+}
+
 /// Records an event. `fields` returns a JSON object, and is called only if the log is enabled.
 pub(crate) fn record(event: &'static str, fields: impl FnOnce() -> Value) {
     let Some(queue) = QUEUE.get() else { return };

@@ -25,6 +25,7 @@ const MODULES: &[(&str, &[&str])] = &[
         &[
             "admin",
             "api",
+            "authorization",
             "cleaner",
             "cli",
             "coordinator",
@@ -52,6 +53,7 @@ const MODULES: &[(&str, &[&str])] = &[
         ],
     ),
     ("controller", &["decide", "driver", "raft"]),
+    ("kafka.authorizer.logger", &[]),
     ("storage", &["checkpointer", "copy", "dirs", "disk", "log"]),
 ];
 

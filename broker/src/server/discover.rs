@@ -135,6 +135,13 @@ async fn find(
         for link in &links {
             let answer: Option<DescribeClusterResponse> =
                 link.ask(DESCRIBE_CLUSTER, &request).await;
+            let denied = protocol_compat::ErrorCode::ClusterAuthorizationFailed.code();
+            if round == 1 && answer.as_ref().is_some_and(|it| it.error_code == denied) {
+                tracing::error!(
+                    "a controller denied this node's DescribeCluster request: add the node's \
+                     principal to super.users on the controllers, or allow it ALTER on the cluster"
+                );
+            }
             let known = answer.filter(|it| !controllers(it, config.node_id).is_empty());
             if let Some(known) = known.filter(|it| it.error_code == 0) {
                 return known;

@@ -130,6 +130,7 @@ pub(super) fn join_with(
 ) -> Result<Member, ServerError> {
     // The controller holds the lock for as long as it holds its publisher.
     let lock = lock_metadata_dir(config, &controller, &*fs)?;
+    let mut warn_if_unenforced = crate::authorization::unenforced_acl_warning(config);
     let dynamic = Arc::clone(security);
     let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
         let _held = &lock;
@@ -137,6 +138,7 @@ pub(super) fn join_with(
         if delta.from_start || delta.changed_configs.iter().any(of_broker) {
             dynamic.want(&image);
         }
+        warn_if_unenforced(image.acls());
         publisher(image, delta);
     };
     let own = config.node_id;

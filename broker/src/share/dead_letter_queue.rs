@@ -81,7 +81,10 @@ pub(super) async fn write(core: Rc<Core>, held: Rc<Held>, dead: Vec<DeadBatch>) 
             (Progress { next: batch.first, built: VecDeque::new() }, PAUSE);
         let delivered = loop {
             match deliver(&core, key, batch, &mut progress).await {
-                Err(Undelivered::Refused(topic, code)) if code.is_retriable() => {
+                // A remote leader denies the write until this broker's principal has WRITE.
+                Err(Undelivered::Refused(topic, code))
+                    if code.is_retriable() || code == ErrorCode::TopicAuthorizationFailed =>
+                {
                     tracing::warn!(
                         group = %key.group, topic, code = code.name(),
                         "failed to write records to the dead letter queue: retrying"

@@ -33,6 +33,7 @@ pub(crate) async fn fetch(
     request: &ShareFetchRequest,
     is_strict: bool,
     quota: Option<&ClientLimits>,
+    check_access: &dyn Fn(TopicId) -> Result<(), ErrorCode>,
 ) -> Vec<Taken> {
     let max_bytes = u32::try_from(request.max_bytes)
         .unwrap_or(0)
@@ -46,6 +47,7 @@ pub(crate) async fn fetch(
         reader,
         places,
         quota,
+        check_access,
         max_bytes,
         size_bytes: 0,
         wanted: Wanted { records_max, is_strict, batch_size },
@@ -69,6 +71,8 @@ struct Fetch<'a> {
     reader: &'a Reader,
     places: &'a Places,
     quota: Option<&'a ClientLimits>,
+    /// Called before each acquisition, because the ACLs may change while the request waits.
+    check_access: &'a dyn Fn(TopicId) -> Result<(), ErrorCode>,
     max_bytes: u32,
     /// The bytes acquired so far.
     size_bytes: u32,
@@ -152,6 +156,10 @@ impl Fetch<'_> {
                 continue;
             };
             let (topic, is_first) = (take.key.topic, self.size_bytes == 0);
+            if let Err(code) = (self.check_access)(topic) {
+                *out = Taken::nothing(code);
+                continue;
+            }
             let ticket = self.waiting.as_ref().map(|(_, owner)| Arc::downgrade(owner));
             let owner = self.core.shared.placement.owner(topic, take.key.partition);
             let taken = self.core.on_core_async(owner, move |core| async move {

@@ -130,6 +130,18 @@ impl Sessions {
         Ok(back.chain(front).copied().collect())
     }
 
+    /// Removes the partitions that `keep` rejects from a session.
+    pub(crate) fn retain(
+        &mut self,
+        reader: &Reader,
+        keep: impl Fn(&(TopicId, PartitionIndex)) -> bool,
+    ) {
+        if let Some(session) = self.sessions.get_mut(reader) {
+            session.places.retain(&keep);
+            session.unreported.retain(&keep);
+        }
+    }
+
     /// Records a partition's outcome, and returns whether the response must list the partition
     /// even without records.
     pub(crate) fn report(

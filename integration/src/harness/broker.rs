@@ -103,6 +103,18 @@ impl Broker {
         Self::start_on(kind, free_port_pair(), settings)
     }
 
+    /// As [`Self::start_by`], of a given kind.
+    ///
+    /// # Panics
+    /// When it does not serve.
+    #[must_use]
+    pub fn start_kind_by(kind: Kind, settings: impl FnOnce(u16) -> Vec<(String, String)>) -> Self {
+        let port = free_port_pair();
+        let settings = settings(port);
+        let settings: Vec<_> = settings.iter().map(|(name, value)| (&**name, &**value)).collect();
+        Self::start_on(kind, port, &settings)
+    }
+
     /// As [`Self::start`], with settings that depend on the folder, whose `data` is the usual log directory.
     ///
     /// # Panics

@@ -54,7 +54,11 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
     let codes = write_each(core, asked).await;
     let elsewhere = elsewhere.join_all().await.into_iter().flatten();
     for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
-        if code != ErrorCode::None {
+        if code == ErrorCode::ClusterAuthorizationFailed {
+            if let Some(suppressed) = core.closed_lines.line(core.now()) {
+                tracing::warn!(%topic, %index, suppressed, "a transaction marker was denied: this broker needs CLUSTER_ACTION");
+            }
+        } else if code != ErrorCode::None {
             tracing::debug!(transactional_id = %markers.id, %topic, %index, code = code.name(), "failed to write transaction marker");
         }
         markers.told(&topic, index, code);

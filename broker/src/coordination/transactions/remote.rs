@@ -98,6 +98,11 @@ async fn ask_other(
             }
         }
     }
+    if answer.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
+        // The error is about this broker, and would be fatal to the producer.
+        tracing::warn!(coordinator = %to, "AddPartitionsToTxn was denied: this broker needs CLUSTER_ACTION");
+        return TxnResponse::Failed(ErrorCode::InvalidTxnState);
+    }
     if answer.error_code != 0 {
         let code = ErrorCode::from_code(answer.error_code);
         return TxnResponse::Failed(code.unwrap_or(ErrorCode::UnknownServerError));

@@ -325,7 +325,7 @@ impl GroupShard {
             fx.records.push(ConsumerRecord::Regex(regex, Some(resolved)).write(&id));
             fx.next.push(Continuation::Renew { group: id, is_due });
         } else {
-            self.refresh_regexes(now, &id, fx);
+            self.refresh_regexes(now, beat.token, &id, fx);
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) use describe::undescribed;
 pub use heartbeat::Beat;
 pub(crate) use heartbeat::failed as heartbeat_failed;
 pub(crate) use leave::Due;
-pub use regex::MatchTopics;
+pub use regex::{MatchTopics, TopicFilter};
 
 /// A member.
 pub type Member = modern::Member<MemberMetadata, MemberAssignment>;

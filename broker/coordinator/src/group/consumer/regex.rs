@@ -23,18 +23,59 @@ const PROGRAM_BYTES_MAX: usize = 8 << 20;
 #[derive(Clone, Debug, PartialEq)]
 pub struct MatchTopics {
     purpose: Purpose,
+    /// The heartbeat that caused the job.
+    heartbeat: Token,
+    filter: Option<TopicFilter>,
     image: Arc<MetadataImage>,
     timestamp: i64,
     regexes: Vec<Arc<str>>,
     found: Vec<Result<ResolvedRegex, Refused>>,
 }
 
+type IsVisible = dyn Fn(&MetadataImage, &str) -> bool + Send + Sync;
+
+/// Selects the topics that an expression may match.
+#[derive(Clone)]
+pub struct TopicFilter(Arc<IsVisible>);
+
+impl TopicFilter {
+    /// `is_visible` gets the metadata that is searched, with its ACLs, and a topic's name.
+    pub fn new(is_visible: impl Fn(&MetadataImage, &str) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(is_visible))
+    }
+}
+
+impl std::fmt::Debug for TopicFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TopicFilter")
+    }
+}
+
+impl PartialEq for TopicFilter {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 enum Purpose {
-    /// A heartbeat waits for it.
-    Heartbeat(Token),
+    /// The heartbeat waits for it.
+    Heartbeat,
     /// A group's expressions are looked at anew.
     Refresh(Arc<str>),
+}
+
+impl MatchTopics {
+    /// The heartbeat that caused the job. As in Kafka, its sender's permissions apply.
+    #[must_use]
+    pub fn heartbeat(&self) -> Token {
+        self.heartbeat
+    }
+
+    /// Limits the job's expressions to the topics in `filter`.
+    pub fn restrict(&mut self, filter: TopicFilter) {
+        self.filter = Some(filter);
+    }
 }
 
 impl Job for MatchTopics {
@@ -42,6 +83,11 @@ impl Job for MatchTopics {
         let Self { image, timestamp, .. } = self;
         let found = self.regexes.iter().map(|regex| resolve(regex, image, *timestamp));
         self.found = found.collect();
+        if let Some(TopicFilter(is_visible)) = &self.filter {
+            for resolved in self.found.iter_mut().flatten() {
+                Arc::make_mut(&mut resolved.topics).retain(|topic| is_visible(&self.image, topic));
+            }
+        }
     }
 }
 
@@ -117,16 +163,23 @@ impl GroupShard {
     ) {
         let regex = request.subscribed_topic_regex.as_deref().unwrap_or_default().into();
         self.parked.insert(token, (context, request));
-        fx.jobs.push(self.match_topics(now, Purpose::Heartbeat(token), vec![regex]));
+        fx.jobs.push(self.match_topics(now, token, Purpose::Heartbeat, vec![regex]));
     }
 
-    fn match_topics(&self, now: Now, purpose: Purpose, regexes: Vec<Arc<str>>) -> MatchTopics {
+    fn match_topics(
+        &self,
+        now: Now,
+        heartbeat: Token,
+        purpose: Purpose,
+        regexes: Vec<Arc<str>>,
+    ) -> MatchTopics {
         let image = Arc::clone(self.topics.image());
-        MatchTopics { purpose, image, timestamp: now.wall.0, regexes, found: Vec::new() }
+        let (timestamp, found) = (now.wall.0, Vec::new());
+        MatchTopics { purpose, heartbeat, filter: None, image, timestamp, regexes, found }
     }
 
     /// Looks at the expressions of a group anew, if there is a reason and the last time is long enough ago.
-    pub(super) fn refresh_regexes(&mut self, now: Now, id: &Arc<str>, fx: &mut Fx) {
+    pub(super) fn refresh_regexes(&mut self, now: Now, token: Token, id: &Arc<str>, fx: &mut Fx) {
         let Some(group) = consumer(&self.groups, id) else { return };
         if group.protocol.regexes.is_empty() || group.protocol.is_matching {
             return;
@@ -145,7 +198,7 @@ impl GroupShard {
             return;
         }
         let regexes = group.protocol.regexes.keys().cloned().collect();
-        fx.jobs.push(self.match_topics(now, Purpose::Refresh(Arc::clone(id)), regexes));
+        fx.jobs.push(self.match_topics(now, token, Purpose::Refresh(Arc::clone(id)), regexes));
         if let Some(group) = consumer_mut(&mut self.groups, id) {
             group.protocol.is_matching = true;
         }
@@ -166,7 +219,8 @@ impl GroupShard {
     pub(crate) fn topics_matched(&mut self, now: Now, job: MatchTopics, fx: &mut Fx) {
         let matched = Matched(job.regexes.into_iter().zip(job.found).collect());
         match job.purpose {
-            Purpose::Heartbeat(token) => {
+            Purpose::Heartbeat => {
+                let token = job.heartbeat;
                 // Answered already, if this shard was unloaded in between.
                 if let Some((context, request)) = self.parked.remove(&token) {
                     self.consumer_heartbeat(now, token, context, request, Some(matched), fx);

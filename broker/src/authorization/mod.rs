@@ -1,0 +1,104 @@
+//! Authorization, with the behaviour of Kafka's `StandardAuthorizer`.
+//!
+//! ```text
+//!   caller.rs     decides one operation on one resource, and logs the decision
+//!   rules/        for each API: the operations that it needs, and its response to a denial
+//!   data_path.rs  the same for Produce, Fetch and ShareFetch, with cached decisions
+//!   changes.rs    what the audit log says about an administrative request
+//! ```
+//!
+//! A handler gets its request only through the request's [`Rule`] (`api/gate.rs`). A node without
+//! an authorizer runs no rule.
+
+mod caller;
+pub(crate) mod changes;
+mod data_path;
+pub(crate) mod rules;
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use controller::image::AclImage;
+use kelda_config::BrokerConfig;
+
+pub(crate) use self::caller::{Caller, Origin};
+pub(crate) use self::data_path::{DataAccess, UNREADABLE_IN_SESSION_MAX};
+pub(crate) use self::rules::{Rule, Verdict};
+use crate::net::CloseReason;
+use crate::runtime::clock::monotonic;
+use crate::runtime::log_limiter::Quiet;
+
+/// A node's authorization settings. The ACLs are in the metadata image.
+#[derive(Debug)]
+pub(crate) struct Authorizer {
+    super_users: HashSet<String>,
+    allows_without_acls: bool,
+    /// `auto.create.topics.enable`.
+    creates_topics: bool,
+    /// `delete.topic.enable`.
+    deletes_topics: bool,
+}
+
+impl Authorizer {
+    /// `None` unless `authorizer.class.name` is set.
+    pub(crate) fn of(config: &BrokerConfig) -> Option<Self> {
+        let settings = config.authorizer()?;
+        Some(Self {
+            super_users: settings.super_users.into_iter().collect(),
+            allows_without_acls: settings.allow_everyone_if_no_acl_found,
+            creates_topics: config.auto_create_topics_enable,
+            deletes_topics: config.delete_topic_enable,
+        })
+    }
+
+    /// Admits a request that arrives before the node has loaded the ACLs.
+    ///
+    /// # Errors
+    /// The sender is not a super user.
+    pub(crate) fn admit_before_acls(&self, origin: Origin<'_>) -> Result<(), CloseReason> {
+        thread_local! {
+            static WARNINGS: Quiet = Quiet::new(1, Duration::from_secs(10));
+        }
+        let principal = origin.principal.to_string();
+        if self.is_super_user(&principal) {
+            return Ok(());
+        }
+        if WARNINGS.with(|warnings| warnings.line(monotonic())).is_some() {
+            tracing::warn!(
+                principal, peer = %origin.peer.address, api = origin.api(),
+                "rejected a request because the ACLs are not loaded yet; the principals of \
+                 controllers must be in super.users, or the quorum cannot elect a leader"
+            );
+        }
+        Err(CloseReason::BadRequest("the ACLs are not loaded yet".to_owned()))
+    }
+
+    /// `principal` has the form `User:alice`.
+    fn is_super_user(&self, principal: &str) -> bool {
+        self.super_users.contains(principal)
+    }
+}
+
+/// Returns a function to call with each new set of ACLs. It warns if the node ignores them.
+pub(crate) fn unenforced_acl_warning(
+    config: &BrokerConfig,
+) -> impl FnMut(&AclImage) + Send + use<> {
+    let is_enforced = config.authorizer().is_some();
+    let mut had_acls = false;
+    move |acls| {
+        if is_enforced || had_acls != acls.is_empty() {
+            return;
+        }
+        had_acls = !had_acls;
+        if had_acls {
+            tracing::warn!(
+                acls = acls.len(),
+                "ACLS ARE NOT ENFORCED: the cluster has ACLs, but this node has no authorizer, so \
+                 every client may read, change and delete everything; set authorizer.class.name=\
+                 org.apache.kafka.metadata.authorizer.StandardAuthorizer and super.users"
+            );
+        } else {
+            tracing::info!("the cluster's last ACL was deleted");
+        }
+    }
+}
