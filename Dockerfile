@@ -16,7 +16,7 @@ RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash appuser \
  && install -d /opt/kafka/bin
 COPY --from=build /kelda /usr/local/bin/kelda
 COPY docker/etc /etc
-RUN for tool in topics console-producer console-consumer consumer-groups configs dump-log get-offsets cluster metadata-quorum storage \
+RUN for tool in acls topics console-producer console-consumer consumer-groups configs dump-log get-offsets cluster metadata-quorum storage \
       broker-api-versions server-start; do \
       ln -s kelda "/usr/local/bin/kafka-$tool" && ln -s /usr/local/bin/kelda "/opt/kafka/bin/kafka-$tool.sh"; \
     done \

@@ -42,6 +42,8 @@ fn crates_depend_downwards_only() {
         "kelda-exposition",
         "kelda-coordinator",
         "kelda-config",
+        "kelda-tls",
+        "kelda-sasl",
         "kelda-client",
         "kelda-tools",
         "broker",
