@@ -116,7 +116,7 @@ fn trust_decisions_equal_javas() {
     let table = [
         (
             "ca",
-            "alice v1 v1-deep v3-deep marked-ca any policy v1-rekeyed",
+            "alice v1 v1-deep v3-deep marked-ca any policy",
             "v1-expired v1-by-v1 v1-by-leaf v3-by-leaf v1-forged v3-forged v1-spliced v1-too-deep \
              v1-by-lapsed v1-by-no-signer outside critical web encipher own by-v1-root",
         ),
@@ -148,6 +148,10 @@ fn trust_decisions_equal_javas() {
     let differences: Vec<_> =
         (0..cases.len()).filter(|&n| expected[n] != java[n]).map(|n| &cases[n]).collect();
     assert!(differences.is_empty(), "{differences:#?}");
+
+    // Unlike Java, Kelda skips another certificate with the issuer's name.
+    let rekeyed = presenting(&client, pki.chain("v1-rekeyed"), &pki.read("v1-rekeyed.key"));
+    handshake(&pki.server("server.pem", &[]), rekeyed).expect("a valid path");
 
     let passwords = [("ssl.keystore.password", "store-secret"), ("ssl.key.password", "key-secret")];
     let server = pki.server("server.key.p12", &passwords);

@@ -80,9 +80,13 @@ fn a_setting_that_cannot_be_honoured_is_named() {
 fn client_authentication_needs_a_trusted_certificate_and_its_key() {
     let pki = Pki::new(
         "issue other self /CN=other $CA; issue stranger other /CN=stranger $V3; issue old ca /CN=old
-         DAYS=-1 issue expired ca /CN=expired $V3
          issue web ca /CN=web extendedKeyUsage=serverAuth",
     );
+    let authority = Authority::new("second").expect("a CA");
+    let expired = authority.issue_valid("CN=expired", &[], 0, 86_400).expect("a certificate");
+    fs::write(pki.path("expired.pem"), expired.keystore_pem()).expect("a write");
+    fs::write(pki.path("ca.crt"), pki.read("ca.crt") + &authority.certificate_pem())
+        .expect("a write");
     for (mode, keystore, expected) in [
         ("none", "alice.pem", "User:ANONYMOUS"),
         ("requested", "alice.pem", "User:CN=alice"),
