@@ -63,7 +63,6 @@ fn cluster(mechanism: &str, settings: Settings, environment: &[(&str, &str)]) ->
 fn exercise(cluster: &mut Cluster, port: u16, java_option: &str, user: impl Fn(&str) -> Settings) {
     let topic = cluster.create_topic("secured", 1, &[("min.insync.replicas", "3")]);
     assert_eq!(cluster.write(&topic, "replicated"), 0);
-    cluster.assert_same_bytes(&topic);
     for (name, sees) in [("alice", true), ("bob", false)] {
         let file = cluster.nodes[0].data().with_file_name("client.properties");
         let settings = with(user(name), &[("security.protocol", "SASL_PLAINTEXT")]);
@@ -77,6 +76,7 @@ fn exercise(cluster: &mut Cluster, port: u16, java_option: &str, user: impl Fn(&
             run(command.env("KAFKA_OPTS", java_option), LIMIT).expect("the client logs in");
         assert_eq!(topics.contains(&topic), sees, "{name}: {topics}");
     }
+    cluster.assert_same_bytes(&topic);
 }
 
 #[test]
