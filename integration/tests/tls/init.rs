@@ -192,6 +192,8 @@ fn the_secure_compose_service_admits_only_its_users() -> Result<()> {
     let admin = |line| run(kelda(directory, line).envs(variables.clone()), LIMIT);
     eventually(|| admin("topic create orders --if-not-exists"))?;
     assert_has(&admin("topic list")?, "orders");
+    let log = fs::read_to_string(directory.join("log"))?;
+    assert!(!log.contains("ssl."), "a generated setting causes a warning: {log}");
     let anonymous =
         format!("topic list -b localhost:{port} --command-config anonymous --timeout 10");
     fs::write(

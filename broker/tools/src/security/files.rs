@@ -54,7 +54,7 @@ ssl.keystore.type=PEM
 ssl.keystore.location={keystore}
 ssl.truststore.type=PEM
 ssl.truststore.location={truststore}
-ssl.client.auth=required
+listener.name.ssl.ssl.client.auth=required
 # The certificate CN=alice is User:alice.
 ssl.principal.mapping.rules=RULE:^CN=([^,]+)$/$1/,DEFAULT
 
@@ -81,6 +81,7 @@ process.roles=broker,controller
 controller.quorum.voters={voters}
 controller.listener.names=CONTROLLER
 listener.security.protocol.map=SSL:SSL,SASL_SSL:SASL_SSL,CONTROLLER:SSL
+listener.name.controller.ssl.client.auth=required
 default.replication.factor={replicas}
 min.insync.replicas={in_sync}
 "
