@@ -148,10 +148,10 @@ type franzMover struct {
 }
 
 func (f *franz) Mover(id, group, source, target string) Mover {
-	return franzMover{must(kgo.NewGroupTransactSession(
+	return franzMover{must(kgo.NewGroupTransactSession(append(franzSecurity(),
 		kgo.SeedBrokers(f.address), kgo.FetchMaxWait(50*time.Millisecond), kgo.TransactionalID(id), kgo.ConsumerGroup(group),
 		kgo.ConsumeTopics(source), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.RequireStableFetchOffsets(), isolation(true),
-	)), target}
+	)...)), target}
 }
 
 func (m franzMover) Move(count int, commits bool) {
