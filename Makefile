@@ -100,6 +100,7 @@ fuzz:
 	cd integration && for target in $$(cargo +nightly fuzz list); do \
 	  cargo +nightly fuzz run $$target -- -max_total_time=$(TIME) -rss_limit_mb=1024 -malloc_limit_mb=160 -timeout=10 || exit 1; \
 	done
+	PROPTEST_CASES=$$(($(TIME) * 2000)) $(CARGO) test --profile sim --locked -p broker --lib -- security::login
 
 # Rounds of kill -9 while logs are compacted.
 clean-loop:

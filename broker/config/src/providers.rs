@@ -10,6 +10,7 @@ use std::path::Path;
 
 use fancy_regex::Regex;
 
+use crate::security::is_listener_security;
 use crate::valid::{ConfigType, items};
 use crate::{Settings, definition, properties};
 
@@ -72,7 +73,10 @@ impl Providers<'_> {
     /// Replaces the references in a setting's value.
     pub(crate) fn expand(&self, name: &str, mut value: &str) -> Result<String, String> {
         let known = definition::find_prefixed(name);
-        let is_used = known.is_some_and(|known| known.without_effect.is_none());
+        let is_used = known.is_some_and(|known| {
+            known.without_effect.is_none()
+                && (!is_listener_security(known.name) || self.may_be_secured())
+        });
         let mut expanded = String::new();
         while let Some((before, rest)) = value.split_once("${")
             && let Some((reference, after)) = rest.split_once('}')
@@ -97,10 +101,23 @@ impl Providers<'_> {
             }
             value = after;
         }
-        if is_used && value.contains("${") {
+        let is_password = known.is_some_and(|known| known.kind == ConfigType::Password);
+        if is_used && !is_password && value.contains("${") {
             return Err("a reference has no closing brace".to_owned());
         }
         Ok(expanded + value)
+    }
+
+    /// Whether the settings name a secured protocol. TLS and SASL settings are unused otherwise.
+    fn may_be_secured(&self) -> bool {
+        let names = [
+            "listeners",
+            "advertised.listeners",
+            "listener.security.protocol.map",
+            "kelda.admin.security.protocol",
+        ];
+        let mut values = names.iter().map(|name| self.settings.text(name).to_ascii_uppercase());
+        values.any(|value| ["SSL", "SASL", "${"].iter().any(|part| value.contains(part)))
     }
 
     fn is_built_in(&self, provider: &str) -> bool {
@@ -225,6 +242,12 @@ mod tests {
             assert!(!format!("{config:?}").contains("hunter2"));
         }
         assert!(load("node.id=${env:A}").expect("valid").settings.warnings().is_empty());
+        let secured = |password: &str| {
+            let settings =
+                ["listeners=SSL://:1".to_owned(), format!("ssl.key.password={password}")];
+            Settings::load(None, [], &settings)
+        };
+        assert!(secured("$a${b}${c").is_ok() && secured("${vault:a:b}").is_err());
         assert!(load("log4j.pattern=${sys:x}").is_ok());
     }
 

@@ -36,10 +36,6 @@ impl Principal {
         Self { is_token_authenticated, ..self }
     }
 
-    pub(crate) fn kind(&self) -> &str {
-        &self.kind
-    }
-
     pub(crate) fn name(&self) -> &str {
         &self.name
     }

@@ -1,7 +1,7 @@
 //! SASL on broker and controller listeners: the order of requests, failures and sessions.
 
 use std::fs;
-use std::io::Write;
+use std::io::{ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -134,7 +134,10 @@ fn a_silent_client_is_closed_and_an_authenticated_one_is_not() -> Result<()> {
         silent.push(eventually(|| node.raw(listener, &tls))?);
         silent.push(node.raw(listener, &Security::default())?);
     }
-    assert!(silent.iter_mut().all(Raw::is_closed));
+    // A client without TLS reads an alert before the end of the stream.
+    assert!(silent.iter_mut().all(|raw| {
+        raw.0.read_to_end(&mut Vec::new()).err().is_none_or(|it| it.kind() != ErrorKind::WouldBlock)
+    }));
     assert!(slow.call(2, &token("alice", &password("alice"))).is_err());
     assert!(known.iter_mut().all(is_served));
     node.await_log("kelda.authentication.timeout.ms")
@@ -157,8 +160,9 @@ fn unauthenticated_connections_and_their_large_frames_are_limited() -> Result<()
         let mut waiting = (0..40).map(|_| open()).collect::<Result<Vec<_>>>()?;
         assert_eq!(log_in(&mut open()?, "bob")?.error_code, 0);
         assert!(waiting.remove(0).is_closed() && is_served(&mut known));
-        let large =
-            ApiVersionsRequest::default().with_client_software_name(text(&"a".repeat(40_000)));
+        let long = text(&"a".repeat(20_000));
+        let large = ApiVersionsRequest::default().with_client_software_name(long.clone());
+        let large = large.with_client_software_version(long);
         let served = waiting.iter_mut().filter_map(|raw| raw.call(3, &large).ok()).count();
         assert_eq!(served, 32);
     }
