@@ -2,6 +2,7 @@
 //! without end, or allocate without bound. `make fuzz` runs them under libFuzzer (`integration/fuzz`); `tests/fuzz.rs` runs
 //! them over Kafka's own bytes, whole and damaged.
 
+mod acls;
 mod sasl;
 pub mod tls;
 
@@ -43,6 +44,7 @@ use storage::format::{
 };
 use storage::log::{LeaderAppend, Log, LogConfig, LogIo, OpenArgs, ReadError};
 
+pub use self::acls::acls;
 pub use self::sasl::sasl;
 
 /// A name and what it does with bytes.
@@ -57,6 +59,7 @@ pub const TARGETS: &[Target] = &[
     ("files", files),
     ("logs", logs),
     ("records", internal_records),
+    ("acls", acls),
     ("sasl", sasl),
     ("settings", settings),
 ];
