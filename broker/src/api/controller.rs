@@ -236,8 +236,13 @@ fn controllers(
     let answer = m::DescribeClusterResponse::default().with_controller_id(m::BrokerId(-1));
     if request.endpoint_type != CONTROLLERS {
         let message = "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER";
+        // Version 0 has no endpoint type, and no error code for a wrong one.
+        let code = match call.version() {
+            0 => ErrorCode::InvalidRequest,
+            _ => ErrorCode::MismatchedEndpointType,
+        };
         return Ok(answer
-            .with_error_code(ErrorCode::MismatchedEndpointType as i16)
+            .with_error_code(code as i16)
             .with_error_message(Some(text(message)))
             .with_endpoint_type(if call.version() > 0 { CONTROLLERS } else { 1 }));
     }

@@ -109,6 +109,20 @@ fn a_denied_batch_is_not_validated() -> Result<()> {
 }
 
 #[test]
+fn a_denial_has_a_topic_id_only_for_a_principal_that_may_describe_the_topic() -> Result<()> {
+    let acls = [allow("*", Read, Group, "g"), allow("bob", Describe, Topic, "a")];
+    let mut node = start(&["a"], &acls, &[])?;
+    await_coordinators(&mut node)?;
+    let request = json!({"GroupId": "g", "Topics": [{"TopicName": "a", "Partitions": [{}]}]});
+    for (user, has_id) in [("alice", false), ("bob", true)] {
+        let response = node.login(user)?.call("AlterShareGroupOffsets", 0, &request)?;
+        assert_eq!(errors(&response), [TOPIC_DENIED]);
+        assert_eq!(response["Responses"][0]["TopicId"] != crate::schema::ZERO_UUID, has_id);
+    }
+    Ok(())
+}
+
+#[test]
 fn auto_creation_needs_create() -> Result<()> {
     let acls = [allow("alice", Describe, Topic, "*"), allow("alice", Create, Topic, "mine*")];
     let node = start(&[], &acls, &[])?;

@@ -29,7 +29,6 @@ pub(crate) const TOKEN_OWNER: &str = "owner";
 pub(crate) struct Fixture {
     /// In the order of [`TOPICS`].
     pub(crate) topic_ids: Vec<Value>,
-    pub(crate) doomed_id: Value,
 }
 
 pub(crate) fn batch() -> Value {
@@ -98,10 +97,9 @@ impl Fixture {
     pub(crate) fn create(node: &mut Node) -> Result<Self> {
         let topic_ids =
             TOPICS.iter().map(|name| create_topic(node, name)).collect::<Result<_>>()?;
-        let doomed_id = create_topic(node, DOOMED_TOPIC)?;
         await_coordinators(node)?;
         node.until("Metadata", 12, &json!({"Topics": null}), |it| {
-            items(&it["Topics"]).len() == TOPICS.len() + 4 && errors(it).is_empty()
+            items(&it["Topics"]).len() == TOPICS.len() + 3 && errors(it).is_empty()
         })?;
         let each = |topic: &dyn Fn(&str) -> Value| Value::from_iter(TOPICS.map(topic));
 
@@ -143,6 +141,6 @@ impl Fixture {
         node.until("DescribeDelegationToken", 3, &json!({"Owners": null}), |it| {
             items(&it["Tokens"]).len() == 1
         })?;
-        Ok(Self { topic_ids, doomed_id })
+        Ok(Self { topic_ids })
     }
 }

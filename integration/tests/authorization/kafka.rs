@@ -20,8 +20,8 @@ use crate::acls::{self, allow, deny};
 use crate::compare::compare;
 use crate::fixture::{self, DOOMED_TOPIC, Fixture};
 use crate::node::{CLOSED, Node, UNAUTHENTICATED, api, errors};
-use crate::normalise::align_fetch;
-use crate::probes::{Expect, Probe, probes};
+use crate::normalise::{align_fetch, visit};
+use crate::probes::{DOOMED_ID, Expect, Probe, probes};
 use crate::{int, items};
 
 const AUTHORIZATION_ERRORS: [i64; 5] = [29, 30, 31, 53, 65];
@@ -134,6 +134,12 @@ fn reduce(api: Api, response: &mut Value) {
         Api::ConsumerGroupDescribe | Api::ShareGroupDescribe | Api::StreamsGroupDescribe => {
             keep("Groups", &["ErrorCode", "GroupId", "AuthorizedOperations"]);
         }
+        // The order must not depend on ids, which Kelda hides from more principals.
+        Api::AlterShareGroupOffsets => {
+            if let Some(topics) = response.get_mut("Responses").and_then(Value::as_array_mut) {
+                topics.sort_by_key(|topic| topic["TopicName"].to_string());
+            }
+        }
         Api::CreateTopics => {
             for topic in
                 response.get_mut("Topics").and_then(Value::as_array_mut).into_iter().flatten()
@@ -144,6 +150,14 @@ fn reduce(api: Api, response: &mut Value) {
         }
         _ => {}
     }
+}
+
+fn replace(message: &mut Value, from: &Value, to: &Value) {
+    visit("", message, &mut |_, value| {
+        if value == from {
+            value.clone_from(to);
+        }
+    });
 }
 
 /// Renames the messages of authorization errors, so that no intended difference excuses them.
@@ -171,6 +185,8 @@ struct Pair {
     kafka: Node,
     kelda: Node,
     fixture: Fixture,
+    /// On Kafka and on Kelda.
+    doomed_ids: [Value; 2],
     intended: Vec<IntendedDifference>,
     /// An example of each kind of failure.
     failures: BTreeMap<String, String>,
@@ -204,8 +220,12 @@ impl Pair {
         let mut kelda = Node::start(Kind::Kelda, &users, &settings);
         let fixture = Fixture::create(&mut kafka)?;
         ensure!(Fixture::create(&mut kelda)? == fixture);
+        let doomed_ids = [
+            fixture::create_topic(&mut kafka, DOOMED_TOPIC)?,
+            fixture::create_topic(&mut kelda, DOOMED_TOPIC)?,
+        ];
         let (intended, failures) = (differences::intended()?, BTreeMap::new());
-        Ok(Self { kafka, kelda, fixture, intended, failures, compared: 0, denials: 0 })
+        Ok(Self { kafka, kelda, fixture, doomed_ids, intended, failures, compared: 0, denials: 0 })
     }
 
     fn install(&mut self, acls: &[Value]) -> Result<()> {
@@ -223,18 +243,35 @@ impl Pair {
         probe: &Probe,
     ) -> Result<Value> {
         let name = schema_name(spec);
-        let call = |node: &mut Node| -> Result<Value> {
+        let call = |node: &mut Node, doomed_id: &Value| -> Result<Value> {
             if let Some(request) = &probe.session {
                 node.call(user, listener, "ShareFetch", version, request)?;
             }
-            let mut response = node.call(user, listener, name, version, &probe.request)?;
+            let mut request = probe.request.clone();
+            replace(&mut request, &DOOMED_ID.into(), doomed_id);
+            let mut response = node.call(user, listener, name, version, &request)?;
+            replace(&mut response, doomed_id, &DOOMED_ID.into());
             reduce(spec.api, &mut response);
             pin_messages(&mut response);
             Ok(response)
         };
         let place = format!("{case}, {listener:?} listener, {name} v{version}");
-        let mut kafka = call(&mut self.kafka).with_context(|| format!("Kafka: {place}"))?;
-        let mut kelda = call(&mut self.kelda).with_context(|| format!("Kelda: {place}"))?;
+        // A response that cannot be decoded differs from any other.
+        let failed = |error: anyhow::Error| Value::from(format!("{error:#}"));
+        let mut kafka = call(&mut self.kafka, &self.doomed_ids[0]).unwrap_or_else(failed);
+        let mut kelda = call(&mut self.kelda, &self.doomed_ids[1]).unwrap_or_else(failed);
+        if let Some(error) = [&kafka, &kelda].into_iter().find(|it| it.is_string() && *it != CLOSED)
+        {
+            self.fail(format!("{name} failed"), format!("{place}: {error}"));
+            return Ok(kelda.clone());
+        }
+        // Kafka's controllers advertise these two APIs, but have no handler for them.
+        if listener == ListenerKind::Controller
+            && matches!(spec.api, Api::DescribeDelegationToken | Api::DescribeUserScramCredentials)
+            && kafka["ErrorCode"] == -1
+        {
+            return Ok(kelda);
+        }
         if spec.api == Api::Fetch {
             align_fetch(&probe.request, &mut kafka, &mut kelda);
         }
@@ -256,9 +293,10 @@ impl Pair {
         self.compared += 1;
         self.denials += usize::from(is_denied(&kafka));
         if spec.api == Api::DeleteTopics {
-            for (node, response) in [(&mut self.kafka, &kafka), (&mut self.kelda, &kelda)] {
+            let nodes = [(&mut self.kafka, &kafka), (&mut self.kelda, &kelda)];
+            for ((node, response), id) in nodes.into_iter().zip(&mut self.doomed_ids) {
                 if items(&response["Responses"]).iter().any(|topic| topic["ErrorCode"] == 0) {
-                    self.fixture.doomed_id = fixture::create_topic(node, DOOMED_TOPIC)?;
+                    *id = fixture::create_topic(node, DOOMED_TOPIC)?;
                 }
             }
         }

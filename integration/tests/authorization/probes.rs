@@ -11,6 +11,8 @@ use crate::fixture::{
     TRANSACTION, batch, create_topics, topology,
 };
 
+/// Stands for the current id of the doomed topic.
+pub(crate) const DOOMED_ID: &str = "<doomed>";
 const UNKNOWN_ID: &str = "AAAAAAAAAAAAAAAAAAAAAg";
 const UNKNOWN_NODE: i32 = 99;
 const UNKNOWN_PARTITION: i32 = 7;
@@ -69,9 +71,11 @@ pub(crate) fn probes(
     };
     let share_state =
         json!({"GroupId": MISSING_GROUP, "Topics": [{"TopicId": UNKNOWN_ID, "Partitions": [{}]}]});
-    let share_topics = each(
-        &|_, id| json!({"TopicId": id, "Partitions": [{"PartitionIndex": UNKNOWN_PARTITION}]}),
-    );
+    // With an authorizer, Kafka fails a share request that has an unknown topic id.
+    let share_topics =
+        Value::from_iter(fixture.topic_ids.iter().map(
+            |id| json!({"TopicId": id, "Partitions": [{"PartitionIndex": UNKNOWN_PARTITION}]}),
+        ));
     let share_fetch = json!({"GroupId": SHARE_GROUP, "MemberId": "reader", "MaxBytes": 1000, "MaxRecords": 1, "BatchSize": 1, "Topics": share_topics});
     let raft = json!({"ClusterId": OTHER_CLUSTER});
     match api {
@@ -143,8 +147,10 @@ pub(crate) fn probes(
                     .map(|id| json!({"GroupId": id, "Topics": topics}));
                 denied(json!({"GroupId": OFFSETS_GROUP, "Topics": topics, "Groups": groups}))
             };
-            let named =
-                each(&|name, id| json!({"Name": name, "TopicId": id, "PartitionIndexes": [0]}));
+            let named = each(&|name, id| match version {
+                ..10 => json!({"Name": name, "PartitionIndexes": [0]}),
+                _ => json!({"TopicId": id, "PartitionIndexes": [0]}),
+            });
             [Some(fetch(named)), (version >= 2).then(|| fetch(Value::Null))]
                 .into_iter()
                 .flatten()
@@ -191,8 +197,7 @@ pub(crate) fn probes(
         Api::DeleteTopics => {
             let names = [DOOMED_TOPIC, MISSING_TOPIC];
             let named = names.map(|name| json!({"Name": name}));
-            let by_id = [&fixture.doomed_id, &UNKNOWN_ID.into()]
-                .map(|id| json!({"Name": null, "TopicId": id}));
+            let by_id = [DOOMED_ID, UNKNOWN_ID].map(|id| json!({"Name": null, "TopicId": id}));
             let mut probes =
                 vec![denied(json!({"TopicNames": names, "Topics": named, "TimeoutMs": 30_000}))];
             // This one goes first, because the other changes the id.

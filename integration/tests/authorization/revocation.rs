@@ -116,6 +116,9 @@ fn a_waiting_fetch_gets_no_records_written_after_the_revocation() -> Result<()> 
 fn a_share_session_loses_its_topic_and_its_group() -> Result<()> {
     let (mut node, mut admin, mut alice) = start()?;
     await_coordinators(&mut node)?;
+    let earliest = json!([{"Name": "share.auto.offset.reset", "Value": "earliest"}]);
+    let config = json!([{"ResourceType": 32, "ResourceName": "g", "Configs": earliest}]);
+    admin.must("IncrementalAlterConfigs", 1, &json!({"Resources": config}))?;
     let join = json!({"GroupId": "g", "MemberId": "m", "SubscribedTopicNames": ["a", "b"]});
     let joined = alice.until("ShareGroupHeartbeat", 1, &join, |it| {
         items(&it["Assignment"]["TopicPartitions"]).len() == 2
@@ -131,7 +134,6 @@ fn a_share_session_loses_its_topic_and_its_group() -> Result<()> {
         })
     };
     add(&mut admin, deny("alice", Read, Topic, "b"))?;
-    // This also fixes the share partition's start at the current end of the log.
     assert_eq!(errors(&alice.call("ShareFetch", 1, &fetch(0, 0))?), [TOPIC_DENIED]);
 
     let pending = park(&node, &mut alice, "ShareFetch", 1, &fetch(1, 600_000))?;

@@ -16,13 +16,13 @@ const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-/// Removes the denied resources, and returns them with their error codes.
+/// Removes the denied resources, and returns them with their error codes and messages.
 fn remove_denied<T>(
     caller: &Caller<'_>,
     operation: AclOperation,
     resources: &mut Vec<T>,
     key: impl Fn(&T) -> (i8, &StrBytes),
-) -> impl Iterator<Item = (i8, StrBytes, i16)> {
+) -> impl Iterator<Item = (i8, StrBytes, i16, Option<StrBytes>)> {
     let on_controller = caller.origin.listener == ListenerKind::Controller;
     let mut denied = Vec::new();
     resources.retain(|resource| {
@@ -39,7 +39,10 @@ fn remove_denied<T>(
             _ => (caller.may_cluster(operation), INVALID_REQUEST),
         };
         if !is_allowed {
-            denied.push((kind, name.clone(), code));
+            // Kafka has no message where a broker denies the change without forwarding it.
+            let is_local = matches!(kind, BROKER | BROKER_LOGGER) && !on_controller;
+            let message = message(code).filter(|_| !is_local || operation == DescribeConfigs);
+            denied.push((kind, name.clone(), code, message));
         }
         is_allowed
     });
@@ -53,12 +56,12 @@ impl Rule for m::DescribeConfigsRequest {
         let denied = remove_denied(caller, DescribeConfigs, &mut self.resources, |it| {
             (it.resource_type, &it.resource_name)
         });
-        let results = Vec::from_iter(denied.map(|(kind, name, code)| {
+        let results = Vec::from_iter(denied.map(|(kind, name, code, message)| {
             m::describe_configs_response::DescribeConfigsResult::default()
                 .with_resource_type(kind)
                 .with_resource_name(name)
                 .with_error_code(code)
-                .with_error_message(message(code))
+                .with_error_message(message)
         }));
         Verdict::partly(&self.resources, results, |it: &mut Self::Response| &mut it.results)
     }
@@ -71,12 +74,12 @@ impl Rule for m::AlterConfigsRequest {
         let denied = remove_denied(caller, AlterConfigs, &mut self.resources, |it| {
             (it.resource_type, &it.resource_name)
         });
-        let results = Vec::from_iter(denied.map(|(kind, name, code)| {
+        let results = Vec::from_iter(denied.map(|(kind, name, code, message)| {
             m::alter_configs_response::AlterConfigsResourceResponse::default()
                 .with_resource_type(kind)
                 .with_resource_name(name)
                 .with_error_code(code)
-                .with_error_message(message(code))
+                .with_error_message(message)
         }));
         Verdict::partly(&self.resources, results, |it: &mut Self::Response| &mut it.responses)
     }
@@ -101,12 +104,12 @@ impl Rule for m::IncrementalAlterConfigsRequest {
         let denied = remove_denied(caller, AlterConfigs, &mut self.resources, |it| {
             (it.resource_type, &it.resource_name)
         });
-        let results = Vec::from_iter(denied.map(|(kind, name, code)| {
+        let results = Vec::from_iter(denied.map(|(kind, name, code, message)| {
             m::incremental_alter_configs_response::AlterConfigsResourceResponse::default()
                 .with_resource_type(kind)
                 .with_resource_name(name)
                 .with_error_code(code)
-                .with_error_message(message(code).filter(|_| kind != BROKER_LOGGER))
+                .with_error_message(message)
         }));
         Verdict::partly(&self.resources, results, |it: &mut Self::Response| &mut it.responses)
     }

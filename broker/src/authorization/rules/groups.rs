@@ -56,7 +56,7 @@ impl Rule for m::FindCoordinatorRequest {
             });
         }
         let denied = caller.remove_denied(Describe, kind, &mut self.coordinator_keys, |key| key);
-        let denied = denied.into_iter().map(|key| failed(key, code, None));
+        let denied = denied.into_iter().map(|key| failed(key, code, Some(StrBytes::default())));
         Verdict::partly(&self.coordinator_keys, denied, |it: &mut Self::Response| {
             &mut it.coordinators
         })
