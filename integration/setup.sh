@@ -107,7 +107,6 @@ for group in "$@"; do
       ;;
     clients)
       need kcat kcat
-      need openssl openssl
       need javac default-jdk-headless
       need mvn maven
       need go golang-go

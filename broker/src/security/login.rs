@@ -203,14 +203,15 @@ impl Login {
             });
         };
         self.mechanism = wanted;
-        let response = Some(encode(&header, &response)?);
+        let response = encode(&header, &response)?;
         if let Some(old) = self.session.as_ref().filter(|old| Some(old.mechanism) != wanted) {
             let cause = format!("cannot change the mechanism from {}", old.mechanism);
-            return Ok(Action::Fail { response, user: Some(old.identity.name.clone()), cause });
+            let user = Some(old.identity.name.clone());
+            return Ok(Action::Fail { response: Some(response), user, cause });
         }
         let is_framed = header.api_version > 0;
         self.state = State::Exchange { session: Box::new(session), is_framed };
-        Ok(Action::Respond(response.unwrap_or_default()))
+        Ok(Action::Respond(response))
     }
 
     pub(crate) fn evaluated(&mut self, evaluated: Evaluated, now: Instant, now_ms: i64) -> Action {

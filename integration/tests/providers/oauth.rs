@@ -24,7 +24,11 @@ fn clients_log_in_with_a_secret_or_an_assertion() {
         assert_eq!(identity.name, "alice");
         assert!((1..=600_000).contains(&(identity.expires_ms.unwrap() - now_ms())));
     }
-    eventually(|| Ok(anyhow::ensure!(oidc.issued("alice") == 1))).unwrap();
+    eventually(|| {
+        anyhow::ensure!(oidc.issued("alice") == 1);
+        Ok(())
+    })
+    .unwrap();
 
     let attempt =
         |name, more: &[_]| login(&client(&with(oidc.client_settings(name), more)), &server);
@@ -81,6 +85,9 @@ fn logins_survive_an_outage_and_a_key_rotation() {
 
     let brief = client(&oidc.client_settings("brief"));
     let first = login(&brief, &server).unwrap();
-    eventually(|| Ok(anyhow::ensure!(login(&brief, &server)?.expires_ms > first.expires_ms)))
-        .unwrap();
+    eventually(|| {
+        anyhow::ensure!(login(&brief, &server)?.expires_ms > first.expires_ms);
+        Ok(())
+    })
+    .unwrap();
 }
