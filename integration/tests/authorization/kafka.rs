@@ -140,6 +140,12 @@ fn reduce(api: Api, response: &mut Value) {
                 topics.sort_by_key(|topic| topic["TopicName"].to_string());
             }
         }
+        // For a group that never had offsets, Kafka omits allowed topics and Kelda lists them.
+        Api::DeleteShareGroupOffsets => {
+            if let Some(topics) = response.get_mut("Responses").and_then(Value::as_array_mut) {
+                topics.retain(is_denied);
+            }
+        }
         Api::CreateTopics => {
             for topic in
                 response.get_mut("Topics").and_then(Value::as_array_mut).into_iter().flatten()
