@@ -125,7 +125,7 @@ fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError>
     let has_jaas = get("sasl.jaas.config").is_some();
     match (get("sasl.username"), get("sasl.password")) {
         (Some(user), Some(password)) if !has_jaas => {
-            let name = mechanism.as_deref().map_or(Mechanism::ScramSha512.name(), str::trim);
+            let name = mechanism.as_deref().map_or("SCRAM-SHA-512", str::trim);
             let mechanism = Mechanism::from_name(name).ok_or_else(|| {
                 invalid(format!(
                     "sasl.mechanism={name}: a password needs PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"

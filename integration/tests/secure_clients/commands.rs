@@ -209,7 +209,9 @@ fn benchmarks_run_over_tls_and_reauthenticate() {
     };
     let alice = rig.scram("alice");
     for load in [
-        "paced --rate 50 -d 6",
+        // Longer than a session. A paced load could queue requests past the session's end.
+        "requests --api metadata -n 1 -i 2 -d 6",
+        "paced --rate 50 -d 0.5",
         "produce -d 0.5",
         "fetch --preload-mb 2 -d 1",
         "connections -n 3 -d 0.2",

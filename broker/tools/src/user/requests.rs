@@ -37,7 +37,9 @@ fn code(mechanism: Mechanism) -> i8 {
 
 /// The user with this name, if it exists, or all users by name.
 pub(crate) fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<User>, Refusal> {
-    let users = name.map(|name| vec![UserName::default().with_name(text(name))]);
+    // An empty list means all users. Kafka sends no response when it denies a null list.
+    let users = name.map(|name| UserName::default().with_name(text(name)));
+    let users = Some(Vec::from_iter(users));
     let response =
         client.call(&DescribeUserScramCredentialsRequest::default().with_users(users))?;
     check(response.error_code, response.error_message.as_deref())?;
