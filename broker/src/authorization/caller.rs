@@ -24,9 +24,8 @@ use crate::net::principal::Principal;
 use crate::runtime::audit;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::logging::AUTHORIZER as LOGGER;
 
-/// The name of Kafka's logger for the same messages.
-pub(super) const LOGGER: &str = "kafka.authorizer.logger";
 /// Denials that one thread logs in a second for one principal and API. The next line counts the
 /// others. A flood of denials therefore hides none of another principal or API.
 const DENIALS_LOGGED_MAX: u32 = 20;

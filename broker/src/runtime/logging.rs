@@ -17,6 +17,8 @@ use tracing_subscriber::{EnvFilter, fmt, reload};
 
 /// What stands for all loggers that have no level of their own.
 pub const ROOT: &str = "root";
+/// The logger of authorization decisions. It has Kafka's name, and is no module.
+pub(crate) const AUTHORIZER: &str = "kafka.authorizer.logger";
 
 /// Loggers besides [`ROOT`]: our crates, and the modules at their top that have something to say.
 const MODULES: &[(&str, &[&str])] = &[
@@ -53,7 +55,6 @@ const MODULES: &[(&str, &[&str])] = &[
         ],
     ),
     ("controller", &["decide", "driver", "raft"]),
-    ("kafka.authorizer.logger", &[]),
     ("storage", &["checkpointer", "copy", "dirs", "disk", "log"]),
 ];
 
@@ -261,6 +262,7 @@ impl Levels {
 pub fn is_logger(name: &str) -> bool {
     let (top, module) = name.split_once("::").map_or((name, None), |(a, b)| (a, Some(b)));
     name == ROOT
+        || name == AUTHORIZER
         || MODULES.iter().any(|(known, modules)| {
             *known == top && module.is_none_or(|module| modules.contains(&module))
         })
@@ -288,6 +290,7 @@ pub fn all() -> Vec<(String, &'static str)> {
     });
     std::iter::once(ROOT.to_owned())
         .chain(modules)
+        .chain([AUTHORIZER.to_owned()])
         .map(|name| {
             let level = levels.of(&name);
             (name, level)
