@@ -16,6 +16,18 @@ use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// The settings in the directory `COMPAT_SECURITY`, if there is one.
+fn secured() -> ClientConfig {
+    let mut config = ClientConfig::new();
+    if let Ok(directory) = std::env::var("COMPAT_SECURITY") {
+        let text = std::fs::read_to_string(format!("{directory}/librdkafka.properties")).expect("the settings");
+        for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            config.set(name, value);
+        }
+    }
+    config
+}
+
 /// A record as it is sent, and as it is read.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Record {
@@ -64,13 +76,13 @@ fn one<T, E: std::fmt::Debug>(results: Result<Vec<Result<T, E>>, KafkaError>) ->
 
 impl Client {
     pub fn new(address: &str) -> Self {
-        let admin = ClientConfig::new().set("bootstrap.servers", address).create().expect("an admin client");
+        let admin = secured().set("bootstrap.servers", address).create().expect("an admin client");
         let options = AdminOptions::new().request_timeout(Some(PATIENCE)).operation_timeout(Some(PATIENCE));
         Self { address: address.to_owned(), admin, options }
     }
 
     fn consumer(&self, settings: &[(&str, &str)]) -> BaseConsumer {
-        let mut config = ClientConfig::new();
+        let mut config = secured();
         config.set("bootstrap.servers", &self.address).set("group.id", "unused").set("enable.auto.commit", "false");
         config.set("fetch.wait.max.ms", "50").set("check.crcs", "true").set("auto.offset.reset", "earliest");
         for (name, value) in settings {
@@ -104,7 +116,7 @@ impl Client {
 
     pub fn produce(&self, topic: &str, partition: i32, records: &[Record], codec: &str, acks: &str, idempotent: bool) -> Vec<i64> {
         let noted = Arc::new(Mutex::new(HashMap::new()));
-        let mut config = ClientConfig::new();
+        let mut config = secured();
         config.set("bootstrap.servers", &self.address).set("compression.type", codec).set("acks", acks).set("linger.ms", "20");
         config.set("enable.idempotence", idempotent.to_string());
         let producer: BaseProducer<Noted> = config.create_with_context(Noted(Arc::clone(&noted))).expect("a producer");
@@ -126,7 +138,7 @@ impl Client {
     }
 
     pub fn transactional(&self, id: &str) -> Transactional {
-        let mut config = ClientConfig::new();
+        let mut config = secured();
         config.set("bootstrap.servers", &self.address).set("transactional.id", id).set("linger.ms", "20");
         let producer: BaseProducer = config.create().expect("a producer");
         producer.init_transactions(PATIENCE).expect("begun");
