@@ -113,6 +113,7 @@ for group in "$@"; do
       need node nodejs
       need npm npm
       need g++ g++
+      pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
       need openssl openssl
       python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
       install_sample_tools
