@@ -85,7 +85,7 @@ impl fmt::Display for Reason<'_> {
             None => f.write_str("super.users"),
             Some(Decision::Allowed(entry) | Decision::Denied(entry)) => entry.fmt(f),
             Some(Decision::NoMatch) => f.write_str("no matching ACL"),
-            Some(Decision::NoAcls) => f.write_str("allow.everyone.if.no.acl.found"),
+            Some(Decision::NoAcls) => f.write_str("no ACL for the resource"),
         }
     }
 }
