@@ -62,7 +62,8 @@ kill-loop clean-loop power-loop commit-loop transaction-loop cluster-loop failov
 failover bench bench-compaction: setup-clients
 
 verify:
-	integration/setup.sh lint
+	integration/setup.sh lint clients
+	integration/lint.sh
 	git grep -lzE --untracked '^#!/.*\b(ba)?sh$$' -- $(UNLINTED:%=':!%') | xargs -0 shellcheck
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features integration/live,integration/kafka --locked -- -D warnings

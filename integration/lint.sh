@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# Lints the test programs that are not Rust or shell. Add each new file here.
+set -euo pipefail
+cd "$(dirname "$0")"
+cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+ruff=$cache/ruff-0.12.0
+if [ ! -x "$ruff/bin/ruff" ]; then
+  python3 -m venv "$ruff"
+  "$ruff/bin/pip" install --quiet ruff==0.12.0
+fi
+"$ruff/bin/ruff" check --quiet --no-cache compat/python/security.py
+
+npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js
+
+javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/tls/Reference.java
+
+# go vet takes whole packages, so only its findings in this file count.
+cd compat/go
+gofmt -d security.go | diff /dev/null -
+go vet -json . 2> "$work/vet" >&2 || { cat "$work/vet" >&2; exit 1; }
+if grep -A1 'security\.go:' "$work/vet"; then exit 1; fi
