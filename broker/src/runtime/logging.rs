@@ -97,6 +97,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("controller::raft::lane", "controller::raft::storage_log"),
     ("controller::raft::recovery", "controller::raft::storage_log"),
     ("kelda_coordinator", "broker::coordinator"),
+    ("kelda_sasl", "broker::security::sasl"),
     ("kelda_tools", "broker::cli"),
 ];
 

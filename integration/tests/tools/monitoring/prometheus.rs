@@ -131,6 +131,8 @@ impl Prometheus {
             query
                 .split(|char: char| !char.is_alphanumeric() && char != '_')
                 .filter(|word| word.starts_with("kafka_") || word.starts_with("kelda_"))
+                // This cluster has no certificates. `secured/tls.rs` checks their metric.
+                .filter(|word| !word.starts_with("kelda_tls_"))
                 .try_for_each(|metric| self.await_series(metric))?;
         }
         Ok(())
