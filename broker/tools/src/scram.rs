@@ -2,10 +2,7 @@
 
 use controller::bootstrap::ScramUser;
 use controller::image::security::ScramCredential;
-use hmac::digest::KeyInit;
-use hmac::{Hmac, Mac};
-use pbkdf2::pbkdf2_hmac;
-use sha2::{Digest, Sha256, Sha512};
+use kelda_sasl::{Mechanism, salted_password};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -17,9 +14,9 @@ const ITERATIONS: std::ops::RangeInclusive<u32> = 4096..=16384;
 pub(super) fn user(text: &str) -> Result<ScramUser, String> {
     let (mechanism, settings) =
         text.split_once('=').ok_or("expected SCRAM-SHA-256=[name=...,password=...]")?;
-    let number = match mechanism {
-        "SCRAM-SHA-256" => 1,
-        "SCRAM-SHA-512" => 2,
+    let (number, hash) = match mechanism {
+        "SCRAM-SHA-256" => (1, Mechanism::ScramSha256),
+        "SCRAM-SHA-512" => (2, Mechanism::ScramSha512),
         other => return Err(format!("The add-scram mechanism {other} is not supported.")),
     };
     let settings =
@@ -52,25 +49,20 @@ pub(super) fn user(text: &str) -> Result<ScramUser, String> {
             return Err("You must supply 'salt' with 'saltedpassword' to add-scram".to_owned());
         }
     };
-    let (stored_key, server_key) = match (password, salted, number) {
-        (Some(password), None, 1) => {
-            let mut salted = [0; 32];
-            pbkdf2_hmac::<Sha256>(password.as_bytes(), &salt, iterations, &mut salted);
-            keys::<Hmac<Sha256>, Sha256>(&salted)
-        }
-        (Some(password), None, _) => {
-            let mut salted = [0; 64];
-            pbkdf2_hmac::<Sha512>(password.as_bytes(), &salt, iterations, &mut salted);
-            keys::<Hmac<Sha512>, Sha512>(&salted)
-        }
-        (None, Some(salted), 1) => keys::<Hmac<Sha256>, Sha256>(&salted),
-        (None, Some(salted), _) => keys::<Hmac<Sha512>, Sha512>(&salted),
-        (Some(_), Some(_), _) | (None, None, _) => {
+    let salted = match (password, salted) {
+        (Some(password), None) => salted_password(hash, &password, &salt, iterations),
+        (None, Some(salted)) => Some(salted),
+        (Some(_), Some(_)) | (None, None) => {
             return Err(
                 "You must supply one of 'password' or 'saltedpassword' to add-scram".to_owned()
             );
         }
     };
+    let kelda_sasl::ScramCredential { stored_key, server_key, .. } = salted
+        .and_then(|it| {
+            kelda_sasl::ScramCredential::from_salted_password(hash, &it, &salt, iterations)
+        })
+        .expect("the mechanism is SCRAM, and the iterations are positive");
     let credential = ScramCredential {
         salt: salt.into(),
         stored_key: stored_key.into(),
@@ -78,17 +70,6 @@ pub(super) fn user(text: &str) -> Result<ScramUser, String> {
         iterations: i32::try_from(iterations).unwrap_or(i32::MAX),
     };
     Ok(ScramUser { name, mechanism: number, credential })
-}
-
-/// StoredKey and ServerKey of RFC 5802.
-fn keys<M: Mac + KeyInit, D: Digest>(salted: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let key = |of: &str| {
-        let mut mac =
-            <M as KeyInit>::new_from_slice(salted).expect("HMAC takes keys of any length");
-        mac.update(of.as_bytes());
-        mac.finalize().into_bytes().to_vec()
-    };
-    (D::digest(key("Client Key")).to_vec(), key("Server Key"))
 }
 
 fn decode(key: &str, value: &str) -> Result<Vec<u8>, String> {
