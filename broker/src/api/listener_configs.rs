@@ -30,8 +30,7 @@ fn is_own(core: &Core, kind: i8, name: &str) -> bool {
 /// This broker's dynamic configs.
 fn current(core: &Core) -> Configs {
     let (image, own) = (core.image(), ConfigResource::broker(core.shared.node_id()));
-    let found = image.configs().iter().find(|(resource, _)| **resource == own);
-    let configs = found.into_iter().flat_map(|(_, configs)| configs);
+    let configs = image.configs().of(&own).into_iter().flatten();
     configs.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
@@ -64,22 +63,20 @@ pub(super) async fn alter(
     core: &Rc<Core>,
     mut request: m::AlterConfigsRequest,
 ) -> m::AlterConfigsResponse {
-    let mut rejected = Vec::new();
-    let own = request.resources.iter().enumerate();
-    let own = own.filter(|(_, it)| is_own(core, it.resource_type, &it.resource_name));
-    for (at, resource) in own.take(1) {
-        let configs = resource.configs.iter();
-        let configs =
-            configs.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
-        if let Some(message) = rejection(core, configs.collect()).await {
-            let response = alter_configs_response::AlterConfigsResourceResponse::default()
-                .with_resource_type(resource.resource_type)
-                .with_resource_name(resource.resource_name.clone())
-                .with_error_code(ErrorCode::InvalidRequest.code());
-            rejected.push((at, response.with_error_message(Some(message))));
-        }
-    }
-    let Some((at, own)) = rejected.pop() else { return core.shared.controller.ask(request).await };
+    let mut resources = request.resources.iter().enumerate();
+    let own = resources.find(|(_, it)| is_own(core, it.resource_type, &it.resource_name));
+    let Some((at, resource)) = own else { return core.shared.controller.ask(request).await };
+    let configs = resource.configs.iter();
+    let configs =
+        configs.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
+    let Some(message) = rejection(core, configs.collect()).await else {
+        return core.shared.controller.ask(request).await;
+    };
+    let own = alter_configs_response::AlterConfigsResourceResponse::default()
+        .with_resource_type(resource.resource_type)
+        .with_resource_name(resource.resource_name.clone())
+        .with_error_code(ErrorCode::InvalidRequest.code())
+        .with_error_message(Some(message));
     request.resources.retain(|it| !is_own(core, it.resource_type, &it.resource_name));
     let mut response = core.shared.controller.ask(request).await;
     response.responses.insert(at.min(response.responses.len()), own);
@@ -91,35 +88,31 @@ pub(super) async fn incremental_alter(
     core: &Rc<Core>,
     mut request: m::IncrementalAlterConfigsRequest,
 ) -> m::IncrementalAlterConfigsResponse {
-    let mut rejected = Vec::new();
-    let own = request.resources.iter().enumerate();
-    let own = own.filter(|(_, it)| is_own(core, it.resource_type, &it.resource_name));
-    for (at, resource) in own.take(1) {
-        let mut configs = current(core);
-        for change in &resource.configs {
-            let (name, value) =
-                (change.name.to_string(), change.value.as_deref().unwrap_or_default());
-            let old = configs.remove(&name).unwrap_or_default();
-            let kept = valid::items(&old).filter(|item| valid::items(value).all(|it| it != *item));
-            let mut items: Vec<_> = kept.collect();
-            match change.config_operation {
-                DELETE => continue,
-                APPEND => items.extend(valid::items(value)),
-                SUBTRACT => {}
-                _ => items = vec![value],
-            }
-            configs.insert(name, items.join(","));
+    let mut resources = request.resources.iter().enumerate();
+    let own = resources.find(|(_, it)| is_own(core, it.resource_type, &it.resource_name));
+    let Some((at, resource)) = own else { return core.shared.controller.ask(request).await };
+    let mut configs = current(core);
+    for change in &resource.configs {
+        let (name, value) = (change.name.to_string(), change.value.as_deref().unwrap_or_default());
+        let old = configs.remove(&name).unwrap_or_default();
+        let kept = valid::items(&old).filter(|item| valid::items(value).all(|it| it != *item));
+        let mut items: Vec<_> = kept.collect();
+        match change.config_operation {
+            DELETE => continue,
+            APPEND => items.extend(valid::items(value)),
+            SUBTRACT => {}
+            _ => items = vec![value],
         }
-        if let Some(message) = rejection(core, configs).await {
-            let response =
-                incremental_alter_configs_response::AlterConfigsResourceResponse::default()
-                    .with_resource_type(resource.resource_type)
-                    .with_resource_name(resource.resource_name.clone())
-                    .with_error_code(ErrorCode::InvalidRequest.code());
-            rejected.push((at, response.with_error_message(Some(message))));
-        }
+        configs.insert(name, items.join(","));
     }
-    let Some((at, own)) = rejected.pop() else { return core.shared.controller.ask(request).await };
+    let Some(message) = rejection(core, configs).await else {
+        return core.shared.controller.ask(request).await;
+    };
+    let own = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
+        .with_resource_type(resource.resource_type)
+        .with_resource_name(resource.resource_name.clone())
+        .with_error_code(ErrorCode::InvalidRequest.code())
+        .with_error_message(Some(message));
     request.resources.retain(|it| !is_own(core, it.resource_type, &it.resource_name));
     let mut response = core.shared.controller.ask(request).await;
     response.responses.insert(at.min(response.responses.len()), own);

@@ -63,19 +63,21 @@ pub(super) fn admit<'a>(
     Ok(RequestContext { spec, header, peer, principal, protocol, is_forwarded: false })
 }
 
+fn admit_on(
+    connection: &Connection,
+    header: RequestHeader,
+) -> Result<RequestContext<'_>, CloseReason> {
+    let Connection { peer, protocol, .. } = connection;
+    admit(ListenerKind::Broker, peer, connection.principal(), *protocol, header)
+}
+
 /// Handles one frame of a broker listener.
 ///
 /// # Errors
 /// A malformed or unsupported request closes the connection, as in Kafka.
 pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
     let (header, body) = read_header(frame)?;
-    let request = admit(
-        ListenerKind::Broker,
-        &connection.peer,
-        connection.principal(),
-        connection.protocol,
-        header,
-    )?;
+    let request = admit_on(connection, header)?;
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));
     BrokerCall { request, core, connection, limits: limits.as_deref() }.run(body).await
@@ -242,12 +244,6 @@ pub async fn answer(
     body: Bytes,
     limits: Option<&ClientLimits>,
 ) -> Handled {
-    let request = admit(
-        ListenerKind::Broker,
-        &connection.peer,
-        connection.principal(),
-        connection.protocol,
-        header,
-    )?;
+    let request = admit_on(connection, header)?;
     BrokerCall { request, core, connection, limits }.run(body).await
 }
