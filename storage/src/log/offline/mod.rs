@@ -43,9 +43,14 @@ impl OfflineDir {
     /// # Errors
     /// A failing disk.
     pub fn read(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
+        let mut this = Self::open(fs, path)?;
+        this.in_cache = this.in_cache && replay::is_redundant(&*this.fs, path, &this.checkpoints);
+        Ok(this)
+    }
+
+    fn open(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.to_owned())?);
-        let in_cache =
-            dirs::kept_page_cache(&*fs, path)? && replay::is_redundant(&*fs, path, &checkpoints);
+        let in_cache = dirs::kept_page_cache(&*fs, path)?;
         if replay::find(&*fs, path)?.is_empty() {
             checkpoints.durable().journals_replayed();
         }
@@ -58,8 +63,7 @@ impl OfflineDir {
     /// A broker uses the directory, or the disk fails.
     pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let lock = Some(Lock::take(&*fs, path)?);
-        let in_cache = dirs::kept_page_cache(&*fs, path)?;
-        let this = Self { lock, in_cache, ..Self::read(fs, path)? };
+        let this = Self { lock, ..Self::open(fs, path)? };
         replay::run(&*this.fs, path, &this.checkpoints)?;
         Ok(this)
     }
