@@ -1,0 +1,281 @@
+//! The assignment that the planner changes step by step, with its totals and its rules.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use super::{Load, Move, Options, Reason, Scope};
+use crate::cluster::{Cluster, Partition, Place, State};
+
+/// A broker. Elsewhere in the planner, a broker is its index in [`Layout::nodes`].
+pub(super) struct Node {
+    id: i32,
+    rack: usize,
+    pub(super) state: State,
+    /// The partitions with a replica here, in no particular order.
+    pub(super) held: Vec<usize>,
+    pub(super) leaders: usize,
+    pub(super) bytes: i128,
+    /// The bytes left below the disk limit; negative on a full disk.
+    pub(super) room: i128,
+}
+
+/// A partition. Elsewhere in the planner, a partition is its index in [`Layout::items`].
+pub(super) struct Item<'a> {
+    pub(super) place: &'a Place,
+    pub(super) source: &'a Partition,
+    topic: usize,
+    /// Copies of what the inner loops need from `source`, which is rarely in the CPU cache.
+    size: u64,
+    is_settled: bool,
+    pub(super) replicas: Vec<usize>,
+    /// The position in [`Node::held`] of each broker in `replicas`.
+    positions: Vec<usize>,
+    reason: Option<Reason>,
+}
+
+/// What one broker holds of one topic.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Share {
+    pub(super) replicas: i64,
+    pub(super) leaders: i64,
+}
+
+pub(super) struct Layout<'a> {
+    pub(super) options: Options,
+    pub(super) nodes: Vec<Node>,
+    /// Shuffled, so that any run of partitions mixes topics and brokers.
+    pub(super) items: Vec<Item<'a>>,
+    /// The active brokers.
+    pub(super) active: Vec<usize>,
+    shares: HashMap<(usize, usize), Share>,
+    steps: usize,
+}
+
+/// More than any sum of partition sizes.
+const UNLIMITED: i128 = i128::MAX / 2;
+
+impl<'a> Layout<'a> {
+    pub(super) fn new(cluster: &'a Cluster, options: Options) -> Self {
+        let nodes = nodes(cluster, options);
+        let index: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0_usize..).collect();
+        let active = (0..nodes.len()).filter(|at| nodes[*at].state == State::Active).collect();
+        let mut topics = BTreeMap::new();
+        let mut items = Vec::with_capacity(cluster.partitions.len());
+        for (place, source) in &cluster.partitions {
+            let next = topics.len();
+            let topic = *topics.entry(&place.0).or_insert(next);
+            items.push(Item {
+                place,
+                source,
+                topic,
+                size: source.size,
+                is_settled: source.leader.is_some() && !source.is_reassigning(),
+                replicas: Vec::new(),
+                positions: Vec::new(),
+                reason: None,
+            });
+        }
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        items.sort_by_cached_key(|item| hasher.hash_one(item.place));
+
+        let mut layout = Self { options, nodes, items, active, shares: HashMap::new(), steps: 0 };
+        for partition in 0..layout.items.len() {
+            let source = layout.items[partition].source;
+            layout.items[partition].replicas = source.target().iter().map(|id| index[id]).collect();
+            for slot in 0..layout.items[partition].replicas.len() {
+                let position = layout.hold(partition, slot);
+                layout.items[partition].positions.push(position);
+            }
+            // The free space already reflects all replicas but those that are still being copied.
+            for broker in source.adding.iter().filter_map(|id| index.get(id)) {
+                layout.nodes[*broker].room -= i128::from(source.size);
+            }
+            for broker in source.removing.iter().filter_map(|id| index.get(id)) {
+                layout.nodes[*broker].room += i128::from(source.size);
+            }
+        }
+        layout
+    }
+
+    /// The number of changes so far.
+    pub(super) fn steps(&self) -> usize {
+        self.steps
+    }
+
+    pub(super) fn size(&self, partition: usize) -> i128 {
+        self.items[partition].size.into()
+    }
+
+    /// What a broker holds of a partition's topic.
+    pub(super) fn share(&self, partition: usize, broker: usize) -> Share {
+        self.shares.get(&(self.items[partition].topic, broker)).copied().unwrap_or_default()
+    }
+
+    /// Whether the plan copies this replica to the broker, so that redirecting it costs nothing.
+    pub(super) fn is_new(&self, partition: usize, broker: usize) -> bool {
+        !self.items[partition].source.replicas.contains(&self.nodes[broker].id)
+    }
+
+    /// Whether a partition may change for the sake of balance.
+    pub(super) fn is_free(&self, partition: usize) -> bool {
+        let Item { is_settled, replicas, .. } = &self.items[partition];
+        *is_settled && replicas.iter().all(|broker| self.nodes[*broker].state == State::Active)
+    }
+
+    /// How many replicas of a partition, other than that on `without`, are in the rack of `broker`.
+    pub(super) fn crowding(&self, partition: usize, without: usize, broker: usize) -> usize {
+        let others = self.items[partition].replicas.iter().filter(|other| **other != without);
+        others.filter(|other| self.nodes[**other].rack == self.nodes[broker].rack).count()
+    }
+
+    /// Whether a replica may move for the sake of balance, disk space aside.
+    pub(super) fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
+        !self.items[partition].replicas.contains(&to)
+            && (self.options.scope == Scope::Cluster || self.is_new(partition, from))
+            && self.crowding(partition, from, to) <= self.crowding(partition, from, from)
+            && self.is_free(partition)
+    }
+
+    /// For each broker, whether any replica on `from` may move to its rack. This spares a search
+    /// for each broker of the other racks.
+    pub(super) fn reachable(&self, from: usize) -> Vec<bool> {
+        let mut racks = BTreeMap::new();
+        let allows = |partition: usize, to: usize| {
+            self.crowding(partition, from, to) <= self.crowding(partition, from, from)
+        };
+        let is_open = |to: usize| {
+            let search = || self.nodes[from].held.iter().any(|partition| allows(*partition, to));
+            *racks.entry(self.nodes[to].rack).or_insert_with(search)
+        };
+        (0..self.nodes.len()).map(is_open).collect()
+    }
+
+    /// Whether a broker's disk stays within the limit with a replica of a partition.
+    pub(super) fn fits(&self, partition: usize, broker: usize) -> bool {
+        self.size(partition) <= self.nodes[broker].room
+    }
+
+    /// Replaces one replica of a partition.
+    pub(super) fn shift(&mut self, partition: usize, from: usize, to: usize, reason: Reason) {
+        let Some(slot) = self.slot(partition, from) else { return };
+        self.release(partition, slot);
+        self.items[partition].replicas[slot] = to;
+        self.items[partition].positions[slot] = self.hold(partition, slot);
+        self.nodes[from].room += self.size(partition);
+        self.nodes[to].room -= self.size(partition);
+        self.record(partition, reason);
+    }
+
+    /// Makes a replica the preferred leader.
+    pub(super) fn promote(&mut self, partition: usize, broker: usize) {
+        let Some(slot) = self.slot(partition, broker) else { return };
+        self.count_leader(partition, false);
+        self.items[partition].replicas.swap(0, slot);
+        self.items[partition].positions.swap(0, slot);
+        self.count_leader(partition, true);
+        self.record(partition, Reason::Leaders);
+    }
+
+    pub(super) fn loads(&self) -> BTreeMap<i32, Load> {
+        let load = |node: &Node| Load {
+            replicas: node.held.len(),
+            leaders: node.leaders,
+            bytes: node.bytes.try_into().unwrap_or(u64::MAX),
+        };
+        self.nodes.iter().map(|node| (node.id, load(node))).collect()
+    }
+
+    /// The net effect of all steps.
+    pub(super) fn moves(&self) -> impl Iterator<Item = Move> {
+        self.items.iter().filter_map(|item| self.move_of(item))
+    }
+
+    /// The partitions without a move.
+    pub(super) fn unchanged(&self) -> impl Iterator<Item = (&'a Place, &'a Partition)> {
+        let items = self.items.iter().filter(|item| self.move_of(item).is_none());
+        items.map(|item| (item.place, item.source))
+    }
+
+    fn move_of(&self, item: &Item<'_>) -> Option<Move> {
+        let (reason, Partition { replicas: from, size, .. }) = (item.reason?, item.source);
+        let to: Vec<_> = item.replicas.iter().map(|broker| self.nodes[*broker].id).collect();
+        (to != *from).then(|| Move {
+            place: item.place.clone(),
+            from: from.clone(),
+            to,
+            size: *size,
+            reason,
+        })
+    }
+
+    fn slot(&self, partition: usize, broker: usize) -> Option<usize> {
+        self.items[partition].replicas.iter().position(|other| *other == broker)
+    }
+
+    fn record(&mut self, partition: usize, reason: Reason) {
+        self.items[partition].reason.get_or_insert(reason);
+        self.steps += 1;
+    }
+
+    /// Adds a replica to the totals of its broker, and returns its position there.
+    fn hold(&mut self, partition: usize, slot: usize) -> usize {
+        let broker = self.items[partition].replicas[slot];
+        self.shares.entry((self.items[partition].topic, broker)).or_default().replicas += 1;
+        if slot == 0 {
+            self.count_leader(partition, true);
+        }
+        self.nodes[broker].bytes += self.size(partition);
+        self.nodes[broker].held.push(partition);
+        self.nodes[broker].held.len() - 1
+    }
+
+    /// The inverse of [`Self::hold`].
+    fn release(&mut self, partition: usize, slot: usize) {
+        let item = &self.items[partition];
+        let (broker, position) = (item.replicas[slot], item.positions[slot]);
+        self.shares.entry((item.topic, broker)).or_default().replicas -= 1;
+        if slot == 0 {
+            self.count_leader(partition, false);
+        }
+        self.nodes[broker].bytes -= self.size(partition);
+        self.nodes[broker].held.swap_remove(position);
+        if let Some(&other) = self.nodes[broker].held.get(position)
+            && let Some(slot) = self.slot(other, broker)
+        {
+            self.items[other].positions[slot] = position;
+        }
+    }
+
+    fn count_leader(&mut self, partition: usize, is_added: bool) {
+        let item = &self.items[partition];
+        let node = &mut self.nodes[item.replicas[0]];
+        node.leaders = if is_added { node.leaders + 1 } else { node.leaders - 1 };
+        let share = self.shares.entry((item.topic, item.replicas[0])).or_default();
+        share.leaders += if is_added { 1 } else { -1 };
+    }
+}
+
+/// The registered brokers and all others that hold replicas, still empty.
+fn nodes(cluster: &Cluster, options: Options) -> Vec<Node> {
+    let mut ids: BTreeSet<i32> = cluster.brokers.keys().copied().collect();
+    ids.extend(cluster.partitions.values().flat_map(|partition| &partition.replicas));
+    let mut racks = BTreeMap::new();
+    let node = |(at, id): (usize, i32)| {
+        let broker = cluster.brokers.get(&id);
+        let rack = broker.and_then(|broker| broker.rack.as_ref());
+        let room = broker.and_then(|broker| broker.disk).map_or(UNLIMITED, |disk| {
+            let (total, usable) = (i128::from(disk.total), i128::from(disk.usable));
+            total * i128::from(options.max_disk_percent) / 100 - (total - usable)
+        });
+        Node {
+            id,
+            rack: rack.map_or(at, |rack| *racks.entry(rack).or_insert(at)),
+            state: broker.map_or(State::Down, |broker| broker.state),
+            held: Vec::new(),
+            leaders: 0,
+            bytes: 0,
+            room,
+        }
+    };
+    ids.into_iter().enumerate().map(node).collect()
+}

@@ -1,0 +1,225 @@
+//! The planner: a deterministic function from a snapshot to reassignments.
+//!
+//! The goals, in order of priority: empty the leaving brokers, spread each partition over racks,
+//! relieve full disks, and even out replica counts, bytes and preferred leaders. No step harms an
+//! earlier goal, so the search ends. It ends only when no step applies, so a second plan is empty.
+
+mod counts;
+mod layout;
+mod repairs;
+mod sizes;
+
+use std::collections::BTreeMap;
+
+use self::counts::Counted;
+use self::layout::Layout;
+use crate::cluster::{Cluster, Partition, Place, State};
+
+/// Which replicas a plan may copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// Any replica.
+    Cluster,
+    /// Only the replicas of leaving brokers. The preferred leader of any partition may change.
+    Leaving,
+}
+
+/// The limits of a plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// Which replicas may be copied.
+    pub scope: Scope,
+    /// No move fills a disk beyond this percentage, and fuller disks give up replicas.
+    pub max_disk_percent: u8,
+    /// Replica and leader counts may differ by this percentage of their mean, or by one.
+    pub tolerance_percent: u8,
+}
+
+/// The goal that first required a move.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Reason {
+    /// A replica is on a leaving broker.
+    Leaving,
+    /// Replicas share a rack although another rack has fewer.
+    Rack,
+    /// A replica is on a full disk.
+    Disk,
+    /// Replica counts are uneven.
+    Replicas,
+    /// Stored bytes are uneven.
+    Size,
+    /// Preferred leaders are uneven.
+    Leaders,
+}
+
+impl Reason {
+    /// The name that commands print.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leaving => "leaving",
+            Self::Rack => "rack",
+            Self::Disk => "disk",
+            Self::Replicas => "replicas",
+            Self::Size => "size",
+            Self::Leaders => "leaders",
+        }
+    }
+}
+
+/// One reassignment. It keeps the replication factor.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Move {
+    /// The partition.
+    pub place: Place,
+    /// The current replicas.
+    pub from: Vec<i32>,
+    /// The target replicas, with the preferred leader first.
+    pub to: Vec<i32>,
+    /// The size of one replica in bytes.
+    pub size: u64,
+    /// Why the partition moves.
+    pub reason: Reason,
+}
+
+impl Move {
+    /// The reassignment that is in progress for a partition.
+    #[must_use]
+    pub fn in_progress(place: &Place, partition: &Partition) -> Self {
+        let (from, to) = (partition.origin(), partition.target());
+        Self { place: place.clone(), from, to, size: partition.size, reason: Reason::Replicas }
+    }
+
+    /// The brokers that receive a copy.
+    pub fn added(&self) -> impl Iterator<Item = i32> {
+        self.to.iter().copied().filter(|id| !self.from.contains(id))
+    }
+
+    /// Whether the move copies a replica, rather than only changing the preferred leader.
+    #[must_use]
+    pub fn copies(&self) -> bool {
+        self.added().next().is_some()
+    }
+
+    /// The bytes to copy.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.size.saturating_mul(self.added().count() as u64)
+    }
+}
+
+/// Why a partition cannot leave a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Obstacle {
+    /// Too few brokers remain.
+    #[error("its replication factor is {needed}, but only {available} brokers can hold a replica")]
+    TooFewBrokers {
+        /// The replication factor.
+        needed: usize,
+        /// The brokers that keep or can receive a replica.
+        available: usize,
+    },
+    /// Every possible destination is too full.
+    #[error("no broker can store its {size} bytes and keep its disk at most {percent}% full")]
+    NoSpace {
+        /// The size of the replica.
+        size: u64,
+        /// [`Options::max_disk_percent`].
+        percent: u8,
+    },
+    /// The data cannot be read.
+    #[error("it has no leader to copy from")]
+    Offline,
+    /// Someone else is moving the partition.
+    #[error("a reassignment in progress keeps it on the broker")]
+    Reassigning,
+}
+
+/// A partition that must leave a broker and cannot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Blocked {
+    /// The partition.
+    pub place: Place,
+    /// The reason.
+    pub obstacle: Obstacle,
+}
+
+/// What one broker holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Load {
+    /// The number of replicas.
+    pub replicas: usize,
+    /// The number of partitions whose preferred leader it is.
+    pub leaders: usize,
+    /// The bytes of its replicas.
+    pub bytes: u64,
+}
+
+/// The result of planning.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Plan {
+    /// The reassignments, most urgent first.
+    pub moves: Vec<Move>,
+    /// Partitions that stay in place and whose preferred leader can take over.
+    pub elections: Vec<Place>,
+    /// Partitions that cannot leave a leaving broker.
+    pub blocked: Vec<Blocked>,
+    /// The load of each broker once the reassignments that are already in progress complete.
+    pub before: BTreeMap<i32, Load>,
+    /// The load of each broker after the plan.
+    pub after: BTreeMap<i32, Load>,
+}
+
+impl Plan {
+    /// Whether there is nothing to execute.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.moves.is_empty() && self.elections.is_empty()
+    }
+
+    /// The bytes to copy.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.moves.iter().map(Move::bytes).fold(0, u64::saturating_add)
+    }
+}
+
+/// Plans the moves that balance a cluster. Reassignments in progress count as complete and stay
+/// untouched.
+#[must_use]
+pub fn plan(cluster: &Cluster, options: Options) -> Plan {
+    let mut layout = Layout::new(cluster, options);
+    let before = layout.loads();
+    let blocked = loop {
+        let steps = layout.steps();
+        let blocked = repairs::evacuate(&mut layout);
+        repairs::spread_over_racks(&mut layout);
+        repairs::relieve_disks(&mut layout);
+        counts::level(&mut layout, Counted::Replicas);
+        sizes::level(&mut layout);
+        if layout.steps() == steps {
+            break blocked;
+        }
+    };
+    counts::level(&mut layout, Counted::Leaders);
+
+    let mut moves: Vec<_> = layout.moves().collect();
+    moves.sort_by_key(|it| (!it.copies(), it.reason));
+    let mut elections: Vec<_> = layout
+        .unchanged()
+        .filter(|(_, partition)| needs_election(cluster, partition))
+        .map(|(place, _)| place.clone())
+        .collect();
+    elections.sort_unstable();
+    Plan { moves, elections, blocked, before, after: layout.loads() }
+}
+
+fn needs_election(cluster: &Cluster, partition: &Partition) -> bool {
+    partition.replicas.first().is_some_and(|preferred| {
+        let state = cluster.brokers.get(preferred).map(|broker| broker.state);
+        partition.leader.is_some_and(|leader| leader != *preferred)
+            && partition.isr.contains(preferred)
+            && !partition.is_reassigning()
+            && state == Some(State::Active)
+    })
+}

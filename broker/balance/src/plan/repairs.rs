@@ -1,0 +1,112 @@
+//! The goals that come before evenness: leaving brokers, racks and full disks.
+
+use std::cmp::Reverse;
+
+use super::layout::Layout;
+use super::{Blocked, Obstacle, Reason};
+use crate::cluster::State;
+
+/// Moves all replicas off the leaving brokers, and returns the partitions that cannot move.
+pub(super) fn evacuate(layout: &mut Layout<'_>) -> Vec<Blocked> {
+    let leaving = layout.nodes.iter().filter(|node| node.state == State::Leaving);
+    let mut partitions: Vec<_> = leaving.flat_map(|node| &node.held).copied().collect();
+    // The largest partitions are the hardest to place.
+    partitions.sort_unstable_by_key(|partition| (Reverse(layout.size(*partition)), *partition));
+    partitions.dedup();
+    let mut blocked = Vec::new();
+    for partition in partitions {
+        if let Err(obstacle) = evacuate_one(layout, partition) {
+            blocked.push(Blocked { place: layout.items[partition].place.clone(), obstacle });
+        }
+    }
+    blocked.sort_by(|a, b| a.place.cmp(&b.place));
+    blocked
+}
+
+/// Moves all replicas that must go, or none. They include those on cordoned brokers, because the
+/// controller rejects a target that names a cordoned broker.
+fn evacuate_one(layout: &mut Layout<'_>, partition: usize) -> Result<(), Obstacle> {
+    let item = &layout.items[partition];
+    if item.source.is_reassigning() {
+        return Err(Obstacle::Reassigning);
+    }
+    let must_go = |at: &usize| matches!(layout.nodes[*at].state, State::Leaving | State::Cordoned);
+    let sources: Vec<_> = item.replicas.iter().copied().filter(must_go).collect();
+    let mut open: Vec<_> =
+        layout.active.iter().copied().filter(|broker| !item.replicas.contains(broker)).collect();
+    if open.len() < sources.len() {
+        let needed = item.replicas.len();
+        let available = needed - sources.len() + open.len();
+        return Err(Obstacle::TooFewBrokers { needed, available });
+    }
+    if item.source.leader.is_none() {
+        return Err(Obstacle::Offline);
+    }
+    open.retain(|broker| layout.fits(partition, *broker));
+    if open.len() < sources.len() {
+        let (size, percent) = (item.source.size, layout.options.max_disk_percent);
+        return Err(Obstacle::NoSpace { size, percent });
+    }
+    for from in sources {
+        if let Some(to) = best(layout, partition, from, open.iter().copied()) {
+            open.retain(|broker| *broker != to);
+            layout.shift(partition, from, to, Reason::Leaving);
+        }
+    }
+    Ok(())
+}
+
+/// Moves replicas that share a rack to racks that have fewer replicas of their partition.
+pub(super) fn spread_over_racks(layout: &mut Layout<'_>) {
+    for partition in 0..layout.items.len() {
+        let mut crowded = layout.items[partition].replicas.clone();
+        crowded.retain(|from| layout.crowding(partition, *from, *from) > 0);
+        crowded.sort_by_key(|from| Reverse(layout.nodes[*from].held.len()));
+        for from in crowded {
+            let now = layout.crowding(partition, from, from);
+            let better = destinations(layout, partition, from)
+                .filter(|to| layout.crowding(partition, from, *to) < now);
+            if let Some(to) = best(layout, partition, from, better) {
+                layout.shift(partition, from, to, Reason::Rack);
+            }
+        }
+    }
+}
+
+/// Moves the largest replicas off each disk that exceeds the limit, until it no longer does.
+pub(super) fn relieve_disks(layout: &mut Layout<'_>) {
+    for from in layout.active.clone() {
+        if layout.nodes[from].room >= 0 {
+            continue;
+        }
+        let mut partitions = layout.nodes[from].held.clone();
+        partitions.sort_unstable_by_key(|partition| (Reverse(layout.size(*partition)), *partition));
+        for partition in partitions {
+            if layout.nodes[from].room >= 0 || layout.size(partition) == 0 {
+                break;
+            }
+            if let Some(to) = best(layout, partition, from, destinations(layout, partition, from)) {
+                layout.shift(partition, from, to, Reason::Disk);
+            }
+        }
+    }
+}
+
+fn destinations(layout: &Layout<'_>, partition: usize, from: usize) -> impl Iterator<Item = usize> {
+    let open =
+        move |to: &usize| layout.fits(partition, *to) && layout.may_move(partition, from, *to);
+    layout.active.iter().copied().filter(open)
+}
+
+/// The least loaded candidate in the least crowded rack.
+fn best(
+    layout: &Layout<'_>,
+    partition: usize,
+    from: usize,
+    candidates: impl Iterator<Item = usize>,
+) -> Option<usize> {
+    candidates.min_by_key(|to| {
+        let node = &layout.nodes[*to];
+        (layout.crowding(partition, from, *to), node.held.len(), node.bytes)
+    })
+}

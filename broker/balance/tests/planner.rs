@@ -1,0 +1,283 @@
+//! Examples and properties of plans.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kelda_balance::{
+    Broker, Cluster, Disk, Load, Obstacle, Options, Partition, Plan, Reason, Scope, State, plan,
+};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+
+const GIB: u64 = 1 << 30;
+const ALL: Options = Options { scope: Scope::Cluster, max_disk_percent: 90, tolerance_percent: 0 };
+const LEAVING: Options = Options { scope: Scope::Leaving, ..ALL };
+
+/// Active brokers with ids from 1, one for each letter of `racks`. A dash means no rack.
+fn brokers(racks: &str) -> Cluster {
+    let broker = |rack: char| Broker {
+        rack: (rack != '-').then(|| rack.to_string()),
+        state: State::Active,
+        disk: None,
+    };
+    Cluster { brokers: (1..).zip(racks.chars().map(broker)).collect(), ..Cluster::default() }
+}
+
+fn partition(replicas: Vec<i32>, size: u64) -> Partition {
+    let (leader, isr) = (replicas.first().copied(), replicas.clone());
+    Partition { replicas, leader, isr, size, ..Partition::default() }
+}
+
+/// Adds a topic whose partitions take turns on some brokers.
+fn add_topic(cluster: &mut Cluster, name: &str, sizes: &[u64], factor: usize, on: &[i32]) {
+    for (index, (turn, size)) in (0..).zip(sizes.iter().enumerate()) {
+        let replicas = on.iter().copied().cycle().skip(turn % on.len()).take(factor).collect();
+        cluster.partitions.insert((name.to_owned(), index), partition(replicas, *size));
+    }
+}
+
+fn broker(cluster: &mut Cluster, id: i32) -> &mut Broker {
+    cluster.brokers.get_mut(&id).expect("a broker")
+}
+
+fn first(cluster: &mut Cluster) -> &mut Partition {
+    cluster.partitions.values_mut().next().expect("a partition")
+}
+
+/// The cluster after a plan.
+fn apply(cluster: &Cluster, plan: &Plan) -> Cluster {
+    let mut cluster = cluster.clone();
+    for planned in &plan.moves {
+        cluster
+            .partitions
+            .insert(planned.place.clone(), partition(planned.to.clone(), planned.size));
+    }
+    for place in &plan.elections {
+        let partition = cluster.partitions.get_mut(place).expect("a partition");
+        partition.leader = Some(partition.replicas[0]);
+    }
+    for (id, broker) in &mut cluster.brokers {
+        if let Some(disk) = &mut broker.disk {
+            disk.usable = disk.usable + plan.before[id].bytes - plan.after[id].bytes;
+        }
+    }
+    cluster
+}
+
+fn after<T>(plan: &Plan, field: fn(&Load) -> T) -> Vec<T> {
+    plan.after.values().map(field).collect()
+}
+
+fn copies(plan: &Plan) -> usize {
+    plan.moves.iter().map(|planned| planned.added().count()).sum()
+}
+
+fn racks(cluster: &Cluster, replicas: &[i32]) -> usize {
+    let rack = |id: &i32| cluster.brokers[id].rack.clone().unwrap_or_else(|| id.to_string());
+    replicas.iter().map(rack).collect::<BTreeSet<_>>().len()
+}
+
+#[test]
+fn growing_and_shrinking_copies_only_what_it_must() {
+    let mut cluster = brokers("-----");
+    for topic in 0..10 {
+        add_topic(&mut cluster, &format!("t{topic}"), &[GIB; 100], 3, &[1, 2, 3]);
+    }
+    let grown = plan(&cluster, ALL);
+    assert_eq!(after(&grown, |load| (load.replicas, load.leaders)), [(600, 200); 5]);
+    assert_eq!(copies(&grown), 1200);
+
+    let mut cluster = apply(&cluster, &grown);
+    let mut shares: BTreeMap<_, usize> = BTreeMap::new();
+    for ((topic, _), partition) in &cluster.partitions {
+        partition.replicas.iter().for_each(|id| *shares.entry((topic, id)).or_default() += 1);
+    }
+    assert!(shares.values().all(|share| (54..=66).contains(share)), "uneven topics: {shares:?}");
+
+    broker(&mut cluster, 4).state = State::Leaving;
+    broker(&mut cluster, 5).state = State::Leaving;
+    let shrunk = plan(&cluster, LEAVING);
+    assert_eq!(after(&shrunk, |load| load.replicas), [1000, 1000, 1000, 0, 0]);
+    assert!(after(&shrunk, |load| load.leaders)[..3].iter().all(|it| (333..=334).contains(it)));
+    assert_eq!(copies(&shrunk), 1200);
+}
+
+#[test]
+fn racks_come_before_even_counts() {
+    let mut cluster = brokers("aabbc");
+    add_topic(&mut cluster, "t", &[0; 60], 3, &[1, 2, 3, 4]);
+    let plan = plan(&cluster, ALL);
+    assert_eq!(after(&plan, |load| load.replicas), [30, 30, 30, 30, 60]);
+    assert_eq!(after(&plan, |load| load.leaders), [12; 5]);
+    assert!(plan.moves.iter().all(|it| it.reason == Reason::Rack && racks(&cluster, &it.to) == 3));
+}
+
+#[test]
+fn large_replicas_are_exchanged_for_small_ones() {
+    let mut cluster = brokers("--");
+    add_topic(&mut cluster, "large", &[10 * GIB; 10], 1, &[1]);
+    add_topic(&mut cluster, "small", &[GIB; 10], 1, &[2]);
+    let plan = plan(&cluster, ALL);
+    assert_eq!(after(&plan, |load| (load.replicas, load.bytes)), [(10, 55 * GIB); 2]);
+    assert_eq!(plan.moves.len(), 10);
+}
+
+#[test]
+fn a_full_disk_gives_up_just_enough() {
+    let mut cluster = brokers("--");
+    add_topic(&mut cluster, "t", &[GIB; 40], 1, &[1, 2]);
+    broker(&mut cluster, 1).disk = Some(Disk { total: 100 * GIB, usable: 7 * GIB });
+    let plan = plan(&cluster, ALL);
+    assert_eq!(after(&plan, |load| load.replicas), [17, 23]);
+    assert!(plan.moves.iter().all(|planned| planned.reason == Reason::Disk));
+}
+
+#[test]
+fn a_reassignment_in_progress_counts_as_complete() {
+    let mut cluster = brokers("--");
+    add_topic(&mut cluster, "t", &[0; 2], 1, &[1]);
+    *first(&mut cluster) = Partition {
+        replicas: vec![2, 1],
+        adding: vec![2],
+        removing: vec![1],
+        ..partition(vec![1], 0)
+    };
+    assert!(plan(&cluster, ALL).is_empty());
+}
+
+#[test]
+fn a_tolerance_leaves_small_differences_alone() {
+    let mut cluster = brokers("--");
+    add_topic(&mut cluster, "a", &[0; 104], 1, &[1]);
+    add_topic(&mut cluster, "b", &[0; 96], 1, &[2]);
+    assert_eq!(plan(&cluster, ALL).moves.len(), 4);
+    assert!(plan(&cluster, Options { tolerance_percent: 10, ..ALL }).is_empty());
+}
+
+#[test]
+fn each_partition_that_cannot_leave_has_a_reason() {
+    let obstacle = |change: fn(&mut Cluster)| {
+        let mut cluster = brokers("----");
+        add_topic(&mut cluster, "t", &[GIB], 3, &[1, 2, 3]);
+        broker(&mut cluster, 3).state = State::Leaving;
+        change(&mut cluster);
+        plan(&cluster, LEAVING).blocked.first().map(|blocked| blocked.obstacle)
+    };
+    let too_few = Some(Obstacle::TooFewBrokers { needed: 3, available: 2 });
+    assert_eq!(obstacle(|_| {}), None);
+    assert_eq!(obstacle(|it| broker(it, 4).state = State::Down), too_few);
+    assert_eq!(obstacle(|it| broker(it, 2).state = State::Cordoned), too_few);
+    assert_eq!(obstacle(|it| first(it).leader = None), Some(Obstacle::Offline));
+    assert_eq!(obstacle(|it| first(it).adding = vec![3]), Some(Obstacle::Reassigning));
+    assert_eq!(
+        obstacle(|it| broker(it, 4).disk = Some(Disk { total: 10 * GIB, usable: GIB })),
+        Some(Obstacle::NoSpace { size: GIB, percent: 90 })
+    );
+}
+
+/// Clusters with brokers in every state, skewed sizes, and disks that may be nearly full.
+fn any_cluster() -> impl Strategy<Value = Cluster> {
+    let others = vec![State::Maintenance, State::Cordoned, State::Down, State::Leaving];
+    let state = prop_oneof![3 => Just(State::Active), 1 => select(others)];
+    let free = proptest::option::of(0..300_u64);
+    let shapes = vec((select(vec!['a', 'b', 'c', '-']), state, free), 1..9);
+    let with_partitions = shapes.prop_flat_map(|shapes| {
+        let ids: Vec<i32> = (1..).take(shapes.len()).collect();
+        let replicas = subsequence(ids, 1..=shapes.len().min(4)).prop_shuffle();
+        let size = prop_oneof![Just(0), 0..GIB, 0..40 * GIB];
+        (Just(shapes), vec((0..4, replicas, size, 0..20), 0..80))
+    });
+    with_partitions.prop_map(|(shapes, partitions)| {
+        let mut cluster = brokers(&shapes.iter().map(|shape| shape.0).collect::<String>());
+        for (index, (topic, replicas, size, quirk)) in (0..).zip(partitions) {
+            let mut new = partition(replicas.clone(), size);
+            match quirk {
+                0 => new.leader = None,
+                1 => new.leader = replicas.last().copied(),
+                2 => new.adding = replicas[1..].to_vec(),
+                _ => {}
+            }
+            cluster.partitions.insert((format!("t{topic}"), index), new);
+        }
+        for (id, (_, state, free)) in (1..).zip(shapes) {
+            let held = cluster.partitions.values().filter(|it| it.replicas.contains(&id));
+            let used: u64 = held.map(|it| it.size).sum();
+            let disk = free.map(|free| Disk { total: used + free * GIB, usable: free * GIB });
+            let broker = broker(&mut cluster, id);
+            (broker.state, broker.disk) = (state, disk);
+        }
+        cluster
+    })
+}
+
+fn any_options() -> impl Strategy<Value = Options> {
+    select(vec![ALL, LEAVING, Options { tolerance_percent: 10, ..ALL }])
+}
+
+proptest! {
+    #[test]
+    fn a_second_plan_is_empty(cluster in any_cluster(), options in any_options()) {
+        let first = plan(&cluster, options);
+        prop_assert_eq!(&first, &plan(&cluster, options));
+        let second = plan(&apply(&cluster, &first), options);
+        prop_assert!(second.is_empty(), "{second:?}");
+        prop_assert_eq!(second.before, first.after);
+        prop_assert_eq!(second.blocked, first.blocked);
+    }
+
+    #[test]
+    fn moves_are_safe(cluster in any_cluster(), options in any_options()) {
+        let state = |id: &i32| cluster.brokers[id].state;
+        for planned in plan(&cluster, options).moves {
+            let (before, from, to) = (&cluster.partitions[&planned.place], &planned.from, &planned.to);
+            prop_assert!(before.leader.is_some() && !before.is_reassigning());
+            prop_assert_eq!(from, &before.replicas);
+            prop_assert_eq!(to.iter().collect::<BTreeSet<_>>().len(), from.len());
+            prop_assert!(planned.added().all(|id| state(&id) == State::Active));
+            prop_assert!(to.iter().all(|id| !matches!(state(id), State::Cordoned | State::Leaving)));
+            if from.iter().all(|id| state(id) != State::Leaving) {
+                prop_assert!(from.iter().all(|id| state(id) == State::Active));
+                prop_assert!(racks(&cluster, to) >= racks(&cluster, from));
+                prop_assert!(options.scope == Scope::Cluster || !planned.copies());
+            }
+        }
+    }
+
+    #[test]
+    fn no_disk_is_filled_beyond_the_limit(cluster in any_cluster(), options in any_options()) {
+        let moved = apply(&cluster, &plan(&cluster, options));
+        for (id, broker) in &cluster.brokers {
+            if let (Some(old), Some(new)) = (broker.disk, moved.brokers[id].disk) {
+                prop_assert!(new.usable >= old.usable.min(old.total / 10));
+            }
+        }
+    }
+
+    #[test]
+    fn a_replica_leaves_or_is_reported(cluster in any_cluster(), options in any_options()) {
+        let plan = plan(&cluster, options);
+        for (place, partition) in apply(&cluster, &plan).partitions {
+            let mut states = partition.replicas.iter().map(|id| cluster.brokers[id].state);
+            let is_blocked = plan.blocked.iter().any(|blocked| blocked.place == place);
+            prop_assert_eq!(states.any(|state| state == State::Leaving), is_blocked);
+        }
+    }
+
+    #[test]
+    fn a_healthy_cluster_ends_even_and_spread(mut cluster in any_cluster(), has_racks: bool) {
+        for broker in cluster.brokers.values_mut() {
+            let rack = broker.rack.take().filter(|_| has_racks);
+            *broker = Broker { rack, state: State::Active, disk: None };
+        }
+        for it in cluster.partitions.values_mut() {
+            *it = partition(it.replicas.clone(), it.size);
+        }
+        let plan = plan(&cluster, ALL);
+        let available = racks(&cluster, &cluster.brokers.keys().copied().collect::<Vec<_>>());
+        for Partition { replicas, .. } in apply(&cluster, &plan).partitions.values() {
+            prop_assert_eq!(racks(&cluster, replicas), available.min(replicas.len()));
+        }
+        let counts = after(&plan, |load| load.replicas);
+        prop_assert!(has_racks || counts.iter().all(|a| counts.iter().all(|b| *a <= b + 1)));
+    }
+}
