@@ -1,0 +1,32 @@
+# The bootstrap address of clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kelda.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kelda.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "kelda.selector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 9092, targetPort: client}
+---
+# Gives each pod a DNS name. Voters must resolve each other before they can become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kelda.name" . }}-nodes
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kelda.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "kelda.selector" . | nindent 4 }}
+  ports:
+    - {name: internal, port: 9091, targetPort: internal}
+    - {name: client, port: 9092, targetPort: client}
+    - {name: controller, port: 9093, targetPort: controller}
+    - {name: admin, port: 9404, targetPort: admin}

@@ -1,0 +1,82 @@
+# No image is published: build it from the repository's Dockerfile and push it to your registry.
+image:
+  repository: kelda
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The number of brokers. A pod's ordinal is its node id.
+replicas: 3
+# The first pods are also the voters of the metadata quorum. Cannot change after the installation.
+controllers: 3
+# To lower `replicas`, run `kelda broker decommission` for each removed node id, and list it here.
+decommissioned: []
+
+# Broker settings under Kafka's names, such as `log.retention.hours: 72`. They are stored in a
+# ConfigMap; pass secret values through `env` or `envFrom`.
+config: {}
+
+tls:
+  # TLS for clients, and mutual TLS between nodes.
+  enabled: false
+  # An existing Secret. Nodes load a renewed certificate without a restart.
+  secretName: ""
+  # The Secret's entry with the private key and certificate chain, in PEM format.
+  keystoreKey: tls-combined.pem
+  # The Secret's entry with the CA certificates.
+  truststoreKey: ca.crt
+  # The certificate's subject, which is the principal of the nodes.
+  subject: CN=kelda
+  # Whether clients need a certificate: none, requested or required.
+  clientAuth: none
+
+# Clients must log in. Requires TLS.
+sasl:
+  enabled: false
+  mechanisms: [SCRAM-SHA-512]
+
+# Clients need ACLs. Requires TLS.
+authorization:
+  enabled: false
+  # Principals besides the nodes that need no ACL, such as User:admin.
+  superUsers: []
+
+# One volume for each pod. Kubernetes does not allow these values to change after the installation.
+persistence:
+  size: 20Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+
+# Kelda starts one thread for each CPU that it may use. Without a CPU limit, set `kelda.cores`.
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+
+# With OnDelete, you restart each pod yourself.
+updateStrategy: RollingUpdate
+# The time that a restarted pod gets to rejoin the ISRs before the next pod restarts.
+minReadySeconds: 30
+terminationGracePeriodSeconds: 300
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# Default: pods prefer separate Kubernetes nodes.
+affinity: {}
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+env: []
+envFrom: []
+volumes: []
+volumeMounts: []
+clusterDomain: cluster.local

@@ -1,0 +1,209 @@
+"""Tests of the Helm chart. Run them through chart.sh, which provides a private network."""
+
+import json
+import os
+import unittest
+from contextlib import ExitStack
+from pathlib import Path
+
+from kubernetes import ControlPlane, Object, Process, eventually, run
+
+CHART = Path(__file__).resolve().parents[2] / "docker/helm/kelda"
+WORK = Path(os.environ["WORK"])
+
+
+class Chart(unittest.TestCase):
+    plane: ControlPlane
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        stack = ExitStack()
+        cls.addClassCleanup(stack.close)
+        cls.plane = ControlPlane(stack, WORK)
+
+    def setUp(self) -> None:
+        self.stack = ExitStack()
+        self.addCleanup(self.stack.close)
+
+    def deploy(self, namespace: str, values: Object) -> str:
+        command = ["helm", "upgrade", "--install", "-n", namespace, "kelda", str(CHART)]
+        return run(*command, "--reset-values", "-f", "-", stdin=json.dumps(values))
+
+    def assert_refused(self, namespace: str, values: Object, reason: str) -> None:
+        with self.subTest(values), self.assertRaisesRegex(AssertionError, reason):
+            self.deploy(namespace, values)
+
+    def stateful_set(self, namespace: str) -> Object:
+        return self.plane.get(namespace, "statefulsets/kelda", "apis/apps/v1")["spec"]
+
+    def node(self, namespace: str, ordinal: int) -> Process:
+        return Process(self.plane, namespace, f"kelda-{ordinal}", f"127.0.0.{ordinal + 2}")
+
+    def start(self, nodes: list[Process]) -> None:
+        for node in nodes:
+            node.start(self.stack)
+        for node in nodes:
+            eventually(lambda node=node: node.probe("readinessProbe") == 200)
+
+    def kcat(self, namespace: str, node: Process) -> list[str]:
+        """A command that bootstraps from the client Service, which routes to this node."""
+        service = self.plane.get(namespace, "services/kelda")["spec"]
+        (port,) = service["ports"]
+        self.assertLessEqual(service["selector"].items(), node.pod["metadata"]["labels"].items())
+        self.assertEqual(node.port(port["targetPort"]), port["port"])
+        host = f"kelda.{namespace}.svc.cluster.local"
+        node.add_host(host)
+        return ["kcat", "-b", f"{host}:{port['port']}"]
+
+    def test_lint_passes_and_the_versions_match(self) -> None:
+        run("helm", "lint", "--strict", CHART)
+        version = run("kelda", "version").split()[1]
+        self.assertIn(f"\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text())
+
+    def test_a_cluster_forms_grows_and_survives_a_restart(self) -> None:
+        self.plane.create_namespace("plain")
+        config = {"log.retention.bytes": 107374182400, "kelda.cores": 1, "broker.rack": "a\\b"}
+        self.assertIn("can read and delete all data", self.deploy("plain", {"config": config}))
+        nodes = [self.node("plain", ordinal) for ordinal in range(3)]
+
+        # A node without a quorum must not be restarted, and must not get clients.
+        nodes[0].start(self.stack)
+        eventually(lambda: nodes[0].probe("livenessProbe") == 200)
+        self.assertEqual(nodes[0].probe("readinessProbe"), 503)
+        self.start(nodes[1:])
+        eventually(lambda: nodes[0].probe("readinessProbe") == 200)
+
+        template = self.stateful_set("plain")["template"]
+        self.deploy("plain", {"config": config, "replicas": 4})
+        self.assertEqual(self.stateful_set("plain")["template"], template)
+        nodes.append(self.node("plain", 3))
+        self.start(nodes[3:])
+
+        nodes[0].exec("kelda topic create orders --partitions 4")
+        kcat = self.kcat("plain", nodes[3])
+        run(*kcat, "-P", "-t", "orders", "-X", "acks=all", stdin="one\n")
+        metadata = json.loads(run(*kcat, "-LJ", "-t", "orders"))
+        advertised = {broker["id"]: broker["name"] for broker in metadata["brokers"]}
+        self.assertEqual(advertised, {i: f"{it.host}:9092" for i, it in enumerate(nodes)})
+        partitions = metadata["topics"][0]["partitions"]
+        self.assertEqual([len(it["replicas"]) for it in partitions], [3] * 4)
+        described = nodes[0].exec(
+            "kafka-configs --bootstrap-server 127.0.0.2:9092 --describe --all --broker 0"
+        )
+        self.assertIn(" log.retention.bytes=107374182400 ", described)
+        self.assertIn(" broker.rack=a\\b ", described)
+
+        self.assertEqual(nodes[1].stop(), 0)
+        self.start(nodes[1:2])
+        self.assertEqual(run(*kcat, "-qe", "-G", "group", "-o", "beginning", "orders"), "one\n")
+
+    def test_a_single_node_serves_a_group(self) -> None:
+        self.plane.create_namespace("single")
+        config = {"group.initial.rebalance.delay.ms": 0}
+        self.deploy("single", {"replicas": 1, "controllers": 1, "config": config})
+        node = self.node("single", 0)
+        self.start([node])
+        kcat = self.kcat("single", node)
+        run(*kcat, "-P", "-t", "orders", stdin="one\n")
+        self.assertEqual(run(*kcat, "-qe", "-G", "group", "-o", "beginning", "orders"), "one\n")
+
+    def test_tls_sasl_and_acls_protect_every_listener(self) -> None:
+        self.plane.create_namespace("secure")
+        ca, key, certificate = WORK / "ca.crt", WORK / "tls.key", WORK / "tls.crt"
+        new = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256".split()
+        run(*new, "-subj", "/CN=ca", "-keyout", WORK / "ca.key", "-out", ca)
+        names = "DNS:kelda.secure.svc.cluster.local,DNS:*.kelda-nodes.secure.svc.cluster.local"
+        run(
+            *(*new, "-subj", "/CN=kelda", "-keyout", key, "-out", certificate),
+            *("-CA", ca, "-CAkey", WORK / "ca.key"),
+            *("-addext", f"subjectAltName={names}", "-addext", "basicConstraints=CA:FALSE"),
+        )
+        combined = key.read_text() + certificate.read_text()
+        entries = {"ca.crt": ca.read_text(), "tls-combined.pem": combined}
+        self.plane.create_secret("secure", "kelda-tls", entries)
+        values = {
+            "tls": {"enabled": True, "secretName": "kelda-tls"},
+            "sasl": {"enabled": True},
+            "authorization": {"enabled": True},
+        }
+        self.assertNotIn("can read and delete all data", self.deploy("secure", values))
+        nodes = [self.node("secure", ordinal) for ordinal in range(3)]
+        self.start(nodes)
+
+        nodes[0].exec("kelda topic create orders && kelda topic create private")
+        password = nodes[1].exec("kelda user create shop --generate").strip()
+        nodes[2].exec("kelda acl allow shop --producer --consumer --topic orders --group shop")
+        trust = ["-m", "2", "-X", f"ssl.ca.location={ca}"]
+        kcat = [*self.kcat("secure", nodes[0]), *trust, "-X", "security.protocol=SASL_SSL"]
+        kcat += ["-X", "sasl.mechanism=SCRAM-SHA-512", "-X", "sasl.username=shop"]
+        shop = [*kcat, "-X", f"sasl.password={password}"]
+        eventually(lambda: run(*shop, "-P", "-t", "orders", stdin="one\n") == "")
+        self.assertEqual(eventually(lambda: run(*shop, "-Cqe", "-t", "orders")), "one\n")
+
+        with self.assertRaisesRegex(AssertionError, "Topic authorization failed"):
+            run(*shop, "-Cqe", "-t", "private")
+        with self.assertRaisesRegex(AssertionError, "Authentication failed"):
+            run(*kcat, "-X", "sasl.password=wrong", "-L")
+        for name in ["internal", "controller"]:
+            address = f"{nodes[0].host}:{nodes[0].port(name)}"
+            with self.assertRaisesRegex(AssertionError, "certificate required"):
+                run("kcat", "-b", address, *trust, "-X", "security.protocol=SSL", "-L")
+
+    def test_unsafe_values_and_upgrades_are_refused(self) -> None:
+        self.plane.create_namespace("checks")
+        self.deploy("checks", {"replicas": 5})
+        tls = {"tls": {"enabled": True, "secretName": "kelda-tls"}, "replicas": 5}
+        for values, reason in [
+            ({"replica": 5}, "'replica' not allowed"),
+            ({"replicas": 2}, "replicas must be at least controllers"),
+            ({"replicas": 5, "controllers": 5}, "controllers must stay 3"),
+            ({"replicas": 3, "decommissioned": [3]}, "kelda broker decommission 4"),
+            ({"replicas": 5, "decommissioned": [4]}, "decommissioned lists node 4"),
+            ({"replicas": 5, "config": {"log.dirs": "/data"}}, "must not contain log.dirs"),
+            ({"tls": {"enabled": True}}, "requires tls.secretName"),
+            ({"sasl": {"enabled": True}}, "require tls.enabled"),
+            (tls, "set updateStrategy=OnDelete"),
+            # The API server refuses this one.
+            ({"replicas": 5, "persistence": {"size": "1Ti"}}, "Forbidden: updates to statefulset"),
+        ]:
+            self.assert_refused("checks", values, reason)
+        self.deploy("checks", {"replicas": 3, "decommissioned": [3, 4]})
+        self.assertEqual(self.stateful_set("checks")["replicas"], 3)
+        self.deploy("checks", {**tls, "updateStrategy": "OnDelete"})
+
+    def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:
+        self.plane.create_namespace("options")
+        spread = {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}
+        pod = {
+            "nodeSelector": {"disk": "nvme"},
+            "tolerations": [{"key": "kafka", "operator": "Exists"}],
+            "imagePullSecrets": [{"name": "registry"}],
+            "topologySpreadConstraints": [spread],
+            "affinity": {"nodeAffinity": {}},
+        }
+        values = {
+            **pod,
+            "podAnnotations": {"prometheus.io/port": "9404"},
+            "envFrom": [{"secretRef": {"name": "settings"}}],
+            "env": [{"name": "KELDA_LOG", "value": "debug"}],
+            "volumes": [{"name": "replay", "emptyDir": {}}],
+            "volumeMounts": [{"name": "replay", "mountPath": "/var/tmp"}],
+            "persistence": {"storageClass": "fast"},
+        }
+        self.deploy("options", values)
+        template = self.stateful_set("options")["template"]
+        self.assertEqual({field: template["spec"][field] for field in pod}, pod)
+        self.assertEqual(template["metadata"]["annotations"]["prometheus.io/port"], "9404")
+        for field in ["env", "envFrom", "volumeMounts"]:
+            self.assertIn(values[field][0], template["spec"]["containers"][0][field])
+        claim = eventually(lambda: self.plane.get("options", "persistentvolumeclaims/data-kelda-0"))
+        self.assertEqual(claim["spec"]["storageClassName"], "fast")
+
+        self.deploy("options", values)
+        self.assertEqual(self.stateful_set("options")["template"], template)
+        self.deploy("options", {**values, "config": {"num.partitions": 3}})
+        self.assertNotEqual(self.stateful_set("options")["template"], template)
+
+
+if __name__ == "__main__":
+    unittest.main()
