@@ -300,6 +300,7 @@ impl Core {
         self.sessions.release(end, self.clock.now_ms());
         let published = image.map(|(image, mut delta)| {
             delta.from_start = !std::mem::replace(&mut self.has_published, true);
+            self.node.adapt_timeouts(self.config.timeouts, &image);
             self.published = Arc::new(image);
             (Arc::clone(&self.published), Arc::new(delta))
         });

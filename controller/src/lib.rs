@@ -23,6 +23,7 @@ pub mod error;
 mod identity;
 pub mod image;
 pub mod log_report;
+pub mod mixed;
 mod not_controller;
 mod observer;
 pub mod peers;
@@ -30,6 +31,7 @@ pub mod raft;
 pub mod records;
 pub mod repair;
 mod requests;
+pub mod scram;
 pub mod token;
 
 pub use controller::{Controller, ControllerConfig, ControllerHandle, QuorumConfig, Turns};

@@ -37,6 +37,13 @@ use crate::decide::{acls, tokens};
 use crate::token::TokenRequest;
 
 const CODE: i16 = ErrorCode::NotController as i16;
+const UNSUPPORTED: i16 = ErrorCode::UnsupportedVersion as i16;
+
+fn too_old() -> Option<StrBytes> {
+    Some(StrBytes::from_static_str(
+        "The active controller's release does not support this request.",
+    ))
+}
 
 fn message() -> Option<StrBytes> {
     Some(StrBytes::from_static_str("This is not the correct controller for this cluster."))
@@ -49,6 +56,11 @@ pub trait NotController {
 
     /// The refusal.
     fn not_controller(&self) -> Self::Response;
+
+    /// The refusal when the active controller's release is too old for the request.
+    fn unsupported(&self) -> Self::Response {
+        self.not_controller()
+    }
 }
 
 impl NotController for CreateTopicsRequest {
@@ -214,6 +226,14 @@ impl NotController for UnregisterControllerRequest {
             error_message: message(),
         }
     }
+
+    fn unsupported(&self) -> UnregisterControllerResponse {
+        UnregisterControllerResponse {
+            throttle_time_ms: 0,
+            error_code: UNSUPPORTED,
+            error_message: too_old(),
+        }
+    }
 }
 
 /// Answers with one code and text for the whole.
@@ -224,6 +244,10 @@ macro_rules! whole {
 
             fn not_controller(&self) -> $response {
                 <$response>::default().with_error_code(CODE).with_error_message(message())
+            }
+
+            fn unsupported(&self) -> $response {
+                <$response>::default().with_error_code(UNSUPPORTED).with_error_message(too_old())
             }
         })*
     };

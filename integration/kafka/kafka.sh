@@ -13,6 +13,7 @@
 #
 # The controller listens on PORT + 1. DIR/broker.log holds the log, DIR/broker.pid the process id.
 # KAFKA_VERSION names another release than that of pom.xml, such as 3.9.1, the last that serves clients from before Kafka 2.1.
+# KAFKA_FORMAT_OPTS holds further options of `kafka-storage format`.
 # KELDA_CACHE names the cache folder (else $XDG_CACHE_HOME/kelda or ~/.cache/kelda); KAFKA_LIBS a folder of jars to use instead of fetching;
 # KAFKA_HEAP_OPTS and KAFKA_JVM_PERFORMANCE_OPTS override the JVM settings, whose defaults are those of Kafka's own start script. With
 # KAFKA_QUICK set a broker starts in half the time and is slower later: for tests.
@@ -37,8 +38,14 @@ fetch() {
     exec 8>"$cache/.kafka.lock"; flock 8
     if [ ! -f "$libs/.complete" ]; then
       rm -rf "$libs"
+      # Only the main release needs the metadata shell.
+      local pom=$here/pom.xml
+      if [ "$version" != "$own" ]; then
+        pom=$cache/kafka-pom.xml
+        sed 's/>kafka-shell</>kafka-metadata</' "$here/pom.xml" > "$pom"
+      fi
       # Releases before 4.0 log by a binding of their own.
-      mvn -q -B -f "$here/pom.xml" dependency:copy-dependencies "-Dkafka.version=$version" -DincludeScope=runtime \
+      mvn -q -B -f "$pom" dependency:copy-dependencies "-Dkafka.version=$version" -DincludeScope=runtime \
         "-DexcludeArtifactIds=$(case $version in [0-3].*) echo log4j-slf4j-impl ;; esac)" "-DoutputDirectory=$libs" >&2
       [ -f "$libs/kafka-clients-$version.jar" ] || fail "Maven did not bring kafka-clients-$version.jar"
       touch "$libs/.complete"
@@ -66,7 +73,8 @@ classes() {
   local list=-XX:DumpLoadedClassList=$dir
   KAFKA_OPTS=$list/format.list configure "$dir" "$port" offsets.topic.num.partitions=1 group.initial.rebalance.delay.ms=0
   KAFKA_OPTS=$list/broker.list start "$dir"
-  KAFKA_OPTS=$list/tools.list tool "$here/Tools.java" "127.0.0.1:$port" "$dir/data" "$dir/commands" || true
+  # Tools.java compiles only against the main release.
+  [ "$version" != "$own" ] || KAFKA_OPTS=$list/tools.list tool "$here/Tools.java" "127.0.0.1:$port" "$dir/data" "$dir/commands" || true
   end TERM "$dir"
   # Newer JVMs number the classes, and the numbers of different lists conflict.
   awk '!/ source: / { sub(/ id: .*/, ""); if (!seen[$0]++) print }' "$dir"/*.list > "$dir/classes"
@@ -129,7 +137,8 @@ PROPERTIES
     printf '%s\n' "$@"
   } > "$file"
   if [ ! -f "$dir/data/meta.properties" ]; then
-    tool kafka.tools.StorageTool format -t "$cluster_id" -c "$file" --ignore-formatted > "$dir/format.log" 2>&1 \
+    local options; read -ra options <<< "${KAFKA_FORMAT_OPTS:-}"
+    tool kafka.tools.StorageTool format -t "$cluster_id" -c "$file" --ignore-formatted "${options[@]}" > "$dir/format.log" 2>&1 \
       || { cat "$dir/format.log" >&2; fail "format failed"; }
   fi
 }
@@ -169,7 +178,7 @@ end() {
   kill -9 "$pid"; fail "the broker did not stop in 120 s and was killed"
 }
 
-[ $# -gt 0 ] || { sed -n '2,18s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
+[ $# -gt 0 ] || { sed -n '2,19s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
 command=$1; shift
 case $command in
   fetch) fetch ;;

@@ -202,7 +202,7 @@ api_rows! {
     AlterClientQuotas = 49, 0..=1, 1, Forwarded, Needs(&[(AlterConfigs, Cluster)]);
     DescribeUserScramCredentials = 50, 0..=0, 0, Both, Needs(&[(Describe, Cluster)]);
     AlterUserScramCredentials = 51, 0..=0, 0, Forwarded, Needs(&[(Alter, Cluster)]);
-    Vote = 52, 2..=2, 0, Quorum, InterBroker;
+    Vote = 52, 1..=2, 0, Quorum, InterBroker;
     BeginQuorumEpoch = 53, 1..=1, 1, Quorum, InterBroker;
     EndQuorumEpoch = 54, 1..=1, 1, Quorum, InterBroker;
     DescribeQuorum = 55, 0..=2, 0, Forwarded, Needs(&[(Describe, Cluster)]);

@@ -49,7 +49,13 @@ pub async fn update_features(
     request: UpdateFeaturesRequest,
 ) -> UpdateFeaturesResponse {
     let asked = Asked { version: Some(version), ..Asked::default() };
-    let response = core.shared.controller.ask_as(request, asked).await;
+    let mut response = core.shared.controller.ask_as(request, asked).await;
+    // A Kafka 3.9 controller reports errors per feature, which version 2 has no field for.
+    if version >= 2
+        && let Some(failed) = response.results.drain(..).find(|result| result.error_code != 0)
+    {
+        (response.error_code, response.error_message) = (failed.error_code, failed.error_message);
+    }
     applied(core).await;
     response
 }

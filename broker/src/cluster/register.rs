@@ -202,11 +202,15 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     if !Safeguard::CrashElection.is_disabled() {
         log_report::attach(&mut request, &shared.replicas.reports());
     }
+    let image = shared.controller.image();
+    if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
+        protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);
+    }
     // The session that it renews begins with its arrival there, which is later.
     let sent = monotonic();
     let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
     if answer.error_code == 0 && !answer.is_fenced {
-        shared.contact.in_service(sent);
+        shared.renew_session(sent);
     }
     answer
 }

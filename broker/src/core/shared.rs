@@ -20,6 +20,7 @@ use crate::kraft::ActiveController;
 use crate::kraft::assignments::Assignments;
 use crate::log_dirs::Directories;
 use crate::log_dirs::cleaner::Cleaner;
+use crate::metrics::history::History;
 use crate::net::OpenSockets;
 use crate::net::limits::ConnectionLimits;
 use crate::quota::Quotas;
@@ -79,12 +80,19 @@ pub struct Contact {
     start: Instant,
     controller_ms: AtomicU64,
     brokers_ms: AtomicU64,
+    /// The session timeout of the controller that last renewed the session, or 0.
+    session_ms: AtomicU64,
 }
 
 impl Default for Contact {
     fn default() -> Self {
         let never = || AtomicU64::new(u64::MAX);
-        Self { start: monotonic(), controller_ms: never(), brokers_ms: never() }
+        Self {
+            start: monotonic(),
+            controller_ms: never(),
+            brokers_ms: never(),
+            session_ms: AtomicU64::new(0),
+        }
     }
 }
 
@@ -158,6 +166,7 @@ pub struct Shared {
     pub(crate) security: Arc<Security>,
     pub(crate) replicas: Replicas,
     pub(crate) progress: Progress,
+    pub(crate) history: History,
 }
 
 /// What a broker is made of.
@@ -202,6 +211,7 @@ impl Shared {
             assignments: Assignments::default(),
             security,
             replicas: Replicas::default(),
+            history: History::default(),
             progress: Progress::new(cores, &parts.directories),
             applied: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
             mailboxes,
@@ -273,8 +283,24 @@ impl Shared {
             return false;
         }
         let now_ms = self.contact.ms(monotonic());
-        now_ms.saturating_sub(since_ms.load(Ordering::Relaxed))
-            >= self.config.broker_session_timeout_ms
+        now_ms.saturating_sub(since_ms.load(Ordering::Relaxed)) >= self.session_timeout_ms()
+    }
+
+    /// `broker.session.timeout.ms`, or Kafka's default under a Kafka controller if that is longer.
+    pub(crate) fn session_timeout_ms(&self) -> u64 {
+        self.config.broker_session_timeout_ms.max(self.contact.session_ms.load(Ordering::Relaxed))
+    }
+
+    /// The active controller accepted a heartbeat that was sent at this time.
+    pub(crate) fn renew_session(&self, sent: Instant) {
+        let leader = self.controller.leadership().borrow().leader;
+        if let Some(leader) = leader {
+            let (configured, image) =
+                (self.config.broker_session_timeout_ms, self.controller.image());
+            let timeout_ms = controller::mixed::session_timeout_ms(configured, &image, leader);
+            self.contact.session_ms.store(timeout_ms, Ordering::Relaxed);
+        }
+        self.contact.in_service(sent);
     }
 
     /// The metadata offset that every core has applied.

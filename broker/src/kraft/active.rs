@@ -81,6 +81,11 @@ impl ActiveController {
         self.links.as_ref().map(Links::said).unwrap_or_default()
     }
 
+    /// Why this node cannot take part in the quorum, if a controller's release is too old.
+    pub(crate) fn incompatible(&self) -> Option<&str> {
+        self.links.as_ref()?.incompatible()
+    }
+
     /// Whether this node's controller is the active one.
     #[must_use]
     pub fn is_here(&self) -> bool {
@@ -155,7 +160,12 @@ impl ActiveController {
         asked: &Asked,
     ) -> Option<Q::Response> {
         let row = api_table::find(Q::KEY)?;
-        let newest = row.request_max.min(row.response_max);
+        // BrokerHeartbeat v2 adds only a tagged field.
+        let newest = if Q::KEY == super::HEARTBEAT {
+            row.max
+        } else {
+            row.request_max.min(row.response_max)
+        };
         let version =
             asked.version.unwrap_or(newest).max(row.crate_min).max(row.flexible_since).min(newest);
         super::envelope::send(&self.links.as_ref()?.way(Q::KEY, to)?, version, request).await

@@ -3,6 +3,7 @@
 //! The pipeline sets the origin for the whole handler of a forwarded API. A handler therefore
 //! cannot send the request under the broker's own principal by mistake.
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -55,15 +56,23 @@ pub(super) fn authorized_by(api_key: i16) -> Option<u64> {
 }
 
 /// Sends a request to a controller: in an Envelope, unless it is the broker's own request.
+/// A client's request that the controller's release cannot express fails as unsupported.
 pub(super) async fn send<Q: Sendable>(
     link: &Link,
-    version: i16,
+    newest: i16,
     request: &Q,
 ) -> Option<Q::Response> {
     let Some(origin) = ORIGIN.try_with(Origin::clone).ok().filter(|it| it.api_key == Q::KEY) else {
-        return link.ask((Q::KEY, version), request).await;
+        return link.ask((Q::KEY, newest), request).await;
     };
-    let body = codec::encode_request(version, request).inspect_err(log_failure).ok()?;
+    let version = match link.negotiate(Q::KEY, newest).await {
+        Ok(version) => version,
+        Err(ErrorKind::Unsupported | ErrorKind::NotFound) => return Some(request.unsupported()),
+        Err(_) => return None,
+    };
+    let Ok(body) = codec::encode_request(version, request).inspect_err(log_failure) else {
+        return Some(request.unsupported());
+    };
     let response = forward(link, origin, version, body).await?;
     match codec::decode_answer(Q::KEY, version, response) {
         Ok(response) => Some(response),

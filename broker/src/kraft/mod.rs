@@ -6,6 +6,7 @@
 pub mod active;
 pub(crate) mod assignments;
 pub(crate) mod auto_create;
+mod balancer;
 pub mod changes;
 pub mod codes;
 pub(crate) mod envelope;
@@ -23,17 +24,13 @@ use bytes::Bytes;
 use controller::ControllerHandle;
 use controller::peers::wire::{self, Address, Speaker};
 use controller::peers::{Answer, Heard, Peers, Request, RequestId, Standing, Token};
-use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use kelda_client::client::text;
 use kelda_config::BrokerConfig;
 use protocol_compat::ErrorCode;
-use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::frame::RequestHeader;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
-use crate::net::link::{Call, Link, frame};
+use crate::net::link::{Link, Then, frame};
 use crate::net::transport;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
@@ -48,14 +45,17 @@ const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
 /// How long the active controller may take for a request.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
 
-/// The version of ApiVersions in which others are asked: every release 4 has it.
-const API_VERSIONS_VERSION: i16 = 3;
-const FETCH: i16 = 1;
 const HEARTBEAT: i16 = 63;
 /// Requests that wait for answers, of all nodes together: each has one or two.
 const ASKERS_MAX: usize = 4_096;
-/// After an answer that did not come.
-const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// The errors of Raft responses that are part of normal operation.
+const DURING_ELECTIONS: [ErrorCode; 5] = [
+    ErrorCode::NotLeaderOrFollower,
+    ErrorCode::FencedLeaderEpoch,
+    ErrorCode::UnknownLeaderEpoch,
+    ErrorCode::RequestTimedOut,
+    ErrorCode::ReplicaNotAvailable,
+];
 const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(10);
 
 /// Whoever waits for an answer.
@@ -92,8 +92,8 @@ struct Shared {
     heartbeats: Roads,
     /// Held for moments: by the quorum thread, which answers, and by the thread of the connections.
     askers: Mutex<BTreeMap<Token, Asker>>,
-    /// The newest Fetch that each of the others takes, once it has said that.
-    newest_fetch: Mutex<BTreeMap<BrokerId, Option<i16>>>,
+    /// Why a controller shares no version of a Raft request with this node, once one does not.
+    incompatible: OnceLock<String>,
     said: Mutex<Said>,
     /// Lines of the log about controllers of other clusters.
     strangers: Mutex<Quiet>,
@@ -189,7 +189,7 @@ impl Links {
             is_fixed,
             reached: Mutex::default(),
             askers: Mutex::default(),
-            newest_fetch: Mutex::default(),
+            incompatible: OnceLock::new(),
             said: Mutex::default(),
             strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
             config,
@@ -221,7 +221,10 @@ impl Links {
     /// Says who is to hear what comes.
     pub fn attach(&self, controller: ControllerHandle) {
         // The first one stays.
-        let _ = self.shared.controller.set(controller);
+        let is_first = self.shared.controller.set(controller.clone()).is_ok();
+        if is_first && self.shared.config.roles.controller {
+            self.shared.requests.runtime.spawn(balancer::run(self.clone(), controller));
+        }
     }
 
     /// Gives a message of another node to the quorum, which answers when it can.
@@ -293,30 +296,39 @@ impl Links {
         *lock(&self.shared.said)
     }
 
-    /// The newest Fetch that another controller takes, as far as that is known. It is asked once, and again a while later where it does not say.
-    fn newest_fetch(&self, of: BrokerId) -> Option<i16> {
-        let mut all = lock(&self.shared.newest_fetch);
-        if let Some(known) = all.get(&of) {
-            return *known;
-        }
-        let link = self.shared.quorum.to(of)?;
-        all.insert(of, None);
-        let links = self.clone();
-        self.shared.quorum.runtime.spawn(async move {
-            let request = ApiVersionsRequest::default()
-                .with_client_software_name(text("kelda"))
-                .with_client_software_version(text(env!("CARGO_PKG_VERSION")));
-            let answer: Option<ApiVersionsResponse> =
-                link.ask((API_VERSIONS, API_VERSIONS_VERSION), &request).await;
-            let mut keys = answer.iter().flat_map(|answer| &answer.api_keys);
-            if let Some(row) = keys.find(|row| row.api_key == FETCH) {
-                lock(&links.shared.newest_fetch).insert(of, Some(row.max_version));
-                return;
+    /// Why this node cannot take part in the quorum, if a controller's release is too old.
+    fn incompatible(&self) -> Option<&str> {
+        self.shared.incompatible.get().map(String::as_str)
+    }
+
+    /// Encodes a Raft request in the version that the connection negotiated.
+    fn prepare(
+        self,
+        (id, to): (RequestId, BrokerId),
+        request: Request,
+        version: Result<i16, &io::Error>,
+    ) -> Option<(Bytes, Then)> {
+        let version = match version {
+            Ok(version) => version,
+            Err(error) => {
+                if error.kind() == io::ErrorKind::Unsupported {
+                    self.shared.incompatible.get_or_init(|| {
+                        format!(
+                            "cannot join controller {to}: {error}; Kelda needs Kafka 3.9 or later"
+                        )
+                    });
+                }
+                self.hear(Heard::Unreachable { id, to });
+                return None;
             }
-            sleep(ASKED_AGAIN_AFTER).await;
-            lock(&links.shared.newest_fetch).remove(&of);
-        });
-        None
+        };
+        let (_, _, body) = self.shared.speaker.request(to, &request, Some(version));
+        {
+            let mut said = lock(&self.shared.said);
+            said.requests += 1;
+            said.outgoing_bytes += body.len() as u64;
+        }
+        Some((body, Box::new(move |answer| self.take(id, to, (&request, version), answer))))
     }
 
     /// The way of a request to another controller, beside what the quorum itself says.
@@ -349,18 +361,24 @@ impl Links {
     }
 
     /// What another node of the quorum has answered, or that it has not.
-    fn take(&self, id: RequestId, from: BrokerId, key: i16, answer: Option<Bytes>) {
-        let Some(answer) = answer else {
-            // It may come back as another release.
-            lock(&self.shared.newest_fetch).retain(|id, known| *id != from || known.is_none());
-            return self.hear(Heard::Unreachable { id, to: from });
+    fn take(
+        &self,
+        id: RequestId,
+        from: BrokerId,
+        (request, version): (&Request, i16),
+        answer: Option<Bytes>,
+    ) {
+        let Some(answer) = answer else { return self.hear(Heard::Unreachable { id, to: from }) };
+        let rejected = |cause: &str| {
+            let (peer, (key, _)) = (format!("controller {from}"), wire::api(request));
+            self.shared.quorum.dialer.requests.rejected(&peer, key, cause);
         };
         {
             let mut said = lock(&self.shared.said);
             said.answers += 1;
             said.incoming_bytes += answer.len() as u64;
         }
-        match wire::read_answer(key, &answer) {
+        match wire::read_answer_to(request, version, &answer) {
             Ok((standing, answer, leader_at)) => {
                 if let Some((leader, address)) = standing.leader.zip(leader_at) {
                     let mut book = lock(&self.shared.book);
@@ -374,10 +392,15 @@ impl Links {
                     let own = &self.shared.speaker.cluster_id;
                     tracing::error!(controller = %from, %own, held_back, "inconsistent cluster id from another controller: kelda.cluster.id or controller.quorum.voters differs between the nodes, or a log directory belongs to another cluster; empty any directory that was formatted with the wrong settings");
                 }
+                if let Answer::Refused(code) = answer
+                    && !DURING_ELECTIONS.contains(&code)
+                {
+                    rejected(code.name());
+                }
                 self.hear(Heard::Answered { id, from, standing, answer });
             }
             Err(error) => {
-                tracing::debug!(%from, %error, "failed to decode controller response");
+                rejected(&format!("invalid response: {error}"));
                 self.hear(Heard::Unreachable { id, to: from });
             }
         }
@@ -389,17 +412,8 @@ impl Peers for Links {
         let Some(link) = self.shared.quorum.to(to) else {
             return self.hear(Heard::Unreachable { id, to });
         };
-        let is_fetch = matches!(request, Request::Fetch(_));
-        let newest = is_fetch.then(|| self.newest_fetch(to)).flatten();
-        let (key, version, body) = self.shared.speaker.request(to, &request, newest);
-        {
-            let mut said = lock(&self.shared.said);
-            said.requests += 1;
-            said.outgoing_bytes += body.len() as u64;
-        }
-        let links = self.clone();
-        let then = Box::new(move |answer| links.take(id, to, key, answer));
-        link.send(Call { key, version, body, then });
+        let (links, (key, versions)) = (self.clone(), wire::api(&request));
+        link.send_newest(key, versions, move |version| links.prepare((id, to), request, version));
     }
 
     fn answer(&self, token: Token, standing: Standing, answer: Answer) {

@@ -14,6 +14,7 @@ use kelda_client::client::text;
 use storage::disk::plain::PlainFs;
 
 use super::*;
+use crate::net::link::Call;
 
 struct Node {
     handle: ControllerHandle,
@@ -139,7 +140,7 @@ async fn heartbeats_do_not_wait_behind_other_requests() {
     for key in [19, HEARTBEAT] {
         let call = Call { key, version: 0, body: Bytes::new(), then: Box::new(drop) };
         links.way(key, BrokerId(2)).expect("known").send(call);
-        let (mut stream, _) = listener.accept().await.expect("a connection of its own");
+        let mut stream = crate::net::link::tests::accept(&listener, &[(key, 0)]).await;
         let first = crate::net::link::read_frame(&mut stream).await.expect("a request");
         assert_eq!(first[..2], key.to_be_bytes());
     }

@@ -12,9 +12,11 @@
 
 pub mod cleaner;
 pub mod exporter;
+pub(crate) mod history;
 pub mod jmx;
 pub mod lag;
 pub mod own;
+pub(crate) mod peers;
 pub(crate) mod security;
 pub mod view;
 
@@ -52,6 +54,7 @@ pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
     };
     crate::health::write_metrics(&mut text, shared);
     security::write(&mut text, &shared.security);
+    peers::write(&mut text, &shared.security);
     shared.telemetry.write(&mut text, began);
     shared.metrics.scrape_seconds.observe((monotonic() - began).as_secs_f64());
     let mut page = text.finish().into_bytes();

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
-use protocol_compat::api_table::API_VERSIONS;
+use protocol_compat::api_table::{self, API_VERSIONS};
 use protocol_compat::codec;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::outbound::Outbound;
+use super::outbound::{LOGIN_TIMEOUT, Outbound};
+use super::versions::{self, Versions};
 use crate::runtime::host::{self, Spawner};
 use crate::security::dialer::Dialer;
 
@@ -46,10 +48,31 @@ impl std::fmt::Debug for Call {
 /// Where a node is reached, as far as that is known now.
 pub type Address = Box<dyn Fn() -> Option<String> + Send>;
 
+/// Makes a request once its version is known, or learns why the request cannot be sent.
+type Prepare = Box<dyn FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Then)> + Send>;
+
+/// A request that waits for the connection.
+struct Job {
+    key: i16,
+    versions: RangeInclusive<i16>,
+    prepare: Prepare,
+}
+
+/// The peer's versions while there is a connection. The peer may come back as another release.
+#[derive(Debug, Default)]
+struct Advertised(Mutex<Option<Versions>>);
+
+impl Advertised {
+    fn lock(&self) -> MutexGuard<'_, Option<Versions>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Sends to one node.
 #[derive(Clone, Debug)]
 pub struct Link {
-    waiting: mpsc::Sender<Call>,
+    waiting: mpsc::Sender<Job>,
+    advertised: Arc<Advertised>,
 }
 
 impl Link {
@@ -62,9 +85,9 @@ impl Link {
 
     /// As [`Link::start`], with the security protocol and credentials of `dialer`.
     pub(crate) fn start_with(dialer: Arc<Dialer>, address: Address, patience: Duration) -> Self {
-        let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        host::spawn(run(dialer, address, patience, waiting));
-        Self { waiting: sender }
+        let (link, task) = Self::with_task(dialer, patience);
+        host::spawn(task.run(address));
+        link
     }
 
     /// As [`Link::start_with`], on the event loop of another thread.
@@ -74,36 +97,80 @@ impl Link {
         address: Address,
         patience: Duration,
     ) -> Self {
-        let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        spawner.spawn(run(dialer, address, patience, waiting));
-        Self { waiting: sender }
+        let (link, task) = Self::with_task(dialer, patience);
+        spawner.spawn(task.run(address));
+        link
     }
 
-    /// Sends a request. Where too many wait it is lost, as in a network.
-    pub fn send(&self, call: Call) {
-        if let Err(error) = self.waiting.try_send(call) {
-            (error.into_inner().then)(None);
+    fn with_task(dialer: Arc<Dialer>, patience: Duration) -> (Self, Task) {
+        let (sender, waiting) = mpsc::channel(WAITING_MAX);
+        let link = Self { waiting: sender, advertised: Arc::default() };
+        let (advertised, address) = (Arc::clone(&link.advertised), String::new());
+        (link, Task { dialer, patience, waiting, advertised, address })
+    }
+
+    /// Sends a request that is already encoded. It fails if the peer lacks its version, or if too
+    /// many requests wait.
+    pub fn send(&self, Call { key, version, body, then }: Call) {
+        self.send_newest(key, version..=version, move |version| {
+            if version.is_err() {
+                then(None);
+                return None;
+            }
+            Some((body, then))
+        });
+    }
+
+    /// Sends what `prepare` encodes in the newest of `versions` that the peer supports.
+    pub(crate) fn send_newest(
+        &self,
+        key: i16,
+        versions: RangeInclusive<i16>,
+        prepare: impl FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Then)> + Send + 'static,
+    ) {
+        if let Err(error) = self.waiting.try_send(Job { key, versions, prepare: Box::new(prepare) })
+        {
+            (error.into_inner().prepare)(Err(&io::ErrorKind::WouldBlock.into()));
         }
     }
 
-    /// Asks, in a version with compact fields; `None` where no answer comes.
+    /// The version in which to send a request, at most `newest`. Connects if necessary.
+    pub(crate) async fn negotiate(&self, key: i16, newest: i16) -> Result<i16, io::ErrorKind> {
+        let wanted = versions::up_to(key, newest);
+        let known = self.advertised.lock().as_ref().and_then(|it| it.newest(key, wanted.clone()));
+        if let Some(version) = known {
+            return Ok(version);
+        }
+        let (sender, version) = oneshot::channel();
+        self.send_newest(key, wanted, move |version| {
+            let _ = sender.send(version.map_err(io::Error::kind));
+            None
+        });
+        version.await.unwrap_or(Err(io::ErrorKind::NotConnected))
+    }
+
+    /// Sends a request in the newest flexible version, up to the given one, that the peer supports.
+    /// Returns `None` if there is no such version or no response.
     pub async fn ask<Q: Encodable, R: Decodable>(
         &self,
-        (key, version): (i16, i16),
+        (key, newest): (i16, i16),
         request: &Q,
     ) -> Option<R> {
-        let body = codec::encode_request(version, request)
+        let version = self.negotiate(key, newest).await.ok()?;
+        // Versions beyond the codec's add only tagged fields to the requests that nodes send.
+        let row = api_table::find(key)?;
+        let body = codec::encode_request(version.min(row.request_max), request)
             .inspect_err(
-                |error| tracing::error!(key, %error, "failed to encode inter-node request"),
+                |error| tracing::error!(key, version, %error, "failed to encode inter-node request"),
             )
             .ok()?;
         let (sender, answer) = oneshot::channel();
         let then = Box::new(move |answer| drop(sender.send(answer)));
         self.send(Call { key, version, body, then });
         let answer = answer.await.ok().flatten()?;
-        codec::decode_answer(key, version, answer)
+        codec::decode_answer(key, version.min(row.response_max), answer)
             .inspect_err(
-                |error| tracing::warn!(key, %error, "failed to decode inter-node response"),
+                |error| tracing::warn!(key, version, %error, "failed to decode inter-node response"),
             )
             .ok()
     }
@@ -112,82 +179,115 @@ impl Link {
 /// What waits for its answer, by correlation id: with the key of its API.
 type Pending = BTreeMap<i32, (i16, Then)>;
 
-async fn run(
+/// The task that owns a link's connection.
+struct Task {
     dialer: Arc<Dialer>,
-    address: Address,
     patience: Duration,
-    mut waiting: mpsc::Receiver<Call>,
-) {
-    while let Some(first) = waiting.recv().await {
-        let Some(address) = address() else {
-            (first.then)(None);
-            continue;
-        };
-        let ended = match Outbound::connect(&dialer, &address, patience).await {
-            Ok(mut stream) => {
-                let mut pending = Pending::new();
-                let ended = talk(&mut stream, patience, first, &mut waiting, &mut pending).await;
-                pending.into_values().for_each(|(_, then)| then(None));
-                match ended {
-                    Ok(()) => Ok(()),
-                    Err(error) => Err(stream.ended(error).await),
-                }
-            }
-            Err(error) => {
-                (first.then)(None);
-                // Each would wait as long for a machine that is gone.
-                while let Ok(call) = waiting.try_recv() {
-                    (call.then)(None);
-                }
-                Err(error)
-            }
-        };
-        if let Err(error) = ended {
-            tracing::debug!(%address, %error, "connection to node failed");
-        }
-    }
+    waiting: mpsc::Receiver<Job>,
+    advertised: Arc<Advertised>,
+    address: String,
 }
 
-async fn talk(
-    stream: &mut Outbound,
-    patience: Duration,
-    first: Call,
-    waiting: &mut mpsc::Receiver<Call>,
-    pending: &mut Pending,
-) -> io::Result<()> {
-    let (mut next, mut correlation_id) = (Some(first), 0_i32);
-    // Since when an answer is waited for: what is asked meanwhile buys no time.
-    let mut since = Instant::now();
-    loop {
-        if let Some(Call { key, version, body, then }) = next.take() {
-            let was_idle = pending.is_empty();
-            correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
-            pending.insert(correlation_id, (key, then));
-            let header = request_header(key, version, correlation_id);
-            stream.write(&frame(&header, &body), FRAME_BYTES_MAX).await?;
-            if was_idle {
-                since = Instant::now();
+impl Task {
+    async fn run(mut self, address: Address) {
+        while let Some(first) = self.waiting.recv().await {
+            let Some(address) = address() else {
+                (first.prepare)(Err(&io::ErrorKind::AddrNotAvailable.into()));
+                continue;
+            };
+            self.address = address;
+            let error = match Outbound::connect(&self.dialer, &self.address, self.patience).await {
+                Ok(mut stream) => {
+                    *self.advertised.lock() = Some(stream.versions().clone());
+                    let mut pending = Pending::new();
+                    let ended = self.talk(&mut stream, first, &mut pending).await;
+                    *self.advertised.lock() = None;
+                    for (key, then) in pending.into_values() {
+                        ended.as_ref().err().into_iter().for_each(|error| self.count(key, error));
+                        then(None);
+                    }
+                    let Err(error) = ended else { continue };
+                    stream.ended(error).await
+                }
+                Err(error) => {
+                    self.fail(first, &error);
+                    // Each would wait as long for a machine that is gone.
+                    while let Ok(job) = self.waiting.try_recv() {
+                        self.fail(job, &error);
+                    }
+                    error
+                }
+            };
+            tracing::debug!(address = %self.address, %error, "connection to node failed");
+        }
+    }
+
+    fn count(&self, key: i16, error: &io::Error) {
+        let timeout = self.patience.max(LOGIN_TIMEOUT);
+        self.dialer.requests.unanswered(&self.address, key, error, timeout);
+    }
+
+    fn fail(&self, job: Job, error: &io::Error) {
+        self.count(job.key, error);
+        (job.prepare)(Err(error));
+    }
+
+    /// The request of a job, if the peer supports one of its versions.
+    fn prepare(&self, job: Job, peer: &Versions) -> Option<Call> {
+        match peer.negotiate(job.key, job.versions.clone()) {
+            Ok(version) => {
+                let (body, then) = (job.prepare)(Ok(version))?;
+                Some(Call { key: job.key, version, body, then })
+            }
+            Err(error) => {
+                self.fail(job, &error);
+                None
             }
         }
-        let (is_waited_for, has_early) = (!pending.is_empty(), stream.has_early_response());
-        tokio::select! {
-            call = waiting.recv() => match call {
-                Some(call) => next = Some(call),
-                None => return Ok(()),
-            },
-            answer = stream.frame(FRAME_BYTES_MAX) => {
-                let answer = answer?;
-                let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
-                // Its answers have no tagged fields in their headers, whatever the version.
-                let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
-                let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
-                if let Some((_, then)) = pending.remove(&to) {
-                    then(Some(body));
+    }
+
+    async fn talk(
+        &mut self,
+        stream: &mut Outbound,
+        first: Job,
+        pending: &mut Pending,
+    ) -> io::Result<()> {
+        let (mut next, mut correlation_id) = (Some(first), 0_i32);
+        // Since when an answer is waited for: what is asked meanwhile buys no time.
+        let mut since = Instant::now();
+        loop {
+            let call = next.take().and_then(|job| self.prepare(job, stream.versions()));
+            if let Some(Call { key, version, body, then }) = call {
+                let was_idle = pending.is_empty();
+                correlation_id = correlation_id.wrapping_add(1) & i32::MAX;
+                pending.insert(correlation_id, (key, then));
+                let header = request_header(key, version, correlation_id);
+                stream.write(&frame(&header, &body), FRAME_BYTES_MAX).await?;
+                if was_idle {
+                    since = Instant::now();
                 }
-                since = Instant::now();
             }
-            () = sleep_until(since + patience), if is_waited_for && !has_early => {
-                return Err(io::ErrorKind::TimedOut.into());
+            let (is_waited_for, has_early) = (!pending.is_empty(), stream.has_early_response());
+            let deadline = since + self.patience;
+            tokio::select! {
+                job = self.waiting.recv() => match job {
+                    Some(job) => next = Some(job),
+                    None => return Ok(()),
+                },
+                answer = stream.frame(FRAME_BYTES_MAX) => {
+                    let answer = answer?;
+                    let to = answer.first_chunk().map_or(-1, |id| i32::from_be_bytes(*id));
+                    // Its answers have no tagged fields in their headers, whatever the version.
+                    let is_plain = pending.get(&to).is_some_and(|(key, _)| *key == API_VERSIONS);
+                    let body = if is_plain { answer.slice(4..) } else { open_answer(answer)?.1 };
+                    if let Some((_, then)) = pending.remove(&to) {
+                        then(Some(body));
+                    }
+                    since = Instant::now();
+                }
+                () = sleep_until(deadline), if is_waited_for && !has_early => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
             }
         }
     }
@@ -265,15 +365,65 @@ pub async fn read_frame(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Byte
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Mutex;
-
-    use tokio::net::TcpListener;
+pub(crate) mod tests {
+    use kafka_protocol::messages::ApiVersionsResponse;
+    use kafka_protocol::messages::api_versions_response::ApiVersion;
+    use protocol_compat::codec::txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(60);
+
+    /// Accepts a connection as a peer that supports each key from version 0 to the given one.
+    pub(crate) async fn accept(listener: &TcpListener, newest: &[(i16, i16)]) -> TcpStream {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let request = read_frame(&mut stream).await.expect("a request");
+        assert_eq!(request[..2], API_VERSIONS.to_be_bytes());
+        let rows = newest
+            .iter()
+            .map(|(key, max)| ApiVersion::default().with_api_key(*key).with_max_version(*max));
+        let response = ApiVersionsResponse::default().with_api_keys(rows.collect());
+        let body = codec::encode_request(1, &response).expect("encoded");
+        stream.write_all(&frame(&request[4..8], &body)).await.expect("sent");
+        stream
+    }
+
+    async fn link_to_listener() -> (Link, Arc<Dialer>, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        let dialer = Arc::new(Dialer::plaintext());
+        let address = Box::new(move || Some(address.clone()));
+        (Link::start_with(Arc::clone(&dialer), address, LIMIT), dialer, listener)
+    }
+
+    #[tokio::test]
+    async fn each_connection_negotiates_anew() {
+        let (link, _, listener) = link_to_listener().await;
+        let request = WriteTxnMarkersRequest::default();
+        for newest in [2, 1, 9] {
+            let peer = async {
+                let mut stream = accept(&listener, &[(27, newest)]).await;
+                read_frame(&mut stream).await.expect("a request")
+            };
+            let ask = link.ask::<_, WriteTxnMarkersResponse>((27, 2), &request);
+            let (sent, _) = tokio::join!(peer, ask);
+            assert_eq!(sent[2..4], newest.min(2).to_be_bytes());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_version_that_the_peer_lacks_is_counted_and_never_sent() {
+        let (link, dialer, listener) = link_to_listener().await;
+        for version in [2, 1] {
+            link.send(Call { key: 27, version, body: Bytes::new(), then: Box::new(drop) });
+        }
+        let mut stream = accept(&listener, &[(27, 1)]).await;
+        assert_eq!(read_frame(&mut stream).await.expect("a request")[2..4], [0, 1]);
+        assert_eq!((dialer.requests.total(), dialer.requests.persistent()), (1, 1));
+    }
 
     async fn moves() {
         let (mut places, mut listeners) = (Vec::new(), Vec::new());

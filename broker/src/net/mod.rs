@@ -5,6 +5,7 @@ pub(crate) mod authenticator;
 pub mod connection;
 pub(crate) mod context;
 pub(crate) mod grants;
+mod handshakes;
 pub(crate) mod leaders;
 pub mod limits;
 pub mod link;
@@ -19,6 +20,7 @@ mod sockets;
 pub mod software;
 mod tls;
 pub(crate) mod transport;
+pub(crate) mod versions;
 
 #[doc(hidden)]
 pub use crate::runtime::{log_limiter as quiet, out_queue};

@@ -36,7 +36,8 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
     core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
 }
 
-/// Asks another broker; `api` is key and version. `None` where no answer comes.
+/// Sends a request to another broker; `api` is the key and the newest version to negotiate.
+/// Returns `None` if there is no response.
 pub async fn ask<Q: Encodable, R: Decodable>(
     core: &Rc<Core>,
     to: BrokerId,

@@ -1,4 +1,7 @@
 //! A connection to another node, with the TLS handshake and the SASL login of its listener.
+//!
+//! Every request between nodes passes through here. A connection starts with ApiVersions, and
+//! rejects a request in a version that the peer did not advertise.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,6 +13,7 @@ use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use kelda_sasl::{ClientConfig, ClientSession};
 use kelda_tls::Side;
+use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::{ErrorCode, codec};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,14 +22,15 @@ use super::authenticator::blocking;
 use super::link::{frame, request_header};
 use super::tls::Tls;
 use super::transport::{self, Reader, Writer};
+use super::versions::Versions;
 use crate::security::dialer::Dialer;
 use crate::security::login::{SASL_AUTHENTICATE, SASL_HANDSHAKE};
 
-/// Both APIs are used in version 1: it has the session lifetime, and no tagged fields.
-const SASL_VERSION: i16 = 1;
+/// The version of ApiVersions and both SASL APIs: it has the session lifetime and no tagged fields.
+const GREETING_VERSION: i16 = 1;
 /// Other requests between nodes have non-negative correlation ids.
-const SASL_CORRELATION_ID: i32 = i32::MIN;
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const GREETING_ID: i32 = i32::MIN;
+pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A re-authentication waits behind the requests that are in flight.
 const REAUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The part of a session's lifetime after which the next request re-authenticates first.
@@ -49,6 +54,7 @@ pub(crate) struct Outbound {
     renewal: Option<Instant>,
     /// Responses that arrived during a re-authentication.
     early: VecDeque<Bytes>,
+    versions: Versions,
 }
 
 impl Outbound {
@@ -72,14 +78,34 @@ impl Outbound {
         let is_secured = tls.is_some() || sasl.is_some();
         let (reader, writer) = transport::split(stream, tls);
         let (dialer, address, early) = (Arc::clone(dialer), address.to_owned(), VecDeque::new());
-        let mut this = Self { reader, writer, dialer, address, sasl, renewal: None, early };
-        if is_secured {
-            let result = timeout(LOGIN_TIMEOUT, Box::pin(this.authenticate())).await;
-            if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                return Err(back_off(&this.dialer, &this.address, error).await);
-            }
+        let (renewal, versions) = (None, Versions::default());
+        let mut this = Self { reader, writer, dialer, address, sasl, renewal, early, versions };
+        let result = timeout(LOGIN_TIMEOUT, Box::pin(this.greet(is_secured))).await;
+        match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(()) => Ok(this),
+            Err(error) if is_secured => Err(back_off(&this.dialer, &this.address, error).await),
+            Err(error) => Err(error),
         }
-        Ok(this)
+    }
+
+    async fn greet(&mut self, is_secured: bool) -> io::Result<()> {
+        if is_secured {
+            self.authenticate().await?;
+        }
+        let request = m::ApiVersionsRequest::default();
+        let response: m::ApiVersionsResponse =
+            self.call(API_VERSIONS, &request, LOGIN_FRAME_BYTES_MAX).await?;
+        if response.error_code != 0 {
+            let code = code_name(response.error_code);
+            return Err(io::Error::other(format!("ApiVersions failed with {code}")));
+        }
+        self.versions = Versions::of(&response);
+        Ok(())
+    }
+
+    /// The versions that the peer advertised on this connection.
+    pub(crate) fn versions(&self) -> &Versions {
+        &self.versions
     }
 
     async fn authenticate(&mut self) -> io::Result<()> {
@@ -104,6 +130,9 @@ impl Outbound {
 
     /// Sends a request. `limit` is the size limit of the responses that are outstanding.
     pub(crate) async fn write(&mut self, frame: &[u8], limit: usize) -> io::Result<()> {
+        let mut header = frame.get(4..8).ok_or(io::ErrorKind::InvalidInput)?;
+        let (key, version) = (header.get_i16(), header.get_i16());
+        self.versions.negotiate(key, version..=version)?;
         if self.renewal.is_some_and(|renewal| renewal <= Instant::now()) {
             timeout(REAUTHENTICATION_TIMEOUT, Box::pin(self.log_in(limit))).await??;
         }
@@ -165,15 +194,16 @@ impl Outbound {
         request: &impl Encodable,
         limit: usize,
     ) -> io::Result<R> {
-        let body = codec::encode_request(SASL_VERSION, request).map_err(io::Error::other)?;
-        let header = request_header(key, SASL_VERSION, SASL_CORRELATION_ID);
+        let body = codec::encode_request(GREETING_VERSION, request).map_err(io::Error::other)?;
+        let header = request_header(key, GREETING_VERSION, GREETING_ID);
         // Without the count of tagged fields.
         self.writer.write(&frame(&header[..header.len() - 1], &body)).await?;
         while self.early.len() < EARLY_MAX {
             let mut response = self.reader.frame(limit).await?;
-            if response.starts_with(&SASL_CORRELATION_ID.to_be_bytes()) {
+            if response.starts_with(&GREETING_ID.to_be_bytes()) {
                 response.advance(4);
-                return codec::decode_answer(key, SASL_VERSION, response).map_err(io::Error::other);
+                return codec::decode_answer(key, GREETING_VERSION, response)
+                    .map_err(io::Error::other);
             }
             self.early.push_back(response);
         }
@@ -188,7 +218,11 @@ async fn step(
 ) -> io::Result<(Option<Vec<u8>>, ClientSession)> {
     let blocks = session.blocks();
     let step = move || (session.step(&challenge), session);
-    let (message, session) = if blocks { blocking(&BLOCKING_STEPS, step).await? } else { step() };
+    let (message, session) = if blocks {
+        blocking(BLOCKING_STEPS.acquire().await.map_err(io::Error::other)?, step).await?
+    } else {
+        step()
+    };
     Ok((message.map_err(|error| denied(error.message))?, session))
 }
 

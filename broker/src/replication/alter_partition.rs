@@ -81,7 +81,7 @@ fn look(core: &Rc<Core>, partition: &Rc<Partition>) {
 /// nobody else leads, and the partition needs no controller.
 #[must_use]
 pub fn is_doubtful(core: &Core, partition: &Partition) -> bool {
-    let session = Duration::from_millis(core.config().broker_session_timeout_ms);
+    let session = Duration::from_millis(core.shared.session_timeout_ms());
     let since = core.now().checked_sub(session);
     core.shared.is_unheard()
         && since.is_some_and(|since| !partition.replica.borrow().is_followed_since(since))

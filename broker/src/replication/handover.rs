@@ -31,7 +31,7 @@ use crate::partition::{Partition, Topic};
 use crate::replica::Acks;
 use crate::runtime::clock::monotonic;
 
-/// Versions that a broker of any release 4 takes, and that have compact fields.
+/// The flexible versions that name topics. The link negotiates down from the producer's version.
 const VERSIONS: std::ops::RangeInclusive<i16> = 9..=12;
 /// Before this version records are no batches yet.
 const BATCHES_SINCE: i16 = 3;

@@ -12,6 +12,7 @@ use super::lock;
 use super::update::check_replacement;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::peer_failures::PeerFailures;
 
 /// The listener at which other nodes are reached.
 #[derive(Debug)]
@@ -68,6 +69,8 @@ pub(crate) struct Dialer {
     current: Mutex<Result<Arc<Credentials>, String>>,
     failures: Mutex<Quiet>,
     interruptions: Mutex<Quiet>,
+    /// The failures of requests on the connections.
+    pub(crate) requests: PeerFailures,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -88,7 +91,8 @@ impl Dialer {
             _ => Err("the credentials are not loaded".to_owned()),
         };
         let lines = || Mutex::new(Quiet::new(1, Duration::from_secs(5)));
-        Self { target, current: Mutex::new(current), failures: lines(), interruptions: lines() }
+        let (current, requests) = (Mutex::new(current), PeerFailures::default());
+        Self { target, current, failures: lines(), interruptions: lines(), requests }
     }
 
     /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.

@@ -8,9 +8,7 @@ use std::time::Duration;
 use controller::bootstrap::{self, NodeIdentity};
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::peers::wire::{Address, Speaker};
-use controller::{
-    ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig, SUPPORTED_FEATURES,
-};
+use controller::{ControllerConfig, MetadataDelta, MetadataImage, QuorumConfig};
 use kafka_protocol::messages::ControllerRegistrationRequest;
 use kafka_protocol::messages::controller_registration_request::{Feature, Listener};
 use kelda_client::client::text;
@@ -131,6 +129,7 @@ pub(super) fn join_with(
     // The controller holds the lock for as long as it holds its publisher.
     let lock = lock_metadata_dir(config, &controller, &*fs)?;
     let mut warn_if_unenforced = crate::authorization::unenforced_acl_warning(config);
+    let mut watch_secrets = crate::security::secrets::watch(controller.metadata_log_dir.clone());
     let dynamic = Arc::clone(security);
     let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
         let _held = &lock;
@@ -139,6 +138,7 @@ pub(super) fn join_with(
             dynamic.want(&image);
         }
         warn_if_unenforced(image.acls());
+        watch_secrets(&image, &delta);
         publisher(image, delta);
     };
     let own = config.node_id;
@@ -206,6 +206,9 @@ impl Member {
                 tokio::select! {
                     known = &mut known => return known.is_ok(),
                     () = tokio::time::sleep(TOLD_AFTER) => {
+                        if self.active.incompatible().is_some() {
+                            return false;
+                        }
                         let missing = self.missing().await;
                         tracing::warn!(%missing, "waiting for the metadata quorum: a majority of controller.quorum.voters must be running and reachable; a voter that lost its metadata does not count (see docs/runbook.md)");
                     }
@@ -222,6 +225,18 @@ impl Member {
     pub(crate) fn check_running(&self) -> Result<(), ServerError> {
         let stopped = |_| ServerError::Refused(QUORUM_STOPPED.to_owned());
         self.active.leadership().has_changed().map(drop).map_err(stopped)
+    }
+
+    /// The reason why the node did not become current, unless it was told to stop.
+    pub(crate) fn check_joined(&self) -> Result<(), ServerError> {
+        let refused = |reason: &str| Err(ServerError::Refused(reason.to_owned()));
+        self.active.incompatible().map_or_else(|| self.check_running(), refused)
+    }
+
+    /// Checks that this node can serve the cluster that it has joined.
+    pub(crate) fn check_cluster(&self, own: BrokerId) -> Result<(), String> {
+        let leader = self.active.leadership().borrow().leader;
+        controller::mixed::check_joinable(&self.active.image(), own, leader)
     }
 
     /// The controllers that cannot be reached, with the reasons.
@@ -260,9 +275,7 @@ pub async fn introduce_controller(
             tokio::time::sleep(REGISTERED_EVERY).await;
             let image = active.image();
             // Clusters begin to keep registrations with a later level, and may forget them by UnregisterController.
-            if controller::keeps_controllers(&image)
-                && image.cluster().controller(config.node_id).is_none()
-            {
+            if controller::mixed::needs_registration(&image, config.node_id) {
                 register(active, config).await;
             }
         }
@@ -281,7 +294,7 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
             .with_port(endpoint.port)
             .with_security_protocol(endpoint.security_protocol)
     });
-    let features = SUPPORTED_FEATURES.iter().map(|&(name, min, max)| {
+    let features = controller::broker_features().map(|(name, min, max)| {
         Feature::default()
             .with_name(text(name))
             .with_min_supported_version(min)
@@ -294,7 +307,10 @@ async fn register(active: &ActiveController, config: &ControllerConfig) {
         .with_features(features.collect());
     let answer = active.ask(request).await;
     if answer.error_code != 0 {
-        tracing::debug!(code = answer.error_code, "controller registration failed");
+        // Clusters below metadata.version 3.7-IV0 reject every registration.
+        if controller::keeps_controllers(&active.image()) {
+            tracing::warn!(code = answer.error_code, "controller registration failed");
+        }
     }
 }
 
@@ -324,7 +340,8 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     });
     let admin = admin.transpose()?;
     if member.is_current(&mut stop).await {
-        if let Err(error) = security.start(&member.active.image()) {
+        let joinable = member.check_cluster(config.node_id);
+        if let Err(error) = joinable.and_then(|()| security.start(&member.active.image())) {
             member.stop().await;
             return Err(ServerError::Refused(error));
         }
@@ -338,6 +355,9 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
         () = member.active.own().stopped() => {}
         }
         introducing.abort();
+    } else if let Err(error) = member.check_joined() {
+        member.stop().await;
+        return Err(error);
     }
     member.check_running()?;
     member.stop().await;

@@ -1,7 +1,9 @@
 //! Starts a broker and stops it: directories, the metadata quorum, cores, listeners, signals.
 
+mod console;
 pub(crate) mod controller_http;
 mod controller_listener;
+pub(crate) mod delete_configs;
 pub mod discover;
 pub mod http;
 mod http_security;
@@ -214,17 +216,20 @@ impl Server {
             publisher,
         )?;
         if !member.is_current(&mut stop).await {
-            let outcome = member.check_running();
+            let outcome = member.check_joined();
             member.stop().await;
             return outcome.map(|()| None);
         }
         let image = member.active.image();
-        if let Err(error) = security.start(&image) {
+        if let Err(error) =
+            member.check_cluster(config.node_id).and_then(|()| security.start(&image))
+        {
             member.stop().await;
             return Err(ServerError::Refused(error));
         }
         tell_overridden(&config, &image);
         directories.reconcile(&*fs, &image, config.node_id);
+        directories.cordon(&dynamic::effective(&config.settings, image.configs(), config.node_id));
         let directories = Arc::new(directories);
         let (pool, pool_threads) = host::start_pool(pool_count(&config))?;
         let listening = |(name, socket): &(Arc<str>, BoundListener)| {
@@ -377,6 +382,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     });
     tokio::task::spawn_local(crate::log_dirs::cleaner::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
+    tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));
     let moving = Rc::clone(core);
     tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
     tokio::task::spawn_local(crate::log_dirs::checkpoint_regularly(Rc::clone(core)));

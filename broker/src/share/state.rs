@@ -142,6 +142,9 @@ const LOAD_WAIT: Duration = Duration::from_millis(20);
 /// # Errors
 /// The coordinator's; at once while there is no topic for it.
 pub async fn ask(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> ShareResponse {
+    if core.image().features().lacks("share.version") {
+        return Err(ErrorCode::UnsupportedVersion);
+    }
     for _ in 0..LOAD_TRIES {
         match ask_anywhere(core, key, request.clone()).await {
             Err(

@@ -1,5 +1,6 @@
 //! `kelda txn`: transactions that are open, and those that hang (KIP-664).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -24,6 +25,9 @@ use serde_json::{Value, json};
 
 use super::group::table;
 use crate::{say, time};
+
+/// A healthy coordinator writes the markers of a decided transaction well within this time.
+const MARKERS_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct Txn {
@@ -56,11 +60,12 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Find open transactions unknown to any coordinator, which block read_committed consumers.
+    /// Find open transactions that block read_committed consumers: those unknown to any
+    /// coordinator, and those whose commit or abort marker has not been written.
     Hanging {
         /// Topics to search. Default: all topics.
         topics: Vec<String>,
-        /// Minimum time since the transaction's last record.
+        /// Minimum time since the last record of a transaction that no coordinator knows.
         #[arg(long, default_value = "15m", value_parser = time::parse_duration)]
         older_than: Duration,
     },
@@ -220,39 +225,73 @@ fn open_in(leaders: &mut Leaders, partition: i32) -> Result<Vec<ProducerState>, 
     Ok(producers)
 }
 
+/// A transaction that is open in a partition: topic, partition, first offset and producer id.
+type Open = (String, i32, i64, i64);
+
+/// The open transactions of these topics, each with the time of its last record.
+fn open_transactions(
+    connect: &Connect,
+    wanted: &[String],
+) -> Result<BTreeMap<Open, i64>, CliError> {
+    let mut open = BTreeMap::new();
+    for topic in topics(&mut connect.client()?, wanted)? {
+        let mut leaders = Leaders::find(connect, name(&topic), false)?;
+        for partition in 0..leaders.partition_count() {
+            for it in open_in(&mut leaders, partition)? {
+                let (topic, start) = (leaders.topic.clone(), it.current_txn_start_offset);
+                open.insert((topic, partition, start, it.producer_id.0), it.last_timestamp);
+            }
+        }
+    }
+    Ok(open)
+}
+
 fn hanging(connect: &Connect, wanted: &[String], older_than: Duration) -> Result<(), CliError> {
-    let mut known = Vec::new();
+    let mut suspects = open_transactions(connect, wanted)?;
+    let mut known = BTreeMap::new();
     let states = ["Ongoing", "PrepareCommit", "PrepareAbort"].map(text).to_vec();
     let request = ListTransactionsRequest::default().with_state_filters(states);
     for (_, mut broker) in brokers(connect.client()?, connect.timeout())? {
         let answer = broker.call(&request)?;
         check(answer.error_code, "transactions")?;
-        known.extend(answer.transaction_states.into_iter().map(|listed| listed.producer_id));
+        known.extend(answer.transaction_states.into_iter().map(|it| (it.producer_id.0, it)));
     }
     let older_than = i64::try_from(older_than.as_millis()).unwrap_or(i64::MAX);
     let newest = wall_clock().0.saturating_sub(older_than);
-    let mut rows = Vec::new();
-    for topic in topics(&mut connect.client()?, wanted)? {
-        let mut leaders = Leaders::find(connect, name(&topic), false)?;
-        for partition in 0..leaders.partition_count() {
-            for producer in open_in(&mut leaders, partition)? {
-                if producer.last_timestamp <= newest && !known.contains(&producer.producer_id) {
-                    rows.push(vec![
-                        leaders.topic.clone(),
-                        partition.to_string(),
-                        producer.current_txn_start_offset.to_string(),
-                        producer.producer_id.0.to_string(),
-                        time::format(producer.last_timestamp),
-                    ]);
-                }
-            }
-        }
+    suspects.retain(|(.., producer), last| match known.get(producer) {
+        Some(listed) => &*listed.transaction_state != "Ongoing",
+        None => *last <= newest,
+    });
+    if !suspects.is_empty() {
+        std::thread::sleep(MARKERS_WITHIN);
+        let topics: BTreeSet<_> = suspects.keys().map(|(topic, ..)| topic.clone()).collect();
+        let still_open = open_transactions(connect, &Vec::from_iter(topics))?;
+        suspects.retain(|open, _| still_open.contains_key(open));
     }
-    if rows.is_empty() {
+    if suspects.is_empty() {
         eprintln!("no hanging transactions; `kelda txn list` shows open transactions");
         return Ok(());
     }
-    table(&["TOPIC", "PARTITION", "START-OFFSET", "PRODUCER-ID", "LAST-RECORD"], &rows);
+    let rows = suspects.iter().map(|((topic, partition, start, producer), last)| {
+        let listed = known.get(producer);
+        vec![
+            topic.clone(),
+            partition.to_string(),
+            start.to_string(),
+            producer.to_string(),
+            time::format(*last),
+            listed.map_or("-", |it| &*it.transaction_state).to_owned(),
+            listed.map_or("-", |it| &**it.transactional_id).to_owned(),
+        ]
+    });
+    let head = "TOPIC PARTITION START-OFFSET PRODUCER-ID LAST-RECORD STATE TRANSACTIONAL-ID";
+    table(&head.split(' ').collect::<Vec<_>>(), &rows.collect::<Vec<_>>());
+    if suspects.keys().any(|(.., producer)| known.contains_key(producer)) {
+        eprintln!(
+            "a transaction in PrepareCommit or PrepareAbort is decided, but its coordinator has not \
+             written the marker: see the coordinator's log, and do not abort a PrepareCommit"
+        );
+    }
     Ok(())
 }
 

@@ -124,6 +124,12 @@ pub fn find(table: &'static [ConfigDef], name: &str) -> Option<&'static ConfigDe
     table.iter().find(|def| def.name == name)
 }
 
+/// Whether this release knows a topic config and accepts the value.
+#[must_use]
+pub fn is_topic_config(name: &str, value: &str) -> bool {
+    find(TOPIC, name).is_some_and(|def| parse(def, value).is_ok())
+}
+
 /// Where a value comes from; the numbers are those of `DescribeConfigs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(i8)]

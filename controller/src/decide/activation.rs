@@ -12,6 +12,7 @@ use kafka_protocol::messages::{ControllerRegistrationRequest, ControllerRegistra
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, Uuid};
 
+use super::sessions::broker_features;
 use super::{Context, Decision, ELR_FEATURE, text};
 use crate::error::ControllerError;
 use crate::image::features::METADATA_VERSION;
@@ -125,7 +126,7 @@ pub(crate) fn register_controller(
             security_protocol: endpoint.security_protocol,
         });
     let features =
-        SUPPORTED.iter().map(|&(name, min, max)| register_controller_record::ControllerFeature {
+        broker_features().map(|(name, min, max)| register_controller_record::ControllerFeature {
             name: name.to_owned(),
             min_supported_version: min,
             max_supported_version: max,

@@ -21,6 +21,9 @@ use crate::error::RequestError;
 use crate::image::ConfigResource;
 use crate::image::configs::ConfigResourceKind;
 
+/// `metadata.version` 4.0-IV0.
+const GROUP_CONFIGS_SINCE: i16 = 22;
+
 /// What to do with one config.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
@@ -229,7 +232,22 @@ fn alter_one(
     if context.elr_enabled() && resource.kind == ConfigResourceKind::Broker {
         check_min_isr(resource, &altered)?;
     }
+    if resource.kind == ConfigResourceKind::Broker
+        && altered.iter().any(|(name, _)| name == "cordoned.log.dirs")
+        && !context.image.features().has_cordoned_log_dirs()
+    {
+        return Err(invalid_config(
+            "cordoned.log.dirs requires metadata.version 4.3-IV0 or later.",
+        ));
+    }
     check_name(resource)?;
+    if resource.kind == ConfigResourceKind::Topic {
+        // An older release may have stored a config or value that is no longer valid.
+        after.retain(|name, value| {
+            before.get(name) != Some(value) || config_defs::is_topic_config(name, value)
+        });
+    }
+    check_level(context, resource, &altered)?;
     validate(context, resource, &after)?;
     if resource.kind == ConfigResourceKind::Topic
         && context.image.topics().by_name(&resource.name).is_none()
@@ -260,6 +278,22 @@ fn alter_one(
         records.push(MetadataRecord::ClearElr(ClearElrRecord { topic_name }));
     }
     Ok(records)
+}
+
+/// Kafka 3.9 does not know the resource type of group configs.
+fn check_level(
+    context: &Context<'_>,
+    resource: &ConfigResource,
+    altered: &[(String, Option<String>)],
+) -> Result<(), RequestError> {
+    let is_too_old =
+        (1..GROUP_CONFIGS_SINCE).contains(&context.image.features().metadata_version());
+    let sets = altered.iter().any(|(_, value)| value.is_some());
+    if resource.kind == ConfigResourceKind::Group && is_too_old && sets {
+        let message = "Group configs require metadata.version 4.0-IV0 or later.";
+        return Err(RequestError::new(ErrorCode::UnsupportedVersion, message));
+    }
+    Ok(())
 }
 
 fn check_min_isr(

@@ -6,7 +6,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::testkit::Bed;
 use super::*;
-use crate::records::metadata::TopicRecord;
+use crate::records::metadata::{FeatureLevelRecord, TopicRecord};
 use protocol_compat::ids::Uuid;
 
 const SET: i8 = 0;
@@ -61,6 +61,38 @@ impl Bed {
 
 fn ok() -> (i16, String) {
     (0, String::new())
+}
+
+#[test]
+fn a_topic_with_configs_of_kafka_3_9_stays_alterable() {
+    let mut bed = bed();
+    let removed = "message.downconversion.enable";
+    bed.commit(&[(removed, "false"), ("segment.bytes", "100")].map(|(name, value)| {
+        MetadataRecord::Config(ConfigRecord {
+            resource_type: 2,
+            resource_name: "ok_1".to_owned(),
+            name: name.to_owned(),
+            value: Some(value.to_owned()),
+        })
+    }));
+    assert_eq!(bed.inc(2, "ok_1", &[("retention.ms", SET, Some("100"))]), ok());
+    assert_eq!(bed.topic_configs().len(), 3);
+    assert_eq!(bed.inc(2, "ok_1", &[(removed, SET, Some("true"))]).0, 40);
+    assert_eq!(bed.inc(2, "ok_1", &[("segment.bytes", SET, Some("101"))]).0, 40);
+    assert_eq!(bed.alt(2, "ok_1", &[(removed, Some("false")), ("retention.ms", Some("5"))]), ok());
+    assert_eq!(bed.inc(2, "ok_1", &[(removed, DELETE, None)]), ok());
+    assert_eq!(bed.topic_configs(), ["retention.ms=5"]);
+}
+
+#[test]
+fn group_configs_need_the_metadata_version_of_kafka_4_0() {
+    let mut bed = bed();
+    for (feature_level, code) in [(21, 35), (22, 0)] {
+        let name = "metadata.version".to_owned();
+        bed.commit(&[MetadataRecord::FeatureLevel(FeatureLevelRecord { name, feature_level })]);
+        let change = [("consumer.session.timeout.ms", SET, Some("50000"))];
+        assert_eq!(bed.inc(32, "g", &change).0, code);
+    }
 }
 
 #[test]

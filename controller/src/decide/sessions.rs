@@ -13,12 +13,8 @@ use super::activation::SUPPORTED;
 use super::recovery::Reports;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::log_report::sends_reports;
+use crate::mixed::{KAFKA_SESSION_MS, KELDA_FEATURE};
 
-/// In the registrations of Kelda's brokers: they send a heartbeat at once when another controller leads, and often.
-const HEARTBEAT_FEATURE: &str = "kelda.heartbeat";
-
-/// Brokers of Apache Kafka send a heartbeat every two seconds, and have this as their session.
-const KAFKA_TIMEOUT_MS: u64 = 9_000;
 /// `reconnect.backoff.max.ms` of librdkafka.
 const RECONNECT_MS: u64 = 10_000;
 /// A broker may be silent for so many of its longest pauses.
@@ -26,9 +22,9 @@ const PAUSES: u64 = 3;
 /// A pause counts a sixteenth less with every heartbeat after it.
 const FORGET: u64 = 16;
 
-/// What the registration of a broker says that it supports: name, lowest and highest level.
+/// What the registration of a broker or controller says that it supports: name, lowest and highest level.
 pub fn broker_features() -> impl Iterator<Item = (&'static str, i16, i16)> {
-    SUPPORTED.iter().copied().chain([(HEARTBEAT_FEATURE, 0, 1)])
+    SUPPORTED.iter().copied().chain([(KELDA_FEATURE, 0, 1)])
 }
 
 /// What the controller knows of a broker besides its registration.
@@ -121,14 +117,14 @@ impl Sessions {
         now_ms: u64,
     ) {
         let mut features = request.features.iter();
-        let is_kelda = features.any(|feature| feature.name.as_str() == HEARTBEAT_FEATURE);
+        let is_kelda = features.any(|feature| feature.name.as_str() == KELDA_FEATURE);
         let session = Session::new(epoch, caught_up_at, now_ms, self.least_ms(is_kelda));
         let id = BrokerId(request.broker_id.0);
         self.sessions.insert(id, Session { is_heard: true, ..session });
     }
 
     fn least_ms(&self, is_kelda: bool) -> u64 {
-        if is_kelda { self.timeout_ms } else { self.timeout_ms.max(KAFKA_TIMEOUT_MS) }
+        if is_kelda { self.timeout_ms } else { self.timeout_ms.max(KAFKA_SESSION_MS) }
     }
 
     /// The node that has led was silent for so long already that others were elected: its broker has that much less time to speak up.
@@ -154,7 +150,7 @@ impl Sessions {
             _ => 0,
         };
         session.pause_ms = pause_ms.max(session.pause_ms - session.pause_ms / FORGET);
-        session.timeout_ms = least_ms.max((PAUSES * session.pause_ms).min(KAFKA_TIMEOUT_MS));
+        session.timeout_ms = least_ms.max((PAUSES * session.pause_ms).min(KAFKA_SESSION_MS));
         (session.heard_ms, session.is_heard, session.held_until) = (now_ms, true, None);
         session.gone_ms = None;
         session
@@ -300,5 +296,5 @@ fn is_fenced_jointly(context: &Context<'_>, id: BrokerId) -> bool {
 }
 
 fn is_kelda(broker: &BrokerRegistration) -> bool {
-    broker.features.contains_key(HEARTBEAT_FEATURE)
+    broker.features.contains_key(KELDA_FEATURE)
 }

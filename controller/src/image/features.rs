@@ -17,6 +17,12 @@ pub struct FeaturesImage {
 }
 
 impl FeaturesImage {
+    /// Whether `metadata.version` is at least 4.3-IV0, which can record cordoned log directories.
+    #[must_use]
+    pub fn has_cordoned_log_dirs(&self) -> bool {
+        self.metadata_version() >= 30
+    }
+
     /// The finalised level of a feature; 0 when it is not finalised.
     #[must_use]
     pub fn level(&self, feature: &str) -> i16 {
@@ -30,6 +36,12 @@ impl FeaturesImage {
     #[must_use]
     pub fn metadata_version(&self) -> i16 {
         self.level(METADATA_VERSION)
+    }
+
+    /// Whether the cluster runs without a feature, whose records must then not be written.
+    #[must_use]
+    pub fn lacks(&self, feature: &str) -> bool {
+        self.metadata_version() > 0 && self.level(feature) == 0
     }
 
     /// Finalised features as ApiVersions lists them, in order of names, `kraft.version` included

@@ -43,7 +43,7 @@ structures! {
         voter_directory: Option<DirectoryId>,
         last_epoch: LeaderEpoch,
         last_offset: Offset,
-        pre_vote: bool,
+        [(2..)] pre_vote: bool,
     }
     pub(super) struct BeginEpochRequest {
         cluster_id: Option<String>,
@@ -68,7 +68,7 @@ structures! {
         epoch: LeaderEpoch,
         candidates: Vec<Replica>,
     }
-    /// The response to Vote v2, BeginQuorumEpoch v1 and EndQuorumEpoch v1.
+    /// The response to Vote (v1 is read and written as v2), BeginQuorumEpoch v1 and EndQuorumEpoch v1.
     pub(super) struct ElectionResponse {
         error_code: i16,
         topics: Topics<ElectionResult>,

@@ -1,6 +1,8 @@
-//! The messages of a quorum as Apache Kafka 4.4 has them on the wire, in their newest versions: bodies, without headers.
+//! The messages of a quorum in the versions of Apache Kafka 3.9 to 4.4: bodies, without headers.
 //!
 //! Each speaks of one partition, `__cluster_metadata-0`. Answers tell the error twice: of the whole, and of the partition.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
@@ -33,17 +35,32 @@ const BEGIN_EPOCH: (i16, i16) = (53, 1);
 const END_EPOCH: (i16, i16) = (54, 1);
 const FETCH_SNAPSHOT: (i16, i16) = (59, 1);
 
-/// That of Apache Kafka 4.0, which does not say how far the asker knows what is committed.
+/// That of Apache Kafka 3.9 and 4.0, which does not say how far the asker knows what is committed.
 const OLDER_FETCH: (i16, i16) = (1, 17);
+/// That of Apache Kafka 3.9, which has no pre-vote.
+const OLDER_VOTE: (i16, i16) = (52, 1);
 
 /// What these messages are, for the table of a listener: key, oldest and newest version.
 pub const VERSIONS: [(i16, i16, i16); 5] = [
     (FETCH.0, OLDER_FETCH.1, FETCH.1),
-    (VOTE.0, VOTE.1, VOTE.1),
+    (VOTE.0, OLDER_VOTE.1, VOTE.1),
     (BEGIN_EPOCH.0, BEGIN_EPOCH.1, BEGIN_EPOCH.1),
     (END_EPOCH.0, END_EPOCH.1, END_EPOCH.1),
     (FETCH_SNAPSHOT.0, FETCH_SNAPSHOT.1, FETCH_SNAPSHOT.1),
 ];
+
+/// The API key of a request, and the versions in which it can be sent.
+#[must_use]
+pub fn api(request: &Request) -> (i16, RangeInclusive<i16>) {
+    let (key, oldest, newest) = VERSIONS[match request {
+        Request::Fetch(_) => 0,
+        Request::Vote(_) => 1,
+        Request::BeginEpoch { .. } => 2,
+        Request::EndEpoch { .. } => 3,
+        Request::FetchSnapshot { .. } => 4,
+    }];
+    (key, oldest..=newest)
+}
 
 /// Who speaks.
 #[derive(Clone, Debug)]
@@ -94,7 +111,7 @@ fn unsigned(number: i64) -> Read<u64> {
 }
 
 impl Speaker {
-    /// Key, version and body of a request. `newest` is the newest Fetch that the other node is known to take.
+    /// Key, version and body of a request. `newest` is the peer's newest version of its API, if known.
     #[must_use]
     pub fn request(
         &self,
@@ -108,6 +125,8 @@ impl Speaker {
         };
         match *request {
             Request::Vote(vote) => {
+                let api = if newest == Some(OLDER_VOTE.1) { OLDER_VOTE } else { VOTE };
+                let vote = if vote.is_pre_vote && api == OLDER_VOTE { probe(vote) } else { vote };
                 let topics = by_name(VotePartition {
                     index: 0,
                     epoch: vote.epoch,
@@ -118,7 +137,7 @@ impl Speaker {
                     last_offset: vote.last.offset,
                     pre_vote: vote.is_pre_vote,
                 });
-                keyed(VOTE, &VoteRequest { cluster_id, voter_id: to, topics })
+                keyed(api, &VoteRequest { cluster_id, voter_id: to, topics })
             }
             Request::BeginEpoch { leader, epoch } => {
                 let topics = by_name(BeginEpochPartition { leader, epoch, ..Default::default() });
@@ -183,7 +202,7 @@ impl Speaker {
 /// The cluster that is meant, the voter that is meant, and the request.
 fn read_request(key: i16, version: i16, body: &[u8]) -> Read<(Option<String>, BrokerId, Request)> {
     match (key, version) {
-        VOTE => {
+        VOTE | OLDER_VOTE => {
             let VoteRequest { cluster_id, voter_id, topics } = decode(version, body)?;
             let vote = partition(topics, METADATA_TOPIC)?;
             let vote = Vote {
@@ -294,6 +313,43 @@ pub fn read_answer(
     } else {
         read_election(key, decode(election_version(key), body)?)
     }
+}
+
+/// As [`read_answer`], for the response to a request that was sent in this version.
+///
+/// # Errors
+/// The body is malformed.
+pub fn read_answer_to(
+    request: &Request,
+    version: i16,
+    body: &Bytes,
+) -> Result<(Standing, Answer, Option<Address>), RecordError> {
+    let (told, answer, leader_at) = read_answer(api(request).0, body)?;
+    let answer = match (request, answer) {
+        (
+            Request::Vote(vote),
+            Answer::Refused(ErrorCode::FencedLeaderEpoch | ErrorCode::InvalidRequest),
+        ) if vote.is_pre_vote && version == OLDER_VOTE.1 => {
+            Answer::Vote { is_granted: would_grant(vote, told) }
+        }
+        (_, answer) => answer,
+    };
+    Ok((told, answer, leader_at))
+}
+
+/// Replaces a pre-vote for a voter that has none. Every voter rejects a candidate of epoch 0
+/// without changing its state, and its response names its epoch and leader.
+fn probe(vote: Vote) -> Vote {
+    Vote { epoch: LeaderEpoch(0), last: LogEnd::default(), is_pre_vote: false, ..vote }
+}
+
+/// The outcome of a pre-vote, from the response to its [`probe`]. The real vote compares the logs.
+fn would_grant(vote: &Vote, voter: Standing) -> bool {
+    if vote.last.offset.0 == 0 {
+        // A voter that has seen an election may have records, which an empty log must not replace.
+        return voter.epoch.0 == 0;
+    }
+    voter.epoch < vote.epoch || voter.leader.is_none_or(|leader| leader == vote.candidate.id)
 }
 
 type Response = (Standing, Answer, Option<Address>);

@@ -76,6 +76,41 @@ fn a_fetch_has_no_high_watermark_for_who_is_not_known_to_take_it() {
 }
 
 #[test]
+fn a_voter_without_pre_vote_gets_real_votes_and_harmless_probes() {
+    let candidate = Replica { id: BrokerId(1), directory: None };
+    let (epoch, last) = (LeaderEpoch(7), log_end(6, 70));
+    let real = Vote { candidate, epoch, last, voter: None, is_pre_vote: false };
+    let pre_vote = Vote { is_pre_vote: true, ..real };
+    let harmless = Vote { epoch: LeaderEpoch(0), last: log_end(0, 0), ..real };
+    for (vote, expected) in [(real, real), (pre_vote, harmless)] {
+        let (key, version, body) = speaker().request(BrokerId(2), &Request::Vote(vote), Some(1));
+        is_kafkas::<m::VoteRequest>(1, &body);
+        let read = Speaker { id: BrokerId(2), ..speaker() }.read_request(key, version, &body);
+        assert_eq!((version, read), (1, Ok(Request::Vote(expected))));
+    }
+
+    let refused = Answer::Refused(ErrorCode::FencedLeaderEpoch);
+    let read = |vote, version, epoch, leader: Option<i32>| {
+        let told = Standing { epoch: LeaderEpoch(epoch), leader: leader.map(BrokerId) };
+        let body = answer(52, told, &refused, None);
+        is_kafkas::<m::VoteResponse>(version, &body);
+        read_answer_to(&Request::Vote(vote), version, &body).expect("a response").1
+    };
+    let empty = Vote { last: log_end(0, 0), ..pre_vote };
+    for (vote, epoch, leader, is_granted) in [
+        (pre_vote, 7, None, true),
+        (pre_vote, 7, Some(3), false),
+        (pre_vote, 7, Some(1), true),
+        (pre_vote, 6, Some(3), true),
+        (empty, 7, None, false),
+        (empty, 0, None, true),
+    ] {
+        assert_eq!(read(vote, 1, epoch, leader), Answer::Vote { is_granted }, "{epoch} {leader:?}");
+    }
+    assert_eq!((read(real, 1, 8, None), read(pre_vote, 2, 8, None)), (refused.clone(), refused));
+}
+
+#[test]
 fn answers_are_kafkas() {
     let told = Standing { epoch: LeaderEpoch(7), leader: Some(BrokerId(1)) };
     let end = log_end(6, 70);

@@ -39,6 +39,7 @@ use crate::image::replay::Replay;
 use crate::peers::Peers;
 use crate::records::MetadataRecord;
 use crate::records::control::{ControlRecord, Voter};
+use crate::{MetadataImage, Timeouts};
 
 /// Most bytes of one batch: Kafka's own bound on metadata batches.
 const BATCH_BYTES_MAX: usize = 8 << 20;
@@ -458,6 +459,12 @@ impl Node {
     /// How many have a vote.
     pub(crate) fn voter_count(&self) -> usize {
         self.voter_ids().len()
+    }
+
+    /// Applies Kafka's timeouts while another voter runs Kafka, and else the configured ones.
+    pub(crate) fn adapt_timeouts(&mut self, configured: Timeouts, image: &MetadataImage) {
+        let others = self.voter_ids().into_iter().filter(|id| *id != self.me.id);
+        self.quorum.set_timeouts(crate::mixed::timeouts(configured, image, others));
     }
 
     /// Who has a vote.

@@ -544,7 +544,7 @@ impl Broker {
             Kind::Kafka => {
                 let mut command = kafka_script();
                 command.arg("configure").arg(&self.folder).arg(self.port.to_string()).args(&extra);
-                command.env("KAFKA_VERSION", self.release);
+                command.env("KAFKA_VERSION", self.release).envs(self.variables.iter().cloned());
                 run(&command, LIMIT).expect("the folder is formatted");
             }
             Kind::Kelda => {

@@ -4,6 +4,7 @@ mod broker;
 mod cluster;
 pub mod damage;
 pub mod http;
+mod kafka_nodes;
 mod kdc;
 mod loop_disk;
 mod network;
@@ -17,6 +18,7 @@ mod spawn;
 
 pub use broker::{Broker, Kind, kafka_script};
 pub use cluster::Cluster;
+pub use kafka_nodes::{Controllers, kafka_nodes};
 pub use kdc::Kdc;
 pub use loop_disk::LoopDisk;
 pub use network::Network;
@@ -24,7 +26,7 @@ pub use oidc::Oidc;
 pub use paths::{build_kelda, repository};
 pub use ports::free_port_pair;
 pub use program::Program;
-pub use recovery::FAST_SCRUBBER;
+pub use recovery::{FAST_SCRUBBER, save_logs};
 pub use skip::skip;
 pub use spawn::{run, spawn_bound};
 

@@ -87,12 +87,18 @@ impl Cluster {
     /// Copies the brokers' logs to a directory that outlives the test, and says where.
     #[must_use]
     pub fn save_logs(&self) -> String {
-        let saved = TempDir::with_prefix("kelda-logs-").map(TempDir::keep).and_then(|directory| {
-            for (id, node) in (1..).zip(&self.nodes) {
-                fs::write(directory.join(format!("node-{id}.log")), node.log())?;
-            }
-            Ok(format!("broker logs in {}", directory.display()))
-        });
-        saved.unwrap_or_else(|error| format!("broker logs not saved: {error}"))
+        save_logs(&self.nodes)
     }
+}
+
+/// As [`Cluster::save_logs`], for nodes whose ids start at 1.
+#[must_use]
+pub fn save_logs(nodes: &[Broker]) -> String {
+    let saved = TempDir::with_prefix("kelda-logs-").map(TempDir::keep).and_then(|directory| {
+        for (id, node) in (1..).zip(nodes) {
+            fs::write(directory.join(format!("node-{id}.log")), node.log())?;
+        }
+        Ok(format!("broker logs in {}", directory.display()))
+    });
+    saved.unwrap_or_else(|error| format!("broker logs not saved: {error}"))
 }

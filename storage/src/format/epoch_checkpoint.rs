@@ -51,6 +51,11 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<EpochEntry>, FormatError> {
     Ok(entries)
 }
 
+/// As [`parse`], but an empty file has no epochs. Kafka creates one with each new log.
+pub(crate) fn parse_or_empty(bytes: &[u8]) -> Result<Vec<EpochEntry>, FormatError> {
+    if bytes.is_empty() { Ok(Vec::new()) } else { parse(bytes) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

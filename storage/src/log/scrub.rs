@@ -166,7 +166,7 @@ impl ScrubJob {
             wrong.push((PARTITION_METADATA, partition_metadata::encode(manifest.topic_id)));
         }
         let relevant = |entries| Epochs::within(entries, manifest.offsets.log_start..self.until);
-        let found = epoch_checkpoint::parse(&read(EPOCH_CHECKPOINT)?).map(relevant);
+        let found = epoch_checkpoint::parse_or_empty(&read(EPOCH_CHECKPOINT)?).map(relevant);
         if found != Ok(relevant(manifest.rules.epochs.clone())) {
             wrong.push((EPOCH_CHECKPOINT, epoch_checkpoint::encode(&manifest.rules.epochs)));
         }

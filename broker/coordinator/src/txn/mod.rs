@@ -36,6 +36,7 @@ const STEP_EXPIRED_MAX: usize = 256;
 const WEIGHT_MAX: usize = 976;
 /// After how long markers that could not be written are tried again.
 const MARKERS_AGAIN: Duration = Duration::from_millis(100);
+const FEATURE: &str = "transaction.version";
 
 /// What the coordinator is told by the broker's settings.
 #[derive(Clone, Copy, Debug)]
@@ -222,6 +223,8 @@ pub struct TxnShard {
     weight: usize,
     alarms: BTreeSet<(Instant, Arc<str>)>,
     expiry_check: Option<Instant>,
+    /// Whether the cluster's `transaction.version` allows records with tagged fields.
+    has_tagged_records: bool,
 }
 
 /// Puts back what was known of an id.
@@ -251,11 +254,16 @@ impl TxnShard {
             weight: 0,
             alarms: BTreeSet::new(),
             expiry_check: None,
+            has_tagged_records: true,
         }
     }
 
-    fn write(id: &Arc<str>, transaction: Option<&Transaction>, fx: &mut Fx) {
-        fx.records.push(records::write(id, transaction));
+    fn write(&self, id: &Arc<str>, transaction: &Transaction, fx: &mut Fx) {
+        fx.records.push(if self.has_tagged_records {
+            records::write(id, Some(transaction))
+        } else {
+            records::write_untagged(id, transaction)
+        });
         fx.next.push(Continuation::Changed(Arc::clone(id)));
     }
 
@@ -267,7 +275,7 @@ impl TxnShard {
                 known.last_epoch = Some(epoch);
             }
         }
-        Self::write(id, Some(decided), fx);
+        self.write(id, decided, fx);
         fx.continuations.push(Continuation::Decided(Arc::clone(id)));
     }
 
@@ -305,7 +313,7 @@ impl TxnShard {
         if let Err(code) = self.check_room(id, &begun) {
             return Some(TxnResponse::Failed(code));
         }
-        Self::write(id, Some(&begun), fx);
+        self.write(id, &begun, fx);
         Some(TxnResponse::Producer(begun.producer))
     }
 
@@ -326,7 +334,7 @@ impl TxnShard {
         if !transaction.missing(partitions).is_empty() {
             let with = transaction.with(partitions, client_version, now.wall);
             self.check_room(id, &with)?;
-            Self::write(id, Some(&with), fx);
+            self.write(id, &with, fx);
         }
         Ok(Some(TxnResponse::Added))
     }
@@ -465,7 +473,7 @@ impl TxnShard {
             return;
         }
         if markers.partitions.is_empty() {
-            Self::write(&markers.id, Some(&transaction.completed(now.wall)), fx);
+            self.write(&markers.id, &transaction.completed(now.wall), fx);
         } else {
             fx.jobs.push(markers);
         }
@@ -603,7 +611,8 @@ impl Shard for TxnShard {
         }
     }
 
-    fn loaded(&mut self, now: Now, _image: &Arc<MetadataImage>, fx: &mut Fx) {
+    fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, fx: &mut Fx) {
+        self.has_tagged_records = !image.features().lacks(FEATURE);
         let ids: Vec<_> = self.known.keys().map(Arc::clone).collect();
         for id in ids {
             self.settle(now, &id);
@@ -618,10 +627,11 @@ impl Shard for TxnShard {
     fn metadata_changed(
         &mut self,
         _now: Now,
-        _image: &Arc<MetadataImage>,
+        image: &Arc<MetadataImage>,
         _delta: &MetadataDelta,
         _fx: &mut Fx,
     ) {
+        self.has_tagged_records = !image.features().lacks(FEATURE);
     }
 
     fn unloaded(&mut self, code: ErrorCode) -> Vec<(Token, TxnResponse)> {

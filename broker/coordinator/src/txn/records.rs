@@ -62,6 +62,18 @@ fn read_value(bytes: &[u8]) -> Read<Transaction> {
 
 /// The record of a transactional id; a tombstone without a transaction.
 pub(crate) fn write(id: &str, transaction: Option<&Transaction>) -> CoordinatorRecord {
+    write_version(NEWEST, id, transaction)
+}
+
+/// As [`write`], for a cluster without `transaction.version`. Only a change of the producer id
+/// needs the tagged fields of version 1, which Kafka 3.9 skips.
+pub(crate) fn write_untagged(id: &str, transaction: &Transaction) -> CoordinatorRecord {
+    let changes_id = transaction.next_id.is_some()
+        || transaction.previous_id.is_some_and(|previous| previous != transaction.producer.id);
+    write_version(if changes_id { NEWEST } else { 0 }, id, Some(transaction))
+}
+
+fn write_version(version: i16, id: &str, transaction: Option<&Transaction>) -> CoordinatorRecord {
     let value = transaction.map(|transaction| TransactionValue {
         id: transaction.producer.id,
         epoch: transaction.producer.epoch,
@@ -74,5 +86,25 @@ pub(crate) fn write(id: &str, transaction: Option<&Transaction>) -> CoordinatorR
         next_id: transaction.next_id,
         client_version: transaction.client_version,
     });
-    record(0, id, None, value.map(|value| encode_version(NEWEST, true, &value)))
+    record(0, id, None, value.map(|value| encode_version(version, version == NEWEST, &value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_transaction_version_only_a_new_producer_id_needs_version_1() {
+        let begun = Transaction::new(ProducerId(7), 60_000, Timestamp(1));
+        let record = write_untagged("t", &begun);
+        assert_eq!(record.value.as_deref().map(|value| value[1]), Some(0));
+        let stored = Transaction { previous_id: None, ..begun.clone() };
+        assert_eq!(
+            read(&record.key, record.value.as_deref()),
+            Ok(Some(("t".into(), Some(stored))))
+        );
+
+        let renamed = Transaction { previous_id: Some(ProducerId(6)), ..begun };
+        assert_eq!(write_untagged("t", &renamed), write("t", Some(&renamed)));
+    }
 }

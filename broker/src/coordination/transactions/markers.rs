@@ -13,7 +13,7 @@ use protocol_compat::ids::PartitionIndex;
 use storage::log::Log;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::remote::{by_leader, write_markers};
+use super::remote::{WRITE_MARKERS, by_leader, write_markers};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::partition::each_partition::on_partition;
@@ -53,6 +53,7 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
     let asked = own.iter().map(|(topic, index)| (Arc::clone(topic), *index, marker));
     let codes = write_each(core, asked).await;
     let elsewhere = elsewhere.join_all().await.into_iter().flatten();
+    let mut failed = None;
     for ((topic, index), code) in own.into_iter().zip(codes).chain(elsewhere) {
         if code == ErrorCode::ClusterAuthorizationFailed {
             if let Some(suppressed) = core.closed_lines.line(core.now()) {
@@ -62,6 +63,14 @@ pub async fn write_all(core: &Rc<Core>, shard: PartitionIndex, mut markers: Mark
             tracing::debug!(transactional_id = %markers.id, %topic, %index, code = code.name(), "failed to write transaction marker");
         }
         markers.told(&topic, index, code);
+        if markers.partitions.get(&topic).is_some_and(|pending| pending.contains(&index)) {
+            failed.get_or_insert((topic, index, code));
+        }
+    }
+    if let Some((topic, index, code)) = failed {
+        let peer = format!("the leader of {topic}-{index}");
+        let cause = format!("{}; transaction {} cannot complete", code.name(), markers.id);
+        core.shared.security.to_brokers.requests.rejected(&peer, WRITE_MARKERS.0, &cause);
     }
     markers
 }

@@ -30,8 +30,8 @@ use crate::net::nodes;
 
 /// AddPartitionsToTxn, as brokers speak it.
 const ADD_PARTITIONS: (i16, i16) = (24, 5);
-/// WriteTxnMarkers.
-const WRITE_MARKERS: (i16, i16) = (27, 2);
+/// WriteTxnMarkers. Kafka has version 2 since 4.2.
+pub(super) const WRITE_MARKERS: (i16, i16) = (27, 2);
 
 /// The broker that coordinates a transactional id.
 fn coordinator(core: &Core, id: &str) -> Option<BrokerId> {
@@ -168,10 +168,14 @@ pub(super) async fn write_markers(
         let mut partitions =
             topics.filter(|it| *it.name == **topic).flat_map(|topic| &topic.partitions);
         let partition = partitions.find(|partition| partition.partition_index == index.0);
-        let code = partition.map(|partition| ErrorCode::from_code(partition.error_code));
-        // Nobody knows: a marker may be written twice.
-        code.unwrap_or(Some(ErrorCode::NotLeaderOrFollower))
-            .unwrap_or(ErrorCode::UnknownServerError)
+        match partition.map(|partition| ErrorCode::from_code(partition.error_code)) {
+            // Nobody knows: a marker may be written twice.
+            None => ErrorCode::NetworkException,
+            // The leader may not have loaded the partition yet. Only this broker's own metadata
+            // shows that a topic was deleted.
+            Some(Some(ErrorCode::UnknownTopicOrPartition)) => ErrorCode::NotLeaderOrFollower,
+            Some(code) => code.unwrap_or(ErrorCode::UnknownServerError),
+        }
     };
     places.iter().map(|place| (place.clone(), code(place))).collect()
 }

@@ -81,6 +81,8 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
         };
         if let Err(error) = ended {
             core.shared.suspects.add(&core.image(), feed.leader);
+            let (failures, peer) = (&core.shared.security.to_brokers.requests, feed.leader);
+            failures.unanswered(&format!("broker {peer}"), FETCH, &error, PATIENCE);
             tracing::debug!(leader = %feed.leader, %error, "replica fetcher disconnected");
         }
         feed.session.borrow_mut().reset();
@@ -246,7 +248,7 @@ impl<'a> Fetcher<'a> {
         self.feed.session.borrow_mut().answered(answer.session_id);
         let under_way = self.asked.iter().filter(|asked| matches!(asked.what, What::Records));
         self.rounds.answer(under_way.count());
-        let (mut taken, mut lost) = (Vec::new(), Vec::new());
+        let (mut taken, mut lost, mut refused) = (Vec::new(), Vec::new(), None);
         for mut fetched in answer.partitions {
             let place = fetched.place;
             let Some(partition) = self.following(place) else { continue };
@@ -285,10 +287,15 @@ impl<'a> Fetcher<'a> {
                 Taken::Lost => lost.push((place, partition)),
                 Taken::Refused(code) => {
                     tracing::debug!(partition = %partition.name(), code = code.name(), "replica fetch failed");
+                    refused.get_or_insert((partition, code));
                     self.pause(place, sleep(PARTITION_RETRY));
                 }
                 Taken::Trouble => self.pause(place, sleep(TROUBLE_RETRY)),
             }
+        }
+        if let Some((partition, code)) = refused {
+            let peer = format!("broker {}, the leader of {}", self.feed.leader, partition.name());
+            self.core.shared.security.to_brokers.requests.rejected(&peer, FETCH, code.name());
         }
         for (place, partition) in lost {
             self.ask_start(place, &partition).await?;

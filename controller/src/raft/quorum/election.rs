@@ -38,7 +38,13 @@ impl Quorum {
         if vote.last.epoch > own || vote.last.epoch.0 < 0 || vote.last.offset.0 < 0 {
             return self.reply(token, Reply::Refused(ErrorCode::InvalidRequest), out);
         }
+        let deadline = self.election_deadline();
         self.learn(now, Standing { epoch: vote.epoch, leader: None }, out);
+        // A Kafka 3.9 voter that cannot win raises the epoch again and again. Only a granted vote
+        // postpones this node's own election.
+        if let (Role::Unattached { until }, Some(deadline)) = (&mut self.role, deadline) {
+            *until = deadline.min(*until);
+        }
         if self.abstains(&vote) {
             // The survey of another recovering voter must not count this node as intact.
             let reply = match vote.last.offset.0 {
@@ -72,6 +78,16 @@ impl Quorum {
             self.wait_for_leader(now);
         }
         self.reply(token, Reply::Vote { is_granted }, out);
+    }
+
+    /// When this node starts its next election, if it has no leader.
+    fn election_deadline(&self) -> Option<u64> {
+        match self.role {
+            Role::Unattached { until }
+            | Role::Prospective { until, .. }
+            | Role::Candidate { until, .. } => Some(until),
+            Role::Leader(_) | Role::Follower(_) => None,
+        }
     }
 
     /// Ends a round of votes, or the wait for a leader.

@@ -153,17 +153,18 @@ impl Quorum {
             Verdict::NeedsSnapshot(id) => return self.reply(token, Reply::Snapshot(id), out),
             Verdict::Follows => {}
         }
+        // Fetch v17 has no high watermark. Such a replica still hears of each commit from now on.
+        let known = fetch.high_watermark.min(self.high_watermark);
         self.advance(out);
         let (from, replica) = (fetch.end.offset, fetch.replica);
         let until = now + fetch.wait_ms.min(self.timeouts.fetch_ms);
         let high_watermark = self.high_watermark;
-        let has_news = from < end_here || high_watermark > fetch.high_watermark;
+        let has_news = from < end_here || high_watermark > known;
         if let Role::Leader(leader) = &mut self.role
             && !has_news
             && until > now
         {
-            let high_watermark = fetch.high_watermark;
-            let waiting = Waiting { replica, token, from, high_watermark, until };
+            let waiting = Waiting { replica, token, from, high_watermark: known, until };
             // Who asks again waits for no older answer.
             let older = leader.waiting.iter_mut().find(|waiting| waiting.replica == replica);
             let Some(older) = older else { return leader.waiting.push(waiting) };

@@ -353,6 +353,11 @@ impl Quorum {
         self.was_silent
     }
 
+    /// Changes the timeouts. Elections that are under way keep their deadlines.
+    pub(crate) fn set_timeouts(&mut self, timeouts: Timeouts) {
+        self.timeouts = timeouts;
+    }
+
     /// How long voters wait for a leader before they elect another.
     pub(crate) fn fetch_ms(&self) -> u64 {
         self.timeouts.fetch_ms

@@ -77,6 +77,21 @@ fn leader_of(start: Start) -> Quorum {
     node
 }
 
+/// Kafka 3.9 has no pre-vote, and stands again within a second of each defeat.
+#[test]
+fn a_candidate_that_cannot_win_does_not_postpone_elections() {
+    let mut node = leader();
+    let mut out = Vec::new();
+    for (now, epoch) in (0..=2_700).step_by(900).zip(2..) {
+        node.handle(now, Event::Tick, &mut out);
+        let (candidate, epoch, last) = (replica(3), LeaderEpoch(epoch), LogEnd::default());
+        let vote = messages::Vote { candidate, epoch, last, voter: None, is_pre_vote: false };
+        let replies = ask(&mut node, now, now, Request::Vote(vote));
+        assert_eq!(replies, [(now, Reply::Vote { is_granted: false })]);
+    }
+    assert!(out.iter().any(|it| matches!(it, Action::Send { request: Request::Vote(_), .. })));
+}
+
 #[test]
 fn a_voter_that_loads_a_snapshot_lives() {
     let mut node = leader();

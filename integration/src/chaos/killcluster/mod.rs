@@ -3,6 +3,7 @@
 
 pub mod compound;
 pub mod faults;
+pub mod migration;
 pub mod upgrade;
 
 use std::collections::BTreeMap;

@@ -304,8 +304,11 @@ impl<'a> Inspector<'a> {
         let topic_id = read(names::PARTITION_METADATA)?.map(|it| partition_metadata::parse(&it));
         let relevant =
             |entries| Epochs::within(entries, self.evidence.offsets.log_start..self.found.end);
-        let epochs =
-            read(names::EPOCH_CHECKPOINT)?.map(|it| epoch_checkpoint::parse(&it).map(relevant));
+        let parse = match self.found.records {
+            0 => epoch_checkpoint::parse_or_empty,
+            _ => epoch_checkpoint::parse,
+        };
+        let epochs = read(names::EPOCH_CHECKPOINT)?.map(|it| parse(&it).map(relevant));
         let wrong = match &self.evidence.manifest {
             Some(_) if self.found.records == 0 => [false; 3],
             Some(manifest) => [

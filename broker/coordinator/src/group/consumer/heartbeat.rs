@@ -106,7 +106,8 @@ impl GroupShard {
 
     /// What no heartbeat may say, whatever the group is.
     fn check_heartbeat(&self, request: &Request) -> Result<(), Refused> {
-        if !self.config.consumer.is_enabled {
+        if !self.config.consumer.is_enabled || self.topics.image().features().lacks("group.version")
+        {
             return Err(ErrorCode::UnsupportedVersion.into());
         }
         let (instance, rack) = (request.instance_id.as_deref(), request.rack_id.as_deref());

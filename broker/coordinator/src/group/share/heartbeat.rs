@@ -73,6 +73,9 @@ impl GroupShard {
         fx: &mut Fx,
     ) {
         let done = check(request).and_then(|()| {
+            if self.topics.image().features().lacks("share.version") {
+                return Err(ErrorCode::UnsupportedVersion.into());
+            }
             if request.member_epoch < 0 {
                 return self.share_leave(now, request, fx);
             }

@@ -1,0 +1,4 @@
+//! Moving a running cluster from Apache Kafka to Kelda and back (docs/migration.md).
+
+mod guards;
+mod rolling;

@@ -1,0 +1,14 @@
+//! Replaces every node under load and rolls back. `make migration-test` runs all releases.
+
+use anyhow::{Context, Result};
+use integration::chaos::killcluster::migration::{Case, run};
+
+#[test]
+fn kafka_is_replaced_and_rolled_back_without_loss() -> Result<()> {
+    let cases = std::env::var("KELDA_MIGRATIONS").ok().filter(|cases| !cases.trim().is_empty());
+    for name in cases.map_or("3.9.1", |cases| cases.leak()).split_whitespace() {
+        let summary = run(Case::parse(name)?).with_context(|| format!("Kafka {name}"))?;
+        eprintln!("Kafka {name}: {summary}");
+    }
+    Ok(())
+}
