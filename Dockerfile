@@ -2,12 +2,13 @@
 # confluentinc/cp-kafka, so that compose files and test tools made for them work with this image's name.
 FROM rust:1-slim-bookworm AS build
 WORKDIR /src
+# aws-lc-sys, zstd, lz4 and mimalloc compile C code.
 RUN apt-get update && apt-get install -y --no-install-recommends clang cmake make && rm -rf /var/lib/apt/lists/*
 COPY . .
 RUN cargo build --release --locked -p broker --bin kelda && strip -o /kelda target/release/kelda
 
 FROM debian:bookworm-slim
-# Many a compose file has `nc -z localhost 9092` for a health check. OAUTHBEARER needs the CA
+# Compose files often use `nc -z localhost 9092` as a health check. OAUTHBEARER needs the CA
 # certificates for HTTPS, and GSSAPI loads the Kerberos library.
 RUN apt-get update && apt-get install -y --no-install-recommends netcat-openbsd ca-certificates libgssapi-krb5-2 \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
@@ -16,10 +17,10 @@ RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash appuser \
  && install -d /opt/kafka/bin
 COPY --from=build /kelda /usr/local/bin/kelda
 COPY docker/etc /etc
-RUN for tool in acls topics console-producer console-consumer consumer-groups configs dump-log get-offsets cluster metadata-quorum storage \
-      broker-api-versions server-start; do \
-      ln -s kelda "/usr/local/bin/kafka-$tool" && ln -s /usr/local/bin/kelda "/opt/kafka/bin/kafka-$tool.sh"; \
-    done \
+COPY broker/dist/kafka-tools.txt /opt/kafka/
+RUN while read -r tool; do \
+      ln -s kelda "/usr/local/bin/$tool" && ln -s /usr/local/bin/kelda "/opt/kafka/bin/$tool.sh"; \
+    done < /opt/kafka/kafka-tools.txt \
  && ln -s kelda /usr/local/bin/cub \
  # Scripts from before Kafka 4 start one of these beside the broker.
  && ln -s /bin/true /usr/local/bin/zookeeper-server-start \

@@ -12,7 +12,7 @@ UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure l
   integration/compat/kcat/run integration/compat/tools/run integration/kafka/kafka.sh
 
 .PHONY: run build test test-unit compat compat-kafka compat-docs verify fix bench bench-compaction sim kill-loop clean-loop power-loop fuzz commit-loop transaction-loop cluster-loop failover
-.PHONY: setup setup-faults setup-clients recreate-loop damage-matrix
+.PHONY: setup setup-faults setup-clients setup-packages setup-kubernetes recreate-loop damage-matrix
 
 # Uses the profile `quick`. target/release/kelda links to that binary until `make build` replaces it.
 run:
@@ -23,6 +23,25 @@ run:
 
 build:
 	$(CARGO) build --release --locked -p broker --bin kelda
+
+# The tarball, the .deb and their checksums, in target/dist. KELDA_BIN names a prebuilt binary.
+.PHONY: dist dist-test install-test helm-test
+RELEASE_BIN = $(or $(KELDA_BIN),$(BUILD_DIR)/release/kelda)
+dist: $(if $(KELDA_BIN),,build)
+	broker/dist/build.sh "$(RELEASE_BIN)" "$(BUILD_DIR)/dist"
+
+# Installs each package outside the checkout and runs a broker for kcat. The .deb needs root.
+dist-test: dist setup-packages
+	integration/packages/install.sh tarball "$(BUILD_DIR)/dist"
+	integration/packages/install.sh deb "$(BUILD_DIR)/dist"
+
+# The same for `cargo install --git` of the last commit, which is a full release build.
+install-test: setup-packages
+	CARGO=$(CARGO) integration/packages/install.sh git "file://$(CURDIR)"
+
+# Installs the Helm chart into a real Kubernetes control plane, and runs its pods' commands as processes.
+helm-test: $(if $(KELDA_BIN),,build) setup-packages setup-kubernetes
+	KELDA_BIN="$(RELEASE_BIN)" integration/packages/chart.sh
 
 # Everything: the crates' own tests and the tests across crates, with stock clients, against the kelda binary.
 test:
@@ -53,9 +72,9 @@ compat-docs:
 
 # Installs everything in advance. Each target also installs what it needs.
 setup:
-	integration/setup.sh lint runner faults clients downloads
+	integration/setup.sh lint runner faults clients packages downloads
 
-setup-faults setup-clients:
+setup-faults setup-clients setup-packages setup-kubernetes:
 	integration/setup.sh $(@:setup-%=%)
 
 kill-loop clean-loop power-loop commit-loop transaction-loop cluster-loop failover bench bench-compaction: setup-faults
@@ -112,6 +131,13 @@ clean-loop:
 bench-compaction:
 	$(CARGO) build --release --locked -p broker --bin kelda
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(CARGO) run --release --locked -p integration --bin compaction
+
+# The response times of the web console at PARTITIONS partitions, and its memory while unused.
+.PHONY: bench-console
+bench-console: setup-faults
+	$(CARGO) build --release --locked -p broker -p integration --bin kelda --bin console
+	KELDA_BIN="$(BUILD_DIR)/release/kelda" "$(BUILD_DIR)/release/console" $(PARTITIONS)
+
 # Rounds of kill -9 while offsets are committed and groups rebalance.
 commit-loop:
 	$(CARGO) build --release --locked -p broker --bin kelda
@@ -134,6 +160,14 @@ upgrade-test: setup-faults setup-clients $(BEFORE)
 	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin killloop --test tidy
 	KELDA_BEFORE=$(BEFORE) KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/killloop $(ROUNDS) $(SEED) upgrade
 
+# Replaces each Kafka release with Kelda under load and rolls back. MIGRATIONS selects the cases.
+KAFKA_RELEASES = 3.9.1 4.0.0 4.1.2 4.2.2 4.3.2 4.4.0
+MIGRATIONS ?= $(KAFKA_RELEASES) $(foreach variant,separate dynamic killed,3.9.1:$(variant) 4.4.0:$(variant))
+.PHONY: migration-test
+migration-test: setup-clients
+	for case in $(MIGRATIONS); do KAFKA_VERSION=$${case%:*} integration/kafka/kafka.sh classes || exit; done
+	KELDA_MIGRATIONS="$(MIGRATIONS)" integration/test.sh --workspace --test migration -- rolling --nocapture
+
 $(BUILD_DIR)/released/%/kelda:
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -C $(@D)/source
@@ -154,6 +188,15 @@ ACL_SETS ?= 0-1000
 acl-differential:
 	for everyone in false true; do KELDA_TEST_ACL_SETS=$(ACL_SETS) KELDA_TEST_ALLOW_EVERYONE=$$everyone \
 	  integration/test.sh --workspace --test authorization -- --nocapture kafka:: || exit; done
+
+# Grows a cluster with PARTITIONS partitions from 3 to 5 brokers and back under load, and kills the controller each way.
+.PHONY: balance-cycle bench-plan
+balance-cycle:
+	KELDA_TEST_PARTITIONS=$(or $(PARTITIONS),1000) integration/test.sh --workspace --test balance -- --nocapture cycle::
+
+# Times the reassignment planner on 100,000 partitions.
+bench-plan:
+	$(CARGO) bench --locked -p kelda-balance --bench plan
 
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000

@@ -1,4 +1,5 @@
 # `docker compose up` starts one broker: localhost:9092 from the host, kelda:19092 from containers.
+# Its web console is http://localhost:9404/console.
 # `--profile cluster` adds three nodes in three racks: localhost:9192, :9292 and :9392 from the
 # host, kelda-1:19092 to kelda-3:19092 from containers.
 # `--profile secure` adds a broker with TLS and ACLs: localhost:9492 for users with a certificate,
@@ -30,9 +31,11 @@ services:
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT
       KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
+      # The web console needs no login, so its port is published only on the host's loopback address.
+      KELDA_CONSOLE_ACCESS: open
     ports:
       - "9092:9092"
-      - "9404:9404"
+      - "127.0.0.1:9404:9404"
     volumes:
       - data:/var/lib/kafka/data
     stop_grace_period: 30s

@@ -11,9 +11,10 @@ if [ ! -x "$ruff/bin/ruff" ]; then
   python3 -m venv "$ruff"
   "$ruff/bin/pip" install --quiet ruff==0.12.0
 fi
-"$ruff/bin/ruff" check --quiet --no-cache compat/python/security.py
+"$ruff/bin/ruff" check --quiet --no-cache compat/python/security.py packages/*.py
 
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js
+(cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
 
 javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/tls/Reference.java
 

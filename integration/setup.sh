@@ -6,6 +6,9 @@
 #   faults     system packages to start brokers and to inject disk and network faults
 #   clients    system packages for the stock clients, Apache Kafka and the KDC
 #   gssapi     the system package that kcat needs for Kerberos
+#   packages   system packages to build and test the tarball, the .deb and the Helm chart
+#   kubernetes helm, etcd and the Kubernetes servers, from conda-forge into $KELDA_CACHE
+#   browser    Chromium and its driver, for the tests of the web console
 #   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -56,6 +59,13 @@ install_kdc() {
   install_missing --no-install-recommends
 }
 
+install_browser() {
+  local missing=()
+  need chromium chromium
+  need chromedriver chromium-driver
+  install_missing --no-install-recommends
+}
+
 # Sequential, because Maven's local repository does not support concurrent writers.
 download_jars() {
   local version folder
@@ -63,6 +73,7 @@ download_jars() {
   kafka/kafka.sh agent
   kafka/kafka.sh classes || echo "setup.sh: no class archive, so Kafka will start slowly" >&2
   for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
+  KAFKA_VERSION=3.9.1 kafka/kafka.sh classes || true
   for folder in java tools; do compat/compat.sh --installed "$folder"; done
   for folder in */pom.xml; do
     [ "$folder" = kafka/pom.xml ] || ./java.sh "${folder%/*}" --version
@@ -88,6 +99,18 @@ install_cargo_deny() {
   if command -v micromamba > /dev/null \
     && micromamba create -qy -p "$prefix" -c conda-forge "cargo-deny=$version"; then return; fi
   [ -z "${CI:-}" ] || cargo install --locked --debug --root "$prefix" "cargo-deny@$version"
+}
+
+install_kubernetes() {
+  local prefix=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/kubernetes
+  local programs=(helm etcd kube-apiserver kube-controller-manager)
+  if PATH=$prefix/bin:$PATH hash "${programs[@]}" 2> /dev/null; then return; fi
+  if ! command -v micromamba > /dev/null; then
+    echo "setup.sh: install micromamba, or put these on PATH: ${programs[*]}" >&2
+    exit 1
+  fi
+  micromamba create -qy -p "$prefix" -c conda-forge \
+    kubernetes-server=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0
 }
 
 downloads=false
@@ -122,6 +145,16 @@ for group in "$@"; do
     gssapi)
       compgen -G '/usr/lib*/*/sasl2/libgssapiv2.so*' > /dev/null || missing+=(libsasl2-modules-gssapi-mit)
       ;;
+    packages)
+      need kcat kcat
+      need ip iproute2
+      need strip binutils
+      need openssl openssl
+      need python3 python3
+      need systemd-analyze systemd
+      ;;
+    kubernetes) install_kubernetes ;;
+    browser) install_browser ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;
   esac

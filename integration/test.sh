@@ -14,12 +14,12 @@ cd "$(dirname "$0")/.."
 flags=(--locked --features "integration/live,integration/kafka")
 # A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(authorization/kafka$|(secure_)?clients/|cluster/settings$|interop/|providers/brokers$|secured/cluster$|security_apis/comparison$|tls/(init|java|stores)$|tools/(kafka_tools|cli)$|faults/hostile_load$)'
+busy='^(balance/cycle$|console/tour$|authorization/kafka$|(secure_)?clients/|cluster/settings$|interop/|migration/|packages/|providers/brokers$|secured/cluster$|security_apis/comparison$|tls/(init|java|stores)$|tools/(kafka_tools|cli)$|faults/hostile_load$)'
 # These jobs need a minimum throughput, sub-second sessions or steady free disk space.
 # No busy job runs beside them.
 sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'
 # These jobs start first, so that the run does not end with one long job.
-long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|cluster/chaos)$'
+long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|migration/rolling|cluster/chaos)$'
 # These tests run a second time, on brokers with three cores.
 three_cores='^(protocol/|faults/kill_loop::|tools/metrics::'
 three_cores+='|clients/compat::(java_4_4|confluent_kafka|franz_go)$)'
@@ -136,7 +136,7 @@ case ${1:-} in
     print_times
     ;;
   "")
-    integration/setup.sh runner faults clients
+    integration/setup.sh runner faults clients packages
     integration/setup.sh downloads &
     downloads=$!
     build_kelda

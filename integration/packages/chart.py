@@ -6,7 +6,7 @@ import unittest
 from contextlib import ExitStack
 from pathlib import Path
 
-from kubernetes import ControlPlane, Object, Process, eventually, run
+from kubernetes import ControlPlane, Object, Process, eventually, http_status, run
 
 CHART = Path(__file__).resolve().parents[2] / "docker/helm/kelda"
 WORK = Path(os.environ["WORK"])
@@ -60,7 +60,7 @@ class Chart(unittest.TestCase):
         version = run("kelda", "version").split()[1]
         self.assertIn(f"\nappVersion: {version}\n", (CHART / "Chart.yaml").read_text())
 
-    def test_a_cluster_forms_grows_and_survives_a_restart(self) -> None:
+    def test_a_cluster_forms_grows_and_shrinks(self) -> None:
         self.plane.create_namespace("plain")
         config = {"log.retention.bytes": 107374182400, "kelda.cores": 1, "broker.rack": "a\\b"}
         self.assertIn("can read and delete all data", self.deploy("plain", {"config": config}))
@@ -68,7 +68,8 @@ class Chart(unittest.TestCase):
 
         # A node without a quorum must not be restarted, and must not get clients.
         nodes[0].start(self.stack)
-        eventually(lambda: nodes[0].probe("livenessProbe") == 200)
+        eventually(lambda: nodes[0].probe("startupProbe") == 200)
+        self.assertEqual(nodes[0].probe("livenessProbe"), 200)
         self.assertEqual(nodes[0].probe("readinessProbe"), 503)
         self.start(nodes[1:])
         eventually(lambda: nodes[0].probe("readinessProbe") == 200)
@@ -93,6 +94,17 @@ class Chart(unittest.TestCase):
         self.assertIn(" log.retention.bytes=107374182400 ", described)
         self.assertIn(" broker.rack=a\\b ", described)
 
+        self.assertEqual(http_status(f"http://{nodes[0].address}:9404/console"), 200)
+
+        # The documented steps to scale down.
+        decommission = "kelda broker decommission 3 --execute"
+        nodes[0].exec(decommission)
+        self.deploy("plain", {"config": config, "decommissioned": [3]})
+        self.assertEqual(nodes[3].stop(), 0)
+        self.assertIn("Unregistered broker 3", nodes[0].exec(decommission))
+        eventually(lambda: nodes[0].exec("kelda cluster status"))
+
+        kcat[-1] = f"{nodes[0].host}:9092"
         self.assertEqual(nodes[1].stop(), 0)
         self.start(nodes[1:2])
         self.assertEqual(run(*kcat, "-qe", "-G", "group", "-o", "beginning", "orders"), "one\n")
@@ -130,6 +142,8 @@ class Chart(unittest.TestCase):
         nodes = [self.node("secure", ordinal) for ordinal in range(3)]
         self.start(nodes)
 
+        self.assertEqual(nodes[0].container["readinessProbe"]["httpGet"]["scheme"], "HTTPS")
+        eventually(lambda: nodes[0].exec("kelda cluster status"))
         nodes[0].exec("kelda topic create orders && kelda topic create private")
         password = nodes[1].exec("kelda user create shop --generate").strip()
         nodes[2].exec("kelda acl allow shop --producer --consumer --topic orders --group shop")
@@ -169,6 +183,7 @@ class Chart(unittest.TestCase):
             self.assert_refused("checks", values, reason)
         self.deploy("checks", {"replicas": 3, "decommissioned": [3, 4]})
         self.assertEqual(self.stateful_set("checks")["replicas"], 3)
+        self.deploy("checks", {"replicas": 4, "decommissioned": None})
         self.deploy("checks", {**tls, "updateStrategy": "OnDelete"})
 
     def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:

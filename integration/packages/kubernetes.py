@@ -51,6 +51,18 @@ def eventually(attempt: Callable[[], T]) -> T:
             time.sleep(0.2)
 
 
+def http_status(url: str) -> int:
+    """Like the kubelet, does not verify the server's certificate."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    opener = urllib.request.build_opener(DIRECT, urllib.request.HTTPSHandler(context=context))
+    try:
+        with opener.open(url, timeout=30) as response:
+            return response.status
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
 def spawn(
     stack: ExitStack, log: Path, *command: str | Path, env: dict[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
@@ -196,14 +208,10 @@ class Process:
         return self.process.wait(self.pod["spec"]["terminationGracePeriodSeconds"])
 
     def probe(self, name: str) -> int:
-        """Returns the HTTP status of livenessProbe or readinessProbe."""
+        """Returns the HTTP status of a probe, such as readinessProbe."""
         get = self.container[name]["httpGet"]
         url = f"{get['scheme']}://{self.address}:{self.port(get['port'])}{get['path']}"
-        try:
-            with urllib.request.build_opener(DIRECT).open(url, timeout=30) as response:
-                return response.status
-        except urllib.error.HTTPError as error:
-            return error.code
+        return http_status(url)
 
     def exec(self, command: str) -> str:
         """Like `kubectl exec`."""

@@ -1,9 +1,10 @@
 //! The command tree of `kelda`. Every command except `serve` is in `kelda_tools`.
 
+mod man;
 mod serve;
 mod server_start;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -32,6 +33,11 @@ enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for each command.
+    Man {
+        /// The directory to write to, such as ~/.local/share/man/man1.
+        directory: PathBuf,
+    },
     /// Print the version.
     Version,
 }
@@ -54,6 +60,7 @@ pub fn main() -> ExitCode {
             String::from_utf8_lossy(&script).trim_end().lines().for_each(|line| say!("{line}"));
             Ok(())
         }
+        Command::Man { directory } => man::write(Cli::command(), &directory),
         Command::Version => {
             println!("kelda {}", env!("CARGO_PKG_VERSION"));
             Ok(())

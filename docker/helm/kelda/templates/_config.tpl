@@ -53,7 +53,15 @@ ssl.truststore.location: /etc/kelda/tls/{{ .Values.tls.truststoreKey }}
 
 {{- $factor := min 3 (int .Values.controllers) -}}
 {{- $defaults := dict "default.replication.factor" $factor "min.insync.replicas" (min 2 $factor) -}}
+{{- if $tls.enabled -}}
+  {{- /* The web console accepts passwords. */ -}}
+  {{- $_ := set $defaults "kelda.admin.security.protocol" "SSL" -}}
+{{- end -}}
 {{- include "kelda.properties" (mergeOverwrite $defaults .Values.config $managed) -}}
+{{- end -}}
+
+{{- define "kelda.adminScheme" -}}
+{{- include "kelda.serverProperties" . | splitList "\n" | has "kelda.admin.security.protocol=SSL" | ternary "HTTPS" "HTTP" -}}
 {{- end -}}
 
 {{/* Commands that run in a pod connect to the internal listener, as the node's principal. */}}

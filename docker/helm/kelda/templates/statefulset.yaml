@@ -86,8 +86,13 @@ spec:
             - {name: client, containerPort: 9092}
             - {name: controller, containerPort: 9093}
             - {name: admin, containerPort: 9404}
-          {{- $scheme := eq (get .Values.config "kelda.admin.security.protocol" | toString) "SSL" | ternary "HTTPS" "HTTP" }}
-          # /livez responds during log recovery and without a quorum.
+          {{- $scheme := include "kelda.adminScheme" . }}
+          # A new broker that is not a voter opens its ports only after it has reached the quorum.
+          startupProbe:
+            httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 43200
+          # Then /livez responds during log recovery and without a quorum.
           livenessProbe:
             httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
             timeoutSeconds: 5

@@ -1,0 +1,88 @@
+#!/usr/bin/env bash
+# Packages a kelda binary as a tarball and a .deb, with checksums: build.sh BINARY DIRECTORY
+# The same binary and commit give the same bytes.
+set -euo pipefail
+umask 022
+if [ $# -ne 2 ] || [ ! -x "$1" ]; then
+  echo "usage: build.sh BINARY DIRECTORY, where BINARY is an executable kelda" >&2
+  exit 2
+fi
+binary=$(realpath "$1")
+mkdir -p "$2"
+output=$(realpath "$2")
+cd "$(dirname "$0")/../.."
+
+version=$("$binary" version)
+version=${version#kelda }
+name=kelda-$version-linux-$(uname -m)
+: "${SOURCE_DATE_EPOCH:=$(git log -1 --format=%ct 2> /dev/null || date +%s)}"
+export SOURCE_DATE_EPOCH
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+# The files below the installation prefix: /usr/local for the tarball, /usr for the .deb.
+prefix=$work/$name
+
+stage() {
+  local kelda=$prefix/bin/kelda share=$prefix/share tool
+  mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
+  strip -o "$kelda" "$binary"
+  chmod 755 "$kelda"
+  while read -r tool; do
+    ln -s kelda "$prefix/bin/$tool"
+    ln -s kelda "$prefix/bin/$tool.sh"
+  done < broker/dist/kafka-tools.txt
+
+  "$kelda" completions bash > "$share/bash-completion/completions/kelda"
+  "$kelda" completions zsh > "$share/zsh/site-functions/_kelda"
+  "$kelda" completions fish > "$share/fish/vendor_completions.d/kelda.fish"
+  "$kelda" man "$share/man/man1"
+  gzip -9n "$share"/man/man1/*
+
+  install -Dm644 -t "$prefix/lib/systemd/system" docs/ops/kelda.service
+  install -Dm644 -t "$share/doc/kelda" README.md CHANGELOG.md SECURITY.md LICENSE
+  install -Dm644 -t "$share/doc/kelda/docs" docs/*.{md,png}
+  install -Dm644 -t "$share/doc/kelda/docs/ops" docs/ops/*.{properties,yml,json}
+}
+
+build_tarball() {
+  tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+    -c "$name" | gzip -n > "$output/$name.tar.gz"
+  files+=("$name.tar.gz")
+}
+
+# Moves the staged files.
+build_deb() {
+  local root=$work/deb architecture glibc deb
+  architecture=$(dpkg --print-architecture)
+  glibc=$(readelf --version-info "$prefix/bin/kelda" | sed -n 's/.* GLIBC_\([0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
+  deb=kelda_${version}_$architecture.deb
+
+  install -Dm644 -t "$root/etc/kelda" docs/ops/server.properties
+  mv "$prefix" "$root/usr"
+  mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+  sed -i 's|/usr/local/bin/|/usr/bin/|' "$root/usr/lib/systemd/system/kelda.service"
+  rm "$root/usr/share/doc/kelda/LICENSE"
+  install -m644 broker/dist/debian/copyright "$root/usr/share/doc/kelda"
+
+  install -Dm755 -t "$root/DEBIAN" broker/dist/debian/{postinst,prerm,postrm}
+  echo /etc/kelda/server.properties > "$root/DEBIAN/conffiles"
+  (cd "$root" && find usr -type f | LC_ALL=C sort | xargs md5sum > DEBIAN/md5sums)
+  sed -e "s/@VERSION@/${version/-/\~}/" -e "s/@ARCHITECTURE@/$architecture/" \
+    -e "s/@GLIBC@/${glibc:-0}/" -e "s/@SIZE@/$(du -sk --apparent-size "$root/usr" | cut -f1)/" \
+    broker/dist/debian/control > "$root/DEBIAN/control"
+  find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
+  dpkg-deb --root-owner-group --build "$root" "$output/$deb" > /dev/null
+  files+=("$deb")
+}
+
+files=()
+stage
+build_tarball
+if command -v dpkg-deb > /dev/null; then
+  build_deb
+else
+  echo "build.sh: dpkg-deb is not installed, so there is no .deb" >&2
+fi
+cd "$output"
+sha256sum "${files[@]}" > SHA256SUMS
+du -h "${files[@]/#/$output/}"

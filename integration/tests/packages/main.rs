@@ -1,0 +1,84 @@
+//! The tarball, the `.deb` and the Helm chart. The checks are in `integration/packages`.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+use integration::harness::{build_kelda, repository, run};
+
+const LIMIT: Duration = Duration::from_secs(600);
+const NO_NAMESPACES: &str = "needs root or user namespaces";
+
+fn script(path: &str) -> Command {
+    let mut command = Command::new(repository().join(path));
+    command.env("KELDA_BIN", build_kelda());
+    command
+}
+
+fn can_isolate() -> bool {
+    run(script("integration/packages/isolated.sh").arg("true"), LIMIT).is_ok()
+}
+
+mod archives {
+    use std::collections::BTreeSet;
+    use std::fs;
+
+    use integration::harness::skip;
+
+    use super::*;
+
+    /// One test, because packaging takes most of the time.
+    #[test]
+    fn the_tarball_and_the_deb_each_run_a_broker_for_kcat() -> Result<()> {
+        if !can_isolate() {
+            skip(NO_NAMESPACES);
+            return Ok(());
+        }
+        let dist = tempfile::tempdir()?;
+        let mut build = script("broker/dist/build.sh");
+        build.arg(build_kelda()).arg(dist.path()).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+        run(&build, LIMIT)?;
+        let install =
+            |kind| run(script("integration/packages/install.sh").arg(kind).arg(dist.path()), LIMIT);
+        install("tarball")?;
+        let has_deb = fs::read_to_string(dist.path().join("SHA256SUMS"))?.contains(".deb");
+        if has_deb && rustix::process::geteuid().is_root() {
+            install("deb")?;
+        } else {
+            skip("installing the .deb needs root and dpkg");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn every_built_in_kafka_tool_has_a_link() -> Result<()> {
+        let dispatch = fs::read_to_string(repository().join("broker/tools/src/stock/mod.rs"))?;
+        let built_in: BTreeSet<_> = dispatch
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"))
+            .map(|(name, _)| name)
+            .filter(|name| name.starts_with("kafka-"))
+            .collect();
+        let links = fs::read_to_string(repository().join("broker/dist/kafka-tools.txt"))?;
+        assert_eq!(links.lines().collect::<BTreeSet<_>>(), built_in);
+        Ok(())
+    }
+}
+
+mod chart {
+    use integration::harness::skip;
+
+    use super::*;
+
+    #[test]
+    fn kubernetes_accepts_the_chart_and_its_settings_start_a_cluster() -> Result<()> {
+        if !can_isolate() {
+            skip(NO_NAMESPACES);
+        } else if let Err(error) = run(script("integration/setup.sh").arg("kubernetes"), LIMIT) {
+            skip(&format!("needs helm, etcd and the Kubernetes servers: {error}"));
+        } else {
+            run(&script("integration/packages/chart.sh"), LIMIT)?;
+        }
+        Ok(())
+    }
+}
