@@ -40,7 +40,7 @@ stage() {
 
   install -Dm644 -t "$prefix/lib/systemd/system" docs/ops/kelda.service
   install -Dm644 -t "$share/doc/kelda" README.md CHANGELOG.md SECURITY.md LICENSE
-  install -Dm644 -t "$share/doc/kelda/docs" docs/*.{md,png}
+  find docs -maxdepth 1 -type f -exec install -Dm644 -t "$share/doc/kelda/docs" {} +
   install -Dm644 -t "$share/doc/kelda/docs/ops" docs/ops/*.{properties,yml,json}
 }
 

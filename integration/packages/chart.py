@@ -181,9 +181,11 @@ class Chart(unittest.TestCase):
             ({"replicas": 5, "persistence": {"size": "1Ti"}}, "Forbidden: updates to statefulset"),
         ]:
             self.assert_refused("checks", values, reason)
-        self.deploy("checks", {"replicas": 3, "decommissioned": [3, 4]})
+        upgrade = ["helm", "upgrade", "-n", "checks", "kelda", str(CHART), "--reuse-values"]
+        run(*upgrade, "--set", "replicas=3", "--set", "decommissioned={3,4}")
         self.assertEqual(self.stateful_set("checks")["replicas"], 3)
-        self.deploy("checks", {"replicas": 4, "decommissioned": None})
+        run(*upgrade, "--set", "replicas=5", "--set-json", "decommissioned=[]")
+        self.assertEqual(self.stateful_set("checks")["replicas"], 5)
         self.deploy("checks", {**tls, "updateStrategy": "OnDelete"})
 
     def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:
