@@ -60,6 +60,7 @@ fn is_filtered(api: Api) -> bool {
             | Api::ShareGroupDescribe
             | Api::StreamsGroupDescribe
             | Api::DescribeShareGroupOffsets
+            | Api::DeleteShareGroupOffsets
     )
 }
 
@@ -138,12 +139,6 @@ fn reduce(api: Api, response: &mut Value) {
         Api::AlterShareGroupOffsets => {
             if let Some(topics) = response.get_mut("Responses").and_then(Value::as_array_mut) {
                 topics.sort_by_key(|topic| topic["TopicName"].to_string());
-            }
-        }
-        // For a group that never had offsets, Kafka omits allowed topics and Kelda lists them.
-        Api::DeleteShareGroupOffsets => {
-            if let Some(topics) = response.get_mut("Responses").and_then(Value::as_array_mut) {
-                topics.retain(is_denied);
             }
         }
         Api::CreateTopics => {

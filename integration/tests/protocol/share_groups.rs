@@ -436,6 +436,24 @@ fn offsets_are_described_altered_and_deleted() {
 }
 
 #[test]
+fn deleting_offsets_of_a_group_that_never_had_any_lists_no_topic() {
+    let mut member = Member::new(&unique("sg-idle"), &["sg-nowhere"]);
+    let topic = create_topic(&mut member.client, "sg-idle", 1);
+    wait_for(LIMIT, || (member.beat().error_code == 0).then_some(())).expect("a coordinator");
+    member.epoch = -1;
+    member.beat();
+    let topics = [&*topic, "sg-nowhere"].map(|name| {
+        delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic::default()
+            .with_topic_name(topic_name(name))
+    });
+    let request = DeleteShareGroupOffsetsRequest::default()
+        .with_group_id(GroupId(text(&member.group)))
+        .with_topics(topics.into());
+    let response = member.client.call(0, &request);
+    assert_eq!((response.error_code, response.responses), (0, Vec::new()));
+}
+
+#[test]
 fn what_was_acknowledged_stays_so_after_a_kill() {
     let mut broker = Broker::start(&[("share.coordinator.state.topic.num.partitions", "2")]);
     let group = unique("sg-kill");

@@ -43,7 +43,10 @@ impl GroupShard {
         }
     }
 
-    /// Changes them while nobody reads; gives those that were there.
+    /// Changes the partitions of an empty group, and returns the previous ones.
+    ///
+    /// As in Kafka, a removal from a group that never had any succeeds without a result for each
+    /// topic. That outcome is a refusal with the code NONE.
     pub(crate) fn change_kept(
         &self,
         id: &Arc<str>,
@@ -54,6 +57,9 @@ impl GroupShard {
         match (self.groups.get(id), change) {
             (Some(group), _) if !group.is_empty() => {
                 return Err(Refused::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
+            }
+            (Some(Group::Share(group)), KeptChange::Remove(_)) if group.protocol.kept.is_none() => {
+                return Err(ErrorCode::None.into());
             }
             (None, KeptChange::Remove(_)) => {
                 let message = format!("Group {id} not found.");
