@@ -284,16 +284,9 @@ impl Lookup<'_> {
     }
 }
 
-/// The value of `-Dname=value` among the JVM options that Kafka would start with.
+/// A system property, unless it is empty.
 fn java_property(name: &str) -> Option<Secret> {
-    ["KAFKA_OPTS", "JAVA_TOOL_OPTIONS"].into_iter().find_map(|variable| {
-        let options = Zeroizing::new(std::env::var(variable).ok()?);
-        let value = options
-            .split_whitespace()
-            .rev()
-            .find_map(|option| option.strip_prefix("-D")?.strip_prefix(name)?.strip_prefix('='));
-        value.filter(|value| !value.is_empty()).map(|value| Zeroizing::new(value.to_owned()))
-    })
+    crate::java_property(name).filter(|value| !value.is_empty()).map(Zeroizing::new)
 }
 
 fn conflict(first: &'static str, second: &str) -> Error {

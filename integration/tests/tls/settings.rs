@@ -262,6 +262,7 @@ fn jvm_options_name_the_default_trust_store() {
     fs::write(pki.path("server.properties"), properties).expect("a write");
     for (options, expected) in [
         ("-Xmx1g -Djavax.net.ssl.trustStore=absent.jks", "javax.net.ssl.trustStore: cannot read"),
+        ("-Djavax.net.ssl.trustStore=\"quoted.jks\"", "cannot read \"quoted.jks\":"),
         ("-Dcom.sun.net.ssl.checkRevocation=true", "revocation checks are not supported"),
     ] {
         let mut command = Command::new(build_kelda());

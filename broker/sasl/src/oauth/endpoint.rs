@@ -177,13 +177,7 @@ fn agent(settings: &Settings, login: &Login, https: bool) -> Result<Agent, Confi
 /// Trusts the store in the JAAS options, or else the JVM's in `KAFKA_OPTS`, or else the system's.
 fn tls_client(login: &Login) -> Result<kelda_tls::Client, ConfigError> {
     let entry = login.entries(Mechanism::OAuthBearer).next();
-    let entry = entry.filter(|entry| entry.prefixed("ssl.").next().is_some());
-    let settings = kelda_tls::Settings::from_lookup(|name| match (entry, name) {
-        (Some(entry), _) => entry.option(name).map(str::to_owned),
-        (None, "ssl.truststore.location") => java::property("javax.net.ssl.trustStore"),
-        (None, "ssl.truststore.password") => java::property("javax.net.ssl.trustStorePassword"),
-        (None, _) => None,
-    });
+    let settings = kelda_tls::Settings::from_lookup(|name| entry?.option(name).map(str::to_owned));
     settings.and_then(|it| kelda_tls::Client::new(&it)).map_err(|e| login.error(e.to_string()))
 }
 
