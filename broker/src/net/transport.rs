@@ -73,15 +73,13 @@ pub(crate) struct Reader {
 impl Reader {
     /// Waits for the next frame of at most `limit` bytes, and returns it without its length.
     pub(crate) async fn frame(&mut self, limit: usize) -> io::Result<Bytes> {
-        loop {
-            let too_large = |_| io::Error::other(format!("frame size exceeds {limit} bytes"));
-            if let Some(frame) = self.buffered_frame(limit).map_err(too_large)? {
-                return Ok(frame);
+        self.request(move |_| limit).await.map_err(|reason| match reason {
+            CloseReason::Io(error) => error,
+            CloseReason::FrameLength(_) => {
+                io::Error::other(format!("frame size exceeds {limit} bytes"))
             }
-            if self.fill().await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
+            _ => io::ErrorKind::UnexpectedEof.into(),
+        })
     }
 
     /// As [`Self::frame`], on a listener. `limit` gets the size that the frame claims.
@@ -162,6 +160,18 @@ impl Reader {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(Some(records))
+    }
+
+    /// As [`Self::decrypt`], on the thread for handshakes.
+    pub(super) async fn decrypt_elsewhere(&mut self, records: BytesMut) -> io::Result<()> {
+        let Some(tls) = &self.tls else { return Ok(()) };
+        let (session, mut plaintext) = (tls.clone(), BytesMut::new());
+        let step = move || Ok((session.process(&records, &mut plaintext)?, plaintext));
+        let result: io::Result<_> = super::handshakes::run(step).await?;
+        let (is_closed, plaintext) = result.inspect_err(|_| tls.send_alert(self.half.as_ref()))?;
+        self.is_closed = is_closed;
+        self.input.buffer.extend_from_slice(&plaintext);
+        Ok(())
     }
 
     pub(super) fn decrypt(&mut self, records: &[u8]) -> io::Result<()> {
