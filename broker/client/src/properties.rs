@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Once;
 
+use kelda_config::definition;
+use kelda_config::nearest::nearest;
 use kelda_config::properties::parse;
 
 use crate::error::CliError;
+use crate::escape;
 
 /// Names and values. Some values are secrets.
 pub type Properties = BTreeMap<String, String>;
@@ -14,6 +18,30 @@ pub type Properties = BTreeMap<String, String>;
 const FILE_VARIABLE: &str = "KELDA_CLIENT_CONFIG";
 /// `KELDA_CLIENT_SECURITY_PROTOCOL` sets `security.protocol`.
 const PREFIX: &str = "KELDA_CLIENT_";
+
+/// Client properties, besides the `ssl.*` and `sasl.*` settings that brokers have too.
+const KNOWN: [&str; 20] = [
+    "bootstrap.controllers",
+    "bootstrap.servers",
+    "client.id",
+    "config.providers",
+    "kelda.admin.password",
+    "kelda.admin.username",
+    "sasl.mechanism",
+    "sasl.mechanisms",
+    "sasl.oauthbearer.header.urlencode",
+    "sasl.password",
+    "sasl.username",
+    "security.protocol",
+    "security.providers",
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.certificate.location",
+    "ssl.certificate.pem",
+    "ssl.crl.location",
+    "ssl.key.location",
+    "ssl.key.pem",
+];
 
 /// Reads a Java properties file.
 ///
@@ -36,13 +64,38 @@ pub fn of_arguments(given: &[String]) -> Properties {
 
 /// The properties of a client. From weakest to strongest: the file `KELDA_CLIENT_CONFIG` (unless
 /// `file` replaces it), the variables `KELDA_CLIENT_*`, `file`, and the `NAME=VALUE` arguments.
+/// Warns on standard error about a name that looks misspelled.
 ///
 /// # Errors
 /// A file cannot be read, or a reference to a config provider cannot be resolved.
 pub fn load(file: Option<&Path>, given: &[String]) -> Result<Properties, CliError> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    load_with(&variables.collect(), file, given)
+    let properties = load_with(&variables.collect(), file, given)?;
+    // Some commands load their properties twice.
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        for warning in properties.keys().filter_map(|name| warning(name)) {
+            eprintln!("kelda: {warning}");
+        }
+    });
+    Ok(properties)
+}
+
+/// The warning for an unknown security property, or for a name close to a known one. Other names
+/// are left alone, because a file may also configure Java producers and consumers.
+fn warning(name: &str) -> Option<String> {
+    let is_security = |name: &str| ["ssl.", "sasl."].iter().any(|it| name.starts_with(it));
+    let known = || definition::all().map(|it| it.name).filter(|it| is_security(it)).chain(KNOWN);
+    if known().any(|known| known == name) {
+        return None;
+    }
+    let hint = match nearest(name, known()) {
+        Some(near) => format!("; did you mean {near}?"),
+        None if is_security(name) || name.starts_with("security.") => String::new(),
+        None => return None,
+    };
+    Some(format!("ignored the unknown client property {}{hint}", escape::line(name)))
 }
 
 fn load_with(

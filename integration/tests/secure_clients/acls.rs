@@ -49,6 +49,8 @@ fn acls_are_added_listed_and_removed() {
 
     for (words, why) in [
         ("allow ann -t t", "select --operation"),
+        ("allow user:ann -o read -t t", "case-sensitive: use User:ann"),
+        ("deny USER:ann -o read -t t", "case-sensitive: use User:ann"),
         ("allow ann -o read", "name a resource"),
         ("remove ann", "name a resource"),
         ("allow ann -o write -g g", "WRITE does not apply to a GROUP"),
@@ -60,6 +62,10 @@ fn acls_are_added_listed_and_removed() {
     ] {
         rig.admin(&format!("acl {words}"), "").fails(2, &[why]);
     }
+    let foreign = rig.admin("acl allow Group:ops -o read -t t", "");
+    assert!(foreign.error.contains("\"Group\" matches no client"), "{foreign:?}");
+    foreign.ok();
+    rig.admin("acl remove Group:ops --all", "").ok();
     assert_eq!(listed(&rig, ""), [group, everyone]);
 
     let server = rig.broker.address();

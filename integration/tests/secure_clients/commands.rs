@@ -125,6 +125,29 @@ fn stronger_sources_of_properties_win() {
 }
 
 #[test]
+fn misspelled_properties_are_reported() {
+    let rig = Rig::start(&[]);
+    let more = [
+        ("ssl.trustore.password", PASSWORD),
+        ("secuirty.protocol", "SASL_SSL"),
+        ("sasl.kerberos.keytab", "a.keytab"),
+        ("client.rack", "east"),
+        ("linger.ms", "5"),
+    ];
+    let outcome = rig.run(&with(rig.client("SSL"), &more), "kelda topic list", "");
+    let prefix = "kelda: ignored the unknown client property ";
+    assert_eq!(
+        Vec::from_iter(outcome.error.lines().map(|line| line.trim_start_matches(prefix))),
+        [
+            "sasl.kerberos.keytab",
+            "secuirty.protocol; did you mean security.protocol?",
+            "ssl.trustore.password; did you mean ssl.truststore.password?",
+        ]
+    );
+    outcome.ok();
+}
+
+#[test]
 fn errors_name_the_cause_and_the_fix() {
     let rig = Rig::start(&[("listener.name.sasl.sasl.enabled.mechanisms", "PLAIN")]);
     rig.add_user("alice", &[]);

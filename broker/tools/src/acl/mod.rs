@@ -15,6 +15,7 @@ use controller::acl::{
 use kelda_client::client::Client;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use serde_json::{Value, json};
 
 use self::rules::{Resource, of_roles};
@@ -207,6 +208,7 @@ impl Rule {
         if permission == Permission::Deny && self.operations.has_role() {
             return Err(usage("roles share operations, so a denial needs --operation"));
         }
+        self.check_principal_type()?;
         let every_host = [WILDCARD.to_owned()];
         let hosts = if self.host.is_empty() { &every_host[..] } else { &self.host };
         let mut acls = BTreeSet::new();
@@ -230,6 +232,23 @@ impl Rule {
             }
         }
         Ok(acls.into_iter().collect())
+    }
+
+    /// Kelda's principals all have the type `User`. Kafka's can have others, with a plug-in.
+    fn check_principal_type(&self) -> Result<(), CliError> {
+        match self.principal.split_once(':') {
+            None | Some(("User", _)) => {}
+            Some((kind, name)) if kind.eq_ignore_ascii_case("User") => {
+                let name = escape::line(name);
+                return Err(usage(format!("principal types are case-sensitive: use User:{name}")));
+            }
+            Some((kind, _)) => eprintln!(
+                "kelda: the principal type {kind:?} matches no client of a Kelda node; for a user \
+                 name with a colon, write User:{}",
+                escape::line(&self.principal)
+            ),
+        }
+        Ok(())
     }
 
     /// The filters of a removal. Without `resources` they match every resource.
