@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use controller::MetadataImage;
 use kelda_client::clock::wall_clock;
-use kelda_sasl::{Credentials, DelegationToken, Mechanism, ScramCredential};
+use kelda_sasl::{Credentials, Decoy, DelegationToken, Mechanism, ScramCredential};
 use kelda_tls::Side;
 use protocol_compat::frame::other_protocol;
-use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio::sync::{Mutex, oneshot};
 
 use super::connection::CloseReason;
 use super::principal::Principal;
@@ -25,14 +25,11 @@ use crate::security::listener::ListenerSecurity;
 use crate::security::login::{Action, Evaluated, Login, Token};
 use crate::security::pending::{SMALL_FRAME_BYTES, Ticket};
 
-/// Limits the threads that run blocking SASL steps for clients.
-static BLOCKING_STEPS: Semaphore = Semaphore::const_new(4);
-
 thread_local! {
     static TURN: Arc<Mutex<()>> = Arc::default();
 }
 
-/// Runs one step of a handshake or login in each iteration of the thread's event loop. A flood of
+/// Runs one step of a SASL login in each iteration of the thread's event loop. A flood of
 /// logins then delays an authenticated request by one step, and not by the whole backlog.
 async fn paced<R>(step: impl FnOnce() -> R) -> R {
     let _turn = TURN.with(Arc::clone).lock_owned().await;
@@ -41,12 +38,11 @@ async fn paced<R>(step: impl FnOnce() -> R) -> R {
     step()
 }
 
-/// Runs a job on a thread of its own, once `threads` has a permit.
+/// Runs a job on a thread of its own, which holds `permit` even if the caller is cancelled.
 pub(super) async fn blocking<R: Send + 'static>(
-    threads: &'static Semaphore,
+    permit: impl Send + 'static,
     job: impl FnOnce() -> R + Send + 'static,
 ) -> io::Result<R> {
-    let permit = threads.acquire().await.map_err(io::Error::other)?;
     let (sender, result) = oneshot::channel();
     host::spawn_low_priority(move || {
         let _permit = permit;
@@ -125,7 +121,7 @@ impl Authenticator {
             return Ok(None);
         };
         while let Some(records) = reader.handshake_records().await? {
-            if let Err(error) = paced(|| reader.decrypt(&records)).await {
+            if let Err(error) = reader.decrypt_elsewhere(records).await {
                 let cause = kelda_tls::explain_io(&error, Side::Server);
                 let cause = cause.unwrap_or_else(|| error.to_string());
                 return Err(self.fail(None, &format!("TLS handshake: {cause}")).await);
@@ -185,10 +181,12 @@ impl Authenticator {
             action = match action {
                 Action::Serve(frame) => return Verdict::Serve(frame),
                 Action::Respond(response) => return Verdict::Respond(response),
-                Action::Evaluate(token) => match evaluate(token, &image).await {
-                    Ok(evaluated) => login.evaluated(evaluated, monotonic(), wall_clock().0),
-                    Err(error) => return Verdict::Close(error.into(), None),
-                },
+                Action::Evaluate(token) => {
+                    match evaluate(token, &image, &self.listener, self.address).await {
+                        Ok(evaluated) => login.evaluated(evaluated, monotonic(), wall_clock().0),
+                        Err(error) => return Verdict::Close(error.into(), None),
+                    }
+                }
                 Action::Authenticated { response, identity, can_reauthenticate } => {
                     let has_token = identity.token_authenticated;
                     let principal = Principal::user(&identity.name).with_token(has_token);
@@ -249,24 +247,25 @@ pub(crate) fn timed_out(listener: &ListenerSecurity, address: SocketAddr) {
     listener.events.failed(Attempt::first(address), None, &cause);
 }
 
-async fn evaluate(token: Token, image: &MetadataImage) -> io::Result<Evaluated> {
+async fn evaluate(
+    token: Token,
+    image: &MetadataImage,
+    listener: &ListenerSecurity,
+    address: SocketAddr,
+) -> io::Result<Evaluated> {
     if token.blocks() {
-        return blocking(&BLOCKING_STEPS, move || token.evaluate(&(), wall_clock().0)).await;
+        let permit = listener.pending.steps.permit(address.ip()).await.map_err(io::Error::other)?;
+        return blocking(permit, move || token.evaluate(&(), wall_clock().0)).await;
     }
     Ok(paced(|| token.evaluate(&Stored(image), wall_clock().0)).await)
 }
 
 /// The credentials in the cluster metadata.
-struct Stored<'a>(&'a MetadataImage);
+pub(crate) struct Stored<'a>(pub(crate) &'a MetadataImage);
 
 impl Credentials for Stored<'_> {
     fn scram(&self, mechanism: Mechanism, user: &str) -> Option<ScramCredential> {
-        let code = match mechanism {
-            Mechanism::ScramSha256 => 1,
-            Mechanism::ScramSha512 => 2,
-            _ => return None,
-        };
-        let stored = self.0.scram().get(code, user)?;
+        let stored = self.0.scram().get(scram_code(mechanism)?, user)?;
         Some(ScramCredential {
             salt: stored.salt.to_vec(),
             stored_key: stored.stored_key.to_vec(),
@@ -279,5 +278,50 @@ impl Credentials for Stored<'_> {
         let token = self.0.delegation_tokens().get(token_id)?;
         let owner = token.owner.strip_prefix("User:")?;
         Some(DelegationToken { owner: owner.to_owned(), expires_ms: token.expiration_timestamp_ms })
+    }
+
+    /// Kafka's metadata has no record for a cluster secret. A directory id is random and lasts as
+    /// long as its disk, and only a principal that may list the users can read it. Before
+    /// `metadata.version` 3.7-IV2 there is none, and a stored key takes its place.
+    fn decoy(&self, mechanism: Mechanism) -> Option<Decoy> {
+        let model = self.0.scram().first(scram_code(mechanism)?)?;
+        let directory = self.0.brokers().find_map(|broker| broker.log_dirs.first());
+        let secret = directory.map_or(&model.server_key[..], |it| it.0.as_bytes().as_slice());
+        Some(Decoy { secret: secret.to_vec(), iterations: u32::try_from(model.iterations).ok()? })
+    }
+}
+
+/// The number of a SCRAM mechanism in the metadata.
+fn scram_code(mechanism: Mechanism) -> Option<i8> {
+    match mechanism {
+        Mechanism::ScramSha256 => Some(1),
+        Mechanism::ScramSha512 => Some(2),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use controller::image::replay::Replay;
+    use controller::records::MetadataRecord;
+    use controller::records::metadata::DelegationTokenRecord;
+    use protocol_compat::ids::Offset;
+
+    use super::*;
+
+    /// Kafka stores a token for an owner of any type.
+    #[test]
+    fn a_token_logs_in_only_if_its_owner_is_a_user() {
+        for (owner, expected) in [("User:admin", Some("admin")), ("Group:admin", None)] {
+            let record = DelegationTokenRecord {
+                owner: owner.to_owned(),
+                token_id: "id".to_owned(),
+                ..Default::default()
+            };
+            let mut replay = Replay::default();
+            replay.apply(Offset(0), &MetadataRecord::DelegationToken(record)).expect("a record");
+            let token = Stored(replay.image()).delegation_token("id");
+            assert_eq!(token.map(|token| token.owner).as_deref(), expected);
+        }
     }
 }

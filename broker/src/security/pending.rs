@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock;
+use super::steps::Steps;
 
 /// A login frame above this size needs a permit. Tokens and tickets are usually much smaller.
 pub(crate) const SMALL_FRAME_BYTES: usize = 32 << 10;
@@ -47,12 +48,13 @@ impl Connections {
 pub(crate) struct Pending {
     connections: Mutex<Connections>,
     large_frames: Arc<Semaphore>,
+    pub(crate) steps: Steps,
 }
 
 impl Default for Pending {
     fn default() -> Self {
         let large_frames = Arc::new(Semaphore::new(LARGE_FRAMES_MAX));
-        Self { connections: Mutex::default(), large_frames }
+        Self { connections: Mutex::default(), large_frames, steps: Steps::default() }
     }
 }
 

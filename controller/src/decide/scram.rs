@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -16,12 +15,12 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 use protocol_compat::ErrorCode;
-use sha2::{Digest, Sha256, Sha512};
 
 use super::{Decision, text};
 use crate::image::{MetadataImage, ScramImage};
 use crate::records::MetadataRecord;
 use crate::records::metadata::{RemoveUserScramCredentialRecord, UserScramCredentialRecord};
+use crate::scram::Keys;
 
 const SHA_256: i8 = 1;
 const SHA_512: i8 = 2;
@@ -148,26 +147,21 @@ fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<MetadataRecord, Failur
     if upsertion.salt.len() > SALT_BYTES_MAX {
         return unacceptable("The salt is too long");
     }
+    // Kafka fails in this way too.
+    if upsertion.salted_password.is_empty() {
+        return Err((ErrorCode::UnknownServerError, None));
+    }
     let keys = match upsertion.mechanism {
-        SHA_256 => keys::<Hmac<Sha256>, Sha256>(&upsertion.salted_password),
-        _ => keys::<Hmac<Sha512>, Sha512>(&upsertion.salted_password),
+        SHA_256 => Keys::sha_256(&upsertion.salted_password),
+        _ => Keys::sha_512(&upsertion.salted_password),
     };
-    let (stored_key, server_key) = keys.ok_or((ErrorCode::UnknownServerError, None))?;
     Ok(MetadataRecord::UserScramCredential(UserScramCredentialRecord {
         name: upsertion.name.to_string(),
         mechanism: upsertion.mechanism,
         // A slice would keep the request, with its salted password, in memory.
         salt: Bytes::copy_from_slice(&upsertion.salt),
-        stored_key,
-        server_key,
+        stored_key: keys.stored_key.into(),
+        server_key: keys.server_key.into(),
         iterations: upsertion.iterations,
     }))
-}
-
-/// StoredKey and ServerKey of RFC 5802. Like Kafka, this rejects an empty salted password.
-fn keys<M: Mac + KeyInit + Clone, D: Digest>(salted_password: &[u8]) -> Option<(Bytes, Bytes)> {
-    let mac = M::new_from_slice(salted_password).ok().filter(|_| !salted_password.is_empty())?;
-    let key = |name: &str| mac.clone().chain_update(name).finalize().into_bytes();
-    let stored_key = D::digest(key("Client Key"));
-    Some((Bytes::copy_from_slice(&stored_key), Bytes::copy_from_slice(&key("Server Key"))))
 }

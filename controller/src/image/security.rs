@@ -202,6 +202,13 @@ impl ScramImage {
         self.credentials.get(&(mechanism, Arc::from(user))).map(AsRef::as_ref)
     }
 
+    /// The credential of the first user of a mechanism.
+    #[must_use]
+    pub fn first(&self, mechanism: i8) -> Option<&ScramCredential> {
+        let ((found, _), credential) = self.credentials.get_next(&(mechanism, Arc::from("")))?;
+        (*found == mechanism).then_some(credential.as_ref())
+    }
+
     /// Credentials by mechanism, then user.
     pub fn iter(&self) -> impl Iterator<Item = (i8, &str, &ScramCredential)> {
         self.credentials

@@ -73,11 +73,11 @@ impl Client {
             ))
         })?;
         let salted = self.salted(&first.salt, iterations);
-        let keys = self.hash.credential(&salted, &first.salt, first.iterations);
+        let keys = self.hash.keys(&salted);
         let without_proof = format!("c=biws,r={}", first.nonce);
         let signed = format!("{},{},{without_proof}", self.bare(nonce), first.text);
         let signature = self.hash.hmac(&keys.stored_key, signed.as_bytes());
-        let proof = xor(self.hash.client_key(&salted).as_ref(), signature.as_ref());
+        let proof = xor(&Zeroizing::new(keys.client_key), signature.as_ref());
         let message = format!("{without_proof},p={}", BASE64_STANDARD.encode(&*proof));
         Ok((message.into_bytes(), self.hash.hmac(&keys.server_key, signed.as_bytes())))
     }

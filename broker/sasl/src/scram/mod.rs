@@ -11,6 +11,8 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use aws_lc_rs::{digest, hmac, pbkdf2, rand};
+use controller::scram::Keys;
+use controller::token::TokenSecret;
 use zeroize::Zeroizing;
 
 use crate::Mechanism;
@@ -59,12 +61,24 @@ pub struct DelegationToken {
     pub expires_ms: i64,
 }
 
+/// What the challenge for an unknown user is made from.
+pub struct Decoy {
+    /// Derives the salt. It must be the same on every node, and unknown to clients.
+    pub secret: Vec<u8>,
+    /// An iteration count that real users have.
+    pub iterations: u32,
+}
+
 /// The credentials in the cluster metadata. `()` has none.
 pub trait Credentials {
     /// A user's SCRAM credential.
     fn scram(&self, mechanism: Mechanism, user: &str) -> Option<ScramCredential>;
     /// The delegation token with this id.
     fn delegation_token(&self, token_id: &str) -> Option<DelegationToken>;
+    /// The cluster's decoy. Without one, each process gives unknown users salts of its own.
+    fn decoy(&self, _: Mechanism) -> Option<Decoy> {
+        None
+    }
 }
 
 impl Credentials for () {
@@ -94,21 +108,33 @@ pub fn random_salt() -> Vec<u8> {
 
 /// The HMAC of a delegation token. Its Base64 form is the token's SCRAM password.
 pub fn token_hmac(secret_key: &str, token_id: &str) -> Vec<u8> {
-    Hash::Sha512.hmac(secret_key.as_bytes(), token_id.as_bytes()).as_ref().to_vec()
+    TokenSecret::new(secret_key).hmac(token_id).to_vec()
 }
 
-/// 128 random bits as text.
+/// 130 random bits as text.
 pub(crate) fn random_text() -> String {
-    let mut bytes = [0; 16];
+    let mut bytes = [0; 17];
     rand::fill(&mut bytes).expect("AWS-LC aborts instead of failing to generate random bytes");
     base36(&bytes)
 }
 
-/// The first 128 bits as 25 digits and letters.
+/// 130 bits of the first 17 bytes as a number in base 36. That is the form of Kafka's salts, so
+/// the salt of an unknown user looks like that of a user whom Kafka's tools created.
 fn base36(bytes: &[u8]) -> String {
-    let number = bytes.iter().take(16).fold(0, |number, &byte| number << 8 | u128::from(byte));
-    let digits = std::iter::successors(Some(number), |rest| Some(rest / 36)).take(25);
-    digits.filter_map(|rest| char::from_digit((rest % 36) as u32, 36)).collect()
+    let mut number: Vec<u32> = bytes.iter().take(17).copied().map(u32::from).collect();
+    if let Some(first) = number.first_mut() {
+        *first &= 0b11;
+    }
+    let mut digits = Vec::new();
+    while number.iter().any(|&byte| byte != 0) {
+        let mut rest = 0;
+        for byte in &mut number {
+            let value = rest << 8 | *byte;
+            (*byte, rest) = (value / 36, value % 36);
+        }
+        digits.extend(char::from_digit(rest, 36));
+    }
+    digits.into_iter().rev().collect()
 }
 
 /// The hash function of a SCRAM mechanism.
@@ -159,17 +185,16 @@ impl Hash {
         salted
     }
 
-    fn client_key(self, salted: &[u8]) -> hmac::Tag {
-        self.hmac(salted, b"Client Key")
+    fn keys(self, salted: &[u8]) -> Keys {
+        match self {
+            Self::Sha256 => Keys::sha_256(salted),
+            Self::Sha512 => Keys::sha_512(salted),
+        }
     }
 
     fn credential(self, salted: &[u8], salt: &[u8], iterations: u32) -> ScramCredential {
-        ScramCredential {
-            salt: salt.to_vec(),
-            stored_key: self.digest(self.client_key(salted).as_ref()).as_ref().to_vec(),
-            server_key: self.hmac(salted, b"Server Key").as_ref().to_vec(),
-            iterations,
-        }
+        let Keys { stored_key, server_key, .. } = self.keys(salted);
+        ScramCredential { salt: salt.to_vec(), stored_key, server_key, iterations }
     }
 }
 

@@ -9,12 +9,12 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::messages::{ClientFinal, ClientFirst};
-use super::{Credentials, Hash, MIN_ITERATIONS, ScramCredential, base36, random_text, xor};
+use super::{Credentials, Decoy, Hash, MIN_ITERATIONS, ScramCredential, base36, random_text, xor};
 use crate::{AuthError, Identity, ServerStep, lock};
 
 const MAX_CACHED_TOKENS: usize = 16_384;
 
-/// Makes the salts of unknown users stable but unpredictable.
+/// Makes the salts of unknown users stable but unpredictable, unless the cluster has a decoy.
 static DECOY_KEY: LazyLock<String> = LazyLock::new(random_text);
 
 /// One SCRAM mechanism of a listener.
@@ -60,15 +60,10 @@ impl Server {
         if let Some(other) = first.header.authorization_id.filter(|id| *id != first.user) {
             return Err(AuthError::impersonation(&other).of_user(&first.user));
         }
-        let credential = match self.find(&first.user, first.token, credentials, now_ms) {
-            Ok((credential, _)) => credential,
-            Err(_) => ScramCredential {
-                salt: self.derived_salt(&first.user, first.token),
-                stored_key: vec![0; self.hash.len()],
-                server_key: Vec::new(),
-                iterations: MIN_ITERATIONS.get(),
-            },
-        };
+        // Computed for every user, so that the response takes as long for a known one.
+        let decoy = self.decoy(&first.user, first.token, credentials);
+        let found = self.find(&first.user, first.token, credentials, now_ms);
+        let credential = found.map_or(decoy, |(credential, _)| credential);
         let nonce = format!("{}{server_nonce}", first.nonce);
         let salt = BASE64_STANDARD.encode(&credential.salt);
         let challenge = format!("r={nonce},s={salt},i={}", credential.iterations);
@@ -84,11 +79,26 @@ impl Server {
         Ok((exchange, challenge.into_bytes()))
     }
 
-    /// The salt of a token or an unknown user. A token's password is too long to guess, so its
-    /// salt is public and equal on every broker, and a client derives its keys once.
-    fn derived_salt(&self, name: &str, token: bool) -> Vec<u8> {
-        let key = if token { "" } else { DECOY_KEY.as_str() };
-        base36(self.hash.hmac(key.as_bytes(), name.as_bytes()).as_ref()).into_bytes()
+    /// A credential for an unknown user or token, which no proof matches.
+    fn decoy(&self, name: &str, token: bool, credentials: &dyn Credentials) -> ScramCredential {
+        let with_secret =
+            |secret: &str| Decoy { secret: secret.into(), iterations: MIN_ITERATIONS.get() };
+        let decoy = match token {
+            true => with_secret(""),
+            false => {
+                credentials.decoy(self.hash.mechanism()).unwrap_or_else(|| with_secret(&DECOY_KEY))
+            }
+        };
+        ScramCredential {
+            salt: self.derived_salt(&decoy.secret, name),
+            stored_key: vec![0; self.hash.len()],
+            server_key: Vec::new(),
+            iterations: decoy.iterations,
+        }
+    }
+
+    fn derived_salt(&self, secret: &[u8], name: &str) -> Vec<u8> {
+        base36(self.hash.hmac(secret, name.as_bytes()).as_ref()).into_bytes()
     }
 
     /// The current credential of a user or token, and who it authenticates.
@@ -130,7 +140,9 @@ impl Server {
         let credential = cached.unwrap_or_else(|| {
             let hmac = Zeroizing::new(super::token_hmac(secret, id));
             let password = Zeroizing::new(BASE64_STANDARD.encode(&*hmac));
-            let salt = self.derived_salt(id, true);
+            // A token's password is too long to guess, so its salt is public and equal on every
+            // broker, and a client derives its keys once.
+            let salt = self.derived_salt(b"", id);
             let salted = self.hash.salted(&password, &salt, MIN_ITERATIONS);
             let credential = self.hash.credential(&salted, &salt, MIN_ITERATIONS.get());
             let mut keys = lock(&self.token_keys);

@@ -48,7 +48,7 @@ fn signed(without_proof: &str) -> String {
     let (hash, salted) = (Hash::Sha256, salted());
     let text = format!("n=user,r={CLIENT_NONCE},{SERVER_FIRST},{without_proof}");
     let signature = hash.hmac(&hash.credential(&salted, &[], 4096).stored_key, text.as_bytes());
-    let proof = xor(hash.client_key(&salted).as_ref(), signature.as_ref());
+    let proof = xor(&hash.keys(&salted).client_key, signature.as_ref());
     format!("{without_proof},p={}", BASE64_STANDARD.encode(&*proof))
 }
 
@@ -143,6 +143,12 @@ fn an_unknown_user_looks_like_a_wrong_password() {
     let unknown = serve(&CLIENT_FIRST.replace("user", "nobody"), SERVER_NONCE, CLIENT_FINAL);
     let wrong = serve(CLIENT_FIRST, SERVER_NONCE, &CLIENT_FINAL.replace("dHzb", "eHzb"));
     assert_eq!(unknown.unwrap_err().message, wrong.unwrap_err().message);
+}
+
+#[test]
+fn salts_are_numbers_of_130_bits_as_in_kafka() {
+    assert_eq!(base36(&[0xff; 32]), "1omfro7zwmumr3umxudzyj6scf");
+    assert_eq!(base36(&[&[0; 15][..], &[1, 0]].concat()), "74");
 }
 
 #[test]
