@@ -20,6 +20,7 @@ use tracing::Level;
 use super::Authorizer;
 use crate::core::Core;
 use crate::net::connection::Peer;
+use crate::net::link;
 use crate::net::principal::Principal;
 use crate::runtime::audit;
 use crate::runtime::clock::monotonic;
@@ -126,6 +127,13 @@ impl<'a> Caller<'a> {
 
     pub(crate) fn may_cluster(&self, operation: AclOperation) -> bool {
         self.may(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Whether the sender is a Kelda node. Nodes send some lookups that Kafka's brokers do not, and
+    /// must need no more ACLs than those. CLUSTER_ACTION lets them replicate the same data anyway.
+    pub(super) fn is_node(&self) -> bool {
+        self.origin.header.client_id.as_deref() == Some(link::CLIENT_ID)
+            && self.may_cluster(AclOperation::ClusterAction)
     }
 
     /// Whether the operation is allowed on at least one resource of the type.

@@ -12,6 +12,7 @@ use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
 use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
+use storage::format::names::META_PROPERTIES;
 
 use super::ServerError;
 use crate::net::link::Link;
@@ -39,9 +40,17 @@ pub async fn complete(
 ) -> Result<Option<BrokerConfig>, ServerError> {
     let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
     let dialer = Arc::new(Dialer::to_controllers(&config).map_err(ServerError::Refused)?);
+    let can_fetch = !config.roles.controller && knows_cluster(&config, fs);
     let found = tokio::select! {
-        found = find(&config, &known, &dialer) => found,
+        found = find(&config, &known, &dialer, can_fetch) => found,
         () = stop => return Ok(None),
+    };
+    let Some(found) = found else {
+        tracing::info!("DescribeCluster was denied: finding the active controller with Fetch");
+        if config.quorum == QuorumConfig::Dynamic {
+            config.quorum = QuorumConfig::Joined(unidentified(known));
+        }
+        return Ok(Some(config));
     };
     let cluster_id = found.cluster_id.to_string();
     if let Some(expected) = config.cluster_id.as_ref().filter(|id| **id != cluster_id) {
@@ -57,6 +66,21 @@ pub async fn complete(
         config.quorum = QuorumConfig::Joined(controllers(&found, config.node_id));
     }
     Ok(Some(config))
+}
+
+/// Whether the cluster id is set or stored.
+fn knows_cluster(config: &BrokerConfig, fs: &dyn FileSystem) -> bool {
+    let mut directories = config.log_dirs.iter().chain(&config.metadata_log_dir);
+    config.cluster_id.is_some()
+        || directories.any(|dir| fs.exists(&dir.join(META_PROPERTIES)).unwrap_or(false))
+}
+
+/// Gives the bootstrap servers negative ids, as Kafka's brokers do. The response to a Fetch request
+/// names the leader and its address. That needs only CLUSTER_ACTION, whereas Kafka's controllers
+/// require ALTER for DescribeCluster.
+fn unidentified(known: Known) -> Vec<(BrokerId, String, u16)> {
+    let ids = (2..i32::MAX).map(|number| BrokerId(-number));
+    ids.zip(known.addresses).map(|(id, (host, port))| (id, host, port)).collect()
 }
 
 /// Controllers that can be asked, and the setting that names them.
@@ -117,12 +141,14 @@ fn is_of_this_machine(address: SocketAddr) -> bool {
     leaves_from.is_ok_and(|from| from.ip() == address.ip())
 }
 
-/// Asks one after the other until one knows the controllers.
+/// Asks one after the other until one knows the controllers. Returns `None` after a denial, if
+/// the node `can_fetch` without the response.
 async fn find(
     config: &BrokerConfig,
     known: &Known,
     dialer: &Arc<Dialer>,
-) -> DescribeClusterResponse {
+    can_fetch: bool,
+) -> Option<DescribeClusterResponse> {
     let link = |(host, port): &(String, u16)| {
         let address = format!("{host}:{port}");
         Link::start_with(Arc::clone(dialer), Box::new(move || Some(address.clone())), PATIENCE)
@@ -136,15 +162,19 @@ async fn find(
             let answer: Option<DescribeClusterResponse> =
                 link.ask(DESCRIBE_CLUSTER, &request).await;
             let denied = protocol_compat::ErrorCode::ClusterAuthorizationFailed.code();
-            if round == 1 && answer.as_ref().is_some_and(|it| it.error_code == denied) {
+            let is_denied = answer.as_ref().is_some_and(|it| it.error_code == denied);
+            if is_denied && can_fetch {
+                return None;
+            } else if is_denied && round == 1 {
                 tracing::error!(
-                    "a controller denied this node's DescribeCluster request: add the node's \
-                     principal to super.users on the controllers, or allow it ALTER on the cluster"
+                    "a controller denied this node's DescribeCluster request: add a controller's \
+                     principal to super.users; allow a broker CLUSTER_ACTION on the cluster, and \
+                     set its kelda.cluster.id"
                 );
             }
             let known = answer.filter(|it| !controllers(it, config.node_id).is_empty());
             if let Some(known) = known.filter(|it| it.error_code == 0) {
-                return known;
+                return Some(known);
             }
         }
         if round == ROUNDS_TOLD {

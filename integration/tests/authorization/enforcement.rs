@@ -219,6 +219,34 @@ fn an_envelope_is_judged_by_its_sender_and_then_by_its_original_principal() -> R
     Ok(())
 }
 
+#[test]
+fn cluster_action_allows_the_lookups_of_a_node_and_no_write() -> Result<()> {
+    let node = start(&["a"], &[allow("bob", ClusterAction, Cluster, "*")], &[])?;
+    let offsets =
+        json!({"ReplicaId": -1, "Topics": [{"Name": "a", "Partitions": [{"Timestamp": -1}]}]});
+    let quorum = json!({"Topics": [{"TopicName": "__cluster_metadata", "Partitions": [{}]}]});
+    for (user, client_id, is_node) in
+        [("bob", "kelda-broker", true), ("bob", "other", false), ("alice", "kelda-broker", false)]
+    {
+        let mut broker = node.login_as(user, client_id)?;
+        let mut controller = Session::open(&node.broker.controller(), user, client_id)?;
+        let responses = [
+            broker.call("ListOffsets", 7, &offsets)?,
+            controller.call("DescribeQuorum", 2, &quorum)?,
+            controller.call("DescribeCluster", 1, &json!({"EndpointType": 2}))?,
+        ];
+        let denials =
+            if is_node { &[][..] } else { &[TOPIC_DENIED, CLUSTER_DENIED, CLUSTER_DENIED] };
+        assert_eq!(
+            Vec::from_iter(responses.iter().flat_map(errors)),
+            denials,
+            "{user} {client_id}"
+        );
+        assert_eq!(errors(&broker.call("Produce", 9, &produce("a"))?), [TOPIC_DENIED]);
+    }
+    Ok(())
+}
+
 /// Three nodes, and the addresses of their SASL listeners. On node N, `userN` is a super user.
 fn unstarted_cluster() -> (harness::Cluster, Vec<String>) {
     let mut cluster = harness::Cluster::unstarted(3, &[]);

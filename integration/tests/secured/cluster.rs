@@ -6,19 +6,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{eventually, wait_for};
+use integration::harness::{Kind, eventually, wait_for};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{fetch_request, produce_request, text, topic_name};
 use integration::wire::router::success;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::*;
 use kelda_client::{Client, Security};
 
-use crate::node::{LIMIT, Node, PLAIN_JAAS, Pki, consume, create, describe, password, produce};
+use crate::node::{
+    LIMIT, Node, PLAIN_JAAS, Pki, alter, assert_fails, consume, create, describe, password, produce,
+};
 
 const PLAIN_BETWEEN_NODES: [(&str, &str); 2] = [
     ("sasl.mechanism.inter.broker.protocol", "PLAIN"),
     ("sasl.mechanism.controller.protocol", "PLAIN"),
+];
+
+/// Kafka's defaults, which the nodes of a mixed cluster must share.
+const KAFKAS_TIMEOUTS: [(&str, &str); 4] = [
+    ("broker.heartbeat.interval.ms", "2000"),
+    ("broker.session.timeout.ms", "9000"),
+    ("controller.quorum.election.timeout.ms", "1000"),
+    ("controller.quorum.fetch.timeout.ms", "2000"),
 ];
 
 fn voters(nodes: &[Node], listener: &str) -> String {
@@ -206,6 +217,152 @@ fn a_controller_keeps_stores_that_its_peers_accept() -> Result<()> {
 }
 
 #[test]
+fn a_node_starts_with_its_dynamic_stores_after_the_static_ones_have_expired() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut nodes = cluster(&pki, 2, ["SSL", "MUTUAL"])?;
+    nodes[0].set(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
+    start_all(&mut nodes)?;
+    let (security, renewed) = (pki.client("SSL", &[])?, pki.issue("renewed", "CN=node")?);
+    let names = ["ssl", "mutual"].map(|it| format!("listener.name.{it}.ssl.keystore.location"));
+    alter(
+        &mut nodes[0].connect("SSL", &security)?,
+        &names.each_ref().map(|it| (&**it, &*renewed)),
+    )?;
+    // Before it has a quorum, a node knows only the configs in its snapshot.
+    eventually(|| {
+        let files = std::fs::read_dir(nodes[0].file("data/__cluster_metadata-0"))?.flatten();
+        let snapshots =
+            files.filter(|it| it.path().extension().is_some_and(|it| it == "checkpoint"));
+        let mut contents = snapshots.flat_map(|it| std::fs::read(it.path()));
+        ensure!(contents.any(|it| String::from_utf8_lossy(&it).contains(&renewed)), "no snapshot");
+        Ok(())
+    })?;
+    nodes.iter_mut().try_for_each(Node::stop)?;
+    let expired = pki.authority.issue_valid("CN=node", &["127.0.0.1"], 0, 86_400)?;
+    std::fs::write(pki.path("node1"), expired.keystore_pem())?;
+    start_all(&mut nodes)?;
+    nodes[0].connect("SSL", &security).map(drop)
+}
+
+#[test]
+fn a_broker_validates_the_stores_with_which_it_reaches_the_controllers() -> Result<()> {
+    const LOCATION: &str = "listener.name.mutual.ssl.keystore.location";
+    let pki = Pki::new()?;
+    let mut nodes = cluster(&pki, 2, ["PLAINTEXT", "MUTUAL"])?;
+    let controller = voters(&nodes[1..], "MUTUAL");
+    nodes.iter_mut().for_each(|node| node.set(&[("controller.quorum.voters", &controller)]));
+    nodes[0].set(&[("process.roles", "broker")]);
+    nodes[0].listen(&["PLAINTEXT"]);
+    start_all(&mut nodes)?;
+    let mut client = nodes[0].connect("PLAINTEXT", &Security::default())?;
+    let stranger = Pki::new()?;
+    for store in [pki.path("missing"), stranger.issue("node", "CN=node")?] {
+        assert_fails(alter(&mut client, &[(LOCATION, &store)]), "cannot connect to other nodes");
+    }
+    alter(&mut client, &[(LOCATION, &pki.issue("renewed", "CN=node")?)])
+}
+
+#[test]
+fn every_node_gives_an_unknown_user_the_same_challenge() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut nodes = cluster(&pki, 2, ["SASL_PLAINTEXT", "CONTROLLER"])?;
+    for node in &mut nodes {
+        node.set(&[("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-512")]);
+        node.format(&["--add-scram", "SCRAM-SHA-512=[name=carol,password=test,iterations=8192]"])?;
+    }
+    start_all(&mut nodes)?;
+    // The salt and the iteration count.
+    let challenge = |node: &Node, user: &str| -> Result<String> {
+        let mut raw = node.raw("SASL_PLAINTEXT", &Security::default())?;
+        raw.call(1, &SaslHandshakeRequest::default().with_mechanism(text("SCRAM-SHA-512")))?;
+        let first = format!("n,,n={user},r=nonce");
+        let first = SaslAuthenticateRequest::default().with_auth_bytes(first.into());
+        let response = String::from_utf8(raw.call(2, &first)?.auth_bytes.into())?;
+        Ok(response.split_once(",s=").context("no salt")?.1.to_owned())
+    };
+    // Each node must have the other's registration.
+    let unknown = eventually(|| {
+        let unknown = challenge(&nodes[0], "nobody")?;
+        ensure!(challenge(&nodes[1], "nobody")? == unknown);
+        Ok(unknown)
+    })?;
+    assert!(unknown.ends_with(",i=8192"), "{unknown}");
+    assert_ne!(challenge(&nodes[0], "other")?, unknown);
+    nodes[0].stop()?;
+    nodes[0].start()?;
+    assert_eq!(challenge(&nodes[0], "nobody")?, unknown);
+    Ok(())
+}
+
+/// Runs a broker whose principal has only CLUSTER_ACTION, beside a node of this kind that is the
+/// controller. Returns that node's log.
+fn run_broker_with_cluster_action(kind: Kind) -> Result<String> {
+    let pki = Pki::new()?;
+    let mut nodes = cluster(&pki, 2, ["SASL_SSL", "SECURE"])?;
+    let (voter, controller) = (voters(&nodes[..1], "SECURE"), nodes[0].address("SECURE"));
+    for node in &mut nodes {
+        node.set(&KAFKAS_TIMEOUTS);
+        node.set(&[
+            // The first listener would be the default, and its clients may do nothing.
+            ("security.inter.broker.protocol", "SASL_SSL"),
+            ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+            ("super.users", "User:node;User:alice"),
+            ("transaction.state.log.replication.factor", "2"),
+        ]);
+    }
+    nodes[0].listen(&["PLAINTEXT", "SASL_SSL", "SECURE"]);
+    nodes[0].set(&[("controller.quorum.voters", &voter)]);
+    let bob = PLAIN_JAAS.replacen("node", "bob", 2);
+    nodes[1].listen(&["PLAINTEXT", "SASL_SSL"]);
+    nodes[1].set(&[
+        ("process.roles", "broker"),
+        ("controller.quorum.voters", ""),
+        ("controller.quorum.bootstrap.servers", &controller),
+        ("listener.name.sasl_ssl.plain.sasl.jaas.config", &bob),
+        ("listener.name.secure.plain.sasl.jaas.config", &bob),
+    ]);
+    nodes.iter().try_for_each(|node| node.format(&[]))?;
+    nodes[1].set(&[("kelda.cluster.id", "")]);
+    nodes[0].kind = kind;
+    nodes[0].start()?;
+    let routes = Routes::new(&nodes, &[("SASL_SSL", &pki.user("SASL_SSL", "PLAIN", "alice")?)]);
+    let cluster_action = AclCreation::default()
+        .with_resource_type(4)
+        .with_resource_name(text("kafka-cluster"))
+        .with_resource_pattern_type(3)
+        .with_principal(text("User:bob"))
+        .with_host(text("*"))
+        .with_operation(9)
+        .with_permission_type(3);
+    let request = CreateAclsRequest::default().with_creations(vec![cluster_action]);
+    success("CreateAcls", routes.node(1)?.call(&request)?.results[0].error_code)?;
+    nodes[1].start()?;
+    // One of the leaders does not have the transaction coordinator.
+    for (topic, replicas) in [("t1", [1, 2]), ("t2", [2, 1])] {
+        eventually(|| create(&mut routes.node(2)?, topic, &replicas))?;
+        commit_transaction(&routes, topic)?;
+    }
+    nodes[1].stop()?;
+    eventually(|| produce(&mut routes.leader("t1")?, "t1", "missed"))?;
+    nodes[1].start()?;
+    routes.await_in_sync("t1")?;
+    Ok(nodes[0].log())
+}
+
+#[test]
+fn a_broker_needs_only_cluster_action() -> Result<()> {
+    let log = run_broker_with_cluster_action(Kind::Kelda)?;
+    assert_eq!(log.lines().find(|line| line.contains("is Denied")), None);
+    Ok(())
+}
+
+#[cfg(feature = "kafka")]
+#[test]
+fn a_broker_needs_only_cluster_action_under_kafkas_controller() -> Result<()> {
+    run_broker_with_cluster_action(Kind::Kafka).map(drop)
+}
+
+#[test]
 fn only_early_start_listeners_serve_before_the_acls_are_loaded() -> Result<()> {
     let pki = Pki::new()?;
     let mut nodes = cluster(&pki, 2, ["PLAINTEXT", "CONTROLLER"])?;
@@ -314,8 +471,6 @@ fn a_plaintext_cluster_is_secured_by_rolling_restarts_under_load() -> Result<()>
 #[cfg(feature = "kafka")]
 #[test]
 fn a_secured_kafka_cluster_is_replaced_node_by_node_under_load() -> Result<()> {
-    use integration::harness::Kind;
-
     let pki = Pki::new()?;
     let mut nodes = cluster(&pki, 3, ["SASL_SSL", "SECURE"])?;
     for node in &mut nodes {
@@ -325,12 +480,8 @@ fn a_secured_kafka_cluster_is_replaced_node_by_node_under_load() -> Result<()> {
             ("connections.max.reauth.ms", "10000"),
             ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
             ("super.users", "User:node;User:alice"),
-            // Kafka's defaults, which the nodes of a mixed cluster must share.
-            ("broker.heartbeat.interval.ms", "2000"),
-            ("broker.session.timeout.ms", "9000"),
-            ("controller.quorum.election.timeout.ms", "1000"),
-            ("controller.quorum.fetch.timeout.ms", "2000"),
         ]);
+        node.set(&KAFKAS_TIMEOUTS);
         node.format(&[])?;
         node.kind = Kind::Kafka;
     }

@@ -1,6 +1,6 @@
 //! Rules of the APIs that describe or administer the cluster as a whole.
 
-use controller::acl::AclOperation::Alter;
+use controller::acl::AclOperation::{Alter, Describe};
 use kafka_protocol::messages as m;
 use protocol_compat::api_table::ListenerKind;
 use protocol_compat::codec;
@@ -19,17 +19,32 @@ impl Rule for m::DescribeClusterRequest {
     type Response = m::DescribeClusterResponse;
 
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
-        if caller.origin.listener == ListenerKind::Controller && !caller.allows_cluster(Alter) {
+        if caller.origin.listener == ListenerKind::Controller
+            && !caller.is_node()
+            && !caller.allows_cluster(Alter)
+        {
             let response = Self::Response::default().with_error_code(CLUSTER_DENIED);
             return Verdict::Deny(response.with_error_message(needs(caller, Alter)));
         }
-        if !self.include_cluster_authorized_operations {
-            return Verdict::Allow;
-        }
-        Verdict::amend(|caller, response: &mut Self::Response| {
-            if response.error_code == 0 {
+        super::report::remove_denied(caller, self);
+        let wants_operations = self.include_cluster_authorized_operations;
+        Verdict::amend(move |caller, response: &mut Self::Response| {
+            super::report::hide_topics(caller, response);
+            if wants_operations && response.error_code == 0 {
                 response.cluster_authorized_operations = caller.cluster_operations();
             }
+        })
+    }
+}
+
+impl Rule for m::DescribeQuorumRequest {
+    type Response = m::DescribeQuorumResponse;
+
+    fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
+        Verdict::allow_if(caller.is_node() || caller.allows_cluster(Describe), || {
+            Self::Response::default()
+                .with_error_code(CLUSTER_DENIED)
+                .with_error_message(message(CLUSTER_DENIED))
         })
     }
 }
@@ -154,12 +169,6 @@ cluster_rules! {
 
     m::ListConfigResourcesRequest => m::ListConfigResourcesResponse, DescribeConfigs, |_, _, _| {
         m::ListConfigResourcesResponse::default().with_error_code(CLUSTER_DENIED)
-    };
-
-    m::DescribeQuorumRequest => m::DescribeQuorumResponse, Describe, |_, _, _| {
-        m::DescribeQuorumResponse::default()
-            .with_error_code(CLUSTER_DENIED)
-            .with_error_message(message(CLUSTER_DENIED))
     };
 
     m::UpdateFeaturesRequest => m::UpdateFeaturesResponse, Alter, |_, _, why| {

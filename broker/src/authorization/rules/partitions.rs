@@ -16,6 +16,9 @@ impl Rule for m::ListOffsetsRequest {
 
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
         use m::list_offsets_response as r;
+        if caller.is_node() {
+            return Verdict::Allow;
+        }
         let denied = caller.remove_denied(Describe, Topic, &mut self.topics, |it| &it.name);
         let topics = denied.into_iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
