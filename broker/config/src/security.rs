@@ -216,8 +216,7 @@ impl Settings {
     /// Whether the listeners and their security settings are the same in both.
     #[must_use]
     pub fn has_same_listeners(&self, other: &Self) -> bool {
-        let relevant =
-            |(name, _): &(&str, _)| name.starts_with("listener") || is_listener_security(name);
+        let relevant = |(name, _): &(&str, _)| concerns_listeners(name);
         self.unhonoured == other.unhonoured
             && self.iter().filter(relevant).eq(other.iter().filter(relevant))
     }
@@ -251,6 +250,12 @@ impl SecurityProtocol {
 
 pub(crate) fn super_users(settings: &Settings) -> impl Iterator<Item = &str> {
     settings.text("super.users").split(';').map(str::trim).filter(|user| !user.is_empty())
+}
+
+/// Whether a setting defines listeners, or can affect their security.
+#[must_use]
+pub fn concerns_listeners(name: &str) -> bool {
+    name.starts_with("listener") || is_listener_security(name)
 }
 
 /// Whether a security setting can differ between listeners.

@@ -8,6 +8,7 @@ use clap::Args;
 use kelda_client::error::CliError;
 use kelda_config::BrokerConfig;
 use kelda_tools::node_config::load;
+use kelda_tools::say;
 
 use crate::runtime::{audit, logging};
 use crate::server::ServerError;
@@ -19,6 +20,10 @@ pub(super) struct Serve {
     /// Override a setting of the file or the environment. Repeatable.
     #[arg(long = "override", value_name = "NAME=VALUE")]
     overrides: Vec<String>,
+    /// Delete a stored listener or security config that stops this node's start, and exit without
+    /// serving clients. default:NAME deletes a cluster-wide config. Repeatable.
+    #[arg(long, value_name = "NAME")]
+    delete_config: Vec<String>,
 }
 
 impl Serve {
@@ -38,10 +43,22 @@ impl Serve {
                 CliError::Failed(format!("kelda.audit.log.file={audit_log}: {error}"))
             })?;
         }
-        let result = run_server(config);
+        let result = match &self.delete_config[..] {
+            [] => run_server(config),
+            names => delete_configs(config, names),
+        };
         audit::flush();
         result
     }
+}
+
+fn delete_configs(config: BrokerConfig, names: &[String]) -> Result<(), CliError> {
+    let node = config.node_id.0;
+    crate::server::delete_configs::run(config, names)
+        .map_err(|error| CliError::Failed(error.to_string()))?;
+    audit::record("configs_deleted", || serde_json::json!({ "node": node, "configs": names }));
+    names.iter().for_each(|name| say!("deleted dynamic config {name}"));
+    Ok(())
 }
 
 /// Runs the broker until it is told to stop.

@@ -8,7 +8,10 @@ pub(crate) mod dialer;
 pub(crate) mod events;
 pub(crate) mod listener;
 pub(crate) mod login;
+mod password;
 pub(crate) mod pending;
+pub(crate) mod secrets;
+mod steps;
 mod update;
 
 use std::collections::BTreeMap;
@@ -19,8 +22,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use controller::MetadataImage;
+use controller::image::ConfigResource;
+use kelda_config::security::concerns_listeners;
 use kelda_config::{BrokerConfig, Listener, SecurityProtocol, Settings, dynamic};
 use kelda_sasl::JaasFile;
+use protocol_compat::ids::BrokerId;
 
 use self::dialer::{Dialer, Target};
 use self::listener::{ListenerSecurity, Sources};
@@ -75,6 +81,24 @@ fn into_result(errors: &[String]) -> Result<(), String> {
         [] => Ok(()),
         _ => Err(format!("invalid security configuration:\n{}", errors.join("\n"))),
     }
+}
+
+/// The dynamic configs of a node's listeners, with their resources and names. The key is the name
+/// for the node's own config, and `default:NAME` for a cluster-wide one.
+pub(crate) fn stored_configs(
+    image: &MetadataImage,
+    node: BrokerId,
+) -> BTreeMap<String, (ConfigResource, Arc<str>)> {
+    let mut stored = BTreeMap::new();
+    for (prefix, resource) in
+        [("", ConfigResource::broker(node)), ("default:", ConfigResource::broker_default())]
+    {
+        let configs = image.configs().of(&resource).into_iter().flatten();
+        for (name, _) in configs.filter(|(name, _)| concerns_listeners(name)) {
+            stored.insert(format!("{prefix}{name}"), (resource.clone(), Arc::clone(name)));
+        }
+    }
+    stored
 }
 
 impl Security {
@@ -197,7 +221,20 @@ impl Security {
         }
         *loader = Loader { is_running: true, errors: Vec::new() };
         self.is_failing.store(false, Ordering::Relaxed);
-        into_result(&errors)
+        into_result(&errors).map_err(|error| error + &self.stored_configs_hint(image))
+    }
+
+    /// Names the stored configs that can be the cause of a failed start, and the way to delete them.
+    fn stored_configs_hint(&self, image: &MetadataImage) -> String {
+        let names = Vec::from_iter(stored_configs(image, self.config.node_id).into_keys());
+        if names.is_empty() {
+            return String::new();
+        }
+        format!(
+            "\nThese dynamic configs override the static settings: {}. Fix the cause, or delete a \
+             config with `kelda serve FILE --delete-config NAME`",
+            names.join(", ")
+        )
     }
 
     fn wanted(&self) -> Arc<Settings> {
@@ -249,6 +286,11 @@ impl Security {
             errors.push(format!("dynamic config listeners: {error}"));
             self.listeners().iter().map(|it| it.endpoint.clone()).collect()
         });
+        if self.protocols(&endpoints).any(|it| it != SecurityProtocol::Plaintext)
+            || secrets::has_password(&settings)
+        {
+            secrets::disable_core_dumps();
+        }
         let jaas = self.jaas_file(&endpoints).unwrap_or_else(|error| {
             errors.push(error);
             None
@@ -278,10 +320,14 @@ impl Security {
         errors
     }
 
+    /// The protocols of these listeners, and of the connections to other nodes.
+    fn protocols(&self, endpoints: &[Listener]) -> impl Iterator<Item = SecurityProtocol> {
+        endpoints.iter().map(|it| it.security_protocol).chain(self.dialers().map(Dialer::protocol))
+    }
+
     /// The file that `-Djava.security.auth.login.config` names, if anything uses SASL.
     fn jaas_file(&self, endpoints: &[Listener]) -> Result<Option<JaasFile>, String> {
-        let protocols = endpoints.iter().map(|it| it.security_protocol);
-        if !protocols.chain(self.dialers().map(Dialer::protocol)).any(SecurityProtocol::uses_sasl) {
+        if !self.protocols(endpoints).any(SecurityProtocol::uses_sasl) {
             return Ok(None);
         }
         JaasFile::from_env().map_err(|error| error.to_string())

@@ -4,4 +4,6 @@ mod admin;
 mod cluster;
 mod node;
 mod sasl;
+mod secrets;
+mod stored;
 mod tls;

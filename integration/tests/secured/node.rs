@@ -175,6 +175,13 @@ impl Node {
         run(command.arg("format").arg(self.write_settings()?).args(words), LIMIT).map(drop)
     }
 
+    /// Runs `kelda serve --delete-config`, and returns what it prints.
+    pub(crate) fn delete_configs(&self, names: &[&str]) -> Result<String> {
+        let mut command = Command::new(build_kelda());
+        command.arg("serve").arg(self.write_settings()?);
+        run(command.args(names.iter().flat_map(|&name| ["--delete-config", name])), LIMIT)
+    }
+
     pub(crate) fn spawn(&mut self) -> Result<()> {
         let settings = self.write_settings()?;
         let mut command = match self.kind {
@@ -219,9 +226,14 @@ impl Node {
         Ok(())
     }
 
-    pub(crate) fn resident_bytes(&self) -> Result<usize> {
+    /// The content of one of the process's files in `/proc`.
+    pub(crate) fn proc(&self, name: &str) -> Result<String> {
         let pid = self.child.as_ref().context("not started")?.id();
-        let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+        Ok(fs::read_to_string(format!("/proc/{pid}/{name}"))?)
+    }
+
+    pub(crate) fn resident_bytes(&self) -> Result<usize> {
+        let status = self.proc("status")?;
         let line =
             status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
         Ok(line.trim_end_matches("kB").trim().parse::<usize>()? << 10)
@@ -372,7 +384,7 @@ pub(crate) fn describe(client: &mut Client, topic: &str) -> Result<(i32, usize)>
 }
 
 /// Sets dynamic configs of broker 1, or deletes those with an empty value.
-pub(crate) fn alter(client: &mut Client, configs: &[(&str, &str)]) -> Result<()> {
+pub(crate) fn alter_request(configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let configs = configs.iter().map(|(name, value)| {
         let change = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
         change.with_config_operation(i8::from(value.is_empty()))
@@ -380,8 +392,11 @@ pub(crate) fn alter(client: &mut Client, configs: &[(&str, &str)]) -> Result<()>
     let broker =
         AlterConfigsResource::default().with_resource_type(4).with_resource_name(text("1"));
     let resources = vec![broker.with_configs(configs.collect())];
-    let response =
-        client.call(&IncrementalAlterConfigsRequest::default().with_resources(resources))?;
+    IncrementalAlterConfigsRequest::default().with_resources(resources)
+}
+
+pub(crate) fn alter(client: &mut Client, configs: &[(&str, &str)]) -> Result<()> {
+    let response = client.call(&alter_request(configs))?;
     let result = &response.responses[0];
     ensure!(result.error_code == 0, "{}: {:?}", result.error_code, result.error_message);
     Ok(())

@@ -1,6 +1,7 @@
 //! TLS listeners: data, client certificates, reloads and dynamic configs.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::eventually;
@@ -120,6 +121,23 @@ fn changed_files_are_reloaded_and_connections_stay_open() -> Result<()> {
     assert!(node.connect("SSL", &security).is_err(), "the old certificate is gone");
     assert_ne!(key_serial(&node)?, before);
     assert_eq!(old.call(0, &ApiVersionsRequest::default())?.error_code, 0);
+    Ok(())
+}
+
+#[test]
+fn files_are_checked_at_the_configured_interval() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut node = Node::new(1, &pki, &["SSL", "CONTROLLER"])?;
+    node.set(&[("kelda.ssl.reload.interval.ms", "20")]);
+    node.start()?;
+    let start = Instant::now();
+    for _ in 0..8 {
+        let before = key_serial(&node)?;
+        pki.issue("node1", "CN=node")?;
+        eventually(|| key_serial(&node).ok().filter(|it| *it != before).context("no reload"))?;
+    }
+    // The default interval would take at least 70 s.
+    assert!(start.elapsed() < Duration::from_secs(70));
     Ok(())
 }
 
