@@ -80,6 +80,20 @@ fn security_state_survives_failover_snapshots_and_restarts() -> Result<()> {
 }
 
 #[test]
+fn a_token_has_the_configured_key_and_lifetimes() {
+    let settings = [
+        ("delegation.token.secret.key", "key"),
+        ("delegation.token.expiry.time.ms", "70000"),
+        ("delegation.token.max.lifetime.ms", "90000"),
+    ];
+    let (_broker, sasl) = SaslListener::start(Kind::selected(), &settings);
+    let token = sasl.user("ann").call(3, &token_for("User", "bob"));
+    assert_eq!(token.hmac, kelda_sasl::token_hmac("key", &token.token_id));
+    let ends = [token.expiry_timestamp_ms, token.max_timestamp_ms];
+    assert_eq!(ends.map(|end| end - token.issue_timestamp_ms), [70_000, 90_000]);
+}
+
+#[test]
 fn the_controller_removes_expired_tokens() -> Result<()> {
     let interval = [("delegation.token.expiry.check.interval.ms", "1")];
     let (_broker, sasl) =

@@ -313,4 +313,18 @@ mod tests {
         assert_eq!(refresh.delay_ms(300_000, 0.0), 240_000);
         assert_eq!(refresh.delay_ms(0, 0.5), 0);
     }
+
+    #[test]
+    fn each_refresh_setting_moves_the_time() {
+        for (name, value, delay_ms) in [
+            ("sasl.login.refresh.window.factor", "0.45", 1_800_000),
+            ("sasl.login.refresh.window.jitter", "0", 2_880_000),
+            ("sasl.login.refresh.min.period.seconds", "3200", 3_200_000),
+            ("sasl.login.refresh.buffer.seconds", "3000", 600_000),
+        ] {
+            let get = |key: &str| (key == name).then(|| value.to_owned());
+            let refresh = Refresh::new(&Settings::of_client(&get)).unwrap();
+            assert_eq!(refresh.delay_ms(3_600_000, 1.0), delay_ms, "{name}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -9,13 +10,14 @@ use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{
-    Ed25519KeyPair, KeyPair, RSA_PKCS1_2048_8192_SHA256, RsaKeyPair, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair,
+    RSA_PKCS1_2048_8192_SHA256, RsaKeyPair, UnparsedPublicKey,
 };
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use kelda_sasl::{AuthError, ClientConfig, Identity, Mechanism, ServerConfig, ServerStep};
 use pkcs8::pkcs5::pbes2;
-use pkcs8::{LineEnding, PrivateKeyInfoRef};
+use pkcs8::{LineEnding, PrivateKeyInfoRef, SecretDocument};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -382,4 +384,126 @@ fn the_jwt_bearer_grant_sends_a_signed_or_stored_assertion() {
     assert_eq!(parts[0], json!({"alg": "RS256", "typ": "JWT", "kid": "k"}));
     let now = parts[1]["iat"].as_i64().unwrap();
     assert_eq!(parts[1], json!({"tenant": "t", "iat": now, "exp": now + 100, "nbf": now - 10}));
+}
+
+#[test]
+fn an_assertion_has_the_configured_algorithm_and_claims() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+    let key = SecretDocument::try_from(pair.to_pkcs8v1().unwrap().as_ref()).unwrap();
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, key.to_pem("PRIVATE KEY", LineEnding::LF).unwrap()).unwrap();
+    let properties = format!(
+        "sasl.oauthbearer.assertion.private.key.file={}
+        sasl.oauthbearer.assertion.algorithm=ES256
+        sasl.oauthbearer.assertion.claim.iss=i
+        sasl.oauthbearer.assertion.claim.sub=s
+        sasl.oauthbearer.assertion.claim.aud=a
+        sasl.oauthbearer.assertion.claim.jti.include=true",
+        file.path().display()
+    );
+    let client = endpoint_client(&listener, &properties);
+    let request = thread::scope(|scope| {
+        scope.spawn(|| first_message(&client));
+        issue(&listener, "token")
+    });
+    let decode = |part| serde_json::from_slice(&BASE64.decode(part).unwrap()).unwrap();
+    let assertion = request.split_once("client_assertion=").expect(&request).1;
+    let parts: Vec<Value> = assertion.split('.').take(2).map(decode).collect();
+    assert_eq!(parts[0]["alg"], "ES256");
+    assert_eq!([&parts[1]["iss"], &parts[1]["sub"], &parts[1]["aud"]], ["i", "s", "a"]);
+    assert!(parts[1]["jti"].is_string());
+}
+
+const SECRET: &str = "sasl.oauthbearer.client.credentials.client.id=a
+    sasl.oauthbearer.client.credentials.client.secret=b";
+
+/// Fails the first request of `call`. Returns the time until it is retried, or else the error.
+fn retry_delay(
+    listener: TcpListener,
+    success: Option<&str>,
+    call: impl FnOnce() -> Result<(), String> + Send,
+) -> Result<Duration, String> {
+    thread::scope(|scope| {
+        let start = Instant::now();
+        let called = scope.spawn(call);
+        respond(&listener, 503, "");
+        if let Some(body) = success {
+            respond(&listener, 200, body);
+        }
+        // A further attempt would be refused, and would change the error.
+        drop(listener);
+        called.join().expect("no panic").map(|()| start.elapsed())
+    })
+}
+
+#[test]
+fn token_requests_are_retried_as_configured() {
+    let attempt = |properties: &str, success| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = endpoint_client(&listener, &format!("{SECRET}\n{properties}"));
+        retry_delay(listener, success, || {
+            client.start("").step(&[]).map(drop).map_err(|error| error.message)
+        })
+    };
+    let slow = "sasl.login.retry.backoff.ms=500\nsasl.login.retry.backoff.max.ms=600000";
+    assert!(attempt(slow, Some(r#"{"access_token": "t"}"#)).unwrap().as_millis() >= 500);
+    assert!(attempt("sasl.login.retry.backoff.max.ms=1", None).unwrap_err().contains("503"));
+}
+
+fn key_set_properties(listener: &TcpListener, more: &str) -> String {
+    let address = listener.local_addr().expect("an address");
+    format!("{SIGNED}\nsasl.oauthbearer.jwks.endpoint.url=http://{address}/keys\n{more}")
+}
+
+#[test]
+fn key_set_requests_are_retried_as_configured() {
+    let attempt = |properties: &str, success| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let properties = key_set_properties(&listener, properties);
+        retry_delay(listener, success, || server(&properties, "").map(drop).map_err(|it| it.reason))
+    };
+    let slow = "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms=500
+        sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms=600000";
+    let set = json!({"keys": [jwk(1)]}).to_string();
+    assert!(attempt(slow, Some(&set)).unwrap().as_millis() >= 500);
+    let once = "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms=1";
+    assert!(attempt(once, None).unwrap_err().contains("503"));
+}
+
+#[test]
+fn the_key_set_is_refreshed_without_a_login() {
+    // The port stays bound, because the last refresh outlives the test.
+    let listener = &*Box::leak(Box::new(TcpListener::bind("127.0.0.1:0").unwrap()));
+    let properties = key_set_properties(listener, "sasl.oauthbearer.jwks.endpoint.refresh.ms=20");
+    let (sender, requests) = mpsc::channel();
+    let set = json!({"keys": [jwk(1)]}).to_string();
+    thread::spawn(move || (0..2).try_for_each(|_| sender.send(respond(listener, 200, &set))));
+    let _server = server(&properties, "").unwrap();
+    for _ in 0..2 {
+        requests.recv_timeout(Duration::from_secs(60)).expect("a request for the key set");
+    }
+}
+
+#[test]
+fn a_silent_provider_times_out() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let ca = NamedTempFile::new().unwrap();
+    fs::write(&ca, kelda_tls::ca::Authority::new("CA").unwrap().certificate_pem()).unwrap();
+    // The TLS handshake is part of the connection attempt.
+    let https = format!(
+        "sasl.oauthbearer.token.endpoint.url=https://{}/token
+        sasl.jaas.config={OAUTH} ssl.truststore.location='{}';
+        sasl.login.connect.timeout.ms=50",
+        listener.local_addr().unwrap(),
+        ca.path().display()
+    );
+    for timeout in [&*https, "sasl.login.read.timeout.ms=50"] {
+        let properties = format!("{SECRET}\nsasl.login.retry.backoff.max.ms=1\n{timeout}");
+        let (client, start) = (endpoint_client(&listener, &properties), Instant::now());
+        let error = client.start("").step(&[]).unwrap_err();
+        assert!(error.retriable && error.message.contains("timeout"), "{error}");
+        // That is the default of both settings.
+        assert!(start.elapsed() < Duration::from_secs(10), "{timeout}");
+    }
 }

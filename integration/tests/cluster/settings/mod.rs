@@ -7,6 +7,7 @@
 //! checks the probes themselves: it omits each value in turn and expects the probe to fail.
 //! That needs an idle machine, because load can satisfy a lower bound on time.
 
+mod balancing;
 mod compaction;
 mod groups;
 mod input;
@@ -16,16 +17,14 @@ mod node;
 mod quorum;
 mod replication;
 mod rig;
+mod security;
 mod share;
 mod transactions;
 
-use std::process::Command;
 use std::sync::Mutex;
-use std::time::Duration;
-use std::{env, fs, panic, thread};
+use std::{env, panic, thread};
 
 use anyhow::{Result, anyhow};
-use integration::harness::{repository, run};
 use kelda_config::{definition, reference};
 
 use self::rig::Rig;
@@ -49,11 +48,12 @@ struct Setting {
     value: String,
 }
 
-/// Parses words of the form `NAME=VALUE`, `topic:NAME=VALUE` and `group:NAME=VALUE`.
+/// Parses words of the form `NAME=VALUE`, with an optional `dynamic:`, `topic:` or `group:`.
 fn parse(text: &str) -> Vec<Setting> {
     let setting = |word: &str| {
         let (name, value) = word.split_once('=').expect("NAME=VALUE");
         let (scope, name) = match name.split_once(':') {
+            Some(("dynamic", name)) => (Scope::Dynamic, name),
             Some(("topic", name)) => (Scope::Topic, name),
             Some(("group", name)) => (Scope::Group, name),
             _ => (Scope::File, name),
@@ -159,6 +159,7 @@ fn cases() -> Vec<Case> {
     let tables = [
         replication::cases,
         quorum::cases,
+        balancing::cases,
         groups::cases,
         compaction::cases,
         share::cases,
@@ -168,26 +169,6 @@ fn cases() -> Vec<Case> {
         node::cases,
     ];
     tables.into_iter().flat_map(|table| table()).flat_map(Case::variants).collect()
-}
-
-/// These settings need certificates, credentials or identity providers, which the rig lacks.
-fn is_security(name: &str) -> bool {
-    const PARTS: &str = "ssl. sasl. security. auth delegation.token. super.users .acl. principal. \
-        early.start. kelda.admin.username kelda.admin.password kelda.audit.";
-    PARTS.split(' ').any(|part| name.contains(part))
-}
-
-/// The code of the other tests. A security setting counts as tested if one of them names it.
-fn security_tests() -> String {
-    let mut command = Command::new("git");
-    command.args(["ls-files", "integration/tests/*.rs", "broker/tls/*.rs", "broker/sasl/*.rs"]);
-    let files = run(command.current_dir(repository()), Duration::from_secs(60)).expect("git runs");
-    let tests = files.lines().filter(|file| !file.contains("cluster/settings/")).map(|file| {
-        let text = fs::read_to_string(repository().join(file)).unwrap_or_default();
-        let start = if file.contains("tests") { Some(0) } else { text.find("#[cfg(test)]") };
-        text[start.unwrap_or(text.len())..].to_owned()
-    });
-    tests.collect()
 }
 
 #[test]
@@ -200,10 +181,12 @@ fn every_working_setting_has_a_case() {
         untested.extend(working.map(|it| (scope, it.name)));
     }
     for tested in cases().iter().flat_map(|case| &case.tested) {
-        untested.retain(|it| *it != (tested.scope, &tested.name));
+        let scope = if tested.scope == Scope::Dynamic { Scope::File } else { tested.scope };
+        untested.retain(|it| *it != (scope, &tested.name));
     }
-    let sources = security_tests();
-    untested.retain(|(_, name)| !(is_security(name) && sources.contains(name)));
+    for (name, ..) in security::tested() {
+        untested.retain(|it| *it != (Scope::File, name));
+    }
     assert!(untested.is_empty(), "add a case, or a reason to without_effect.tsv: {untested:?}");
 }
 
