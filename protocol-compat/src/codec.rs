@@ -19,7 +19,7 @@ use crate::wire::{Reader, length_prefixed};
 
 pub use newer::{
     DeleteGroupsResponse, DescribeLogDirsResponse, UnregisterControllerRequest,
-    UnregisterControllerResponse, cordoned_log_dirs,
+    UnregisterControllerResponse, cordoned_log_dirs, set_cordoned_log_dirs,
 };
 pub use older::{OffsetsBefore, OffsetsBeforeResponse, offsets_wanted};
 pub use share::{ShareAcknowledgeResponse, ShareModes};

@@ -8,10 +8,19 @@ pub type Place = (String, i32);
 /// Brokers and partitions at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cluster {
-    /// The brokers by id. A broker that holds replicas and is missing here counts as down.
+    /// The brokers by id. A broker that holds replicas and is missing here counts as cordoned.
     pub brokers: BTreeMap<i32, Broker>,
     /// The partitions.
     pub partitions: BTreeMap<Place, Partition>,
+}
+
+impl Cluster {
+    /// Takes the size of one replica into account.
+    pub fn note_size(&mut self, place: &Place, size: u64) {
+        if let Some(partition) = self.partitions.get_mut(place) {
+            partition.size = partition.size.max(size);
+        }
+    }
 }
 
 /// One broker.
@@ -50,13 +59,9 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Adds up log directories, given as the total and usable bytes of DescribeLogDirs. The result
-    /// is `None` if no directory reports its size.
-    pub fn sum(directories: impl IntoIterator<Item = (i64, i64)>) -> Option<Self> {
-        let known = directories.into_iter().filter_map(|(total, usable)| {
-            Some(Self { total: total.try_into().ok()?, usable: usable.try_into().ok()? })
-        });
-        known.reduce(|sum, disk| Self {
+    /// Adds up log directories. The result is `None` if there are none.
+    pub fn sum(directories: impl Iterator<Item = Self>) -> Option<Self> {
+        directories.reduce(|sum, disk| Self {
             total: sum.total.saturating_add(disk.total),
             usable: sum.usable.saturating_add(disk.usable),
         })

@@ -5,20 +5,30 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::cluster::{Partition, Place};
 use crate::plan::Move;
 
-/// The most moves in progress that only change a preferred leader.
-const REORDERINGS_MAX: usize = 200;
+/// The most leader changes to request at once.
+pub const ELECTIONS_MAX: usize = 200;
 /// Metadata can lag behind the controller, so a move counts as cancelled only after this many
 /// consecutive observations without it.
-const DOUBTS_MAX: u32 = 10;
+const DOUBTS_MAX: u32 = 20;
+/// The same for a move that no observation has shown yet, where a lag is the likelier cause.
+const UNSEEN_DOUBTS_MAX: u32 = 120;
 
 /// The moves of a plan that have not completed.
 #[derive(Clone, Debug)]
 pub struct Execution {
     pending: VecDeque<Move>,
-    /// Each move in progress, with the number of consecutive observations that lacked it.
-    running: BTreeMap<Place, (Move, u32)>,
+    running: BTreeMap<Place, Running>,
     copies_max: usize,
     progress: Progress,
+}
+
+/// A move that has started.
+#[derive(Clone, Debug)]
+struct Running {
+    planned: Move,
+    was_seen: bool,
+    /// The number of consecutive observations that lacked the move.
+    doubts: u32,
 }
 
 /// How far an execution is.
@@ -67,24 +77,28 @@ impl Execution {
     pub fn observe<'a>(&mut self, find: impl Fn(&Place) -> Option<&'a Partition>) -> Step {
         let mut step = Step::default();
         let progress = &mut self.progress;
-        self.running.retain(|place, (running, doubts)| {
+        self.running.retain(|place, Running { planned, was_seen, doubts }| {
             match find(place) {
                 None => progress.skipped += 1,
-                Some(now) if now.replicas == running.to => {
-                    progress.complete(running, now, &mut step);
+                Some(now) if now.replicas == planned.to => {
+                    progress.complete(planned, now, &mut step);
                 }
                 Some(now) => {
-                    *doubts = if is_under_way(running, now) { 0 } else { *doubts + 1 };
-                    progress.cancelled += usize::from(*doubts >= DOUBTS_MAX);
-                    return *doubts < DOUBTS_MAX;
+                    *doubts = if is_under_way(planned, now) { 0 } else { *doubts + 1 };
+                    *was_seen |= *doubts == 0;
+                    let is_likely = *was_seen || progress.cancelled > 0;
+                    if *doubts < if is_likely { DOUBTS_MAX } else { UNSEEN_DOUBTS_MAX } {
+                        return true;
+                    }
+                    progress.cancelled += 1;
                 }
             }
             false
         });
         if self.progress.cancelled > 0 {
-            self.abandon();
+            self.pending.clear();
         }
-        if self.running.values().all(|(_, doubts)| *doubts == 0) {
+        if self.running.values().all(|running| running.doubts == 0) {
             self.start(find, &mut step);
         }
         step
@@ -95,7 +109,7 @@ impl Execution {
         for _ in 0..self.window() {
             let reorderings = self.running.len() - copies;
             let has_room = |next: &mut Move| {
-                if next.copies() { copies < self.copies_max } else { reorderings < REORDERINGS_MAX }
+                if next.copies() { copies < self.copies_max } else { reorderings < ELECTIONS_MAX }
             };
             let Some(next) = self.pending.pop_front_if(has_room) else { return };
             match find(&next.place) {
@@ -103,7 +117,8 @@ impl Execution {
                 Some(now) if now.replicas == next.from || is_under_way(&next, now) => {
                     step.start.extend((now.replicas == next.from).then(|| next.clone()));
                     copies += usize::from(next.copies());
-                    self.running.insert(next.place.clone(), (next, 0));
+                    let running = Running { planned: next, was_seen: false, doubts: 0 };
+                    self.running.insert(running.planned.place.clone(), running);
                 }
                 _ => self.progress.skipped += 1,
             }
@@ -112,22 +127,17 @@ impl Execution {
 
     /// The most pending moves that one observation considers.
     fn window(&self) -> usize {
-        self.copies_max.saturating_add(REORDERINGS_MAX)
+        self.copies_max.saturating_add(ELECTIONS_MAX)
     }
 
-    /// Forgets a move that the controller rejected.
+    /// Forgets a move that the controller rejected or that cannot complete.
     pub fn reject(&mut self, place: &Place) {
         self.progress.skipped += usize::from(self.running.remove(place).is_some());
     }
 
-    /// Starts no more moves.
-    pub fn abandon(&mut self) {
-        self.pending.clear();
-    }
-
     /// The moves in progress.
     pub fn running(&self) -> impl Iterator<Item = &Move> {
-        self.running.values().map(|(running, _)| running)
+        self.running.values().map(|running| &running.planned)
     }
 
     /// Whether no move is pending or in progress.
@@ -233,6 +243,7 @@ mod tests {
     fn a_cancellation_ends_the_execution() {
         let mut execution = execution();
         observe(&mut execution, &[OLD; 4]);
+        observe(&mut execution, &[BOTH, OLD, OLD, OLD]);
         for _ in 0..DOUBTS_MAX {
             assert_eq!(observe(&mut execution, &[OLD; 4]), (vec![], vec![]));
         }

@@ -2,14 +2,18 @@
 //!
 //! [`plan`] turns a snapshot of a [`Cluster`] into ordinary reassignments, [`Execution`] decides
 //! when each one starts, and [`Throttles`] derives the replication throttles. The command-line
-//! tools and the controller's continuous balancer are shells around these three.
+//! tools are a shell around these three; [`Balancer`] combines them for the active controller.
 
 mod cluster;
+mod continuous;
 mod execution;
+mod handover;
 mod plan;
 mod throttles;
 
 pub use cluster::{Broker, Cluster, Disk, Partition, Place, State};
-pub use execution::{Execution, Progress, Step};
+pub use continuous::{Balancer, Need, Policy, Round};
+pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
+pub use handover::{Handover, handover};
 pub use plan::{Blocked, Load, Move, Obstacle, Options, Plan, Reason, Scope, plan};
 pub use throttles::{RATES, REPLICA_LISTS, Resource, Throttles};

@@ -33,11 +33,11 @@ pub struct Throttles {
 }
 
 impl Throttles {
-    /// Records a dynamic config as it is stored. Configs other than throttles are ignored.
-    pub fn insert(&mut self, resource: Resource, name: &str, value: &str) {
+    /// Records a dynamic config as it is stored. Empty values and other configs are ignored.
+    pub fn insert(&mut self, resource: &Resource, name: &str, value: &str) {
         let names = if matches!(resource, Resource::Topic(_)) { REPLICA_LISTS } else { RATES };
-        if let Some(name) = names.into_iter().find(|known| *known == name) {
-            self.values.insert((resource, name), value.to_owned());
+        if let Some(name) = names.into_iter().find(|known| *known == name && !value.is_empty()) {
+            self.values.insert((resource.clone(), name), value.to_owned());
         }
     }
 
@@ -52,6 +52,13 @@ impl Throttles {
             }
         }
         places
+    }
+
+    /// Whether any list entry or rate was written for a planned move.
+    #[must_use]
+    pub fn has_planned_values(&self) -> bool {
+        let numbers = self.values.values().flat_map(|value| entries(value));
+        numbers.filter_map(|entry| entry.split(':').next()).any(is_marked)
     }
 
     /// Throttles a move to `rate` bytes per second on each of its brokers.
@@ -176,10 +183,10 @@ mod tests {
     #[test]
     fn an_operators_throttles_are_kept() {
         let mut stored = Throttles::default();
-        stored.insert(topic(), REPLICA_LISTS[0], "0:1,7:1");
-        stored.insert(topic(), REPLICA_LISTS[1], "*");
-        stored.insert(Resource::Broker(1), RATES[0], "0");
-        stored.insert(Resource::Broker(2), RATES[0], "1000");
+        stored.insert(&topic(), REPLICA_LISTS[0], "0:1,7:1");
+        stored.insert(&topic(), REPLICA_LISTS[1], "*");
+        stored.insert(&Resource::Broker(1), RATES[0], "0");
+        stored.insert(&Resource::Broker(2), RATES[0], "1000");
         assert!(stored.planned().is_empty());
 
         let mut all = stored.clone();

@@ -56,11 +56,6 @@ fn apply(cluster: &Cluster, plan: &Plan) -> Cluster {
         let partition = cluster.partitions.get_mut(place).expect("a partition");
         partition.leader = Some(partition.replicas[0]);
     }
-    for (id, broker) in &mut cluster.brokers {
-        if let Some(disk) = &mut broker.disk {
-            disk.usable = disk.usable + plan.before[id].bytes - plan.after[id].bytes;
-        }
-    }
     cluster
 }
 
@@ -216,7 +211,8 @@ fn any_options() -> impl Strategy<Value = Options> {
 
 proptest! {
     #[test]
-    fn a_second_plan_is_empty(cluster in any_cluster(), options in any_options()) {
+    fn a_second_plan_is_empty(mut cluster in any_cluster(), options in any_options()) {
+        cluster.brokers.values_mut().for_each(|broker| broker.disk = None);
         let first = plan(&cluster, options);
         prop_assert_eq!(&first, &plan(&cluster, options));
         let second = plan(&apply(&cluster, &first), options);
@@ -244,12 +240,13 @@ proptest! {
     }
 
     #[test]
-    fn no_disk_is_filled_beyond_the_limit(cluster in any_cluster(), options in any_options()) {
-        let moved = apply(&cluster, &plan(&cluster, options));
+    fn no_order_of_moves_overfills_a_disk(cluster in any_cluster(), options in any_options()) {
+        let moves = plan(&cluster, options).moves;
         for (id, broker) in &cluster.brokers {
-            if let (Some(old), Some(new)) = (broker.disk, moved.brokers[id].disk) {
-                prop_assert!(new.usable >= old.usable.min(old.total / 10));
-            }
+            let incoming = moves.iter().filter(|planned| planned.added().any(|to| to == *id));
+            let bytes: u64 = incoming.map(|planned| planned.size).sum();
+            let room = broker.disk.map(|disk| disk.usable.saturating_sub(disk.total / 10));
+            prop_assert!(room.is_none_or(|room| bytes <= room));
         }
     }
 

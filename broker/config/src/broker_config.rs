@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller::decide::maintenance::MAINTENANCE;
 use controller::{QuorumConfig, Timeouts};
 use kelda_coordinator::group::GroupConfig;
 use kelda_coordinator::txn::TxnConfig;
@@ -16,6 +17,7 @@ use protocol_compat::compression::{Codec, Compression};
 use protocol_compat::ids::BrokerId;
 use storage::log::Durability;
 
+use super::cordon::{self, CORDONED_LOG_DIRS};
 use super::error::{ConfigError, Origin, Problem};
 use super::listener::{self, Listener, SecurityProtocol};
 use super::settings::Settings;
@@ -488,6 +490,15 @@ impl Reader<'_> {
             {
                 self.refuse(name, "expected a directory or a comma-separated list of directories");
             }
+        }
+        let is_plural = self.settings.explicit_value("log.dirs").is_some();
+        let log_dirs: Vec<_> =
+            self.settings.list(if is_plural { "log.dirs" } else { "log.dir" }).collect();
+        if let Err(valid) = cordon::check(self.settings.text(CORDONED_LOG_DIRS), &log_dirs) {
+            self.refuse(CORDONED_LOG_DIRS, valid);
+        }
+        if self.settings.flag(MAINTENANCE) {
+            self.refuse(MAINTENANCE, "expected only as a dynamic config; use `kelda broker maintenance`");
         }
         let (min, max) = ("group.min.session.timeout.ms", "group.max.session.timeout.ms");
         if self.settings.int(min) > self.settings.int(max) {

@@ -18,6 +18,7 @@ pub mod bootstrap;
 mod bounded;
 pub mod broker_config;
 mod consumer_groups;
+pub mod cordon;
 pub mod definition;
 pub mod describe;
 pub mod docs;

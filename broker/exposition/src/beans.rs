@@ -54,6 +54,7 @@ const BEANS: &[(&str, &str, &[&str])] = &[
     ("server", "KafkaServer", &["BrokerState", "linux-disk-read-bytes", "linux-disk-write-bytes"]),
     ("log", "Log", &["Size", "LogStartOffset", "LogEndOffset", "NumLogSegments"]),
     ("log", "LogManager", &["OfflineLogDirectoryCount", "LogDirectoryOffline"]),
+    ("log", "LogManager", &["CordonedLogDirectoryCount", "LogDirectoryCordoned"]),
     (
         "log",
         "LogCleaner",

@@ -51,7 +51,10 @@ fn find(core: &Core, path: &str) -> Result<DirectoryId, ErrorCode> {
     }
     let found = directories.all().find(|directory| directory.path().as_os_str() == path);
     let found = found.ok_or(ErrorCode::LogDirNotFound)?;
-    if found.is_offline() { Err(ErrorCode::KafkaStorageError) } else { Ok(found.id()) }
+    if found.is_offline() {
+        return Err(ErrorCode::KafkaStorageError);
+    }
+    if found.is_cordoned() { Err(ErrorCode::InvalidReplicaAssignment) } else { Ok(found.id()) }
 }
 
 async fn start(

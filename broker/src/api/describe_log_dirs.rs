@@ -95,9 +95,11 @@ pub async fn handle(
             .with_error_code(ErrorCode::KafkaStorageError as i16)
             .with_log_dir(text(&path.display().to_string()))
     }));
+    let is_supported = core.image().features().has_cordoned_log_dirs();
+    let directories = core.shared.directories.all();
+    let cordoned = directories.map(|it| is_supported && it.is_cordoned() && !it.is_offline());
     let response = DescribeLogDirsResponse::default().with_results(results);
-    // No directory can be closed to new partitions (`cordoned.log.dirs`).
-    codec::DescribeLogDirsResponse { response, cordoned: Vec::new() }
+    codec::DescribeLogDirsResponse { response, cordoned: cordoned.collect() }
 }
 
 fn sizes_here(core: &Rc<Core>) -> Vec<Size> {

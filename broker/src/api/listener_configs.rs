@@ -1,6 +1,6 @@
-//! Checks changes of this broker's listener and TLS settings before they go to the controller.
+//! Checks changes of this broker's listener, TLS and cordon settings before they go to the controller.
 //!
-//! Only the broker itself can read its key stores, so Kafka's clients send such a change to it.
+//! Only the broker itself knows its key stores and log directories, so Kafka's clients send such a change to it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     self as m, alter_configs_response, incremental_alter_configs_response,
 };
 use kafka_protocol::protocol::StrBytes;
+use kelda_config::cordon::{self, CORDONED_LOG_DIRS};
 use kelda_config::{dynamic, valid};
 use protocol_compat::ErrorCode;
 
@@ -36,6 +37,14 @@ fn current(core: &Core) -> Configs {
 
 /// Why `new` must not replace this broker's dynamic configs.
 async fn rejection(core: &Core, new: Configs) -> Option<StrBytes> {
+    if let Some(value) = new.get(CORDONED_LOG_DIRS)
+        && current(core).get(CORDONED_LOG_DIRS) != Some(value)
+        && let Err(valid) = cordon::check(value, &core.config().log_dirs)
+    {
+        return Some(
+            format!("Invalid value for configuration {CORDONED_LOG_DIRS}: {valid}").into(),
+        );
+    }
     let listener_part = |configs: &Configs| {
         let mut configs = configs.clone();
         configs

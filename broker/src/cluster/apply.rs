@@ -197,6 +197,7 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
         let node = shared.node_id();
         let settings = dynamic::effective(&shared.config.settings, image.configs(), node);
         shared.cleaner.configure(&settings);
+        shared.directories.cordon(&settings);
         shared.throttles.configure(&settings, monotonic());
         shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));
     };

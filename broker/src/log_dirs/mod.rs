@@ -3,6 +3,7 @@
 //! Everything here that touches files blocks and is for the pool; the rules of one directory are in [`storage::dirs`].
 
 pub mod cleaner;
+mod cordon;
 mod maintenance;
 pub(crate) mod replicas;
 pub mod space;
@@ -64,6 +65,7 @@ pub struct Directory {
     abandoned: Mutex<Vec<PathBuf>>,
     /// Whether deleted partitions are left on the disk.
     needs_sweep: AtomicBool,
+    is_cordoned: AtomicBool,
 }
 
 /// What is known of a partition that is to be opened.
@@ -183,6 +185,7 @@ impl Directories {
                 undeleted: Mutex::default(),
                 abandoned: Mutex::default(),
                 needs_sweep: AtomicBool::default(),
+                is_cordoned: AtomicBool::default(),
             });
         }
         if let (true, Some((path, error))) = (list.is_empty(), unreadable.first()) {
@@ -340,7 +343,7 @@ impl Directories {
         self.list
             .iter()
             .filter(online)
-            .min_by_key(|directory| directory.partitions.load(Ordering::Relaxed))
+            .min_by_key(|it| (it.is_cordoned(), it.partitions.load(Ordering::Relaxed)))
             .ok_or(OpenError::AllOffline)
     }
 

@@ -5,8 +5,8 @@
 pub use crate::runtime::disks::{DiskSpace, disk_space};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// The mark where none is set: this, or a twentieth of a small disk.
-const MARK_MAX: u64 = 1 << 30;
+use kelda_client::admin::low_space_mark;
+
 /// With less free space, logs do not buffer their writes.
 const BUFFERING_MIN: u64 = 256 << 20;
 
@@ -48,7 +48,7 @@ impl Space {
 
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
     pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
-        let mark = mark.unwrap_or_else(|| MARK_MAX.min(space.total / 20));
+        let mark = mark.unwrap_or_else(|| low_space_mark(space.total));
         let left = i128::from(space.usable) - i128::from(mark);
         let left = i64::try_from(left).unwrap_or(i64::MAX);
         // Without a mark, the disk itself decides.

@@ -18,9 +18,6 @@ use super::{Context, Decision, brokers};
 use crate::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use crate::image::{BrokerRegistration, PartitionImage, TopicImage};
 
-/// First `metadata.version` with cordoned directories.
-const CORDONED_SINCE: i16 = 30;
-
 /// AssignReplicasToDirs: where a broker put its replicas.
 pub(crate) fn assign(
     context: &Context<'_>,
@@ -126,7 +123,7 @@ pub(crate) fn cordoned(
     broker: &BrokerRegistration,
     request: &BrokerHeartbeatRequest,
 ) -> Option<MetadataRecord> {
-    if context.image.features().metadata_version() < CORDONED_SINCE {
+    if !context.image.features().has_cordoned_log_dirs() {
         return None;
     }
     let mut cordoned = codec::cordoned_log_dirs(request)?;

@@ -4,8 +4,9 @@ use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::PartitionIndex;
+use protocol_compat::ids::{BrokerId, PartitionIndex};
 
+use super::maintenance::{self, preferred_leader};
 use super::partition_change::{Election, PartitionChange, Rules};
 use super::partitions::may_lead;
 use super::recovery::{self, Reports};
@@ -30,9 +31,10 @@ pub(crate) fn elect(
         UNCLEAN => Election::Unclean,
         other => return Decision::answer(unknown_type(request, other)),
     };
+    let avoided = maintenance::brokers(context.image);
     let mut records = Vec::new();
     let mut elect = |topic: &str, index: i32| {
-        let decided = elect_one(context, reports, topic, PartitionIndex(index), election);
+        let decided = elect_one(context, reports, topic, PartitionIndex(index), election, &avoided);
         row(index, decided.map(|record| records.push(record)))
     };
     let results = match &request.topic_partitions {
@@ -64,15 +66,17 @@ pub(crate) const BALANCED_MAX: usize = 1_000;
 
 /// Gives brokers back what they should lead, as the first of its replicas.
 pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
+    let avoided = &maintenance::brokers(context.image);
     let elected = context.image.topics().iter().flat_map(|topic| {
         let lacking = topic.partitions().filter(|(_, partition)| {
-            partition.replicas.first().is_some_and(|first| {
-                partition.leader != Some(*first)
-                    && partition.isr.contains(first)
-                    && !context.just_back.contains(first)
+            preferred_leader(context, partition, avoided).is_some_and(|preferred| {
+                partition.leader != Some(preferred)
+                    && partition.isr.contains(&preferred)
+                    && !context.just_back.contains(&preferred)
             })
         });
-        lacking.filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred))
+        lacking
+            .filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
     });
     elected.take(BALANCED_MAX).collect()
 }
@@ -93,7 +97,7 @@ pub(crate) fn unclean(context: &Context<'_>) -> Vec<MetadataRecord> {
     let elected = context.image.topics().iter().flat_map(|topic| {
         let leaderless = topic.partitions().filter(|(_, partition)| partition.leader.is_none());
         let allowed = leaderless.filter(|_| context.unclean_election(topic.name()));
-        allowed.filter_map(|(index, _)| change_of(context, topic, index, Election::Online))
+        allowed.filter_map(|(index, _)| change_of(context, topic, index, Election::Online, &[]))
     });
     elected.collect()
 }
@@ -131,6 +135,7 @@ fn elect_one(
     name: &str,
     index: PartitionIndex,
     election: Election,
+    avoided: &[BrokerId],
 ) -> Result<MetadataRecord, RequestError> {
     let refuse = |code, message: String| Err(RequestError::new(code, message));
     let unknown = ErrorCode::UnknownTopicOrPartition;
@@ -141,7 +146,7 @@ fn elect_one(
         return refuse(unknown, format!("No such partition as {name}-{index}"));
     };
     let is_fine = match election {
-        Election::Preferred => partition.leader == partition.replicas.first().copied(),
+        Election::Preferred => partition.leader == preferred_leader(context, partition, avoided),
         Election::Unclean | Election::Online => partition.leader.is_some(),
     };
     if is_fine {
@@ -152,7 +157,9 @@ fn elect_one(
     }
     let change = match election {
         Election::Unclean => recovery::force(context, reports, (topic.id(), index)),
-        Election::Preferred | Election::Online => change_of(context, topic, index, election),
+        Election::Preferred | Election::Online => {
+            change_of(context, topic, index, election, avoided)
+        }
     };
     match change {
         Some(record) => Ok(record),
@@ -172,6 +179,7 @@ fn change_of(
     topic: &TopicImage,
     index: PartitionIndex,
     election: Election,
+    avoided: &[BrokerId],
 ) -> Option<MetadataRecord> {
     let partition = topic.partition(index)?;
     let rules = Rules::of(context, topic);
@@ -179,13 +187,12 @@ fn change_of(
         may_lead(context, partition, id)
     });
     change.election = election;
+    change.preferred = preferred_leader(context, partition, avoided);
     change.build().map(MetadataRecord::PartitionChange)
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol_compat::ids::BrokerId;
-
     use super::super::testkit::Bed;
     use super::*;
     use crate::image::ConfigResource;

@@ -102,6 +102,8 @@ pub(crate) struct PartitionChange<'a, F: Fn(BrokerId) -> bool> {
     pub(crate) remembers_unclean: bool,
     /// Who is looked for.
     pub(crate) election: Election,
+    /// The goal of a preferred election, if it is not the first replica.
+    pub(crate) preferred: Option<BrokerId>,
     /// The replicas that it shall have; `None` leaves them.
     pub(crate) replicas: Option<Replicas>,
     /// Log directory of a replica that is new.
@@ -130,6 +132,7 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
             unclean_shutdown: None,
             remembers_unclean: false,
             election: Election::Online,
+            preferred: None,
             replicas: None,
             new_directory: &|_| DIRECTORY_UNASSIGNED,
             rules,
@@ -278,7 +281,8 @@ impl<'a, F: Fn(BrokerId) -> bool> PartitionChange<'a, F> {
         let clean = |id: BrokerId| {
             (isr.contains(&id) || (isr.is_empty() && elr.contains(&id))) && (self.acceptable)(id)
         };
-        let preferred = replicas.first().filter(|_| self.election == Election::Preferred);
+        let preferred = self.preferred.as_ref().or_else(|| replicas.first());
+        let preferred = preferred.filter(|_| self.election == Election::Preferred);
         let first = preferred.copied().into_iter().chain(self.partition.leader);
         let others = replicas
             .iter()

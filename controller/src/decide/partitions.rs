@@ -10,8 +10,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, TopicId};
 
 use super::partition_change::{PartitionChange, Rules};
-use super::placement;
-use super::{Context, Decision, text};
+use super::{Context, Decision, maintenance, placement, text};
 use crate::error::RequestError;
 use crate::image::PartitionImage;
 use crate::image::topics::is_directory;
@@ -80,9 +79,11 @@ pub(crate) fn place(
 }
 
 fn with_directories(context: &Context<'_>, replicas: Vec<BrokerId>) -> NewPartition {
+    let mut isr: Vec<_> = replicas.iter().copied().filter(|&id| context.is_active(id)).collect();
+    isr.sort_by_key(|id| maintenance::is_in_maintenance(context.image, *id));
     NewPartition {
         directories: replicas.iter().map(|&id| context.default_directory(id)).collect(),
-        isr: replicas.iter().copied().filter(|&id| context.is_active(id)).collect(),
+        isr,
         replicas,
     }
 }
@@ -108,11 +109,14 @@ pub(crate) fn check_manual(
             ));
         }
         last = Some(id);
-        if context.image.broker(id).is_none() {
-            return bad(format!(
-                "The manual partition assignment includes broker {id}, but no such broker is registered."
-            ));
-        }
+        let objection = match context.image.broker(id) {
+            None => "no such broker is registered",
+            Some(broker) if broker.is_cordoned() => "all its log directories are cordoned",
+            Some(_) => continue,
+        };
+        return bad(format!(
+            "The manual partition assignment includes broker {id}, but {objection}."
+        ));
     }
     if let Some(factor) = factor
         && factor != replicas.len()
@@ -315,6 +319,9 @@ pub(crate) fn broker_changes(
     event: BrokerEvent<'_>,
     records: &mut Vec<MetadataRecord>,
 ) {
+    let in_maintenance = maintenance::brokers(context.image);
+    let just_back = context.just_back.iter().filter(|id| !in_maintenance.contains(id));
+    let last_choice: Vec<_> = just_back.chain(&in_maintenance).copied().collect();
     for topic in context.image.topics().iter() {
         // Looked up once a topic and only where a partition of it is touched.
         let mut rules = None;
@@ -334,7 +341,7 @@ pub(crate) fn broker_changes(
             let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
                 acceptable(context, event, partition, id)
             });
-            change.last_choice = &context.just_back;
+            change.last_choice = &last_choice;
             change.isr =
                 Some(partition.isr.iter().copied().filter(|id| !event.removes(*id)).collect());
             change.unclean_shutdown = disqualified;

@@ -62,6 +62,13 @@ impl BrokerRegistration {
         self.endpoints.iter().find(|endpoint| endpoint.name == listener)
     }
 
+    /// Whether all its log directories are cordoned, so that it receives no new replicas.
+    #[must_use]
+    pub fn is_cordoned(&self) -> bool {
+        let cordoned = self.cordoned_log_dirs.as_deref().unwrap_or_default();
+        !self.log_dirs.is_empty() && self.log_dirs.iter().all(|dir| cordoned.contains(dir))
+    }
+
     /// Whether partitions may be led here: neither fenced nor about to stop.
     #[must_use]
     pub fn is_active(&self) -> bool {

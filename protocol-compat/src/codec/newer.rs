@@ -83,6 +83,14 @@ pub fn cordoned_log_dirs(request: &m::BrokerHeartbeatRequest) -> Option<Vec<Uuid
     reader.get("CordonedLogDirs").ok().filter(|_| reader.end().is_ok())
 }
 
+/// Sets the field that [`cordoned_log_dirs`] reads. The request must then be sent as version 2.
+pub fn set_cordoned_log_dirs(request: &mut m::BrokerHeartbeatRequest, directories: &[Uuid]) {
+    let mut field = BytesMut::new();
+    if Writer::new(&mut field, true).put(&directories.to_vec()).is_ok() {
+        request.unknown_tagged_fields.insert(1, field.freeze());
+    }
+}
+
 structures! {
     /// UnregisterController (KIP-1174), version 0.
     pub struct UnregisterControllerRequest {

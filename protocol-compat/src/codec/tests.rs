@@ -440,5 +440,8 @@ fn a_heartbeat_names_cordoned_directories() {
     for refused in [&[][..], &[0], &[2], &[1, 0], &[0xff; 5]] {
         assert_eq!(named(refused), None, "{refused:?}");
     }
-    assert_eq!(cordoned_log_dirs(&m::BrokerHeartbeatRequest::default()), None);
+    let mut request = m::BrokerHeartbeatRequest::default();
+    assert_eq!(cordoned_log_dirs(&request), None);
+    set_cordoned_log_dirs(&mut request, &[id]);
+    assert_eq!(cordoned_log_dirs(&request), Some(vec![id]));
 }

@@ -15,8 +15,10 @@ pub(super) struct Node {
     pub(super) held: Vec<usize>,
     pub(super) leaders: usize,
     pub(super) bytes: i128,
-    /// The bytes left below the disk limit; negative on a full disk.
+    /// The bytes left below the disk limit after all moves; negative on a full disk.
     pub(super) room: i128,
+    /// The same without the space that moves free, because copies may arrive before that.
+    peak_room: i128,
 }
 
 /// A partition. Elsewhere in the planner, a partition is its index in [`Layout::items`].
@@ -89,6 +91,7 @@ impl<'a> Layout<'a> {
             // The free space already reflects all replicas but those that are still being copied.
             for broker in source.adding.iter().filter_map(|id| index.get(id)) {
                 layout.nodes[*broker].room -= i128::from(source.size);
+                layout.nodes[*broker].peak_room -= i128::from(source.size);
             }
             for broker in source.removing.iter().filter_map(|id| index.get(id)) {
                 layout.nodes[*broker].room += i128::from(source.size);
@@ -152,7 +155,8 @@ impl<'a> Layout<'a> {
 
     /// Whether a broker's disk stays within the limit with a replica of a partition.
     pub(super) fn fits(&self, partition: usize, broker: usize) -> bool {
-        self.size(partition) <= self.nodes[broker].room
+        let (size, node) = (self.size(partition), &self.nodes[broker]);
+        size <= node.peak_room || (size <= node.room && !self.is_new(partition, broker))
     }
 
     /// Replaces one replica of a partition.
@@ -161,8 +165,12 @@ impl<'a> Layout<'a> {
         self.release(partition, slot);
         self.items[partition].replicas[slot] = to;
         self.items[partition].positions[slot] = self.hold(partition, slot);
-        self.nodes[from].room += self.size(partition);
-        self.nodes[to].room -= self.size(partition);
+        for (broker, change) in [(from, self.size(partition)), (to, -self.size(partition))] {
+            self.nodes[broker].room += change;
+            if self.is_new(partition, broker) {
+                self.nodes[broker].peak_room += change;
+            }
+        }
         self.record(partition, reason);
     }
 
@@ -270,11 +278,12 @@ fn nodes(cluster: &Cluster, options: Options) -> Vec<Node> {
         Node {
             id,
             rack: rack.map_or(at, |rack| *racks.entry(rack).or_insert(at)),
-            state: broker.map_or(State::Down, |broker| broker.state),
+            state: broker.map_or(State::Cordoned, |broker| broker.state),
             held: Vec::new(),
             leaders: 0,
             bytes: 0,
             room,
+            peak_room: room,
         }
     };
     ids.into_iter().enumerate().map(node).collect()

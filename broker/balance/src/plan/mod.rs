@@ -2,7 +2,8 @@
 //!
 //! The goals, in order of priority: empty the leaving brokers, spread each partition over racks,
 //! relieve full disks, and even out replica counts, bytes and preferred leaders. No step harms an
-//! earlier goal, so the search ends. It ends only when no step applies, so a second plan is empty.
+//! earlier goal, so the search ends. It ends only when no step applies, so a second plan is empty,
+//! unless it can use disk space that the first one freed.
 
 mod counts;
 mod layout;
@@ -108,11 +109,13 @@ impl Move {
     }
 }
 
-/// Why a partition cannot leave a broker.
+/// Why a partition cannot do without a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Obstacle {
     /// Too few brokers remain.
-    #[error("its replication factor is {needed}, but only {available} brokers can hold a replica")]
+    #[error(
+        "its replication factor is {needed}, but only {available} of the brokers can hold a replica"
+    )]
     TooFewBrokers {
         /// The replication factor.
         needed: usize,
@@ -133,6 +136,17 @@ pub enum Obstacle {
     /// Someone else is moving the partition.
     #[error("a reassignment in progress keeps it on the broker")]
     Reassigning,
+    /// Stopping the broker would take the partition offline.
+    #[error("no other in-sync replica can lead it")]
+    SoleReplica,
+    /// Stopping the broker would make the partition reject `acks=all`.
+    #[error("min.insync.replicas is {needed}, but the ISR would shrink to {remaining}")]
+    BelowMinIsr {
+        /// The in-sync replicas on brokers that stay in service.
+        remaining: usize,
+        /// The effective `min.insync.replicas`.
+        needed: usize,
+    },
 }
 
 /// A partition that must leave a broker and cannot.

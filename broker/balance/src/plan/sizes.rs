@@ -59,8 +59,11 @@ fn exchange(layout: &mut Layout<'_>, (heavy, light): (usize, usize), mean: i128,
         if gap <= goal || size < SIZE_MIN || sides(layout) != start {
             return;
         }
+        if !layout.fits(partition, light) {
+            continue;
+        }
         // A transfer of the whole gap would only swap the roles of the two brokers.
-        let most = (gap * 3 / 4).min(layout.nodes[light].room);
+        let most = gap * 3 / 4;
         let has_more = layout.nodes[heavy].held.len() > layout.nodes[light].held.len();
         if has_more && size <= most {
             layout.shift(partition, heavy, light, Reason::Size);
@@ -69,7 +72,7 @@ fn exchange(layout: &mut Layout<'_>, (heavy, light): (usize, usize), mean: i128,
         // The smallest replica that keeps the transfer within bounds.
         let end = small.partition_point(|other| size - layout.size(*other) <= most);
         let Some(at) = end.checked_sub(1) else { continue };
-        if size - layout.size(small[at]) > size / GAIN_DIVISOR {
+        if size - layout.size(small[at]) > size / GAIN_DIVISOR && layout.fits(small[at], heavy) {
             layout.shift(partition, heavy, light, Reason::Size);
             layout.shift(small.remove(at), light, heavy, Reason::Size);
         }

@@ -142,6 +142,20 @@ fn logs(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
         let path = path.display().to_string();
         family.sample(&Labels::new(&[("logDirectory", &path)]), u8::from(is_offline));
     }
+    text.gauge(
+        "kafka_log_logmanager_cordonedlogdirectorycount",
+        "Log directories that receive no new partitions.",
+        shared.directories.all().filter(|directory| directory.is_cordoned()).count(),
+    );
+    let mut family = text.family(
+        "kafka_log_logmanager_logdirectorycordoned",
+        Kind::Gauge,
+        "Whether a log directory is cordoned.",
+    );
+    for directory in shared.directories.all() {
+        let path = directory.path().display().to_string();
+        family.sample(&Labels::new(&[("logDirectory", &path)]), u8::from(directory.is_cordoned()));
+    }
 }
 
 fn groups(text: &mut Text, scrape: &Scrape) {

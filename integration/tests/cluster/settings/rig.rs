@@ -20,6 +20,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::protocol::Request;
+use kelda_config::definition::{self, Dynamic::PerBroker};
 
 use super::{Case, Scope, Setting, parse};
 
@@ -91,7 +92,10 @@ impl Rig {
         for Setting { scope, name, value } in &self.applied {
             match scope {
                 Scope::File => {}
-                Scope::Dynamic => equal(self.alter((4, ""), name, value), 0)?,
+                Scope::Dynamic => {
+                    let is_own = definition::find(name).is_some_and(|it| it.dynamic == PerBroker);
+                    equal(self.alter((4, if is_own { "1" } else { "" }), name, value), 0)?;
+                }
                 Scope::Group => equal(self.alter(GROUP, name, value), 0)?,
                 Scope::Topic => configs.push((&**name, &**value)),
             }

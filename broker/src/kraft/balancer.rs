@@ -1,0 +1,266 @@
+//! Runs continuous balancing while this node is the active controller.
+//!
+//! The rules are in [`kelda_balance::Balancer`]. This shell feeds it the metadata image and the
+//! brokers' DescribeLogDirs responses, and submits ordinary requests to the local controller.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use controller::decide::maintenance::is_in_maintenance;
+use controller::image::BrokerRegistration;
+use controller::image::configs::{ConfigResource, ConfigResourceKind};
+use controller::{ControllerHandle, MetadataImage};
+use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use kafka_protocol::protocol::Request;
+use kelda_balance::{
+    Balancer, Broker, Cluster, Disk, Move, Need, Partition, Policy, Resource, Round, State,
+    Throttles,
+};
+use kelda_client::admin::{self, partition_name};
+use kelda_client::client::name_of;
+use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
+use kelda_config::{BrokerConfig, dynamic};
+use protocol_compat::ids::{BrokerId, PartitionIndex};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use super::Links;
+use super::codes::Codes;
+use crate::net::link::Link;
+use crate::net::{addresses, transport};
+use crate::runtime::host;
+
+const TICK: Duration = Duration::from_secs(1);
+const LOG_DIRS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first version with the sizes of disks.
+const LOG_DIRS_VERSION: i16 = 4;
+
+type LogDirs = BTreeMap<BrokerId, DescribeLogDirsResponse>;
+
+/// Balances in each epoch that this node leads, until its controller stops.
+pub(super) async fn run(links: Links, controller: ControllerHandle) {
+    let own = Some(links.config().node_id);
+    let mut leadership = controller.leadership();
+    loop {
+        let leads = leadership.wait_for(|now| now.leader == own && now.is_current);
+        let Ok(epoch) = leads.await.map(|now| now.epoch) else { return };
+        let has_ended = async {
+            let _ = leadership.wait_for(|now| now.leader != own || now.epoch != epoch).await;
+        };
+        tokio::select! {
+            biased;
+            () = has_ended => {}
+            () = balance(&links, &controller) => {}
+        }
+        if leadership.has_changed().is_err() {
+            return;
+        }
+    }
+}
+
+async fn balance(links: &Links, controller: &ControllerHandle) {
+    let (mut balancer, start) = (Balancer::default(), Instant::now());
+    loop {
+        let interval_ms = policy(links.config(), &controller.image()).interval_ms;
+        sleep(TICK.min(Duration::from_millis(interval_ms))).await;
+        let image = controller.image();
+        let policy = policy(links.config(), &image);
+        let fenced = image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect();
+        let now_ms = start.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        let need = balancer.tick(now_ms, &fenced, policy);
+        let log_dirs = match need {
+            Need::Nothing => continue,
+            Need::Metadata => LogDirs::new(),
+            Need::Sizes => describe_log_dirs(links, &image).await,
+        };
+        let image = controller.image();
+        let stored = throttles(&image);
+        if balancer.is_idle(need, &stored) {
+            continue;
+        }
+        // A plan can take seconds, and this thread also carries the quorum's messages.
+        let (sender, receiver) = oneshot::channel();
+        let mut moved = std::mem::take(&mut balancer);
+        let spawned = host::spawn_low_priority(move || {
+            let round = moved.round(need, snapshot(&image, &log_dirs), &stored, policy);
+            let _ = sender.send((moved, round, stored));
+        });
+        match receiver.await {
+            Ok((returned, round, stored)) => {
+                balancer = returned;
+                submit(controller, round, &stored).await;
+            }
+            Err(_) => tracing::warn!(error = ?spawned.err(), "the balancer failed to plan"),
+        }
+    }
+}
+
+fn policy(config: &BrokerConfig, image: &MetadataImage) -> Policy {
+    let settings = dynamic::effective(&config.settings, image.configs(), config.node_id);
+    let number = |name| settings.int(name).unsigned_abs();
+    Policy {
+        is_enabled: settings.flag("kelda.balancer.enable"),
+        interval_ms: number("kelda.balancer.interval.ms"),
+        broker_timeout_ms: number("kelda.balancer.broker.timeout.ms"),
+        rate: number("kelda.balancer.bytes.per.second"),
+        max_disk_percent: number("kelda.balancer.disk.max.percent").try_into().unwrap_or(u8::MAX),
+    }
+}
+
+async fn describe_log_dirs(links: &Links, image: &MetadataImage) -> LogDirs {
+    let request = DescribeLogDirsRequest::default().with_topics(None);
+    let live: Vec<_> = image.brokers().filter(|broker| !broker.fenced).collect();
+    let mut all = LogDirs::new();
+    for broker in live {
+        let address = addresses::between_brokers(links.config(), broker);
+        let address = address.map(|it| transport::address(&it.host, it.port));
+        let dialer = Arc::clone(&links.security().to_brokers);
+        let link = Link::start_with(dialer, Box::new(move || address.clone()), LOG_DIRS_TIMEOUT);
+        let response: Option<DescribeLogDirsResponse> =
+            link.ask((DescribeLogDirsRequest::KEY, LOG_DIRS_VERSION), &request).await;
+        match response.filter(|it| it.error_code == 0 && !it.results.is_empty()) {
+            Some(response) => drop(all.insert(broker.id, response)),
+            None => tracing::warn!(
+                broker = %broker.id,
+                "DescribeLogDirs failed: the balancer plans without this broker's sizes"
+            ),
+        }
+    }
+    all
+}
+
+fn throttles(image: &MetadataImage) -> Throttles {
+    let mut throttles = Throttles::default();
+    for (resource, configs) in image.configs().iter() {
+        let owner = match (resource.kind, resource.name.parse()) {
+            (ConfigResourceKind::Topic, _) => Resource::Topic(resource.name.to_string()),
+            (ConfigResourceKind::Broker, Ok(id)) if image.broker(BrokerId(id)).is_some() => {
+                Resource::Broker(id)
+            }
+            _ => continue,
+        };
+        configs.iter().for_each(|(name, value)| throttles.insert(&owner, name, value));
+    }
+    throttles
+}
+
+fn snapshot(image: &MetadataImage, log_dirs: &LogDirs) -> Cluster {
+    let ids = |ids: &[BrokerId]| -> Vec<i32> { ids.iter().map(|id| id.0).collect() };
+    let mut cluster = Cluster::default();
+    for registration in image.brokers() {
+        let broker = broker(image, registration, log_dirs.get(&registration.id));
+        cluster.brokers.insert(registration.id.0, broker);
+    }
+    for topic in image.topics().iter() {
+        for (index, it) in topic.partitions() {
+            let partition = Partition {
+                replicas: ids(&it.replicas),
+                adding: ids(&it.adding_replicas),
+                removing: ids(&it.removing_replicas),
+                leader: it.leader.map(|id| id.0),
+                isr: ids(&it.isr),
+                size: 0,
+            };
+            cluster.partitions.insert((topic.name().to_string(), index.0), partition);
+        }
+    }
+    for topic in log_dirs.values().flat_map(|it| &it.results).flat_map(|it| &it.topics) {
+        for replica in &topic.partitions {
+            let place = (topic.name.to_string(), replica.partition_index);
+            cluster.note_size(&place, replica.partition_size.try_into().unwrap_or(0));
+        }
+    }
+    cluster
+}
+
+fn broker(
+    image: &MetadataImage,
+    registration: &BrokerRegistration,
+    log_dirs: Option<&DescribeLogDirsResponse>,
+) -> Broker {
+    let state = if !registration.is_active() {
+        State::Down
+    } else if registration.is_cordoned() {
+        State::Cordoned
+    } else if is_in_maintenance(image, registration.id) {
+        State::Maintenance
+    } else {
+        State::Active
+    };
+    let cordoned = image.configs().get(&ConfigResource::broker(registration.id), CORDONED_LOG_DIRS);
+    let disks = log_dirs.into_iter().flat_map(|it| &it.results).filter_map(|it| {
+        let is_cordoned = cordoned.is_some_and(|list| covers(list, Path::new(it.log_dir.as_str())));
+        let (total, usable) = (it.total_bytes.try_into().ok()?, it.usable_bytes.try_into().ok()?);
+        (!is_cordoned).then_some(Disk { total, usable })
+    });
+    Broker { rack: registration.rack.clone(), state, disk: Disk::sum(disks) }
+}
+
+async fn submit(controller: &ControllerHandle, round: Round, stored: &Throttles) {
+    if let Some((moves, bytes)) = round.planned {
+        tracing::info!(moves, bytes, "the balancer planned reassignments");
+    }
+    if let Some(first) = round.overdue.first() {
+        tracing::warn!(
+            partitions = round.overdue.len(),
+            "the reassignment of {} has run for over an hour: check that its replicas are online \
+             and that the throttle exceeds its produce rate",
+            partition_name(first)
+        );
+    }
+    if let Some(first) = round.blocked.first() {
+        tracing::warn!(
+            partitions = round.blocked.len(),
+            "the balancer cannot move {} off a dead broker: {}",
+            partition_name(&first.place),
+            first.obstacle
+        );
+    }
+    let image = controller.image();
+    let mut changes = round.throttles.changes_from(stored);
+    changes.retain(|resource, _| match resource {
+        Resource::Broker(id) => image.broker(BrokerId(*id)).is_some(),
+        Resource::Topic(name) => image.topics().by_name(name).is_some(),
+    });
+    if !changes.is_empty() {
+        let changes = changes.iter().map(|(resource, configs)| {
+            let resource = match resource {
+                Resource::Broker(id) => admin::Resource::Broker(*id),
+                Resource::Topic(name) => admin::Resource::Topic(name),
+            };
+            (resource, configs.iter().map(|(name, value)| (*name, value.as_deref())))
+        });
+        let request = admin::alter_configs_request(changes);
+        if !succeeded("IncrementalAlterConfigs", &controller.ask(request).await) {
+            return;
+        }
+    }
+    // Someone may have started a manual move while the balancer planned.
+    let image = controller.image();
+    let starts = round.start.into_iter().filter(|Move { place: (topic, index), from, .. }| {
+        let now = image.topics().by_name(topic).and_then(|it| it.partition(PartitionIndex(*index)));
+        now.is_some_and(|now| now.replicas.iter().map(|id| &id.0).eq(from))
+    });
+    let starts = starts.map(|planned| (planned.place, Some(planned.to)));
+    let targets: BTreeMap<_, _> =
+        starts.chain(round.cancel.into_iter().map(|place| (place, None))).collect();
+    if !targets.is_empty() {
+        let request = admin::reassign_request(&targets).with_allow_replication_factor_change(false);
+        succeeded("AlterPartitionReassignments", &controller.ask(request).await);
+    }
+    for places in round.elect.chunks(kelda_balance::ELECTIONS_MAX) {
+        // The next plan repeats an election that fails.
+        controller.ask(admin::elect_request(Some(&places.iter().cloned().collect()))).await;
+    }
+}
+
+fn succeeded(request: &str, response: &impl Codes) -> bool {
+    let mut failure = None;
+    response.codes(&mut |code| failure = failure.or_else(|| (code != 0).then_some(code)));
+    if let Some(code) = failure {
+        tracing::warn!(error = %name_of(code), "the balancer's {request} request failed");
+    }
+    failure.is_none()
+}

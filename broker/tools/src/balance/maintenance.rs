@@ -1,0 +1,125 @@
+//! `kelda broker maintenance`: moves leadership off a broker, and back.
+
+use std::thread::sleep;
+use std::time::Instant;
+
+use controller::decide::maintenance::MAINTENANCE;
+use kelda_balance::{Cluster, ELECTIONS_MAX, Handover, Partition, Place, State, handover};
+use kelda_client::CliError;
+use kelda_client::connect::RETRY;
+use serde_json::json;
+
+use super::Mode;
+use super::print::{Report, place_objects};
+use super::progress::Bars;
+use super::session::{Session, topics, unknown_broker};
+use crate::counted;
+
+const MIN_ISR: &str = "min.insync.replicas";
+
+pub(super) fn run(
+    session: &mut Session,
+    id: i32,
+    mode: &Mode,
+    is_forced: bool,
+    report: &mut Report,
+) -> Result<(), CliError> {
+    let cluster = session.snapshot()?.cluster;
+    let state = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state.name();
+    if mode.cancel {
+        return leave(session, id, &cluster, report);
+    }
+    let configs =
+        session.admin.persist(|it| Ok(it.topic_configs(topics(&cluster), &[MIN_ISR])?))?;
+    let min_isr = |topic: &str| -> Option<usize> {
+        configs.get(topic)?.get(MIN_ISR)?.value.as_ref()?.parse().ok()
+    };
+    let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
+    let refusal = format!("broker {id} cannot stop safely (--force overrides this)");
+    let Handover { elections, blocked } = plan(&cluster);
+    if is_forced {
+        report.blocked(&blocked);
+    } else {
+        report.refuse(&blocked, &refusal)?;
+    }
+    let count = counted(elections.len(), "partition");
+    let object = json!({"id": id, "state": state, "elections": place_objects(&elections)});
+    report.fact(
+        "plan",
+        object,
+        &format!("Plan: move the leadership of {count} off broker {id} ({state})."),
+    );
+    if !mode.execute {
+        report.note("Add --execute to carry out this plan.");
+        return Ok(());
+    }
+    session.configure(id, MAINTENANCE, Some("true"))??;
+    // Someone else may have put another broker into maintenance at the same time.
+    let Handover { elections, blocked } = plan(&session.snapshot()?.cluster);
+    if !is_forced && !blocked.is_empty() {
+        if state != State::Maintenance.name() {
+            session.configure(id, MAINTENANCE, None)??;
+        }
+        report.refuse(&blocked, &refusal)?;
+    }
+    let kept = elect(session, elections, |partition| partition.leader != Some(id))?;
+    if kept > 0 {
+        return Err(CliError::TimedOut(format!(
+            "broker {id} still leads {}: either their followers left the ISR, or the active \
+             controller is not Kelda and ignores maintenance mode",
+            counted(kept, "partition")
+        )));
+    }
+    let text =
+        format!("Broker {id} is in maintenance mode, also after a restart. --cancel ends it.");
+    report.fact("maintenance", json!(true), &text);
+    Ok(())
+}
+
+fn leave(
+    session: &mut Session,
+    id: i32,
+    cluster: &Cluster,
+    report: &mut Report,
+) -> Result<(), CliError> {
+    session.configure(id, MAINTENANCE, None)??;
+    let preferred = cluster.partitions.iter().filter(|(_, it)| it.replicas.first() == Some(&id));
+    let (ready, behind): (Vec<_>, Vec<_>) = preferred.partition(|(_, it)| it.isr.contains(&id));
+    let places = ready.into_iter().map(|(place, _)| place.clone()).collect();
+    let waiting = behind.len() + elect(session, places, |partition| partition.leader == Some(id))?;
+    report.fact("maintenance", json!(false), &format!("Broker {id} has left maintenance mode."));
+    if waiting > 0 {
+        let waiting = counted(waiting, "partition");
+        report.note(&format!(
+            "It cannot lead {waiting} yet. Run this command again once it is in sync, or wait for \
+             the automatic leader rebalance."
+        ));
+    }
+    Ok(())
+}
+
+/// Runs elections, a batch at a time, until each partition is done or none has succeeded for the
+/// timeout. Returns the number of partitions that are not done.
+fn elect(
+    session: &mut Session,
+    mut places: Vec<Place>,
+    is_done: impl Fn(&Partition) -> bool,
+) -> Result<usize, CliError> {
+    let total = places.len();
+    let (mut bars, mut advanced) = (Bars::new("Leaders", total, 0), Instant::now());
+    while !places.is_empty() && advanced.elapsed() < session.patience {
+        let mut batch: Vec<_> = places.drain(..places.len().min(ELECTIONS_MAX)).collect();
+        session.elect(&batch)?;
+        sleep(RETRY);
+        let partitions =
+            session.observe(batch.iter().map(|(topic, _)| topic.as_str()).collect())?;
+        let requested = batch.len();
+        batch.retain(|place| partitions.get(place).is_some_and(|partition| !is_done(partition)));
+        if batch.len() < requested {
+            advanced = Instant::now();
+        }
+        places.append(&mut batch);
+        bars.advance(total - places.len(), 0);
+    }
+    Ok(places.len())
+}

@@ -1,0 +1,164 @@
+//! `kelda cluster rebalance` and `kelda broker`: shells around [`kelda_balance`].
+//!
+//! The commands keep no state of their own, so running one again resumes it.
+
+mod decommission;
+mod maintenance;
+mod mover;
+mod print;
+mod progress;
+mod session;
+mod throttle;
+mod voters;
+
+use clap::{Args, Subcommand, value_parser};
+use kelda_client::CliError;
+use kelda_client::connect::ConnectArgs;
+
+use self::mover::Mover;
+use self::print::Report;
+use self::session::Session;
+
+/// What a command does with its plan.
+#[derive(Debug, Args)]
+struct Mode {
+    /// Carry out the plan, or resume it. Without this flag, the command only prints the plan.
+    #[arg(long)]
+    execute: bool,
+    /// Undo what is in progress. Completed moves stay.
+    #[arg(long, conflicts_with = "execute")]
+    cancel: bool,
+    /// Print one JSON object with the plan and the result.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The limits for moving replicas.
+#[derive(Debug, Args)]
+struct Limits {
+    /// The bytes per second that each broker sends or receives for moves, such as 200M, or
+    /// `unlimited`. It must exceed the produce rate of the moving partitions.
+    #[arg(long, default_value = "50M", value_name = "RATE", value_parser = parse_rate)]
+    throttle: u64,
+    /// The most partitions to copy at once.
+    #[arg(long, default_value_t = 50, value_name = "N", value_parser = value_parser!(u16).range(1..=500))]
+    max_moves: u16,
+    /// Fill no disk beyond this percentage.
+    #[arg(long, default_value_t = 90, value_name = "N", value_parser = value_parser!(u8).range(1..=100))]
+    max_disk_percent: u8,
+}
+
+/// `kelda cluster rebalance`.
+#[derive(Debug, Args)]
+pub(crate) struct Rebalance {
+    #[command(flatten)]
+    mode: Mode,
+    #[command(flatten)]
+    limits: Limits,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Rebalance {
+    pub(crate) fn run(self) -> Result<(), CliError> {
+        let mut session = Session::open(&self.connect)?;
+        let mut mover = Mover::new(&mut session, &self.limits, &[]);
+        Report::of(self.mode.json, |report| {
+            if self.mode.cancel {
+                return mover.cancel(report);
+            }
+            let proposal = mover.propose()?;
+            report.plan(&proposal);
+            if self.mode.execute {
+                mover.execute(proposal, report)?;
+            } else if !proposal.is_empty() {
+                report.note("Add --execute to carry out this plan.");
+            }
+            Ok(())
+        })
+    }
+}
+
+/// `kelda broker`.
+#[derive(Debug, Args)]
+pub(crate) struct Broker {
+    #[command(subcommand)]
+    action: Action,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Move all replicas off brokers, and remove the brokers from the cluster.
+    Decommission {
+        /// The node ids of the brokers.
+        #[arg(required = true, value_name = "ID", value_delimiter = ',')]
+        ids: Vec<i32>,
+        #[command(flatten)]
+        mode: Mode,
+        #[command(flatten)]
+        limits: Limits,
+    },
+    /// Move leadership off a broker and keep it off, until --cancel. Replicas stay in place.
+    Maintenance {
+        /// The node id of the broker.
+        id: i32,
+        #[command(flatten)]
+        mode: Mode,
+        /// Proceed even if partitions would be unavailable while the broker is stopped.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl Broker {
+    pub(crate) fn run(self) -> Result<(), CliError> {
+        let session = &mut Session::open(&self.connect)?;
+        match self.action {
+            Action::Decommission { mut ids, mode, limits } => Report::of(mode.json, |report| {
+                ids.sort_unstable();
+                ids.dedup();
+                decommission::run(session, &ids, &mode, &limits, report)
+            }),
+            Action::Maintenance { id, mode, force } => {
+                Report::of(mode.json, |report| maintenance::run(session, id, &mode, force, report))
+            }
+        }
+    }
+}
+
+/// Parses a positive number of bytes with an optional binary unit, or `unlimited`.
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    if lower == "unlimited" {
+        return Ok(u64::MAX);
+    }
+    let unit = lower.trim_start_matches(|it: char| it.is_ascii_digit());
+    let factor = match unit.trim_end_matches("/s") {
+        "" | "b" => Some(1),
+        "k" | "kb" | "kib" => Some(1 << 10),
+        "m" | "mb" | "mib" => Some(1 << 20),
+        "g" | "gb" | "gib" => Some(1 << 30),
+        _ => None,
+    };
+    let number = lower.strip_suffix(unit).and_then(|digits| digits.parse::<u64>().ok());
+    let rate = number.zip(factor).and_then(|(number, factor)| number.checked_mul(factor));
+    rate.filter(|rate| *rate > 0).ok_or_else(|| {
+        "expected bytes per second, such as 500K, 50M or 1G, or unlimited".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_rate;
+
+    #[test]
+    fn rates_have_binary_units() {
+        let rates = ["7", "2k", "50MiB/s", "1G", "unlimited"].map(|text| parse_rate(text).ok());
+        assert_eq!(rates, [7, 2 << 10, 50 << 20, 1 << 30, u64::MAX].map(Some));
+        for invalid in ["", "0", "-1", "M", "1.5M", "1x", "ä", "99999999999999G"] {
+            assert!(parse_rate(invalid).is_err(), "{invalid}");
+        }
+    }
+}

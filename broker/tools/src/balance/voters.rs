@@ -1,0 +1,101 @@
+//! What a decommission does with brokers that are also voters of the metadata quorum.
+
+use kafka_protocol::messages::RemoveRaftVoterRequest;
+use kelda_client::admin::QuorumMember;
+use kelda_client::connect::Failure;
+use kelda_client::refusal::check;
+use kelda_client::{CliError, membership};
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::Uuid;
+use serde_json::json;
+
+use super::print::Report;
+use super::session::Session;
+
+/// A voter that has not fetched for this long counts as down.
+const SILENCE_MAX_MS: i64 = 5_000;
+
+/// The leaving brokers that are voters.
+pub(super) struct Voters {
+    /// Ids and directory ids, with the voters that are down first.
+    removed: Vec<(i32, Uuid)>,
+    /// The members of a static quorum, which cannot change.
+    kept: Vec<i32>,
+    remaining: usize,
+}
+
+/// Fails if the voters that remain could not elect a controller.
+pub(super) fn plan(session: &mut Session, leaving: &[i32]) -> Result<Voters, CliError> {
+    let (quorum, response) = session.admin.persist(|admin| {
+        let (quorum, response) = (admin.quorum()?, admin.call_any(&membership::describe())?);
+        let described = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
+        let described = described.filter(|partition| partition.error_code == 0);
+        Ok((quorum, described.ok_or_else(|| Failure::Passing("no active controller".to_owned()))?))
+    })?;
+    let is_up = |voter: &QuorumMember| {
+        voter.id == quorum.leader || voter.last_fetch_ms_ago.is_some_and(|ms| ms < SILENCE_MAX_MS)
+    };
+    let (mut going, staying): (Vec<_>, Vec<_>) =
+        quorum.voters.iter().copied().partition(|voter| leaving.contains(&voter.id));
+    going.sort_by_key(|voter| (is_up(voter), voter.id == quorum.leader));
+    let mut voters = Voters { removed: Vec::new(), kept: Vec::new(), remaining: staying.len() };
+    for QuorumMember { id, .. } in going {
+        let state = response.current_voters.iter().find(|voter| voter.replica_id.0 == id);
+        match state.map(|voter| voter.replica_directory_id).filter(|directory| !directory.is_nil())
+        {
+            Some(directory) => voters.removed.push((id, directory)),
+            None => voters.kept.push(id),
+        }
+    }
+    let up = staying.iter().filter(|voter| is_up(voter)).count();
+    if !voters.removed.is_empty() && up * 2 <= staying.len() {
+        return Err(CliError::Failed(format!(
+            "cannot decommission: the metadata quorum would have no majority, with {up} of {} \
+             remaining voters running; start or add a controller first",
+            staying.len()
+        )));
+    }
+    Ok(voters)
+}
+
+impl Voters {
+    pub(super) fn describe(&self, report: &mut Report) {
+        for (id, _) in &self.removed {
+            let remaining = crate::counted(self.remaining, "voter");
+            report.note(&format!("Node {id} leaves the metadata quorum, which keeps {remaining}."));
+        }
+        for id in &self.kept {
+            report.note(&format!(
+                "Node {id} is a voter of a static quorum: keep it running, with \
+                 process.roles=controller."
+            ));
+        }
+    }
+
+    /// Whether a node stays a voter.
+    pub(super) fn keeps(&self, id: i32) -> bool {
+        self.kept.contains(&id)
+    }
+
+    pub(super) fn remove(
+        &self,
+        session: &mut Session,
+        report: &mut Report,
+    ) -> Result<(), CliError> {
+        for &(id, directory) in &self.removed {
+            let request = RemoveRaftVoterRequest::default()
+                .with_cluster_id(None)
+                .with_voter_id(id)
+                .with_voter_directory_id(directory);
+            session.admin.persist(|admin| {
+                let response = admin.call_any(&request)?;
+                if response.error_code != ErrorCode::VoterNotFound.code() {
+                    check(response.error_code, response.error_message.as_deref())?;
+                }
+                Ok(())
+            })?;
+            report.item("removed_voters", json!(id), &format!("Removed voter {id}."));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! Maintenance mode: a broker keeps its replicas, but leads a partition only if no other can.
+//!
+//! The mode is an ordinary dynamic broker config. Replica lists do not change, so the broker is the
+//! preferred leader again as soon as the config is removed.
+
+use protocol_compat::ids::BrokerId;
+
+use super::Context;
+use super::partitions::may_lead;
+use crate::image::{ConfigResource, MetadataImage, PartitionImage};
+
+/// The per-broker config that enables maintenance mode.
+pub const MAINTENANCE: &str = "kelda.maintenance";
+
+/// Whether a broker is in maintenance mode.
+#[must_use]
+pub fn is_in_maintenance(image: &MetadataImage, id: BrokerId) -> bool {
+    let value = image.configs().get(&ConfigResource::broker(id), MAINTENANCE);
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// The registered brokers in maintenance mode.
+pub(super) fn brokers(image: &MetadataImage) -> Vec<BrokerId> {
+    image.brokers().map(|broker| broker.id).filter(|id| is_in_maintenance(image, *id)).collect()
+}
+
+/// The goal of a preferred election: the first replica, unless that replica or the leader is in
+/// `avoided` and another replica can lead.
+pub(super) fn preferred_leader(
+    context: &Context<'_>,
+    partition: &PartitionImage,
+    avoided: &[BrokerId],
+) -> Option<BrokerId> {
+    let first = partition.replicas.first().copied();
+    if !first.iter().chain(&partition.leader).any(|id| avoided.contains(id)) {
+        return first;
+    }
+    let can_lead = |id: &BrokerId| {
+        !avoided.contains(id) && partition.isr.contains(id) && may_lead(context, partition, *id)
+    };
+    first
+        .into_iter()
+        .chain(partition.leader)
+        .chain(partition.replicas.clone())
+        .find(can_lead)
+        .or(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testkit::Bed;
+    use super::super::{Decision, elections};
+    use super::*;
+    use crate::image::configs::ConfigResourceKind;
+    use crate::records::MetadataRecord;
+    use crate::records::metadata::ConfigRecord;
+
+    fn set(bed: &mut Bed, is_enabled: bool) {
+        bed.commit(&[MetadataRecord::Config(ConfigRecord {
+            resource_type: ConfigResourceKind::Broker as i8,
+            resource_name: "1".to_owned(),
+            name: MAINTENANCE.to_owned(),
+            value: is_enabled.then(|| "true".to_owned()),
+        })]);
+        bed.decide(|context, _, _| Decision { records: elections::balance(context), response: () });
+    }
+
+    fn leaders(bed: &Bed, topic: &str) -> [Option<i32>; 3] {
+        [0, 1, 2].map(|index| bed.partition(topic, index).leader.map(|id| id.0))
+    }
+
+    #[test]
+    fn a_broker_in_maintenance_leads_only_as_a_last_resort() {
+        let assignment: &[&[i32]] = &[&[1, 3, 2], &[2, 1, 3], &[1, 2, 3]];
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("old", assignment);
+        bed.set_isr("old", 2, &[1]);
+        set(&mut bed, true);
+        assert_eq!(leaders(&bed, "old"), [3, 2, 1].map(Some));
+        bed.assigned("new", assignment);
+        assert_eq!(leaders(&bed, "new"), [3, 2, 2].map(Some));
+        bed.set_fenced(2, true);
+        assert_eq!(leaders(&bed, "new"), [3, 3, 3].map(Some));
+        set(&mut bed, false);
+        assert_eq!(leaders(&bed, "new"), [1, 3, 1].map(Some));
+    }
+}

@@ -1,0 +1,8 @@
+//! Rebalancing, decommissioning, maintenance mode and cordoned log directories on real clusters.
+
+mod commands;
+mod continuous;
+mod cordon;
+mod cycle;
+mod load;
+mod rig;
