@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Packages a kelda binary as a tarball and a .deb, with checksums: build.sh BINARY DIRECTORY
-# The same binary and commit give the same bytes.
+# File times are those of the last commit, or SOURCE_DATE_EPOCH.
 set -euo pipefail
 umask 022
 if [ $# -ne 2 ] || [ ! -x "$1" ]; then
