@@ -1,6 +1,6 @@
 //! The metadata quorum and its log.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -105,7 +105,13 @@ fn receives_vote(stream: &mut TcpStream, timeout: Duration) -> bool {
         let mut size = [0; 4];
         stream.read_exact(&mut size)?;
         let mut frame = vec![0; u32::from_be_bytes(size) as usize];
-        stream.read_exact(&mut frame).map(|()| frame)
+        stream.read_exact(&mut frame)?;
+        if frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) {
+            // Version 1: no error, one API (Vote v0 to v2), and no throttle time.
+            let body = [0, 0, 0, 0, 0, 1, 0, ApiKey::Vote as u8, 0, 0, 0, 2, 0, 0, 0, 0];
+            stream.write_all(&[&20_u32.to_be_bytes(), &frame[4..8], &body].concat())?;
+        }
+        std::io::Result::Ok(frame)
     };
     let key = (ApiKey::Vote as i16).to_be_bytes();
     std::iter::from_fn(|| next_frame().ok()).any(|frame| frame.starts_with(&key))

@@ -2,6 +2,7 @@
 
 mod clients;
 
+use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -287,6 +288,10 @@ impl Mixed {
         self.nodes[at].spawn();
         if at < BROKERS {
             self.nodes[at].wait_until_served();
+        } else {
+            let address = self.nodes[at].controller();
+            harness::wait_for(Duration::from_secs(120), || TcpStream::connect(&address).ok())
+                .context("a controller does not start")?;
         }
         eventually(|| {
             let quorum = self.quorum()?;
