@@ -204,6 +204,8 @@ public class Tools {
             // It writes fields, and what its threads say, in any order.
             if (line.contains("-verifiable-producer")) text = inOrder(text);
             if (line.startsWith("$ kafka-groups") || line.contains("-groups --bootstrap-server ADDRESS --list")) text = sorted(text);
+            // Its partitions come in a random order.
+            if (line.startsWith("$ kafka-delete-records")) text = sorted(text);
             if (text.contains("SCRAM credential configs for")) text = sorted(text);
             if (line.startsWith("$ kafka-acls")) text = aclsInOrder(text);
             out.println(line);

@@ -160,7 +160,7 @@ impl Client {
     fn dial(bootstrap: &str, timeout: Duration, security: &Security) -> Result<Self, ClientError> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT");
         for address in bootstrap_servers(bootstrap) {
-            let socket = match transport::connect(&address, timeout) {
+            let socket = match security.connect(&address, timeout) {
                 Ok(socket) => socket,
                 Err(error) => {
                     failure = error;
@@ -216,7 +216,7 @@ impl Client {
     }
 
     /// Whether it votes in the metadata quorum, and knows no topics.
-    fn is_controller(&self) -> bool {
+    pub(crate) fn is_controller(&self) -> bool {
         self.versions.contains_key(&VoteRequest::KEY)
             && !self.versions.contains_key(&MetadataRequest::KEY)
     }

@@ -93,6 +93,11 @@ impl ConnectArgs {
         bootstrap(self.bootstrap_server.as_deref(), properties)
     }
 
+    /// Whether an option, a variable or a client property names bootstrap servers.
+    pub fn names_servers(&self, properties: &Properties) -> bool {
+        self.bootstrap_server.is_some() || properties.contains_key("bootstrap.servers")
+    }
+
     /// Reads the client properties, and the key stores that they name.
     pub fn load(&self) -> Result<Connect, CliError> {
         let connect = Connect::new(self.bootstrap_server.as_deref(), &self.properties.load()?)?;
@@ -196,6 +201,14 @@ impl Failure {
         let text = format!("topic {topic}: {}", refusal(code, reason));
         let passes = ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable);
         if passes { Self::Passing(text) } else { Self::Lasting(CliError::Failed(text)) }
+    }
+
+    /// Puts the subject of the failure in front of its text.
+    pub(crate) fn of(self, subject: &str) -> Self {
+        match self {
+            Self::Passing(text) => Self::Passing(format!("{subject}: {text}")),
+            Self::Lasting(error) => Self::Lasting(CliError::Failed(format!("{subject}: {error}"))),
+        }
     }
 }
 

@@ -10,14 +10,17 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest, TopicName};
 use protocol_compat::ErrorCode;
-use protocol_compat::batch::{BatchError, BatchHeader, BatchIter, Record, records};
+use protocol_compat::batch::{
+    BATCH_OVERHEAD_BYTES, BatchError, BatchHeader, BatchIter, Record, RecordRef, records,
+};
+use protocol_compat::compression::decompress;
 
 use super::client::{refusal, text};
 use super::connect::{Connect, Failure, Leaders, empty};
 use crate::error::CliError;
 
 /// The last versions that name topics.
-const FETCH_BY_NAME_MAX: i16 = 12;
+pub(crate) const FETCH_BY_NAME_MAX: i16 = 12;
 const LIST_OFFSETS_MAX: i16 = 7;
 const PARTITION_BYTES: i32 = 1 << 20;
 /// A batch may unfold to this much.
@@ -206,6 +209,18 @@ fn read(
     data: &PartitionData,
     take: &mut Take<'_>,
 ) -> Result<ControlFlow<()>, CliError> {
+    read_within(partition, position, data, BATCH_BYTES_MAX, take)
+}
+
+/// Passes the records of a Fetch response to `take`, from the position on and without aborted
+/// ones. A batch that decompresses to more than `batch_bytes_max` is an error.
+pub fn read_within(
+    partition: i32,
+    position: &mut Position,
+    data: &PartitionData,
+    batch_bytes_max: usize,
+    take: &mut Take<'_>,
+) -> Result<ControlFlow<()>, CliError> {
     let corrupt =
         |error: BatchError| CliError::Failed(format!("partition {partition}: {}", error.message));
     let bytes = data.records.clone().unwrap_or_default();
@@ -228,7 +243,16 @@ fn read(
             open.remove(&producer);
         } else if !(header.attributes.is_transactional() && open.contains(&producer)) {
             let batch: Bytes = bytes.slice_ref(batch.bytes);
-            for record in records(&batch, BATCH_BYTES_MAX).map_err(corrupt)? {
+            let records = records(&batch, batch_bytes_max).map_err(corrupt)?;
+            // A header of two bytes takes 64 in a `Record`.
+            let header_bytes_max = batch_bytes_max / 32;
+            if records.trailing_bytes() > header_bytes_max
+                && header_bytes(&header, &batch, batch_bytes_max) > Some(header_bytes_max)
+            {
+                let text = format!("partition {partition}: a record's headers are too large");
+                return Err(CliError::Failed(text));
+            }
+            for record in records {
                 let record = record.map_err(corrupt)?;
                 if record.offset.0 < position.next {
                     continue;
@@ -246,6 +270,20 @@ fn read(
         position.next = position.next.max(header.next_offset().0);
     }
     Ok(ControlFlow::Continue(()))
+}
+
+/// The most bytes that a record of the batch has besides its key and value.
+fn header_bytes(header: &BatchHeader, batch: &Bytes, limit: usize) -> Option<usize> {
+    let body = batch.slice(BATCH_OVERHEAD_BYTES..);
+    let body = decompress(header.attributes.codec()?, &body, limit).ok()?;
+    let mut rest = &body[..];
+    let sizes = std::iter::from_fn(|| {
+        let before = rest.len();
+        let record = RecordRef::take(&mut rest).ok()?;
+        let content: usize = record.key.iter().chain(&record.value).map(|it| it.len()).sum();
+        Some(before - rest.len() - content)
+    });
+    sizes.max()
 }
 
 #[cfg(test)]
@@ -294,6 +332,21 @@ mod tests {
         assert_eq!(taken(&data, at(0, None), 9), ("0=a 1=b 2=c 3=d 4=e".to_owned(), 5));
         assert_eq!(taken(&data, at(1, Some(4)), 9), ("1=b 2=c 3=d".to_owned(), 5));
         assert_eq!(taken(&data, at(0, None), 2), ("0=a 1=b".to_owned(), 2));
+    }
+
+    #[test]
+    fn headers_count_against_the_batch_limit_as_they_would_in_memory() {
+        let read = |record: NewRecord<'_>| {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            builder.push(record).expect("fits");
+            let bytes = builder.build().expect("fits").to_vec();
+            let data = PartitionData::default().with_records(Some(bytes.into()));
+            let mut position = Position::default();
+            read_within(0, &mut position, &data, 3_200, &mut |_| Ok(ControlFlow::Continue(())))
+        };
+        assert!(read(NewRecord { value: Some(&[0; 1_000]), ..NewRecord::default() }).is_ok());
+        let headers = [(&[][..], None); 100];
+        assert!(read(NewRecord { headers: &headers, ..NewRecord::default() }).is_err());
     }
 
     #[test]

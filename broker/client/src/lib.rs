@@ -1,5 +1,6 @@
-//! A Kafka client: connections, a producer and a consumer.
+//! A Kafka client: connections, a producer, a consumer and an admin client.
 
+pub mod admin;
 pub mod client;
 pub mod clock;
 pub mod connect;
@@ -10,6 +11,8 @@ pub mod lines;
 pub mod membership;
 pub mod producer;
 pub mod properties;
+pub mod refusal;
+pub mod report;
 mod security;
 mod stream;
 pub mod transport;

@@ -4,17 +4,20 @@
 
 mod acl;
 mod admin;
+mod balance;
 pub mod bench;
+mod cluster;
 mod consume;
+mod doctor;
 mod format;
 mod group;
 mod health;
 mod log;
+mod migrate;
 mod new_node;
 pub mod node_config;
 pub mod output;
 mod produce;
-mod refusal;
 mod releases;
 mod scram;
 mod security;
@@ -25,7 +28,7 @@ mod txn;
 mod user;
 
 use clap::Subcommand;
-use kelda_client::CliError;
+use kelda_client::{CliError, refusal};
 
 use self::topic::{create_topic, delete_topics};
 
@@ -35,6 +38,10 @@ use self::topic::{create_topic, delete_topics};
 pub enum Tool {
     /// Format the log directories of a cluster node.
     Format(new_node::Format),
+    /// Show the state of any Kafka cluster, and rebalance it.
+    Cluster(cluster::Command),
+    /// Find common problems of this host, a node's settings or a cluster, and name their fixes.
+    Doctor(doctor::Doctor),
     /// Create, list, describe, alter and delete topics of any Kafka cluster.
     Topic(topic::Topic),
     /// List, describe, reset and delete groups of any Kafka cluster, and show their lag.
@@ -55,8 +62,12 @@ pub enum Tool {
     Bench(bench::Bench),
     /// Check through the admin listener whether a broker is ready.
     Health(health::Health),
+    /// Check whether the nodes of a running Kafka cluster can be replaced with Kelda.
+    Migrate(migrate::Migrate),
     /// Generate certificates and config files for a secure node or cluster.
     Security(security::Security),
+    /// Decommission brokers, or put one into maintenance mode.
+    Broker(balance::Broker),
 }
 
 impl Tool {
@@ -67,6 +78,8 @@ impl Tool {
     pub fn run(self) -> Result<(), CliError> {
         match self {
             Self::Format(format) => format.run(),
+            Self::Cluster(cluster) => cluster.run(),
+            Self::Doctor(doctor) => doctor.run(),
             Self::Topic(topic) => topic.run(),
             Self::Group(group) => group.run(),
             Self::Txn(txn) => txn.run(),
@@ -77,7 +90,9 @@ impl Tool {
             Self::Log(log) => log.run(),
             Self::Bench(bench) => bench.run(),
             Self::Health(health) => health.run(),
+            Self::Migrate(migrate) => migrate.run(),
             Self::Security(security) => security.run(),
+            Self::Broker(broker) => broker.run(),
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Produce {
     /// Delimiter between key and value in a line. Accepts \t, \r, \n and \xNN, as kcat does.
     #[arg(long, short = 'K', value_name = "TEXT")]
     key_delimiter: Option<Delimiter>,
-    /// Keep the bytes of standard input: do not remove CR or a byte order mark, or convert UTF-16.
+    /// Split standard input at LF only, and keep CR, a byte order mark and UTF-16 unchanged.
     #[arg(long)]
     raw: bool,
     /// Add a header to every record. Repeatable.

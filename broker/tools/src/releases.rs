@@ -24,12 +24,32 @@ const FEATURES: [(&str, &[(i16, i16)]); 6] = [
     ("streams.version", &[(1, 29)]),
 ];
 
+/// A level of another feature, and the `metadata.version` that it requires.
+const DEPENDENCIES: [(&str, i16, i16); 1] = [("eligible.leader.replicas.version", 1, 23)];
+
+/// The name of a `metadata.version` level, such as `3.9-IV0`.
+pub(super) fn release_name(level: i16) -> Option<&'static str> {
+    (LEVEL_MIN..).zip(RELEASES).find(|(known, _)| *known == level).map(|(_, name)| name)
+}
+
+/// The highest level of a feature other than `metadata.version`.
+pub(super) fn newest_level(feature: &str) -> Option<i16> {
+    FEATURES.iter().find(|(name, _)| *name == feature)?.1.last().map(|(level, _)| *level)
+}
+
+/// The `metadata.version` that a feature level requires, if any.
+pub(super) fn dependency(feature: &str, level: i16) -> Option<i16> {
+    DEPENDENCIES.iter().find(|it| (it.0, it.1) == (feature, level)).map(|it| it.2)
+}
+
 /// Each feature with its level in a release.
 pub(super) fn levels(release: &str) -> Result<Vec<(&'static str, i16)>, CliError> {
+    // Kafka ignores the patch number, as in 3.9.1.
+    let minor = release.match_indices('.').nth(1).map_or(release, |(at, _)| &release[..at]);
     // A release without its step is its last one, once it is out.
     let is_it = |name: &&str| {
         *name == release
-            || (name.split_once("-IV").is_some_and(|(major, _)| major == release)
+            || (name.split_once("-IV").is_some_and(|(major, _)| major == minor)
                 && **name <= *DEFAULT_RELEASE)
     };
     let known = (LEVEL_MIN..).zip(RELEASES);

@@ -19,20 +19,33 @@ pub(crate) fn place<'a>(
     replication_factor: usize,
     start: usize,
 ) -> Result<Vec<Vec<BrokerId>>, String> {
+    // One that has gone is expected back; one that is about to go is not waited for.
+    let usable =
+        brokers.filter(|it| !(it.is_cordoned() || it.in_controlled_shutdown && !it.fenced));
+    stripe(
+        usable.map(|it| (it.id, it.rack.as_deref(), it.fenced)),
+        count,
+        replication_factor,
+        start,
+    )
+}
+
+/// Replicas of `count` partitions on these brokers: id, rack, and whether the broker is fenced.
+///
+/// # Errors
+/// Kafka's text for INVALID_REPLICATION_FACTOR.
+pub fn stripe<'a>(
+    brokers: impl Iterator<Item = (BrokerId, Option<&'a str>, bool)>,
+    count: usize,
+    replication_factor: usize,
+    start: usize,
+) -> Result<Vec<Vec<BrokerId>>, String> {
     // Of each rack the unfenced brokers, and the fenced ones.
     let mut racks: BTreeMap<Option<&str>, [Vec<BrokerId>; 2]> = BTreeMap::new();
     let mut total = 0_usize;
-    for broker in brokers {
-        let cordoned = broker.cordoned_log_dirs.as_ref().is_some_and(|cordoned| {
-            !broker.log_dirs.is_empty() && broker.log_dirs.iter().all(|dir| cordoned.contains(dir))
-        });
-        // One that has gone is expected back; one that is about to go is not waited for.
-        if cordoned || broker.in_controlled_shutdown && !broker.fenced {
-            continue;
-        }
+    for (id, rack, is_fenced) in brokers {
         total += 1;
-        let rack = racks.entry(broker.rack.as_deref()).or_default();
-        rack[usize::from(broker.fenced)].push(broker.id);
+        racks.entry(rack).or_default()[usize::from(is_fenced)].push(id);
     }
     let racks: Vec<_> = racks.into_values().collect();
     let leaders = leaders(&racks);

@@ -6,5 +6,6 @@ mod acls;
 mod applications;
 mod commands;
 mod matrix;
+mod operations;
 mod rig;
 mod users;

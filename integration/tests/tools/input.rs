@@ -58,6 +58,17 @@ fn saved_text_gives_the_same_records() -> Result<()> {
 }
 
 #[test]
+fn cr_line_endings_and_utf16_without_a_byte_order_mark_are_read() -> Result<()> {
+    let text = "a:1\rb:é\r";
+    let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big = text.replace('\r', "\r\n").encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let records = produce("-K :", &[text.as_bytes().to_vec(), little, big])?;
+    assert_eq!(String::from_utf8(records)?, "a=1(1)b=é(2)".repeat(3));
+    assert_eq!(produce("--raw", &[b"a\0\r\0b\0"])?, b"=a\0\r\0b\0(6)");
+    Ok(())
+}
+
+#[test]
 fn raw_input_and_whole_files_keep_their_bytes() -> Result<()> {
     assert_eq!(produce("--raw", &[b"\xff\xfea\r\n"])?, b"=\xff\xfea\r(4)");
     assert_eq!(produce("/dev/stdin", &[b"\xff\xfea\r\n"])?, b"=\xff\xfea\r\n(5)");

@@ -158,12 +158,16 @@ fn stay(mut client: Client, done: &Receiver<()>) {
     }
 }
 
-#[test]
-fn kafkas_tools_say_the_same_of_both_brokers() {
-    let broker = Broker::start_in(|folder| {
+fn broker_with_two_log_dirs() -> Broker {
+    Broker::start_in(|folder| {
         fs::create_dir_all(folder.join("data2")).expect("made");
         vec![("log.dirs", format!("{0}/data,{0}/data2", folder.display()))]
-    });
+    })
+}
+
+#[test]
+fn kafkas_tools_say_the_same_of_both_brokers() {
+    let broker = broker_with_two_log_dirs();
     let mut client = broker.connect();
     client.call(3, &FindCoordinatorRequest::default().with_key(text("streamed")));
     leave_streams_group(&mut client);
@@ -192,8 +196,13 @@ fn own_tools() -> TempDir {
         "console-consumer",
         "console-producer",
         "consumer-groups",
+        "delete-records",
+        "features",
         "get-offsets",
+        "leader-election",
+        "log-dirs",
         "metadata-quorum",
+        "reassign-partitions",
         "storage",
         "topics",
     ] {
@@ -278,6 +287,26 @@ fn tools_that_configure_and_show_say_what_kafkas_own_say() {
 #[test]
 fn kafka_configs_manages_users_as_kafkas_own_does() {
     own_tools_say("users.txt");
+}
+
+#[test]
+fn the_operations_tools_match_kafkas() {
+    say_the_same(&broker_with_two_log_dirs(), "operations.txt", Some(own_tools().path()));
+}
+
+#[test]
+fn a_throttled_reassignment_matches_kafkas() {
+    let kind = Kind::selected();
+    // With one batch for each fetch, the throttle keeps a small reassignment in progress.
+    let cluster = Cluster::start_pair(kind, kind, &[("replica.fetch.max.bytes", "1")]);
+    say_the_same(&cluster.nodes[0], "reassignments.txt", Some(own_tools().path()));
+}
+
+#[test]
+fn the_tool_names_run_a_cluster_as_kafkas_tools_do() {
+    let kind = Kind::selected();
+    let cluster = Cluster::start_pair(kind, kind, &[]);
+    say_the_same(&cluster.nodes[0], "cluster-tools.txt", Some(own_tools().path()));
 }
 
 /// Also with Kafka's own tool, which compares the brokers.

@@ -13,12 +13,11 @@ use kafka_protocol::messages::{
     SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::admin::{Cluster, Committed, Committer, Place, assigned, failed, subscribed};
 use kelda_client::client::text;
 use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
-
-use super::cluster::{Cluster, Committed, Committer, Place, assigned, failed, subscribed};
 
 const SESSION_MS: i32 = 45_000;
 /// Others have this long to join again.

@@ -1,28 +1,22 @@
 //! `kelda group`: groups of any Kafka cluster, and the timeline that Kelda keeps of each.
 
-mod cluster;
 mod member;
-mod print;
+pub(crate) mod print;
 mod reset;
-mod share;
-mod streams;
 mod timeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
+use kelda_client::admin::{Cluster, Group, SHARE, failed};
 use kelda_client::client::name_of;
 use kelda_client::connect::ConnectArgs;
-use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use protocol_compat::ErrorCode;
 
 use crate::{counted, say};
-use cluster::{Member, failed};
-use share::SHARE;
 
-pub(super) use cluster::{Cluster, Committed, Committer, Group, Place};
 pub(super) use member::Membership;
 pub(super) use print::table;
 pub(super) use reset::{Way, ago, moves};
@@ -58,10 +52,13 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Show lag and records deleted before they were consumed, worst first.
+    /// Show lag in records and seconds, and records deleted before they were consumed.
     Lag {
         /// Group ids. Default: all groups.
         groups: Vec<String>,
+        /// Do not fetch a record from each lagging partition. The lag in seconds stays unknown.
+        #[arg(long)]
+        no_seconds: bool,
         /// Print a JSON array.
         #[arg(long)]
         json: bool,
@@ -81,34 +78,6 @@ enum Action {
     },
 }
 
-/// How far a group is behind in one partition.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Lag {
-    pub(super) committed: Option<i64>,
-    /// The leader epoch of the last record that was read.
-    pub(super) epoch: Option<i32>,
-    start: Option<i64>,
-    pub(super) end: Option<i64>,
-    /// Records that are there to be read, where the broker itself has counted them.
-    told: Option<i64>,
-}
-
-impl Lag {
-    /// Records that are there to be read.
-    pub(super) fn records(&self) -> Option<i64> {
-        if self.told.is_some() {
-            return self.told;
-        }
-        let from = self.committed?.max(self.start.unwrap_or(0));
-        Some((self.end? - from).max(0))
-    }
-
-    /// Records that were removed before the group had committed them.
-    fn lost(&self) -> i64 {
-        self.committed.zip(self.start).map_or(0, |(committed, start)| (start - committed).max(0))
-    }
-}
-
 impl Command {
     pub(super) fn run(self) -> Result<(), CliError> {
         let json = match &self.action {
@@ -126,20 +95,23 @@ impl Command {
                 let mut described = Vec::new();
                 for id in &groups {
                     let group = described_group(&mut cluster, id)?;
-                    let lags = lags(&mut cluster, id, group.kind, &group.members)?;
+                    let lags = cluster.lags(id, group.kind, &group.members)?;
                     described.push((group, lags));
                 }
                 print::describe(&described, json);
                 Ok(())
             }
-            Action::Lag { groups, .. } => {
+            Action::Lag { groups, no_seconds, .. } => {
                 let all = cluster.list()?.into_iter().map(|group| (group.id, group.kind));
                 let all: BTreeMap<String, String> = all.collect();
                 let wanted = if groups.is_empty() { all.keys().cloned().collect() } else { groups };
                 let mut found = Vec::new();
                 for id in wanted {
                     let Some(kind) = all.get(&id) else { return Err(cluster.not_found(&id)) };
-                    let lags = lags(&mut cluster, &id, kind, &[])?;
+                    let mut lags = cluster.lags(&id, kind, &[])?;
+                    if !no_seconds {
+                        cluster.add_seconds(&mut lags)?;
+                    }
                     found.push((id, lags));
                 }
                 print::lag(&found, json);
@@ -172,36 +144,6 @@ fn described_group(cluster: &mut Cluster, id: &str) -> Result<Group, CliError> {
         Some(group) => Ok(group),
         None => Err(cluster.not_found(id)),
     }
-}
-
-/// What a group has committed or its members are to read, beside the ends of the logs.
-pub(super) fn lags(
-    cluster: &mut Cluster,
-    id: &str,
-    kind: &str,
-    members: &[Member],
-) -> Result<BTreeMap<Place, Lag>, CliError> {
-    let mut lags = if kind == SHARE {
-        cluster.share_lags(id)?
-    } else {
-        let committed = cluster.committed(id)?.into_iter();
-        let lag =
-            |Committed { offset, epoch }| Lag { committed: Some(offset), epoch, ..Lag::default() };
-        committed.map(|(place, committed)| (place, lag(committed))).collect()
-    };
-    for place in members.iter().flat_map(|member| &member.partitions) {
-        lags.entry(place.clone()).or_default();
-    }
-    let topics = lags.keys().map(|(topic, _)| topic.clone()).collect();
-    let mut leaders = cluster.leaders(&topics)?;
-    leaders.retain(|place, _| lags.contains_key(place));
-    for (place, start) in cluster.offsets_at(&leaders, EARLIEST)? {
-        lags.entry(place).or_default().start = Some(start);
-    }
-    for (place, end) in cluster.offsets_at(&leaders, LATEST)? {
-        lags.entry(place).or_default().end = Some(end);
-    }
-    Ok(lags)
 }
 
 /// Says what is in the way of a change to a group with members, and who they are.
@@ -241,7 +183,8 @@ fn delete_offsets(
 ) -> Result<(), CliError> {
     for id in groups {
         if described_group(cluster, id)?.kind == SHARE {
-            cluster.forget_share(id, topics)?;
+            let deleted = |topic: &str| say!("deleted the offsets of {topic} from group {id}");
+            cluster.forget_share(id, topics, deleted)?;
             continue;
         }
         let committed = cluster.offsets(id)?.into_keys();
@@ -274,22 +217,4 @@ fn delete_offsets(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_was_removed_is_lost_and_no_lag() {
-        let lag = |committed, start, end| Lag { committed, start, end, ..Lag::default() };
-        assert_eq!(lag(Some(5), Some(0), Some(9)).records(), Some(4));
-        let overtaken = lag(Some(5), Some(7), Some(9));
-        assert_eq!((overtaken.records(), overtaken.lost()), (Some(2), 2));
-        assert_eq!(
-            (lag(None, Some(0), Some(9)).records(), lag(None, None, None).lost()),
-            (None, 0)
-        );
-        assert_eq!(lag(Some(12), Some(0), Some(9)).records(), Some(0));
-    }
 }

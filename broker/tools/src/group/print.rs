@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kelda_client::admin::{Group, Lag, Listed, Place};
 use kelda_client::escape;
 use serde_json::{Value, json};
 
 use super::super::say;
-use super::Lag;
-use super::cluster::{Group, Listed, Place};
 
 /// Prints rows with their columns aligned; nothing for no rows.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
@@ -127,11 +126,17 @@ pub(super) fn lag(groups: &[(String, BTreeMap<Place, Lag>)], json: bool) {
     if json {
         let groups = groups.iter().map(|(id, lags)| {
             let sum = |each: fn(&Lag) -> i64| lags.values().map(each).sum::<i64>();
+            let partitions = lags.iter().map(|(place, lag)| {
+                let mut object = lag_object((place, lag));
+                object["lag_seconds"] = json!(lag.seconds);
+                object
+            });
             json!({
                 "group": id,
                 "lag": sum(|lag| lag.records().unwrap_or(0)),
+                "lag_seconds": lags.values().filter_map(|lag| lag.seconds).reduce(f64::max),
                 "lost": sum(Lag::lost),
-                "partitions": lags.iter().map(lag_object).collect::<Value>(),
+                "partitions": partitions.collect::<Value>(),
             })
         });
         say!("{}", groups.collect::<Value>());
@@ -140,8 +145,10 @@ pub(super) fn lag(groups: &[(String, BTreeMap<Place, Lag>)], json: bool) {
     let rows = groups.iter().flat_map(|(id, lags)| lags.iter().map(move |lag| (id, lag)));
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by_key(|(_, (_, lag))| std::cmp::Reverse((lag.lost(), lag.records())));
-    let rows =
-        rows.into_iter().map(|(id, (place, lag))| [vec![id.clone()], row(place, lag)].concat());
-    let head = ["GROUP", "TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "LOST"];
+    let rows = rows.into_iter().map(|(id, (place, lag))| {
+        let seconds = lag.seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{seconds:.1}"));
+        [vec![id.clone()], row(place, lag), vec![seconds]].concat()
+    });
+    let head = ["GROUP", "TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "LOST", "SECONDS"];
     table(&head, &rows.collect::<Vec<_>>());
 }

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use kelda_client::admin::{Cluster, Committer, Place, SHARE};
 use kelda_client::consumer::{EARLIEST, LATEST};
 use kelda_client::error::CliError;
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, Committer, Place};
 use super::print::table;
-use super::share::SHARE;
 use super::{described_group, is_live};
 use crate::{counted, say, time};
 

@@ -1,9 +1,12 @@
-//! `kelda group timeline`: asks the admin port of the broker that coordinates the group.
+//! `kelda group timeline`: the events that the coordinator of a group has recorded.
 
 use clap::Args;
+use kelda_client::admin::Cluster;
 use kelda_client::client::bootstrap_servers;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
+use kelda_client::properties::Properties;
+use kelda_client::{escape, report};
 use serde_json::Value;
 
 use crate::{admin, say, time};
@@ -12,8 +15,7 @@ use crate::{admin, say, time};
 pub(super) struct Timeline {
     /// Group id.
     group: String,
-    /// Admin listener of the group's coordinator. Default: port 9404 of the first bootstrap server.
-    /// Start with https:// for TLS.
+    /// Query this admin listener instead of finding the coordinator. Start with https:// for TLS.
     #[arg(long, env = "KELDA_ADMIN_URL")]
     admin: Option<String>,
     /// Print a JSON object.
@@ -21,7 +23,7 @@ pub(super) struct Timeline {
     json: bool,
 }
 
-/// The admin listener on the host of the first of these brokers.
+/// The default admin listener on the host of the first of these brokers.
 fn beside(brokers: &str) -> String {
     let broker = bootstrap_servers(brokers).next().unwrap_or_default();
     let host = broker.rsplit_once(':').map_or("", |(host, _)| host);
@@ -29,22 +31,58 @@ fn beside(brokers: &str) -> String {
 }
 
 impl Timeline {
-    pub(super) fn run(&self, connect: &ConnectArgs) -> Result<(), CliError> {
-        let properties = connect.properties.load()?;
-        let admin = self.admin.clone().unwrap_or_else(|| beside(connect.bootstrap(&properties)));
-        let path = format!("/groups/{}/timeline", admin::escape(&self.group));
-        let (status, body) = admin::Listener::new(&admin, properties)?.get(&path)?;
-        match status {
-            200 => {}
-            404 => return Err(CliError::NotFound(body.trim().to_owned())),
-            _ => return Err(CliError::Failed(format!("{admin}: {}", body.trim()))),
+    /// The timeline as JSON.
+    fn fetch(&self, args: &ConnectArgs) -> Result<String, CliError> {
+        let properties = args.properties.load()?;
+        if let Some(admin) = &self.admin {
+            return self.fetch_from_admin(admin, properties);
         }
+        let mut cluster = match Cluster::connect(&args.load()?) {
+            Ok(cluster) => cluster,
+            Err(error) => {
+                let admin = beside(args.bootstrap(&properties));
+                return self.fetch_from_admin(&admin, properties).map_err(|_| error);
+            }
+        };
+        let found = cluster.persist(|cluster| {
+            let coordinator = cluster.coordinator(&self.group)?;
+            Ok(report::timeline(cluster.connection(&coordinator)?, &self.group)?)
+        })?;
+        if let Some(json) = found {
+            return Ok(String::from_utf8_lossy(&json).into_owned());
+        }
+        let Some(group) = cluster.describe(&self.group)? else {
+            return Err(cluster.not_found(&self.group));
+        };
+        // Kelda 0.1.0 serves timelines only on its admin listener.
+        if let Ok(json) = self.fetch_from_admin(&beside(&group.coordinator), properties) {
+            return Ok(json);
+        }
+        Err(CliError::NotFound(format!(
+            "the coordinator of group {}, {}, reports no events: there were none since it became \
+             the coordinator, or it is not a Kelda broker",
+            escape::line(&group.id),
+            group.coordinator
+        )))
+    }
+
+    fn fetch_from_admin(&self, admin: &str, properties: Properties) -> Result<String, CliError> {
+        let path = format!("/groups/{}/timeline", admin::escape(&self.group));
+        match admin::Listener::new(admin, properties)?.get(&path)? {
+            (200, body) => Ok(body),
+            (404, body) => Err(CliError::NotFound(body.trim().to_owned())),
+            (_, body) => Err(CliError::Failed(format!("{admin}: {}", body.trim()))),
+        }
+    }
+
+    pub(super) fn run(&self, connect: &ConnectArgs) -> Result<(), CliError> {
+        let body = self.fetch(connect)?;
         if self.json {
             say!("{}", body.trim());
             return Ok(());
         }
         let answer: Value = serde_json::from_str(&body)
-            .map_err(|error| CliError::Failed(format!("{admin}: {error}")))?;
+            .map_err(|error| CliError::Failed(format!("invalid timeline: {error}")))?;
         if let Some(dropped) = answer["dropped"].as_u64().filter(|dropped| *dropped > 0) {
             say!("{dropped} older events were dropped");
         }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use kelda_client::admin::{Committed, Place};
 use kelda_client::consumer::{EARLIEST, Found, LATEST, Position, Reader};
 use kelda_client::error::CliError;
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,7 +19,7 @@ use super::properties::Properties;
 use super::subscription::Subscription;
 use super::{KAFKA_VERSION, failed, log, pattern};
 use crate::consume::is_closed;
-use crate::group::{Committed, Membership, Place};
+use crate::group::Membership;
 use crate::say;
 
 /// How long brokers without news hold an answer back.

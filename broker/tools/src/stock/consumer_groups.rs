@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Parser;
+use kelda_client::admin::{Cluster, Group, Lag, Place};
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use kelda_coordinator::group::consumer::regex;
@@ -15,7 +16,6 @@ use super::columns::{Column, print};
 use super::properties::Properties;
 use super::reset_offsets::Reset;
 use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, refused};
-use crate::group::{Cluster, Group, Lag, Place, lags};
 use crate::say;
 
 const STATES: [&str; 7] = [
@@ -217,7 +217,7 @@ impl ConsumerGroups {
             } else if self.members {
                 self.describe_members(&group);
             } else {
-                let lags = lags(cluster, &id, group.kind, &group.members)?;
+                let lags = cluster.lags(&id, group.kind, &group.members)?;
                 self.describe_offsets(&group, &lags);
             }
         }

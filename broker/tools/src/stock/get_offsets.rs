@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Parser;
+use kelda_client::admin::Cluster;
 use kelda_client::connect::{name, topics};
 use kelda_client::error::CliError;
 
 use super::pattern::{Pattern, compile};
 use super::properties::Properties;
 use super::{KAFKA_VERSION, failed, log};
-use crate::group::Cluster;
 use crate::say;
 
 /// Print the offsets of partitions.

@@ -9,15 +9,23 @@ mod console_consumer;
 mod console_producer;
 mod consumer_groups;
 mod credentials;
+mod delete_records;
+mod exceptions;
+mod features;
 mod formatter;
 mod get_offsets;
+mod json_file;
+mod leader_election;
+mod log_dirs;
 mod pattern;
 mod properties;
 mod quotas;
+mod reassign;
 mod reset_offsets;
 mod reset_plan;
 mod storage;
 mod subscription;
+mod target;
 mod topics;
 
 use std::ffi::OsString;
@@ -26,12 +34,13 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use kelda_client::client::name_of;
+use kelda_client::admin::Place;
 use kelda_client::clock::wall_clock;
 use kelda_client::connect::{Connect, brokers};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use protocol_compat::{ErrorCode, api_table};
+use protocol_compat::api_table;
+use protocol_compat::hashing::java_string_hash;
 
 use self::acls::Acls;
 use self::cluster::{ClusterTool, MetadataQuorum};
@@ -39,13 +48,18 @@ use self::configs::Configs;
 use self::console_consumer::ConsoleConsumer;
 use self::console_producer::ConsoleProducer;
 use self::consumer_groups::ConsumerGroups;
+use self::delete_records::DeleteRecords;
+use self::exceptions::{exception, refused};
+use self::features::Features;
 use self::get_offsets::GetOffsets;
+use self::leader_election::LeaderElection;
+use self::log_dirs::LogDirs;
 use self::properties::Properties;
+use self::reassign::Reassign;
 use self::storage::Storage;
 use self::topics::KafkaTopics;
 use super::log::dump::DumpLog;
 use crate::output::print_raw;
-use crate::refusal::Refusal;
 use crate::{say, time};
 
 /// What a Java `HashMap` has room for at first.
@@ -81,6 +95,11 @@ pub fn run(
             parse::<ConsoleProducer>(arguments).and_then(ConsoleProducer::run)
         }
         "kafka-consumer-groups" => parse::<ConsumerGroups>(arguments).and_then(ConsumerGroups::run),
+        "kafka-delete-records" => parse::<DeleteRecords>(arguments).and_then(DeleteRecords::run),
+        "kafka-features" => parse::<Features>(arguments).and_then(Features::run),
+        "kafka-leader-election" => parse::<LeaderElection>(arguments).and_then(LeaderElection::run),
+        "kafka-log-dirs" => parse::<LogDirs>(arguments).and_then(LogDirs::run),
+        "kafka-reassign-partitions" => parse::<Reassign>(arguments).and_then(Reassign::run),
         "kafka-dump-log" => parse::<DumpLog>(arguments).and_then(DumpLog::run),
         "kafka-get-offsets" => parse::<GetOffsets>(arguments).and_then(GetOffsets::run),
         "kafka-metadata-quorum" => parse::<MetadataQuorum>(arguments).and_then(MetadataQuorum::run),
@@ -197,52 +216,14 @@ fn log(line: &str) {
     eprintln!("[{}] {}", time::format(wall_clock().0).replace('.', ","), escape::lines(line));
 }
 
-/// A refusal as Java's client names it: the class of its exception, and the broker's reason.
-fn refused(code: i16, reason: Option<&str>) -> String {
-    let reason = reason.map(escape::line);
-    let reason = reason.as_deref();
-    let (class, text) = match ErrorCode::from_code(code) {
-        Some(ErrorCode::GroupIdNotFound) => ("GroupIdNotFound", "The group id does not exist."),
-        Some(ErrorCode::NonEmptyGroup) => ("GroupNotEmpty", "The group is not empty."),
-        Some(ErrorCode::GroupSubscribedToTopic) => (
-            "GroupSubscribedToTopic",
-            "Deleting offsets of a topic is forbidden while the consumer group is actively subscribed to it.",
-        ),
-        Some(ErrorCode::UnknownTopicOrPartition) => {
-            ("UnknownTopicOrPartition", "This server does not host this topic-partition.")
-        }
-        Some(ErrorCode::ClusterAuthorizationFailed) => {
-            ("ClusterAuthorization", "Cluster authorization failed.")
-        }
-        Some(ErrorCode::TopicAuthorizationFailed) => {
-            ("TopicAuthorization", "Topic authorization failed.")
-        }
-        Some(ErrorCode::GroupAuthorizationFailed) => {
-            ("GroupAuthorization", "Group authorization failed.")
-        }
-        Some(ErrorCode::SecurityDisabled) => {
-            ("SecurityDisabled", "Security features are disabled.")
-        }
-        Some(ErrorCode::DuplicateResource) => ("DuplicateResource", ""),
-        Some(ErrorCode::ResourceNotFound) => ("ResourceNotFound", ""),
-        Some(ErrorCode::UnacceptableCredential) => ("UnacceptableCredential", ""),
-        Some(ErrorCode::InvalidConfig) => ("InvalidConfiguration", ""),
-        Some(ErrorCode::InvalidRequest) => ("InvalidRequest", ""),
-        Some(ErrorCode::BrokerIdNotRegistered) => ("BrokerIdNotRegistered", ""),
-        _ => {
-            return reason
-                .map_or_else(|| name_of(code), |reason| format!("{}: {reason}", name_of(code)));
-        }
-    };
-    format!("org.apache.kafka.common.errors.{class}Exception: {}", reason.unwrap_or(text))
+/// The hash code of Java's `TopicPartition`.
+fn partition_hash((topic, index): &Place) -> i32 {
+    index.wrapping_add(31).wrapping_mul(31).wrapping_add(java_string_hash(topic))
 }
 
-/// A failed request as Java's client reports it.
-fn exception(refusal: Refusal) -> CliError {
-    match refusal {
-        Refusal::Connection(error) => error.into(),
-        Refusal::Broker(code, reason) => failed(refused(code, reason.as_deref())),
-    }
+/// Items separated by commas.
+fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
 /// Puts things in the order in which Kafka's tools meet them: that of a Java `HashMap` by their hashes, made for `capacity` of them.
@@ -290,7 +271,12 @@ mod tests {
             ConsoleConsumer::command(),
             ConsoleProducer::command(),
             ConsumerGroups::command(),
+            DeleteRecords::command(),
             DumpLog::command(),
+            Features::command(),
+            LeaderElection::command(),
+            LogDirs::command(),
+            Reassign::command(),
             GetOffsets::command(),
             KafkaTopics::command(),
             MetadataQuorum::command(),
@@ -327,6 +313,16 @@ mod tests {
             "kafka-consumer-groups --list",
         ] {
             assert!(parse::<ConsumerGroups>(words(line)).is_err(), "{line}");
+        }
+        for line in [
+            "kafka-reassign-partitions --list",
+            "kafka-reassign-partitions --bootstrap-server a:1 --list --verify",
+            "kafka-reassign-partitions --bootstrap-server a:1 --list --throttle 1",
+            "kafka-reassign-partitions --bootstrap-server a:1 --execute",
+            "kafka-reassign-partitions --bootstrap-server a:1 --generate --broker-list 1",
+            "kafka-reassign-partitions --bootstrap-controller a:1 --verify --reassignment-json-file f",
+        ] {
+            assert!(parse::<Reassign>(words(line)).is_err(), "{line}");
         }
         parse::<Cub>(words("cub kafka-ready -b localhost:9092 1 20")).expect("cub");
         for line in [

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
+use kelda_client::admin::{Cluster, Committer, Group, Place};
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::java_string_hash;
 
 use super::columns::{Column, print};
 use super::consumer_groups::{Named, Refusal, consumers, message};
-use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log};
-use crate::group::{Cluster, Committer, Group, Place, Way, ago, moves};
+use super::{HASH_MAP_CAPACITY, failed, in_hash_order, log, partition_hash};
+use crate::group::{Way, ago, moves};
 use crate::output::{payload, print_raw};
 use crate::{say, time};
 
@@ -64,11 +65,6 @@ fn quoted(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("\"{}\"", text.replace('"', "\"\"")) }
 }
 
-/// The order in which Java's maps have partitions.
-fn hash((topic, index): &Place) -> i32 {
-    (31 + index).wrapping_mul(31).wrapping_add(java_string_hash(topic))
-}
-
 fn none_missing<'a>(missing: impl Iterator<Item = &'a Place>) -> Result<(), Refusal> {
     let missing: Vec<_> = missing.map(|(topic, index)| format!("{topic}-{index}")).collect();
     if missing.is_empty() {
@@ -118,7 +114,7 @@ impl Reset {
                 }
             }
             let mut offsets: Vec<_> = offsets.into_iter().collect();
-            in_hash_order(&mut offsets, HASH_MAP_CAPACITY, |(place, _)| hash(place));
+            in_hash_order(&mut offsets, HASH_MAP_CAPACITY, |(place, _)| partition_hash(place));
             rows.extend(offsets.into_iter().map(|((topic, index), offset)| {
                 vec![id.clone(), topic, index.to_string(), offset.to_string()]
             }));

@@ -5,9 +5,8 @@ use std::error::Error;
 use std::fs::File;
 use std::path::Path;
 
+use kelda_client::admin::Place;
 use kelda_client::lines::Lines;
-
-use crate::group::Place;
 
 /// The offsets of `group`. Rows may omit the group if it is the only one that is reset.
 pub(super) fn read(

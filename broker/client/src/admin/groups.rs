@@ -1,10 +1,8 @@
-//! What a cluster says of its groups: each is asked at its coordinator, offsets at the leaders of their partitions.
+//! Groups: their members and committed offsets. Requests go to the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -13,62 +11,77 @@ use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use kafka_protocol::messages::{
-    BrokerId, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
-    DeleteGroupsResponse, DescribeClusterRequest, DescribeGroupsRequest, DescribeGroupsResponse,
-    FindCoordinatorRequest, GroupId, ListGroupsRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, TopicName,
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
+    DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, FindCoordinatorRequest,
+    GroupId, ListGroupsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
+    OffsetFetchRequest, TopicName,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
-use kelda_client::client::{Client, ClientError, name_of, refusal, text};
-use kelda_client::connect::{Connect, Failure, missing, name, retry, topics};
-use kelda_client::error::CliError;
-use kelda_client::escape;
 use protocol_compat::ErrorCode;
 
-/// Topic and partition.
-pub(crate) type Place = (String, i32);
+use super::{Cluster, Place};
+use crate::client::{name_of, refusal, text};
+use crate::connect::{Failure, missing};
+use crate::error::CliError;
+use crate::escape;
+use crate::refusal::check;
 
 /// One row of a list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Listed {
-    pub(crate) id: String,
-    pub(crate) kind: String,
-    pub(crate) state: String,
-    pub(crate) protocol_type: String,
+pub struct Listed {
+    /// The group id.
+    pub id: String,
+    /// `classic`, `consumer`, `streams` or `share`.
+    pub kind: String,
+    /// Such as `Stable` or `Empty`.
+    pub state: String,
+    /// Such as `consumer` or `connect`.
+    pub protocol_type: String,
 }
 
 /// A group with its members.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Group {
-    pub(crate) id: String,
+pub struct Group {
+    /// The group id.
+    pub id: String,
     /// `classic`, `consumer`, `streams`, `share`.
-    pub(crate) kind: &'static str,
-    pub(crate) state: String,
+    pub kind: &'static str,
+    /// Such as `Stable` or `Empty`.
+    pub state: String,
     /// The assignor.
-    pub(crate) protocol: String,
-    pub(crate) coordinator: String,
-    pub(crate) members: Vec<Member>,
+    pub protocol: String,
+    /// `HOST:PORT` of the coordinator.
+    pub coordinator: String,
+    /// The current members.
+    pub members: Vec<Member>,
     /// Epochs of the group and of its assignment, in the newer protocol.
-    pub(crate) epochs: Option<(i32, i32)>,
+    pub epochs: Option<(i32, i32)>,
 }
 
+/// A member of a group.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Member {
-    pub(crate) id: String,
-    pub(crate) instance: Option<String>,
-    pub(crate) client: String,
-    pub(crate) host: String,
-    pub(crate) partitions: BTreeSet<Place>,
+pub struct Member {
+    /// The member id.
+    pub id: String,
+    /// `group.instance.id`.
+    pub instance: Option<String>,
+    /// `client.id`.
+    pub client: String,
+    /// The IP address of the client.
+    pub host: String,
+    /// The current assignment.
+    pub partitions: BTreeSet<Place>,
     /// Its epoch, and what it is to have, in the newer protocol.
-    pub(crate) target: Option<(i32, BTreeSet<Place>)>,
+    pub target: Option<(i32, BTreeSet<Place>)>,
 }
 
 /// Where a group stands in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Committed {
-    pub(crate) offset: i64,
+pub struct Committed {
+    /// The next offset to read.
+    pub offset: i64,
     /// The leader epoch of the last record that was read.
-    pub(crate) epoch: Option<i32>,
+    pub epoch: Option<i32>,
 }
 
 impl From<i64> for Committed {
@@ -79,9 +92,11 @@ impl From<i64> for Committed {
 
 /// Who commits: a member in its generation, or, by default, somebody for a group without members.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Committer {
-    pub(crate) member: StrBytes,
-    pub(crate) generation: i32,
+pub struct Committer {
+    /// The member id.
+    pub member: StrBytes,
+    /// The generation or member epoch.
+    pub generation: i32,
 }
 
 impl Default for Committer {
@@ -92,60 +107,14 @@ impl Default for Committer {
 
 impl Group {
     /// Whether members are there.
-    pub(crate) fn is_live(&self) -> bool {
+    pub fn is_live(&self) -> bool {
         !["Empty", "Dead"].contains(&&*self.state)
     }
 }
 
-/// The cluster, with a connection to each broker that was asked.
-pub(crate) struct Cluster {
-    connect: Connect,
-    connections: BTreeMap<String, Client>,
-}
-
 impl Cluster {
-    pub(crate) fn connect(connect: &Connect) -> Result<Self, CliError> {
-        let mut cluster = Self { connect: connect.clone(), connections: BTreeMap::new() };
-        // Where nobody is at first, the address is wrong more likely than that a broker comes back.
-        cluster.bootstrap()?;
-        Ok(cluster)
-    }
-
-    /// A connection to one of the brokers that are asked first.
-    pub(crate) fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
-        let address = self.connect.bootstrap_server.clone();
-        self.connection(&address)
-    }
-
-    pub(crate) fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
-        if !self.connections.contains_key(address) {
-            let client = self.connect.client_of(address)?;
-            self.connections.insert(address.to_owned(), client);
-        }
-        Ok(self.connections.get_mut(address).expect("inserted above"))
-    }
-
-    /// Runs `attempt` until it gives no code that time can heal, each time but the first with new connections.
-    fn retry<T>(
-        &mut self,
-        what: &str,
-        mut attempt: impl FnMut(&mut Self) -> Result<(i16, T), Failure>,
-    ) -> Result<(i16, T), CliError> {
-        let mut is_first = true;
-        retry(self.connect.patience(), || {
-            if !std::mem::take(&mut is_first) {
-                self.connections.clear();
-            }
-            let (code, value) = attempt(self)?;
-            if ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable) {
-                return Err(Failure::Passing(format!("{}: {}", escape::line(what), name_of(code))));
-            }
-            Ok((code, value))
-        })
-    }
-
-    /// Where a group is coordinated.
-    fn coordinator(&mut self, group: &str) -> Result<String, CliError> {
+    /// `HOST:PORT` of a group's coordinator.
+    pub fn coordinator(&mut self, group: &str) -> Result<String, CliError> {
         let (code, address) = self.retry(&format!("group {group}"), |cluster| {
             // In version 3 a request names one group, and every broker has it.
             let request = FindCoordinatorRequest::default().with_key(text(group));
@@ -159,7 +128,7 @@ impl Cluster {
     }
 
     /// Asks a group's coordinator, until it has loaded.
-    pub(crate) fn ask<R: Request>(
+    pub fn ask<R: Request>(
         &mut self,
         group: &str,
         request: &R,
@@ -175,7 +144,7 @@ impl Cluster {
     }
 
     /// All groups of all brokers, by name.
-    pub(crate) fn list(&mut self) -> Result<Vec<Listed>, CliError> {
+    pub fn list(&mut self) -> Result<Vec<Listed>, CliError> {
         match self.list_once() {
             // By now the controller has fenced a hung broker, and its groups have moved.
             Err(CliError::TimedOut(_)) => self.list_once(),
@@ -184,48 +153,34 @@ impl Cluster {
     }
 
     fn list_once(&mut self) -> Result<Vec<Listed>, CliError> {
-        let (code, mut groups) = self.retry("ListGroups", |cluster| {
+        let mut groups = self.persist(|cluster| {
             let mut groups = Vec::new();
-            for address in cluster.live_brokers()? {
-                let answer = cluster.connection(&address)?.call(&ListGroupsRequest::default())?;
-                if answer.error_code != 0 {
-                    return Ok((answer.error_code, groups));
-                }
-                groups.extend(answer.groups.into_iter().map(|group| Listed {
-                    id: group.group_id.to_string(),
-                    kind: group.group_type.to_string(),
-                    state: group.group_state.to_string(),
-                    protocol_type: group.protocol_type.to_string(),
-                }));
+            for broker in cluster.brokers()?.iter().filter(|broker| !broker.is_fenced) {
+                let listed = cluster.list_on(&broker.address);
+                groups.extend(
+                    listed.map_err(|failure| failure.of(&format!("ListGroups on {broker}")))?,
+                );
             }
-            Ok((0, groups))
+            Ok(groups)
         })?;
-        if code != 0 {
-            return Err(CliError::Failed(format!("ListGroups: {}", name_of(code))));
-        }
         groups.sort();
         Ok(groups)
     }
 
-    /// The addresses of the unfenced brokers. Kelda's Metadata also lists those fenced just now.
-    fn live_brokers(&mut self) -> Result<Vec<String>, ClientError> {
-        let client = self.bootstrap()?;
-        let address = |host: &StrBytes, port: i32| format!("{}:{port}", host.as_str());
-        match client.call(&DescribeClusterRequest::default()) {
-            Ok(cluster) if cluster.error_code == 0 => {
-                Ok(cluster.brokers.iter().map(|it| address(&it.host, it.port)).collect())
-            }
-            Ok(_) | Err(ClientError::Unsupported { .. }) => {
-                let request = MetadataRequest::default().with_topics(Some(Vec::new()));
-                let brokers = client.call(&request)?.brokers;
-                Ok(brokers.iter().map(|it| address(&it.host, it.port)).collect())
-            }
-            Err(error) => Err(error),
-        }
+    fn list_on(&mut self, address: &str) -> Result<Vec<Listed>, Failure> {
+        let response = self.call(address, &ListGroupsRequest::default())?;
+        check(response.error_code, None)?;
+        let groups = response.groups.into_iter().map(|group| Listed {
+            id: group.group_id.to_string(),
+            kind: group.group_type.to_string(),
+            state: group.group_state.to_string(),
+            protocol_type: group.protocol_type.to_string(),
+        });
+        Ok(groups.collect())
     }
 
     /// The id of the broker at this address.
-    pub(crate) fn broker_id(&mut self, address: &str) -> Result<i32, CliError> {
+    pub fn broker_id(&mut self, address: &str) -> Result<i32, CliError> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         let brokers = self.bootstrap()?.call(&request)?.brokers;
         let is_it = |broker: &&MetadataResponseBroker| {
@@ -235,7 +190,7 @@ impl Cluster {
     }
 
     /// As [`Cluster::ask`]; `None` of a broker without such requests, which has no such groups either.
-    pub(crate) fn ask_if_served<R: Request>(
+    pub(super) fn ask_if_served<R: Request>(
         &mut self,
         group: &str,
         request: &R,
@@ -249,7 +204,7 @@ impl Cluster {
     }
 
     /// A group with its members; `None` where there is none of this name.
-    pub(crate) fn describe(&mut self, id: &str) -> Result<Option<Group>, CliError> {
+    pub fn describe(&mut self, id: &str) -> Result<Option<Group>, CliError> {
         for describe in [
             Self::describe_classic,
             Self::describe_consumer,
@@ -329,7 +284,7 @@ impl Cluster {
     }
 
     /// What a group has committed.
-    pub(crate) fn committed(&mut self, id: &str) -> Result<BTreeMap<Place, Committed>, CliError> {
+    pub fn committed(&mut self, id: &str) -> Result<BTreeMap<Place, Committed>, CliError> {
         let request =
             OffsetFetchRequest::default().with_group_id(GroupId(text(id))).with_topics(None);
         let answer = self.ask(id, &request, 7, |answer| answer.error_code)?;
@@ -349,13 +304,13 @@ impl Cluster {
     }
 
     /// The offsets that a group has committed.
-    pub(crate) fn offsets(&mut self, id: &str) -> Result<BTreeMap<Place, i64>, CliError> {
+    pub fn offsets(&mut self, id: &str) -> Result<BTreeMap<Place, i64>, CliError> {
         let committed = self.committed(id)?.into_iter();
         Ok(committed.map(|(place, committed)| (place, committed.offset)).collect())
     }
 
     /// Commits offsets; what was refused, with its reason.
-    pub(crate) fn commit(
+    pub fn commit(
         &mut self,
         id: &str,
         committer: &Committer,
@@ -396,7 +351,7 @@ impl Cluster {
     }
 
     /// Deletes a group without members; the code that it came to.
-    pub(crate) fn delete(&mut self, id: &str) -> Result<i16, CliError> {
+    pub fn delete(&mut self, id: &str) -> Result<i16, CliError> {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(id))]);
         let first = |answer: &DeleteGroupsResponse| {
             answer.results.first().map_or(0, |result| result.error_code)
@@ -405,7 +360,7 @@ impl Cluster {
     }
 
     /// Forgets what a group has committed for partitions; the code that it came to, and that of each.
-    pub(crate) fn forget(
+    pub fn forget(
         &mut self,
         id: &str,
         places: impl IntoIterator<Item = Place>,
@@ -432,102 +387,15 @@ impl Cluster {
         Ok((answer.error_code, codes.collect()))
     }
 
-    /// Partitions of topics, with the addresses of their leaders.
-    pub(crate) fn leaders(
-        &mut self,
-        topics: &BTreeSet<String>,
-    ) -> Result<BTreeMap<Place, String>, CliError> {
-        if topics.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let wanted = topics
-            .iter()
-            .map(|name| MetadataRequestTopic::default().with_name(Some(TopicName(text(name)))));
-        let request = MetadataRequest::default()
-            .with_topics(Some(wanted.collect()))
-            .with_allow_auto_topic_creation(false);
-        let answer = self.bootstrap()?.call(&request)?;
-        let mut leaders = BTreeMap::new();
-        for topic in answer.topics.iter().filter(|topic| topic.error_code == 0) {
-            let name = topic.name.as_ref().map_or("", |name| name.as_str()).to_owned();
-            for partition in &topic.partitions {
-                let leader = partition.leader_id;
-                let broker = answer.brokers.iter().find(|broker| broker.node_id == leader);
-                if let Some(broker) = broker {
-                    let address = format!("{}:{}", broker.host.as_str(), broker.port);
-                    leaders.insert((name.clone(), partition.partition_index), address);
-                }
-            }
-        }
-        Ok(leaders)
-    }
-
-    /// The partitions of topics, whoever leads them.
-    pub(crate) fn places(&mut self, of: &BTreeSet<String>) -> Result<BTreeSet<Place>, CliError> {
-        let names: Vec<_> = of.iter().cloned().collect();
-        let (_, found) = self.retry("topics", |cluster| {
-            let found =
-                if names.is_empty() { Vec::new() } else { topics(cluster.bootstrap()?, &names)? };
-            Ok((0, found))
-        })?;
-        let places = found.iter().flat_map(|topic| {
-            let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-            indexes.map(|index| (name(topic).to_owned(), index))
-        });
-        Ok(places.collect())
-    }
-
-    /// The offsets of partitions at a time, or at [`LATEST`] or [`EARLIEST`]; none where no record is as new.
-    pub(crate) fn offsets_at(
-        &mut self,
-        leaders: &BTreeMap<Place, String>,
-        timestamp: i64,
-    ) -> Result<BTreeMap<Place, i64>, CliError> {
-        let mut asked: BTreeMap<&str, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
-        for ((topic, index), address) in leaders {
-            asked.entry(address).or_default().entry(topic).or_default().push(*index);
-        }
-        let mut found = BTreeMap::new();
-        for (address, topics) in asked {
-            let topics = topics.into_iter().map(|(name, indexes)| {
-                let partitions = indexes.into_iter().map(|index| {
-                    ListOffsetsPartition::default()
-                        .with_partition_index(index)
-                        .with_current_leader_epoch(-1)
-                        .with_timestamp(timestamp)
-                });
-                ListOffsetsTopic::default()
-                    .with_name(TopicName(text(name)))
-                    .with_partitions(partitions.collect())
-            });
-            let request = ListOffsetsRequest::default()
-                .with_replica_id(BrokerId(-1))
-                .with_topics(topics.collect());
-            let (_, answer) = self.retry(address, |cluster| {
-                let answer = cluster.connection(address)?.call(&request)?;
-                let parts = answer.topics.iter().flat_map(|topic| &topic.partitions);
-                let code = parts.map(|part| part.error_code).find(|code| *code != 0);
-                Ok((code.unwrap_or(0), answer))
-            })?;
-            for topic in answer.topics {
-                let name = topic.name.to_string();
-                for part in topic.partitions.iter().filter(|part| part.offset >= 0) {
-                    found.insert((name.clone(), part.partition_index), part.offset);
-                }
-            }
-        }
-        Ok(found)
-    }
-
     /// Says that a group is not there, and which name is near.
-    pub(crate) fn not_found(&mut self, wanted: &str) -> CliError {
+    pub fn not_found(&mut self, wanted: &str) -> CliError {
         let groups = self.list().unwrap_or_default();
         missing("group", wanted, groups.iter().map(|group| &*group.id))
     }
 }
 
 /// The one group that was asked for; `None` where there is none of its kind.
-pub(crate) fn is_there<T>(id: &str, code: i16, groups: Vec<T>) -> Result<Option<T>, CliError> {
+pub(super) fn is_there<T>(id: &str, code: i16, groups: Vec<T>) -> Result<Option<T>, CliError> {
     match ErrorCode::from_code(code) {
         Some(ErrorCode::None) => Ok(groups.into_iter().next()),
         Some(ErrorCode::GroupIdNotFound) => Ok(None),
@@ -536,7 +404,7 @@ pub(crate) fn is_there<T>(id: &str, code: i16, groups: Vec<T>) -> Result<Option<
 }
 
 /// A request about a group was refused, perhaps with the broker's reason.
-pub(crate) fn failed(group: &str, code: i16, reason: Option<&str>) -> CliError {
+pub fn failed(group: &str, code: i16, reason: Option<&str>) -> CliError {
     CliError::Failed(format!("group {}: {}", escape::line(group), refusal(code, reason)))
 }
 
@@ -557,7 +425,7 @@ fn string(bytes: &mut &[u8]) -> Option<String> {
 
 /// The partitions in a classic member's assignment: version, then topics, each a name and indexes. What members of another
 /// protocol have there is none; its counts are not believed.
-pub(crate) fn assigned(bytes: &[u8]) -> BTreeSet<Place> {
+pub fn assigned(bytes: &[u8]) -> BTreeSet<Place> {
     fn all(mut bytes: &[u8]) -> Option<BTreeSet<Place>> {
         take(&mut bytes, 2)?;
         let mut places = BTreeSet::new();
@@ -573,7 +441,7 @@ pub(crate) fn assigned(bytes: &[u8]) -> BTreeSet<Place> {
 }
 
 /// The topics in a classic member's subscription: version, then names.
-pub(crate) fn subscribed(mut bytes: &[u8]) -> Option<BTreeSet<String>> {
+pub fn subscribed(mut bytes: &[u8]) -> Option<BTreeSet<String>> {
     take(&mut bytes, 2)?;
     (0..int(&mut bytes)?).map(|_| string(&mut bytes)).collect()
 }

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kelda_client::client::text;
-use kelda_client::error::CliError;
 use protocol_compat::codec::streams::{StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
 
-use super::cluster::{Cluster, Group, Member, is_there};
+use super::Cluster;
+use super::groups::{Group, Member, is_there};
+use crate::client::text;
+use crate::error::CliError;
 
 impl Cluster {
     /// A group of this protocol; `None` where there is none of this name.

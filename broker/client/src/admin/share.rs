@@ -10,18 +10,17 @@ use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest, GroupId,
     ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
 };
-use kelda_client::client::{refusal, text};
-use kelda_client::error::CliError;
 use protocol_compat::codec::share_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, GroupRequest,
 };
 
-use super::Lag;
-use super::cluster::{Cluster, Group, Member, Place, failed, is_there};
-use crate::say;
+use super::groups::{Group, Member, failed, is_there};
+use super::{Cluster, Lag, Place};
+use crate::client::{refusal, text};
+use crate::error::CliError;
 
 /// As ListGroups names their type.
-pub(super) const SHARE: &str = "share";
+pub const SHARE: &str = "share";
 
 impl Cluster {
     /// A group of this protocol; `None` where there is none of this name.
@@ -57,7 +56,7 @@ impl Cluster {
     }
 
     /// Where a share group starts, and how much the broker says waits for it.
-    pub(super) fn share_lags(&mut self, id: &str) -> Result<BTreeMap<Place, Lag>, CliError> {
+    pub fn share_lags(&mut self, id: &str) -> Result<BTreeMap<Place, Lag>, CliError> {
         let group = GroupRequest { group_id: text(id), topics: None };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         let code = |answer: &DescribeShareGroupOffsetsResponse| {
@@ -84,7 +83,7 @@ impl Cluster {
     }
 
     /// Sets where a share group without members starts; what was refused, with its reason.
-    pub(super) fn alter_share(
+    pub fn alter_share(
         &mut self,
         id: &str,
         offsets: &BTreeMap<Place, i64>,
@@ -120,8 +119,13 @@ impl Cluster {
         Ok(refused.collect())
     }
 
-    /// Forgets what a share group without members has read of topics.
-    pub(super) fn forget_share(&mut self, id: &str, topics: &[String]) -> Result<(), CliError> {
+    /// Forgets what a share group without members has read of topics. Calls `deleted` for each.
+    pub fn forget_share(
+        &mut self,
+        id: &str,
+        topics: &[String],
+        mut deleted: impl FnMut(&str),
+    ) -> Result<(), CliError> {
         let topics = topics.iter().map(|name| {
             DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(TopicName(text(name)))
         });
@@ -138,7 +142,7 @@ impl Cluster {
                 let why = refusal(topic.error_code, topic.error_message.as_deref());
                 return Err(CliError::Failed(format!("topic {name} of group {id}: {why}")));
             }
-            say!("deleted the offsets of {name} from group {id}");
+            deleted(name);
         }
         Ok(())
     }

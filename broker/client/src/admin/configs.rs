@@ -1,0 +1,148 @@
+//! The configs of topics and brokers.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use protocol_compat::ErrorCode;
+
+use super::Cluster;
+use crate::client::{ClientError, text};
+use crate::refusal::{Refusal, check};
+
+/// The `config_operation` that removes a config.
+const DELETE: i8 = 1;
+
+/// The owner of configs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Resource<'a> {
+    /// A topic, by name.
+    Topic(&'a str),
+    /// A broker, by id.
+    Broker(i32),
+}
+
+/// The effective value of a config.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Config {
+    /// `None` if the config is unset or sensitive.
+    pub value: Option<String>,
+    /// Kafka's `ConfigSource`: 1 topic, 2 broker, 3 cluster, 4 properties file, 5 default.
+    pub source: i8,
+    /// Whether the broker hides the value.
+    pub is_sensitive: bool,
+}
+
+/// Configs by name.
+pub type Configs = BTreeMap<String, Config>;
+
+impl Resource<'_> {
+    fn kind(self) -> i8 {
+        match self {
+            Self::Topic(_) => 2,
+            Self::Broker(_) => 4,
+        }
+    }
+
+    fn name(self) -> String {
+        match self {
+            Self::Topic(name) => name.to_owned(),
+            Self::Broker(id) => id.to_string(),
+        }
+    }
+
+    fn describe(self, keys: Option<&[&str]>) -> DescribeConfigsResource {
+        DescribeConfigsResource::default()
+            .with_resource_type(self.kind())
+            .with_resource_name(text(&self.name()))
+            .with_configuration_keys(keys.map(|keys| keys.iter().copied().map(text).collect()))
+    }
+}
+
+/// A request that sets dynamic configs, and deletes those whose value is `None`.
+pub fn alter_configs_request<'a, C: IntoIterator<Item = (&'a str, Option<&'a str>)>>(
+    resources: impl IntoIterator<Item = (Resource<'a>, C)>,
+) -> IncrementalAlterConfigsRequest {
+    let resources = resources.into_iter().map(|(resource, changes)| {
+        let changes = changes.into_iter().map(|(name, value)| {
+            AlterableConfig::default()
+                .with_name(text(name))
+                .with_config_operation(if value.is_some() { 0 } else { DELETE })
+                .with_value(value.map(text))
+        });
+        AlterConfigsResource::default()
+            .with_resource_type(resource.kind())
+            .with_resource_name(text(&resource.name()))
+            .with_configs(changes.collect())
+    });
+    IncrementalAlterConfigsRequest::default().with_resources(resources.collect())
+}
+
+impl Cluster {
+    /// All configs of a topic or broker.
+    pub fn configs(&mut self, resource: Resource<'_>) -> Result<Configs, Refusal> {
+        let address = self.owner(resource)?;
+        let request =
+            DescribeConfigsRequest::default().with_resources(vec![resource.describe(None)]);
+        let response = self.call(&address, &request)?;
+        let Some(result) = response.results.first() else { return Ok(Configs::new()) };
+        check(result.error_code, result.error_message.as_deref())?;
+        Ok(configs_of(result))
+    }
+
+    /// Some configs of many topics. Topics that are unknown or not authorized are omitted.
+    pub fn topic_configs<'a>(
+        &mut self,
+        topics: impl IntoIterator<Item = &'a str>,
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, Configs>, ClientError> {
+        let resources: Vec<_> =
+            topics.into_iter().map(|name| Resource::Topic(name).describe(Some(keys))).collect();
+        if resources.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let response =
+            self.call_any(&DescribeConfigsRequest::default().with_resources(resources))?;
+        let results = response.results.iter().filter(|result| result.error_code == 0);
+        Ok(results.map(|result| (result.resource_name.to_string(), configs_of(result))).collect())
+    }
+
+    /// Sets dynamic configs, and deletes those whose value is `None`.
+    pub fn alter_configs(
+        &mut self,
+        resource: Resource<'_>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Result<(), Refusal> {
+        let address = self.owner(resource)?;
+        let request = alter_configs_request([(resource, changes.iter().copied())]);
+        let results = self.call(&address, &request)?.responses;
+        results.iter().try_for_each(|it| check(it.error_code, it.error_message.as_deref()))
+    }
+
+    /// The address for config requests. A broker rejects those for other brokers.
+    fn owner(&mut self, resource: Resource<'_>) -> Result<String, Refusal> {
+        match resource {
+            Resource::Broker(id) if !self.bootstrap()?.is_controller() => {
+                let broker = self.brokers()?.into_iter().find(|it| it.id == id && !it.is_fenced);
+                broker.map(|broker| broker.address).ok_or_else(|| {
+                    let message = format!("Broker {id} is fenced or not registered.");
+                    Refusal::Broker(ErrorCode::BrokerNotAvailable.code(), Some(message))
+                })
+            }
+            _ => Ok(self.connect.bootstrap_server.clone()),
+        }
+    }
+}
+
+fn configs_of(result: &DescribeConfigsResult) -> Configs {
+    let configs = result.configs.iter().map(|it| {
+        let value = it.value.as_deref().map(str::to_owned);
+        let config = Config { value, source: it.config_source, is_sensitive: it.is_sensitive };
+        (it.name.to_string(), config)
+    });
+    configs.collect()
+}

@@ -1,0 +1,212 @@
+//! The lag of a group, in records and in seconds.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::Instant;
+
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+
+use super::{Cluster, Committed, Member, Place, SHARE, by_topic};
+use crate::client::ClientError;
+use crate::clock::wall_clock;
+use crate::consumer::{EARLIEST, FETCH_BY_NAME_MAX, LATEST, Position, read_within};
+use crate::error::CliError;
+
+/// The partition limit of the first Fetch request. It fits a batch of Java's default size.
+const FIRST_FETCH_BYTES: i32 = 20 << 10;
+/// The partition limit of later requests. Beyond it, each response still has one whole batch.
+const LATER_FETCH_BYTES: i32 = 1 << 20;
+/// The limit of a response.
+const BYTES_MAX: i32 = 16 << 20;
+/// So many partitions fit into a response at [`FIRST_FETCH_BYTES`] each.
+const PARTITIONS_MAX: usize = 512;
+/// The limit of a decompressed batch. The console runs this code inside a broker.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// How far a group is behind in one partition.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Lag {
+    /// The committed offset, or the start offset of a share group.
+    pub committed: Option<i64>,
+    /// The leader epoch of the last record that was read.
+    pub epoch: Option<i32>,
+    /// The log start offset.
+    pub start: Option<i64>,
+    /// The high watermark.
+    pub end: Option<i64>,
+    /// The lag in records, if the broker has counted it.
+    pub told: Option<i64>,
+    /// The age of the first unconsumed record. Only [`Cluster::add_seconds`] sets it.
+    pub seconds: Option<f64>,
+}
+
+impl Lag {
+    /// Records that are there to be read.
+    #[must_use]
+    pub fn records(&self) -> Option<i64> {
+        self.told.or_else(|| Some((self.end? - self.next()?).max(0)))
+    }
+
+    /// Records that were removed before the group had committed them.
+    #[must_use]
+    pub fn lost(&self) -> i64 {
+        self.committed.zip(self.start).map_or(0, |(committed, start)| (start - committed).max(0))
+    }
+
+    /// The next offset that the group can read.
+    fn next(&self) -> Option<i64> {
+        Some(self.committed?.max(self.start.unwrap_or(0)))
+    }
+}
+
+impl Cluster {
+    /// The lag in each partition that a group has an offset for, or that one of `members` reads.
+    pub fn lags(
+        &mut self,
+        id: &str,
+        kind: &str,
+        members: &[Member],
+    ) -> Result<BTreeMap<Place, Lag>, CliError> {
+        let mut lags = if kind == SHARE {
+            self.share_lags(id)?
+        } else {
+            let lag = |Committed { offset, epoch }| Lag {
+                committed: Some(offset),
+                epoch,
+                ..Lag::default()
+            };
+            self.committed(id)?.into_iter().map(|(place, it)| (place, lag(it))).collect()
+        };
+        for place in members.iter().flat_map(|member| &member.partitions) {
+            lags.entry(place.clone()).or_default();
+        }
+        let topics = lags.keys().map(|(topic, _)| topic.clone()).collect();
+        let mut leaders = self.leaders(&topics)?;
+        leaders.retain(|place, _| lags.contains_key(place));
+        for (place, start) in self.offsets_at(&leaders, EARLIEST)? {
+            lags.entry(place).or_default().start = Some(start);
+        }
+        for (place, end) in self.offsets_at(&leaders, LATEST)? {
+            lags.entry(place).or_default().end = Some(end);
+        }
+        Ok(lags)
+    }
+
+    /// Sets [`Lag::seconds`] by fetching the first unconsumed record of each lagging partition.
+    /// The value stays unknown after the timeout, or if the fetch fails, as without READ.
+    pub fn add_seconds(&mut self, lags: &mut BTreeMap<Place, Lag>) -> Result<(), CliError> {
+        let lagging = lags.iter().filter(|(_, lag)| lag.records() > Some(0));
+        let leaders = self.leaders(&lagging.map(|((topic, _), _)| topic.clone()).collect())?;
+        let mut by_leader: BTreeMap<&str, BTreeMap<Place, Position>> = BTreeMap::new();
+        for (place, lag) in lags.iter_mut() {
+            match (lag.records(), lag.next(), leaders.get(place)) {
+                (Some(0), ..) => lag.seconds = Some(0.0),
+                (Some(_), Some(next), Some(leader)) => {
+                    let position = Position { next, end: lag.end, epoch: None };
+                    by_leader.entry(leader).or_default().insert(place.clone(), position);
+                }
+                _ => {}
+            }
+        }
+        let begin = Instant::now();
+        for (leader, positions) in by_leader {
+            for chunk in Vec::from_iter(positions).chunks(PARTITIONS_MAX) {
+                if self.fetch_ages(leader, chunk.iter().cloned().collect(), begin, lags).is_err() {
+                    self.connections.remove(leader);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn fetch_ages(
+        &mut self,
+        leader: &str,
+        mut pending: BTreeMap<Place, Position>,
+        begin: Instant,
+        lags: &mut BTreeMap<Place, Lag>,
+    ) -> Result<(), ClientError> {
+        let mut limit = FIRST_FETCH_BYTES;
+        let mut has_progress = true;
+        while std::mem::take(&mut has_progress)
+            && !pending.is_empty()
+            && begin.elapsed() < self.connect.timeout()
+        {
+            let request = fetch(&pending, limit);
+            let response = self.connection(leader)?.call_up_to(&request, FETCH_BY_NAME_MAX)?;
+            let now_ms = wall_clock().0;
+            for topic in &response.responses {
+                for data in &topic.partitions {
+                    let place = (topic.topic.to_string(), data.partition_index);
+                    let Some(position) = pending.get_mut(&place) else { continue };
+                    let before = position.next;
+                    if let ControlFlow::Break(seconds) = age(position, data, now_ms) {
+                        pending.remove(&place);
+                        lags.entry(place).or_default().seconds = seconds;
+                        has_progress = true;
+                    } else {
+                        has_progress |= position.next > before;
+                    }
+                }
+            }
+            limit = LATER_FETCH_BYTES;
+        }
+        Ok(())
+    }
+}
+
+fn fetch(positions: &BTreeMap<Place, Position>, limit: i32) -> FetchRequest {
+    let partitions = positions.iter().map(|(place, position)| {
+        let partition = FetchPartition::default()
+            .with_partition(place.1)
+            .with_fetch_offset(position.next)
+            .with_partition_max_bytes(limit);
+        (place, partition)
+    });
+    let topics = by_topic(partitions)
+        .map(|(name, all)| FetchTopic::default().with_topic(name).with_partitions(all));
+    FetchRequest::default()
+        .with_max_bytes(BYTES_MAX)
+        .with_session_epoch(-1)
+        .with_topics(topics.collect())
+}
+
+/// The age in seconds of the first record from the position on, or `Continue` to fetch again.
+fn age(position: &mut Position, data: &PartitionData, now_ms: i64) -> ControlFlow<Option<f64>> {
+    let mut timestamp = None;
+    let result = read_within(data.partition_index, position, data, BATCH_BYTES_MAX, &mut |found| {
+        timestamp = Some(found.record.timestamp.0);
+        Ok(ControlFlow::Break(()))
+    });
+    match timestamp {
+        Some(at_ms @ 0..) => ControlFlow::Break(Some((now_ms - at_ms).max(0) as f64 / 1e3)),
+        Some(_) => ControlFlow::Break(None),
+        None if data.error_code != 0 || result.is_err() => ControlFlow::Break(None),
+        // Only transaction markers were left.
+        None if position.end.is_some_and(|end| position.next >= end) => {
+            ControlFlow::Break(Some(0.0))
+        }
+        None => ControlFlow::Continue(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_removed_is_lost_and_no_lag() {
+        let lag = |committed, start, end| Lag { committed, start, end, ..Lag::default() };
+        assert_eq!(lag(Some(5), Some(0), Some(9)).records(), Some(4));
+        let overtaken = lag(Some(5), Some(7), Some(9));
+        assert_eq!((overtaken.records(), overtaken.lost()), (Some(2), 2));
+        assert_eq!(
+            (lag(None, Some(0), Some(9)).records(), lag(None, None, None).lost()),
+            (None, 0)
+        );
+        assert_eq!(lag(Some(12), Some(0), Some(9)).records(), Some(0));
+    }
+}

@@ -1,0 +1,127 @@
+//! An admin client for any Kafka cluster. The commands and the web console share it.
+
+mod configs;
+mod groups;
+mod lag;
+mod moves;
+mod offsets;
+mod problems;
+mod share;
+mod status;
+mod streams;
+mod topology;
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::messages::{BrokerId, TopicName};
+use kafka_protocol::protocol::Request;
+use protocol_compat::ErrorCode;
+
+pub use self::configs::{Config, Configs, Resource, alter_configs_request};
+pub use self::groups::{Committed, Committer, Group, Listed, Member, assigned, failed, subscribed};
+pub use self::lag::Lag;
+pub use self::moves::{Outcomes, Reassignment, elect_request, reassign_request};
+pub use self::problems::{Area, Problem, examples, low_space_mark};
+pub use self::share::SHARE;
+pub use self::status::{BrokerStatus, PROBE_TIMEOUT, QuorumState, Status};
+pub use self::topology::{Broker, LogDir, Partition, Quorum, QuorumMember, Replica};
+use crate::client::{Client, ClientError, name_of, text};
+use crate::connect::{Connect, Failure, retry};
+use crate::error::CliError;
+use crate::escape;
+
+/// Topic and partition.
+pub type Place = (String, i32);
+
+/// A cluster, with a connection to each broker that was queried.
+pub struct Cluster {
+    connect: Connect,
+    connections: BTreeMap<String, Client>,
+}
+
+impl Cluster {
+    /// Connects to a bootstrap server. There is no retry: a wrong address is the likely cause.
+    pub fn connect(connect: &Connect) -> Result<Self, CliError> {
+        let mut cluster = Self::unconnected(connect.clone());
+        cluster.bootstrap()?;
+        Ok(cluster)
+    }
+
+    fn unconnected(connect: Connect) -> Self {
+        Self { connect, connections: BTreeMap::new() }
+    }
+
+    /// The connection to a bootstrap server.
+    pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
+        let address = self.connect.bootstrap_server.clone();
+        self.connection(&address)
+    }
+
+    /// The connection to the broker at `HOST:PORT`.
+    pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
+        if !self.connections.contains_key(address) {
+            let client = self.connect.client_of(address)?;
+            self.connections.insert(address.to_owned(), client);
+        }
+        Ok(self.connections.get_mut(address).expect("inserted above"))
+    }
+
+    /// Sends a request to the broker at `HOST:PORT`. After a failure, the next call reconnects.
+    pub fn call<R: Request>(
+        &mut self,
+        address: &str,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let response = self.connection(address)?.call(request);
+        response.inspect_err(|_| drop(self.connections.remove(address)))
+    }
+
+    /// As [`Cluster::call`], to a bootstrap server.
+    pub fn call_any<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.call(&self.connect.bootstrap_server.clone(), request)
+    }
+
+    /// Retries `attempt` after retriable failures, with new connections, until the timeout.
+    pub fn persist<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, CliError> {
+        retry(self.connect.patience(), || attempt(self).inspect_err(|_| self.connections.clear()))
+    }
+
+    /// As [`Cluster::persist`], for an attempt that returns an error code with its result.
+    fn retry<T>(
+        &mut self,
+        what: &str,
+        mut attempt: impl FnMut(&mut Self) -> Result<(i16, T), Failure>,
+    ) -> Result<(i16, T), CliError> {
+        self.persist(|cluster| {
+            let (code, value) = attempt(cluster)?;
+            if ErrorCode::from_code(code).is_some_and(ErrorCode::is_retriable) {
+                return Err(Failure::Passing(format!("{}: {}", escape::line(what), name_of(code))));
+            }
+            Ok((code, value))
+        })
+    }
+}
+
+/// `TOPIC-PARTITION`.
+#[must_use]
+pub fn partition_name((topic, index): &Place) -> String {
+    format!("{topic}-{index}")
+}
+
+/// Groups the per-partition entries of a request by topic.
+pub fn by_topic<'a, T>(
+    entries: impl IntoIterator<Item = (&'a Place, T)>,
+) -> impl Iterator<Item = (TopicName, Vec<T>)> {
+    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    for ((topic, _), entry) in entries {
+        topics.entry(topic).or_default().push(entry);
+    }
+    topics.into_iter().map(|(name, entries)| (TopicName(text(name)), entries))
+}
+
+fn ids(brokers: &[BrokerId]) -> Vec<i32> {
+    brokers.iter().map(|id| id.0).collect()
+}

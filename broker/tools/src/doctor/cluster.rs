@@ -1,0 +1,244 @@
+//! Checks of a running cluster, as a client on this host sees it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kelda_client::admin::{Area, Configs, Quorum, QuorumState, Status, examples};
+use kelda_client::clock::wall_clock;
+use kelda_client::connect::Connect;
+use kelda_client::error::CliError;
+
+use super::{Check, Finding};
+use crate::cluster::Wait;
+use crate::counted;
+
+const CONNECTION: Check = Check("connection");
+const REPLICATION: Check = Check("replication");
+const CLOCK: Check = Check("clock");
+
+const MIN_ISR: &str = "min.insync.replicas";
+const UNCLEAN: &str = "unclean.leader.election.enable";
+const DURABILITY: &str = "kelda.durability";
+const CLOCK_OFFSET_MAX_MS: i64 = 5_000;
+
+pub(super) fn check(connect: &Connect, wait: &Wait) -> Vec<Finding> {
+    inspect(connect, wait).unwrap_or_else(|error| {
+        let fix = match error {
+            CliError::TimedOut(_) => {
+                "start the broker, or pass its address with -b HOST:PORT; a broker in a cluster \
+                 serves clients only after it has reached the active controller"
+            }
+            _ => "correct the address or the client properties (--command-config FILE)",
+        };
+        vec![CONNECTION.fail(error.to_string(), fix)]
+    })
+}
+
+fn inspect(connect: &Connect, wait: &Wait) -> Result<Vec<Finding>, CliError> {
+    let before_ms = wall_clock().0;
+    let (mut cluster, status) = wait.status(connect)?;
+    let after_ms = wall_clock().0;
+    let keys = [MIN_ISR, UNCLEAN, DURABILITY];
+    let configs = cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?;
+    let protocol = connect.security.protocol().name();
+    let mut findings =
+        vec![CONNECTION.ok(format!("cluster {} over {protocol}", status.cluster_id))];
+    findings.extend(Area::ALL.into_iter().flat_map(|area| health(&status, area)));
+    findings.extend(replication(&status, &configs));
+    if let QuorumState::Active(Quorum { now_ms: Some(now_ms), .. }) = status.quorum {
+        findings.push(clock(now_ms - now_ms.clamp(before_ms, after_ms.max(before_ms))));
+    }
+    Ok(findings)
+}
+
+/// The problems of `kelda cluster status` in one area, and the risks that it does not report.
+fn health(status: &Status, area: Area) -> Vec<Finding> {
+    let check = Check(area.name());
+    let problems = status.problems().into_iter().filter(|problem| problem.area == area);
+    let mut findings: Vec<_> = problems.map(|it| check.fail(it.text, it.fix)).collect();
+    let brokers = counted(status.brokers.len(), "broker");
+    let passed = match (area, &status.quorum) {
+        (Area::Quorum | Area::Disks, QuorumState::Denied) => {
+            let fix = "run this command as a principal with DESCRIBE on the cluster";
+            return vec![check.warn("not checked: the ACLs deny it", fix)];
+        }
+        (Area::Quorum, QuorumState::Active(quorum)) => {
+            let voters = counted(quorum.voters.len(), "voter");
+            if quorum.voters.len() < 3 && status.brokers.len() > 1 {
+                let text = format!("with {voters}, the loss of one controller stops failovers");
+                findings.push(check.warn(text, "run three controllers"));
+            }
+            format!("{voters}, leader {}", quorum.leader)
+        }
+        (Area::Quorum, _) => return findings,
+        (Area::Brokers, _) => format!("{brokers}, each reachable at its advertised address"),
+        (Area::Disks, _) => {
+            let all = status.brokers.iter().flat_map(|it| it.log_dirs.iter().map(move |d| (it, d)));
+            for (it, directory) in all.clone().filter(|(_, directory)| !directory.is_full()) {
+                let space = directory.usable_bytes.zip(directory.total_bytes);
+                if space.is_some_and(|(usable, total)| usable < total / 10) {
+                    let (path, id) = (&directory.path, it.broker.id);
+                    findings.push(check.warn(
+                        format!("log directory {path} of broker {id} is over 90% full"),
+                        "free space, lower the retention, or move replicas to other disks",
+                    ));
+                }
+            }
+            match all.count() {
+                0 => return findings,
+                count => format!("{count} online, with free space"),
+            }
+        }
+        (Area::Partitions, _) if matches!(status.quorum, QuorumState::Lost(_)) => return findings,
+        (Area::Partitions, _) => {
+            let fix =
+                "run this command as a principal with DESCRIBE and DESCRIBE_CONFIGS on all topics";
+            findings
+                .extend(status.gaps.iter().map(|it| check.warn(format!("not checked: {it}"), fix)));
+            format!(
+                "{}, each with a leader and a full ISR",
+                counted(status.partitions.len(), "partition")
+            )
+        }
+    };
+    check.or_ok(findings, passed)
+}
+
+/// A setting of a topic under which one failure loses data or availability.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Risk {
+    OneReplica,
+    OnlyInPageCache,
+    MinIsrIsAll,
+    MinIsrIsOne,
+    Unclean,
+    OneRack,
+}
+
+impl Risk {
+    /// The cause with its effect, and the fix.
+    fn explain(self) -> (&'static str, &'static str) {
+        match self {
+            Self::OneReplica => (
+                "replication factor 1, so a restart takes partitions offline",
+                "add replicas with kafka-reassign-partitions, and set default.replication.factor=3",
+            ),
+            Self::OnlyInPageCache => (
+                "one replica and kelda.durability=page-cache, so a power loss loses acknowledged records",
+                "kelda topic alter TOPIC -c kelda.durability=fsync",
+            ),
+            Self::MinIsrIsAll => (
+                "min.insync.replicas not below the replication factor, so a restart fails writes with acks=all",
+                "use three replicas and min.insync.replicas=2",
+            ),
+            Self::MinIsrIsOne => (
+                "min.insync.replicas=1, so one replica alone may acknowledge a write with acks=all",
+                "kelda topic alter TOPIC -c min.insync.replicas=2",
+            ),
+            Self::Unclean => (
+                "unclean.leader.election.enable=true, so a failover may lose acknowledged records",
+                "kelda topic alter TOPIC -c unclean.leader.election.enable=false",
+            ),
+            Self::OneRack => ("all replicas of a partition in one rack", "kelda cluster rebalance"),
+        }
+    }
+}
+
+fn risks<'a>(
+    status: &'a Status,
+    configs: &BTreeMap<String, Configs>,
+) -> BTreeMap<Risk, BTreeSet<&'a str>> {
+    let racks =
+        status.brokers.iter().filter_map(|it| Some((it.broker.id, it.broker.rack.as_ref()?)));
+    let racks: BTreeMap<_, _> = racks.collect();
+    let has_racks = racks.values().collect::<BTreeSet<_>>().len() > 1;
+    let mut found: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    let settled = status.partitions.iter().filter(|it| !status.reassignments.contains_key(it.0));
+    for ((topic, _), partition) in settled {
+        let value = |name: &str| configs.get(topic)?.get(name)?.value.as_deref();
+        let min_isr = value(MIN_ISR).and_then(|value| value.parse::<usize>().ok());
+        let factor = partition.replicas.len();
+        let own: Option<BTreeSet<_>> = partition.replicas.iter().map(|id| racks.get(id)).collect();
+        for (risk, applies) in [
+            (Risk::OneReplica, factor == 1 && status.brokers.len() > 1),
+            (Risk::OnlyInPageCache, factor == 1 && value(DURABILITY) == Some("page-cache")),
+            (Risk::MinIsrIsAll, factor > 1 && min_isr >= Some(factor)),
+            (Risk::MinIsrIsOne, factor > 2 && min_isr == Some(1)),
+            (Risk::Unclean, factor > 1 && value(UNCLEAN) == Some("true")),
+            (Risk::OneRack, factor > 1 && has_racks && own.is_some_and(|own| own.len() == 1)),
+        ] {
+            if applies {
+                found.entry(risk).or_default().insert(&**topic);
+            }
+        }
+    }
+    found
+}
+
+fn replication(status: &Status, configs: &BTreeMap<String, Configs>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (risk, topics) in risks(status, configs) {
+        let ((cause, fix), count) = (risk.explain(), counted(topics.len(), "topic"));
+        let names = examples(topics.into_iter().map(str::to_owned));
+        findings.push(REPLICATION.warn(format!("{count} with {cause}: {names}"), fix));
+    }
+    let topics = status.topics().len();
+    if configs.len() < topics {
+        findings.push(REPLICATION.warn(
+            format!("cannot read the configs of {}", counted(topics - configs.len(), "topic")),
+            "run this command as a principal with DESCRIBE_CONFIGS on all topics",
+        ));
+    }
+    REPLICATION.or_ok(findings, format!("no risky settings in {}", counted(topics, "topic")))
+}
+
+fn clock(offset_ms: i64) -> Finding {
+    if offset_ms.abs() <= CLOCK_OFFSET_MAX_MS {
+        return CLOCK.ok("this host agrees with the active controller");
+    }
+    CLOCK.warn(
+        format!(
+            "this host and the active controller differ by {} s, which distorts timestamps and retention",
+            offset_ms.abs() / 1000
+        ),
+        "run NTP or chrony on both",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use kelda_client::admin::{Broker, BrokerStatus, Config, Partition};
+
+    use super::*;
+
+    #[test]
+    fn each_risk_names_its_topics() {
+        let broker = |id: i32| BrokerStatus {
+            broker: Broker { id, rack: Some((id / 2).to_string()), ..Broker::default() },
+            ..BrokerStatus::default()
+        };
+        let mut status = Status { brokers: (0..4).map(broker).collect(), ..Status::default() };
+        let mut configs = BTreeMap::new();
+        for (topic, replicas, name, value) in [
+            ("safe", &[0, 1, 2][..], MIN_ISR, "2"),
+            ("single", &[0], DURABILITY, "page-cache"),
+            ("strict", &[0, 2], MIN_ISR, "2"),
+            ("lax", &[0, 1, 2], MIN_ISR, "1"),
+            ("unclean", &[0, 1], UNCLEAN, "true"),
+        ] {
+            let partition = Partition { replicas: replicas.to_vec(), ..Partition::default() };
+            status.partitions.insert((topic.to_owned(), 0), partition);
+            let config = Config { value: Some(value.to_owned()), ..Config::default() };
+            configs.insert(topic.to_owned(), Configs::from([(name.to_owned(), config)]));
+        }
+        let expected = [
+            (Risk::OneReplica, "single"),
+            (Risk::OnlyInPageCache, "single"),
+            (Risk::MinIsrIsAll, "strict"),
+            (Risk::MinIsrIsOne, "lax"),
+            (Risk::Unclean, "unclean"),
+            (Risk::OneRack, "unclean"),
+        ];
+        let expected = expected.map(|(risk, topic)| (risk, BTreeSet::from([topic])));
+        assert_eq!(risks(&status, &configs), BTreeMap::from(expected));
+    }
+}

@@ -1,0 +1,134 @@
+//! Checks of a node's settings: addresses, voters and replication defaults.
+
+use std::net::{IpAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use controller::QuorumConfig;
+use kelda_client::transport;
+use kelda_config::{BrokerConfig, Listener};
+
+use super::{Check, Finding};
+
+pub(super) const CONFIG: Check = Check("config");
+const ADVERTISED: Check = Check("advertised");
+const VOTERS: Check = Check("voters");
+const DEFAULTS: Check = Check("defaults");
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) fn check(config: &BrokerConfig) -> Vec<Finding> {
+    let warnings = config.settings.warnings().iter();
+    let warnings = warnings.map(|text| CONFIG.warn(text, "correct or remove the setting"));
+    let mut findings = CONFIG.or_ok(warnings.collect(), "the settings are valid");
+    // A single node without advertised.listeners advertises the address that each client used.
+    if config.roles.broker && (config.has_advertised_listeners || !config.is_alone) {
+        findings.extend(config.advertised_listeners.iter().map(|it| advertised(config, it)));
+    }
+    if !config.is_alone {
+        findings.extend(voters(config));
+    }
+    if config.roles.broker && !config.is_alone {
+        findings.extend(defaults(config));
+    }
+    findings
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// The controllers that the settings name.
+fn controllers(config: &BrokerConfig) -> Vec<(&str, u16)> {
+    match &config.quorum {
+        QuorumConfig::Static(voters) => {
+            let others = voters.iter().filter(|(id, ..)| *id != config.node_id);
+            others.map(|(_, host, port)| (&**host, *port)).collect()
+        }
+        QuorumConfig::Dynamic | QuorumConfig::Joined(_) => {
+            let is_own = |(host, port): &(&str, u16)| {
+                config.controller_listeners.iter().any(|it| it.host == *host && it.port == *port)
+            };
+            let all = config.bootstrap_controllers.iter().map(|(host, port)| (&**host, *port));
+            all.filter(|address| !is_own(address)).collect()
+        }
+    }
+}
+
+fn advertised(config: &BrokerConfig, listener: &Listener) -> Finding {
+    let Listener { name, host, port, .. } = listener;
+    let subject = format!("listener {name} advertises {host}:{port}");
+    let fix = format!(
+        "in advertised.listeners, give {name} a host that clients and other brokers can reach"
+    );
+    let addresses: Vec<_> = match (&**host, *port).to_socket_addrs() {
+        Ok(addresses) => addresses.collect(),
+        Err(error) => {
+            return ADVERTISED
+                .warn(format!("{subject}, which does not resolve here: {error}"), fix);
+        }
+    };
+    let is_local = addresses.iter().all(|address| address.ip().is_loopback());
+    let bound = config.listeners.iter().find(|it| it.name == *name).map_or("", |it| &it.host);
+    match (is_loopback(host), is_loopback(bound)) {
+        (true, false) => ADVERTISED
+            .warn(format!("{subject}, so clients on other hosts connect to themselves"), fix),
+        (false, true) if !is_local => ADVERTISED.warn(
+            format!("{subject}, but binds only {bound}"),
+            format!("in listeners, bind {name} to 0.0.0.0, unless a proxy forwards to it"),
+        ),
+        _ => ADVERTISED.ok(subject),
+    }
+}
+
+fn voters(config: &BrokerConfig) -> Vec<Finding> {
+    let others = controllers(config);
+    let unreachable = others.iter().filter_map(|(host, port)| {
+        let error = transport::connect((*host, *port), CONNECT_TIMEOUT).err()?;
+        Some(VOTERS.warn(
+            format!("cannot connect to the controller at {host}:{port}: {error}"),
+            "start that controller, or correct its address and the firewall",
+        ))
+    });
+    VOTERS.or_ok(unreachable.collect(), "all other controllers in the settings accept connections")
+}
+
+fn defaults(config: &BrokerConfig) -> Vec<Finding> {
+    let settings = &config.settings;
+    let mut findings = Vec::new();
+    for name in [
+        "default.replication.factor",
+        "offsets.topic.replication.factor",
+        "transaction.state.log.replication.factor",
+        "share.coordinator.state.topic.replication.factor",
+    ] {
+        if settings.int(name) == 1 {
+            findings.push(DEFAULTS.warn(
+                format!("{name}=1 in a cluster: each new partition depends on one broker"),
+                format!("set {name}=3"),
+            ));
+        }
+    }
+    let (factor, min_isr) =
+        (settings.int("default.replication.factor"), settings.int("min.insync.replicas"));
+    if factor > 1 && min_isr >= factor {
+        findings.push(DEFAULTS.warn(
+            format!(
+                "min.insync.replicas={min_isr} with default.replication.factor={factor}: writes \
+                 with acks=all fail while one broker restarts"
+            ),
+            "use default.replication.factor=3 and min.insync.replicas=2",
+        ));
+    } else if factor > 2 && min_isr == 1 {
+        findings.push(DEFAULTS.warn(
+            "min.insync.replicas=1: one replica alone may acknowledge a write with acks=all",
+            "set min.insync.replicas=2",
+        ));
+    }
+    if settings.flag("unclean.leader.election.enable") {
+        findings.push(DEFAULTS.warn(
+            "unclean.leader.election.enable=true: a failover may lose acknowledged records",
+            "set unclean.leader.election.enable=false",
+        ));
+    }
+    DEFAULTS.or_ok(findings, "new topics tolerate the loss of a broker")
+}

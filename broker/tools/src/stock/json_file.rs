@@ -1,0 +1,75 @@
+//! The JSON files that name partitions for Kafka's tools.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
+
+use kelda_client::admin::Place;
+use kelda_client::lines::Lines;
+use serde_json::Value;
+
+use super::exceptions::Thrown;
+
+pub(super) const NOT_JSON: &str = "The input string is not a valid JSON";
+
+/// Reads a file. `invalid` makes the message for a syntax error.
+pub(super) fn read(
+    path: &Path,
+    invalid: impl FnOnce(serde_json::Error) -> String,
+) -> Result<Value, Thrown> {
+    let lines = File::open(path).and_then(|file| Lines::text(file).collect::<Result<Vec<_>, _>>());
+    let lines = lines.map_err(|error| Thrown::terse(format!("{}: {error}", path.display())))?;
+    let root: Value = serde_json::from_slice(&lines.join(&b'\n'))
+        .map_err(|error| Thrown::operation(invalid(error)))?;
+    if root.is_object() { Ok(root) } else { Err(expected("object", &root)) }
+}
+
+/// Rejects a `version` other than 1.
+pub(super) fn check_version(root: &Value) -> Result<(), Thrown> {
+    match root.get("version").map(integer::<i32>).transpose()? {
+        None | Some(1) => Ok(()),
+        Some(other) => Err(Thrown::operation(format!("Not supported version field value {other}"))),
+    }
+}
+
+fn expected(what: &str, value: &Value) -> Thrown {
+    Thrown::terse(format!("Expected JSON {what}, received {value}"))
+}
+
+pub(super) fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, Thrown> {
+    object
+        .get(name)
+        .ok_or_else(|| Thrown::terse(format!("No such field exists: `{name}` in {object}")))
+}
+
+pub(super) fn integer<T: TryFrom<i64>>(value: &Value) -> Result<T, Thrown> {
+    value.as_i64().and_then(|it| it.try_into().ok()).ok_or_else(|| expected("integer", value))
+}
+
+pub(super) fn string(value: &Value) -> Result<String, Thrown> {
+    value.as_str().map(str::to_owned).ok_or_else(|| expected("string", value))
+}
+
+pub(super) fn list<T>(
+    value: &Value,
+    item: impl FnMut(&Value) -> Result<T, Thrown>,
+) -> Result<Vec<T>, Thrown> {
+    value.as_array().ok_or_else(|| expected("array", value))?.iter().map(item).collect()
+}
+
+/// The fields `topic` and `partition` of an object.
+pub(super) fn place(object: &Value) -> Result<Place, Thrown> {
+    Ok((string(field(object, "topic")?)?, integer(field(object, "partition")?)?))
+}
+
+/// The items that occur more than once.
+pub(super) fn duplicates<T: Ord + Copy>(items: impl IntoIterator<Item = T>) -> BTreeSet<T> {
+    let mut seen = BTreeSet::new();
+    items.into_iter().filter(|item| !seen.insert(*item)).collect()
+}
+
+/// Items as Java prints a list: `[a, b]`.
+pub(super) fn bracketed(items: impl IntoIterator<Item = impl ToString>) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    format!("[{}]", items.join(", "))
+}
