@@ -54,5 +54,6 @@ fn the_next_controller_finishes_the_moves_and_leaves_a_manual_one_alone() -> Res
         ensure!(counts.len() == 4 && is_even, "{counts:?}");
         Ok(())
     })?;
+    assert!(!rig.cluster.nodes.iter().any(|node| node.has_logged("failed to decode")));
     rig.await_throttles(&[])
 }
