@@ -1,6 +1,7 @@
 //! The security settings, whose tests need certificates, credentials or identity providers that the
 //! rig lacks. Each setting is listed under one test that fails if the setting has no effect.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use integration::harness::repository;
@@ -152,28 +153,33 @@ pub(super) fn tested() -> impl Iterator<Item = (&'static str, &'static str, &'st
     })
 }
 
-/// The text of a function or constant of a formatted file.
-fn item<'a>(source: &'a str, name: &str) -> Option<&'a str> {
-    if let Some(start) = source.find(&format!("\nconst {name}:")) {
-        return source[start..].split_inclusive(";\n").next();
-    }
-    let (before, rest) = source.split_once(&format!("fn {name}("))?;
-    let indentation = before.rsplit('\n').next().filter(|it| it.trim().is_empty())?;
-    Some(&rest[..rest.find(&format!("\n{indentation}}}\n"))?])
+/// The text of each private function and constant of a formatted file, by name.
+fn items(source: &str) -> BTreeMap<&str, String> {
+    let lines: Vec<_> = source.lines().collect();
+    let item = |(at, line): (usize, &&str)| {
+        let length = if line.starts_with("const ") {
+            lines[at..].iter().position(|it| it.ends_with(';'))?
+        } else {
+            let end =
+                format!("{}}}", line.split_once("fn ").filter(|it| it.0.trim().is_empty())?.0);
+            lines[at..].iter().position(|it| *it == end)?
+        };
+        Some((words(lines[at]).nth(1)?, lines[at..=at + length].join("\n")))
+    };
+    lines.iter().enumerate().filter_map(item).collect()
+}
+
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|word| !word.is_empty())
 }
 
 /// The code of a test, and of the functions and constants of its file that it uses.
 fn code_of(source: &str, test: &str) -> String {
-    let (mut names, mut code) = (vec![test], String::new());
-    let mut next = 0;
-    while let Some(text) = names.get(next).and_then(|name| item(source, name)) {
-        for word in text.split(|it: char| !it.is_alphanumeric() && it != '_') {
-            if !names.contains(&word) && item(source, word).is_some() {
-                names.push(word);
-            }
-        }
-        code += text;
-        next += 1;
+    let mut unused = items(source);
+    let (mut due, mut code) = (Vec::from_iter(unused.remove(test)), String::new());
+    while let Some(text) = due.pop() {
+        due.extend(words(&text).filter_map(|word| unused.remove(word)));
+        code += &text;
     }
     code
 }
