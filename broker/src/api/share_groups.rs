@@ -239,9 +239,7 @@ pub async fn alter_offsets(
             topic.partitions.iter().map(|partition| PartitionIndex(partition.partition_index));
         let known: BTreeSet<_> =
             indexes.filter(|index| there.partition(*index).is_some()).collect();
-        if !known.is_empty() {
-            added.topics.insert(there.id(), (Arc::clone(there.name()), known));
-        }
+        added.topics.insert(there.id(), (Arc::clone(there.name()), known));
     }
     if let Err(refused) = change(core, context, &group, KeptChange::Add(added)).await {
         return m::AlterShareGroupOffsetsResponse::default()

@@ -75,7 +75,10 @@ impl GroupShard {
             KeptChange::Add(more) => after.add(more),
             KeptChange::Remove(topics) => after.topics.retain(|id, _| !topics.contains(id)),
         }
-        if after != *before {
+        after.topics.retain(|_, (_, partitions)| !partitions.is_empty());
+        // Kafka writes the record for an existing topic even if none of the partitions exists.
+        let names_topic = matches!(change, KeptChange::Add(more) if !more.topics.is_empty());
+        if after != *before || (names_topic && before.topics.is_empty()) {
             fx.records.push(ShareRecord::Kept(Some(Arc::new(after))).write(id));
         }
         Ok(before)
