@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +18,17 @@ use rustls::pki_types::ServerName;
 use crate::client::{Client, ClientError};
 use crate::error::CliError;
 use crate::stream::Stream;
+use crate::transport;
 
 /// The TLS configuration and SASL login of a client. The default is PLAINTEXT.
 #[derive(Clone, Default)]
 pub struct Security {
     tls: Option<Arc<rustls::ClientConfig>>,
     sasl: Option<ClientConfig>,
+    relay: Option<Arc<Relay>>,
 }
+
+type Relay = dyn Fn(&str) -> io::Result<UnixStream> + Send + Sync;
 
 impl Security {
     /// Reads Kafka's client properties, and the key stores and JAAS file that they name.
@@ -52,6 +58,23 @@ impl Security {
             security.sasl = Some(login(&get)?);
         }
         Ok(security)
+    }
+
+    /// Connections that a broker relays for a client in its own process. `relay` returns a
+    /// socket that stands for the broker at `HOST:PORT`.
+    #[must_use]
+    pub fn relayed(relay: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static) -> Self {
+        Self { relay: Some(Arc::new(relay)), ..Self::default() }
+    }
+
+    /// Opens a socket. `timeout` also applies to reads and writes.
+    pub(crate) fn connect(&self, address: &str, timeout: Duration) -> io::Result<TcpStream> {
+        let Some(relay) = &self.relay else { return transport::connect(address, timeout) };
+        let socket = relay(address)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        // Reads, writes and timeouts are the same system calls for both kinds of socket.
+        Ok(OwnedFd::from(socket).into())
     }
 
     /// The value of `security.protocol`.

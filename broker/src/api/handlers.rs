@@ -13,11 +13,11 @@ use super::route::BrokerCall;
 use super::{acls, delegation_tokens, scram_credentials};
 use super::{
     add_to_txn, alter_replica_log_dirs, api_versions, client_quotas, configs, consumer_groups,
-    controlled, delete_records, describe_cluster, describe_log_dirs, describe_producers,
-    describe_topic_partitions, describe_transactions, end_txn, fetch, find_coordinator, groups,
-    init_producer_id, list_config_resources, list_offsets, metadata, offset_delete,
-    offset_for_leader_epoch, offsets, produce, sasl, share_fetch, share_groups, share_state,
-    streams_groups, telemetry, topics, write_txn_markers,
+    controlled, delete_records, describe_log_dirs, describe_producers, describe_topic_partitions,
+    describe_transactions, end_txn, fetch, find_coordinator, groups, init_producer_id,
+    list_config_resources, list_offsets, metadata, offset_delete, offset_for_leader_epoch, offsets,
+    produce, report, sasl, share_fetch, share_groups, share_state, streams_groups, telemetry,
+    topics, write_txn_markers,
 };
 use crate::authorization::rules::partitions::OffsetsBeforeRequest;
 use crate::net::CloseReason;
@@ -191,7 +191,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .and(decide::<m::UpdateFeaturesRequest>)
         }
         Api::Envelope => only(|c, body| Box::pin(controller::envelope(c, body))),
-        Api::DescribeCluster => on!(|c, r| describe_cluster::handle(c.core, &c.context(), &r))
+        Api::DescribeCluster => on!(|c, r| report::describe(c.core, &c.context(), r).await)
             .and(|c, body| Box::pin(controller::describe_cluster(c, body))),
         Api::DescribeProducers => on!(|c, r| describe_producers::handle(c.core, r).await),
         Api::BrokerRegistration => only(decide::<m::BrokerRegistrationRequest>),

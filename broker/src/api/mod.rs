@@ -32,6 +32,8 @@ pub mod offset_delete;
 pub mod offset_for_leader_epoch;
 pub mod offsets;
 pub mod produce;
+pub(crate) mod relay;
+mod report;
 pub mod route;
 mod sasl;
 mod scram_credentials;

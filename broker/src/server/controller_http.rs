@@ -21,6 +21,8 @@ use crate::runtime::clock::monotonic;
 use crate::runtime::stats::registry::Metrics;
 use crate::security::Security;
 
+const NO_CONSOLE: &str = "this node is only a controller: open /console on any broker\n";
+
 #[derive(Clone)]
 struct Served {
     controller: ActiveController,
@@ -42,6 +44,7 @@ pub(super) fn routes(
     let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
     Router::new()
         .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
+        .route("/console", get(|| async { (StatusCode::NOT_FOUND, NO_CONSOLE) }))
         .route("/metrics", get(page))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
@@ -84,6 +87,7 @@ async fn page(State(served): State<Served>) -> impl IntoResponse {
         text = text.map(|page| served.dialects.translate(page, &mut meters, monotonic()));
     }
     security::write(&mut text, &served.security);
+    crate::metrics::peers::write(&mut text, &served.security);
     let mut page = text.finish().into_bytes();
     served.metrics.write(&mut page);
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], page)

@@ -1,5 +1,5 @@
-//! HTTP for operators, on a thread and a port of its own: `/metrics`, `/livez`, `/readyz`, `/healthz`, and
-//! `/groups/GROUP/timeline`. Reads only.
+//! HTTP for operators, on a thread and a port of its own: `/metrics`, `/livez`, `/readyz`, `/healthz`,
+//! `/groups/GROUP/timeline` and the web console. Reads only.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kelda_client::escape;
@@ -85,15 +87,18 @@ impl Admin {
     pub fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
         let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
         let protection = Protection::new(&shared.config, &shared.security);
+        let console = super::console::routes(&shared);
+        let has_console = console.is_some();
         let routes = Router::new()
-            .route("/", get(|| async { "/metrics\n/readyz\n/healthz\n/livez\n" }))
+            .route("/", get(move |headers: HeaderMap| async move { index(&headers, has_console) }))
             .route("/metrics", get(page))
             .route("/livez", get(|| async { "ok\n" }))
             .route("/readyz", get(ready))
             .route("/readyz/news", get(news))
             .route("/healthz", get(healthy))
             .route("/groups/{group}/timeline", get(timeline))
-            .with_state(Served { shared, meters, is_told: Arc::default() });
+            .with_state(Served { shared, meters, is_told: Arc::default() })
+            .merge(console.unwrap_or_default());
         Self::serve_with(routes, socket, protection)
     }
 
@@ -168,7 +173,11 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection) {
         let connection = tokio::spawn(async move {
             let opened =
                 tokio::time::timeout(HEADER_WITHIN, protection.open(stream, address)).await;
-            let Ok(Ok(stream)) = opened else { return };
+            let Ok(Ok((stream, visitor))) = opened else { return };
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                request.extensions_mut().insert(visitor.clone());
+                service.call(request)
+            });
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_WITHIN)
@@ -178,6 +187,15 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection) {
         });
         connections.push_back(connection.abort_handle());
     }
+}
+
+/// Lists the routes, or sends a browser to the console.
+fn index(headers: &HeaderMap, has_console: bool) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    if has_console && accepted.is_some_and(|types| types.contains("text/html")) {
+        return Redirect::to("/console").into_response();
+    }
+    "/metrics\n/readyz\n/healthz\n/livez\n".into_response()
 }
 
 async fn page(State(served): State<Served>) -> impl IntoResponse {

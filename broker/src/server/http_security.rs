@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kelda_config::{BrokerConfig, Listener, SecurityProtocol};
+use kelda_console::Visitor;
 use kelda_tls::Side;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -44,31 +45,41 @@ struct Login {
     failure_delay: Duration,
 }
 
+fn uses_tls(config: &BrokerConfig) -> bool {
+    config.settings.text("kelda.admin.security.protocol") == "SSL"
+}
+
+/// Logs and audits logins on the admin listener.
+pub(super) fn events(config: &BrokerConfig) -> Events {
+    let security_protocol =
+        if uses_tls(config) { SecurityProtocol::Ssl } else { SecurityProtocol::Plaintext };
+    Events::new(&Listener {
+        name: ADMIN.to_owned(),
+        host: String::new(),
+        port: 0,
+        security_protocol,
+    })
+}
+
+pub(super) fn failure_delay(config: &BrokerConfig) -> Duration {
+    let delay_ms = config.settings.int("connection.failed.authentication.delay.ms");
+    Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0))
+}
+
 impl Protection {
     pub(crate) fn new(config: &BrokerConfig, security: &Arc<Security>) -> Self {
         let settings = &config.settings;
-        let uses_tls = settings.text("kelda.admin.security.protocol") == "SSL";
         let user = settings.text("kelda.admin.username");
         let login = (!user.is_empty()).then(|| {
-            let security_protocol =
-                if uses_tls { SecurityProtocol::Ssl } else { SecurityProtocol::Plaintext };
-            let listener = Listener {
-                name: ADMIN.to_owned(),
-                host: String::new(),
-                port: 0,
-                security_protocol,
-            };
             let digest =
                 Sha256::digest(format!("{user}:{}", settings.text("kelda.admin.password")));
-            let delay_ms = settings.int("connection.failed.authentication.delay.ms");
-            let failure_delay = Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0));
             Arc::new(Login {
                 digest: digest.to_vec(),
-                events: Events::new(&listener),
-                failure_delay,
+                events: events(config),
+                failure_delay: failure_delay(config),
             })
         });
-        Self { tls: uses_tls.then(|| Arc::clone(security)), login }
+        Self { tls: uses_tls(config).then(|| Arc::clone(security)), login }
     }
 
     /// Runs the TLS handshake, if the listener has TLS.
@@ -76,11 +87,14 @@ impl Protection {
         &self,
         stream: TcpStream,
         address: SocketAddr,
-    ) -> io::Result<Box<dyn Stream>> {
-        let Some(security) = &self.tls else { return Ok(Box::new(stream)) };
+    ) -> io::Result<(Box<dyn Stream>, Visitor)> {
+        let (is_tls, has_admin_login) = (self.tls.is_some(), self.login.is_some());
+        let visitor = Visitor { address, is_tls, certificate: None, has_admin_login };
+        let Some(security) = &self.tls else { return Ok((Box::new(stream), visitor)) };
         let not_loaded = || io::Error::other("the key store is not loaded");
         let listener = security.listener(ADMIN).ok_or_else(not_loaded)?;
-        let acceptor = TlsAcceptor::from(listener.tls().ok_or_else(not_loaded)?.config());
+        let server = listener.tls().ok_or_else(not_loaded)?;
+        let acceptor = TlsAcceptor::from(server.config());
         let stream = acceptor.accept(stream).await.inspect_err(|error| {
             if let Some(cause) = kelda_tls::explain_io(error, Side::Server) {
                 listener.events.failed(
@@ -90,7 +104,9 @@ impl Protection {
                 );
             }
         })?;
-        Ok(Box::new(stream))
+        // A certificate that no mapping rule matches has no principal, but may read metrics.
+        let certificate = server.principal(stream.get_ref().1.peer_certificates()).ok().flatten();
+        Ok((Box::new(stream), Visitor { certificate, ..visitor }))
     }
 
     /// The routes for one client.

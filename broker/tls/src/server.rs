@@ -89,6 +89,16 @@ impl Server {
         self.settings.options.rules.apply(&name::rfc2253(leaf.subject())).map(Some)
     }
 
+    /// Whether `ssl.client.auth` is `requested` or `required`.
+    pub fn requests_certificate(&self) -> bool {
+        self.settings.options.client_auth != ClientAuth::None
+    }
+
+    /// Whether `ssl.client.auth` is `required`.
+    pub fn requires_certificate(&self) -> bool {
+        self.settings.options.client_auth == ClientAuth::Required
+    }
+
     /// The fingerprint of what was loaded. Compare it with [`Settings::fingerprint`].
     pub fn fingerprint(&self) -> Fingerprint {
         self.stores.fingerprint

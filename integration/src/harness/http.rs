@@ -40,14 +40,28 @@ pub fn post(address: &str, path: &str) -> std::io::Result<HttpAnswer> {
 }
 
 fn ask(address: &str, what: &str, json: &str) -> std::io::Result<HttpAnswer> {
+    send(address, what, &[("Content-Type", "application/json")], json)
+}
+
+/// Sends `METHOD PATH` to HOST:PORT, which is also the Host header unless `headers` has one.
+///
+/// # Errors
+/// There is no response, or it is not HTTP.
+pub fn send(
+    address: &str,
+    what: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> std::io::Result<HttpAnswer> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    let length = json.len();
-    write!(
-        stream,
-        "{what} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\
-         Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{json}"
-    )?;
+    let host = headers.iter().all(|(name, _)| *name != "Host").then_some(("Host", address));
+    let lines = host.iter().chain(headers).map(|(name, value)| format!("{name}: {value}\r\n"));
+    let (lines, length) = (lines.collect::<String>(), body.len());
+    let request = format!(
+        "{what} HTTP/1.1\r\n{lines}Connection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+    );
+    stream.write_all(request.as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     let bad = || std::io::Error::other(format!("no HTTP answer: {text:?}"));

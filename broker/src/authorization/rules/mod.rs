@@ -10,6 +10,7 @@ pub(crate) mod inter_broker;
 mod metadata;
 mod offsets;
 pub(crate) mod partitions;
+mod report;
 mod security;
 mod share;
 pub(crate) mod streams;

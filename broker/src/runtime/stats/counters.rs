@@ -247,6 +247,13 @@ impl Counters {
         rates.collect()
     }
 
+    /// The total time of one API's requests.
+    pub(crate) fn total_latency(&self, key: i16, now: Instant) -> LatencyView {
+        let apis = self.apis.borrow();
+        let api = usize::try_from(key).ok().and_then(|at| apis.get(at)?.as_ref());
+        api.map(|api| api.total.view(now)).unwrap_or_default()
+    }
+
     /// The counts of each API that was asked for, by key.
     #[must_use]
     pub fn apis(&self, now: Instant) -> BTreeMap<i16, ApiView> {

@@ -110,6 +110,21 @@ impl LatencyView {
         self.counts.iter().sum()
     }
 
+    /// The quantiles of only the samples that were added after a view taken `elapsed` ago.
+    pub(crate) fn quantiles_since_ms(
+        &self,
+        earlier: &Self,
+        elapsed: Duration,
+    ) -> Option<[f64; QUANTILES.len()]> {
+        let decay = (-elapsed.as_secs_f64() / HALF_LIFE.as_secs_f64()).exp2();
+        let old = earlier.weights.iter().chain(std::iter::repeat(&0.0));
+        let added = self.weights.iter().zip(old).map(|(new, old)| new - old * decay);
+        // Less than one sample is a rounding error.
+        let weights: Vec<_> = added.map(|it| if it < decay / 2.0 { 0.0 } else { it }).collect();
+        let has_samples = weights.iter().any(|weight| *weight > 0.0);
+        has_samples.then(|| Self { weights, ..Self::default() }.quantiles_ms())
+    }
+
     /// For each of [`QUANTILES`], milliseconds; 0 without samples.
     #[must_use]
     pub fn quantiles_ms(&self) -> [f64; QUANTILES.len()] {

@@ -54,6 +54,13 @@ pub(super) fn cases() -> Vec<Case> {
                 Ok(())
             },
         ),
+        case("kelda.console.access=open kelda.console.hosts=kafka.example", |rig| {
+            equal(
+                http::send(&rig.spare, "GET /console", &[("Host", "kafka.example")], "")?.status,
+                200,
+            )
+        })
+        .given("kelda.admin.listener=$SPARE"),
         case("auto.create.topics.enable=false delete.topic.enable=false", |rig| {
             rejected(
                 rig.call(5, &delete_request("t")).responses[0].error_code,

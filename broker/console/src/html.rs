@@ -1,0 +1,200 @@
+//! The frame of every page, and the elements that pages share. The templates escape all text.
+
+use kelda_client::escape;
+use maud::{DOCTYPE, Markup, html};
+
+use crate::access::User;
+use crate::format::count;
+use crate::problem::Problem;
+use crate::query::{Query, link};
+
+const ROWS_PER_PAGE: usize = 50;
+const SECTIONS: [(&str, &str); 6] = [
+    ("/console", "Cluster"),
+    ("/console/topics", "Topics"),
+    ("/console/groups", "Groups"),
+    ("/console/transactions", "Transactions"),
+    ("/console/reassignments", "Reassignments"),
+    ("/console/acls", "ACLs"),
+];
+
+/// What the frame of a page shows.
+#[derive(Clone)]
+pub(crate) struct Frame {
+    pub(crate) node_id: i32,
+    pub(crate) path: String,
+    pub(crate) user: Option<User>,
+    pub(crate) has_login_form: bool,
+}
+
+impl Frame {
+    pub(crate) fn around(&self, title: &str, body: &Markup) -> Markup {
+        let section = SECTIONS.iter().rfind(|(path, _)| self.path.starts_with(path));
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    title { (escape::line(title)) " · Kelda" }
+                    link rel="icon" href="/console/icon.svg";
+                    link rel="stylesheet" href="/console/console.css";
+                    script src="/console/console.js" defer {}
+                }
+                body {
+                    header {
+                        a.brand href="/console" { img src="/console/icon.svg" alt=""; "Kelda" }
+                        @if let Some(user) = &self.user {
+                            nav aria-label="Sections" {
+                                @for entry in &SECTIONS {
+                                    (tab(entry.0, entry.1, section == Some(entry)))
+                                }
+                            }
+                            div.user {
+                                span id="principal" { "User:" (escape::line(user.name())) }
+                                @if matches!(user, User::Session(_)) {
+                                    form method="post" action="/console/logout" {
+                                        button { "Log out" }
+                                    }
+                                } @else if *user == User::Anonymous && self.has_login_form {
+                                    a.button href="/console/login" { "Log in" }
+                                }
+                            }
+                        }
+                    }
+                    main { p.notice.warn id="stale" hidden { "Updates are failing. Retrying…" } (body) }
+                    footer { "Read-only · served by broker " (self.node_id) " · times are in UTC" }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) fn tab(target: &str, name: &str, is_current: bool) -> Markup {
+    html! { a href=(target) aria-current=[is_current.then_some("page")] { (name) } }
+}
+
+/// `tone` is `good`, `warn`, `bad` or empty.
+pub(crate) fn badge(tone: &str, text: &str) -> Markup {
+    html! { span class={ "badge " (tone) } { (text) } }
+}
+
+/// A figure with its name.
+pub(crate) fn stat(name: &str, value: &str, tone: &str) -> Markup {
+    html! { div class={ "card stat " (tone) } { dt { (name) } dd { (escape::line(value)) } } }
+}
+
+/// A text in which `backticks` mark commands.
+pub(crate) fn prose(text: &str) -> Markup {
+    html! {
+        @for (index, part) in escape::line(text).split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// Stands in for a table without rows.
+pub(crate) fn empty(title: &str, hint: &str) -> Markup {
+    html! { div.card.empty { h3 { (title) } p { (prose(hint)) } } }
+}
+
+/// As [`empty`], unless a filter removed the rows.
+pub(crate) fn no_rows(query: &Query, title: &str, hint: &str) -> Markup {
+    if query.get("q").is_empty() {
+        return empty(title, hint);
+    }
+    let all = query.with(&[("q", ""), ("page", "")]);
+    html! { div.card.empty { h3 { "Nothing matches the filter" } p { a href=(all) { "Show all" } } } }
+}
+
+pub(crate) fn problem(problem: &Problem) -> Markup {
+    html! { div.card.empty.problem role="alert" { h3 { (problem.title) } p { (prose(&problem.detail)) } } }
+}
+
+/// Says which parts of a page are missing.
+pub(crate) fn notices(texts: &[String]) -> Markup {
+    html! { @for text in texts { p.notice.warn { (prose(text)) } } }
+}
+
+/// The form that sets the parameter `q`, with further controls.
+pub(crate) fn filter(query: &Query, placeholder: &str, more: &Markup) -> Markup {
+    html! {
+        form.toolbar role="search" action=(query.path) {
+            input type="search" name="q" value=(query.get("q")) placeholder=(placeholder)
+                aria-label=(placeholder);
+            (more)
+            button { "Filter" }
+        }
+    }
+}
+
+pub(crate) fn checkbox(query: &Query, name: &str, label: &str) -> Markup {
+    html! {
+        label.check {
+            input type="checkbox" name=(name) value="1" checked[!query.get(name).is_empty()];
+            (label)
+        }
+    }
+}
+
+/// A menu of values and their labels.
+pub(crate) fn select(query: &Query, name: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        select name=(name) aria-label=(name) {
+            @for (value, label) in options {
+                option value=(value) selected[query.get(name) == *value] { (label) }
+            }
+        }
+    }
+}
+
+/// A table. A heading that starts with `>` is that of a column of numbers.
+pub(crate) fn table(headings: &[&str], rows: &Markup) -> Markup {
+    html! {
+        div.card.scroll { table {
+            thead { tr {
+                @for heading in headings {
+                    th.number[heading.starts_with('>')] { (heading.trim_start_matches('>')) }
+                }
+            } }
+            tbody { (rows) }
+        } }
+    }
+}
+
+/// The rows of the page that the parameter `name` selects, and the links to other pages.
+pub(crate) fn paginate<'a, T>(query: &Query, name: &str, rows: &'a [T]) -> (&'a [T], Markup) {
+    let pages = rows.len().div_ceil(ROWS_PER_PAGE).max(1);
+    let page = query.get(name).parse().unwrap_or(1).clamp(1, pages);
+    let (start, end) = ((page - 1) * ROWS_PER_PAGE, (page * ROWS_PER_PAGE).min(rows.len()));
+    let steps = [("First", 1), ("Previous", page - 1), ("Next", page + 1), ("Last", pages)];
+    let links = html! {
+        @if pages > 1 {
+            nav.pager aria-label="Pages" {
+                span { (count(start + 1)) "–" (count(end)) " of " (count(rows.len())) }
+                @for (label, target) in steps {
+                    @let is_other = target != page && (1..=pages).contains(&target);
+                    a.button href=[is_other.then(|| query.with(&[(name, &target.to_string())]))] {
+                        (label)
+                    }
+                }
+            }
+        }
+    };
+    (&rows[start..end], links)
+}
+
+/// The path of a topic's page, with a suffix such as `/records`.
+pub(crate) fn topic_path(topic: &str, suffix: &str) -> String {
+    let topic: String = form_urlencoded::byte_serialize(topic.as_bytes()).collect();
+    format!("/console/topics/{topic}{suffix}")
+}
+
+pub(crate) fn topic_link(topic: &str) -> Markup {
+    html! { a href=(topic_path(topic, "")) { (escape::line(topic)) } }
+}
+
+/// A group id can be any text, even `..`, so it is a parameter and not a part of the path.
+pub(crate) fn group_link(group: &str) -> Markup {
+    html! { a href=(link("/console/groups/detail", &[("id", group)])) { (escape::line(group)) } }
+}

@@ -1,0 +1,80 @@
+//! The web console: read-only pages about the whole cluster, rendered on the server.
+//!
+//! ```text
+//! request > access.rs, sessions.rs > a thread > pages/ > Kafka's APIs, through the Backend
+//! ```
+//!
+//! The console is a Kafka client and has no authorization rules. The [`Backend`] authorizes each
+//! of its requests with the user's principal.
+
+mod access;
+mod chart;
+mod content;
+mod format;
+mod html;
+mod login;
+mod pages;
+mod problem;
+mod query;
+mod search;
+mod server;
+mod sessions;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+pub use server::routes;
+
+/// The broker that hosts the console.
+pub trait Backend: Send + Sync {
+    /// How clients authenticate on the broker's listeners.
+    fn logins(&self) -> Logins;
+
+    /// Checks a password, and returns the name of its principal and the longest session. May block.
+    fn log_in(&self, user: &str, password: &str, client: SocketAddr) -> Option<(String, Duration)>;
+
+    /// Connects to the broker at `HOST:PORT` as `User:{user}`, whose browser is at `client`.
+    ///
+    /// # Errors
+    /// No broker has this address, or no socket is available.
+    fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream>;
+}
+
+/// How clients authenticate on a broker's listeners.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Logins {
+    /// Every client is anonymous.
+    None,
+    /// Some listener accepts a user name and a password.
+    Passwords,
+    /// With certificates, tokens or tickets.
+    Other,
+}
+
+/// The configuration of the console.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The id of the broker that hosts the console.
+    pub node_id: i32,
+    /// The address by which [`Backend::connect`] reaches that broker.
+    pub bootstrap: String,
+    /// Whether everyone may use the console as `User:ANONYMOUS`.
+    pub is_open: bool,
+    /// The DNS names that a request may have as its host, besides `localhost`.
+    pub hosts: Vec<String>,
+}
+
+/// What the listener knows about a connection. Each request must have it as an extension.
+#[derive(Clone, Debug)]
+pub struct Visitor {
+    /// The address of the browser, or of a proxy.
+    pub address: SocketAddr,
+    /// Whether the connection has TLS.
+    pub is_tls: bool,
+    /// The name of the principal of a verified client certificate.
+    pub certificate: Option<String>,
+    /// Whether the listener has checked `kelda.admin.username` and its password.
+    pub has_admin_login: bool,
+}

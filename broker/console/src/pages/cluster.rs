@@ -1,0 +1,181 @@
+//! The health of the cluster, and the page of one broker.
+
+use std::time::Duration;
+
+use kelda_client::admin::{BrokerStatus, LogDir, Quorum, QuorumState, Resource};
+use kelda_client::client::name_of;
+use kelda_client::{CliError, escape};
+use maud::{Markup, html};
+
+use super::{Rendered, Visit, activity, page, topics};
+use crate::format::{self, UNKNOWN, count};
+use crate::html::{self, badge, stat};
+use crate::problem::Problem;
+use crate::query::Query;
+
+/// A broker or a quorum that takes longer counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn overview(visit: &mut Visit, query: &Query) -> Rendered {
+    let status = visit.cluster.status(PROBE_TIMEOUT)?;
+    let is_denied = status.quorum == QuorumState::Denied;
+    let is_up = |it: &&BrokerStatus| !it.broker.is_fenced && it.error.is_none();
+    let live: Vec<_> = status.brokers.iter().filter(is_up).map(|it| &it.broker).collect();
+    let plots = (!is_denied).then(|| activity::plots(visit, &live));
+    let problems = status.problems();
+    let (tone, health) = match problems.iter().map(|problem| problem.is_outage).max() {
+        None if is_denied => ("", "Health unknown"),
+        None => ("good", "Healthy"),
+        Some(false) => ("warn", "Degraded"),
+        Some(true) => ("bad", "Unavailable"),
+    };
+    let alarm = |name: &str, number: usize, tone: &str| {
+        stat(name, &count(number), if number == 0 { "" } else { tone })
+    };
+    let brokers_tone = if live.len() < status.brokers.len() { "warn" } else { "" };
+    let (brokers, pager) = html::paginate(query, "page", &status.brokers);
+    let headings = ["Broker", "State", "Address", "Rack", ">Leaders", ">Replicas", ">Logs", "Disk"];
+    let body = html! {
+        // Each refresh would log a denial.
+        div id="live" data-refresh[!is_denied] {
+            div.title {
+                h1 { "Cluster" } (badge(tone, health)) span.muted.mono { (status.cluster_id) }
+            }
+            @for problem in &problems {
+                p class={ "notice " (if problem.is_outage { "bad" } else { "warn" }) } {
+                    b { (html::prose(&problem.text)) } br; "Fix: " (html::prose(&problem.fix))
+                }
+            }
+            dl.stats {
+                (stat("Brokers up", &format!("{} of {}", live.len(), status.brokers.len()), brokers_tone))
+                (stat("Topics", &count(status.topics().len()), ""))
+                (stat("Partitions", &count(status.partitions.len()), ""))
+                (alarm("Offline", status.offline.len(), "bad"))
+                (alarm("Below min ISR", status.under_min_isr.len(), "bad"))
+                (alarm("Under-replicated", status.under_replicated.len(), "warn"))
+                (stat("Reassigning", &if is_denied { UNKNOWN.to_owned() } else { count(status.reassignments.len()) }, ""))
+            }
+            @if let Some(plots) = plots { (plots) } @else {
+                p.notice {
+                    "Plots, disks and the quorum need DESCRIBE on the cluster. The figures cover \
+                     only the topics that you may describe."
+                }
+            }
+            h2 { "Brokers" }
+            (html::table(&headings, &html! { @for it in brokers { (broker_row(it)) } }))
+            (pager)
+            @if let QuorumState::Active(quorum) = &status.quorum { (voters(quorum)) }
+        }
+    };
+    page("Cluster", body)
+}
+
+fn broker_row(status: &BrokerStatus) -> Markup {
+    let BrokerStatus { broker, log_dirs, .. } = status;
+    let log_bytes = log_dirs.iter().map(|it| it.log_bytes() as f64).reduce(|a, b| a + b);
+    let fullest =
+        log_dirs.iter().max_by(|a, b| used(a).unwrap_or(0.0).total_cmp(&used(b).unwrap_or(0.0)));
+    html! {
+        tr {
+            td { a href={ "/console/brokers/" (broker.id) } { "Broker " (broker.id) } }
+            td {
+                @if broker.is_fenced { (badge("bad", "Fenced")) }
+                @else if status.error.is_some() { (badge("warn", "Unreachable")) }
+                @else { (badge("good", "Up")) }
+            }
+            td { (escape::line(&broker.address)) }
+            td { (escape::line(broker.rack.as_deref().unwrap_or(UNKNOWN))) }
+            td.number { (count(status.leaders)) }
+            td.number { (count(status.replicas)) }
+            td.number { (log_bytes.map_or_else(|| UNKNOWN.to_owned(), format::bytes)) }
+            (disk(fullest))
+        }
+    }
+}
+
+/// The used share of a directory's file system.
+fn used(directory: &LogDir) -> Option<f64> {
+    let total = directory.total_bytes.filter(|total| *total > 0)?;
+    Some(1.0 - directory.usable_bytes? as f64 / total as f64)
+}
+
+fn disk(directory: Option<&LogDir>) -> Markup {
+    html! {
+        td.nowrap {
+            @if let Some((it, used)) = directory.zip(directory.and_then(used)) {
+                progress.bad[it.is_full()] value=(format!("{used:.2}")) {}
+                (format::bytes(it.usable_bytes.unwrap_or(0) as f64)) " free"
+            } @else { (UNKNOWN) }
+        }
+    }
+}
+
+fn voters(quorum: &Quorum) -> Markup {
+    let rows = html! {
+        @for voter in &quorum.voters {
+            tr {
+                td { "Controller " (voter.id) }
+                td {
+                    @if voter.id == quorum.leader { (badge("good", "Leader")) }
+                    @else if quorum.is_fetching(voter) { (badge("", "Follower")) }
+                    @else { (badge("bad", "Not fetching")) }
+                }
+                td.number { (count(voter.lag.unwrap_or(-1))) }
+                td.number {
+                    @if let Some(ms) = voter.last_fetch_ms_ago { (format::millis(ms as f64)) " ago" }
+                    @else { (UNKNOWN) }
+                }
+            }
+        }
+    };
+    html! {
+        h2 {
+            "Metadata quorum "
+            small.muted { "epoch " (quorum.epoch) " · high watermark " (count(quorum.high_watermark)) }
+        }
+        (html::table(&["Voter", "State", ">Lag in records", ">Last fetch"], &rows))
+    }
+}
+
+pub(super) fn broker(visit: &mut Visit, query: &Query, id: &str) -> Rendered {
+    let broker = visit.brokers.iter().find(|it| id.parse() == Ok(it.id)).cloned();
+    let broker =
+        broker.ok_or_else(|| Problem::not_found(format!("Broker {id} is not registered.")))?;
+    if broker.is_fenced {
+        let detail =
+            format!("Broker {id} is fenced: it has stopped, or lost contact with the controller.");
+        return Err(CliError::Failed(detail).into());
+    }
+    let directories = visit.cluster.log_dirs(&broker).map_err(CliError::from)?;
+    let plots = activity::plots(visit, &[&broker]);
+    let configs = visit.cluster.configs(Resource::Broker(broker.id)).map_err(CliError::from);
+    let rows = html! {
+        @for directory in &directories {
+            tr {
+                td.wrap.mono { (escape::line(&directory.path)) }
+                td {
+                    @if directory.error_code == 0 { (badge("good", "Online")) }
+                    @else { (badge("bad", &name_of(directory.error_code))) }
+                }
+                td.number { (count(directory.replicas.len())) }
+                td.number { (format::bytes(directory.log_bytes() as f64)) }
+                (disk(Some(directory)))
+            }
+        }
+    };
+    let body = html! {
+        div.title {
+            h1 { a href="/console" { "Cluster" } " / Broker " (broker.id) }
+            span.muted { (escape::line(&broker.address)) }
+        }
+        div id="live" data-refresh { (plots) }
+        h2 { "Log directories" }
+        (html::table(&["Path", "State", ">Replicas", ">Logs", "Disk"], &rows))
+        h2 { "Configs" }
+        @match configs {
+            Ok(configs) => { (topics::config_table(query, &configs)) }
+            Err(error) => { (html::problem(&error.into())) }
+        }
+    };
+    page(format!("Broker {id}"), body)
+}

@@ -1,0 +1,218 @@
+//! The list of groups, and the lag, members and timeline of one group.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::ListGroupsRequest;
+use kelda_client::admin::{Group, Lag, Member, Place};
+use kelda_client::{escape, report};
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::{Rendered, Visit, page};
+use crate::format::{self, UNKNOWN, count, plural};
+use crate::html::{self, badge, stat};
+use crate::problem::Problem;
+use crate::query::Query;
+
+/// The list measures the lag of its groups for this long. Each group's own page always has it.
+const LAG_TIME_MAX: Duration = Duration::from_millis(400);
+
+fn state(name: &str) -> Markup {
+    let tone = match name {
+        "Stable" => "good",
+        "Empty" | "Dead" => "",
+        _ => "warn",
+    };
+    badge(tone, name)
+}
+
+fn total(lags: &BTreeMap<Place, Lag>) -> String {
+    let sum = lags.values().filter_map(Lag::records).reduce(i64::saturating_add);
+    let has_gaps = lags.values().any(|lag| lag.committed.is_some() && lag.records().is_none());
+    format!("{}{}", if has_gaps && sum.is_some() { "≥ " } else { "" }, count(sum.unwrap_or(-1)))
+}
+
+fn age(seconds: Option<f64>) -> String {
+    seconds.map_or_else(|| UNKNOWN.to_owned(), |seconds| format::millis(seconds * 1e3))
+}
+
+pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
+    let mut groups = Vec::new();
+    for id in visit.live_brokers() {
+        let Some(response) = visit.call(id, &ListGroupsRequest::default()) else { continue };
+        visit.accepts(id, response.error_code);
+        groups.extend(response.groups.into_iter().map(|group| (group, id)));
+    }
+    groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
+    groups.sort_by(|a, b| a.0.group_id.cmp(&b.0.group_id));
+    let (shown, pager) = html::paginate(query, "page", &groups);
+    let began = Instant::now();
+    let rows = html! {
+        @for (group, coordinator) in shown {
+            @let has_time = began.elapsed() < LAG_TIME_MAX;
+            @let lags = has_time.then(|| visit.cluster.lags(&group.group_id, &group.group_type, &[]));
+            @let lags = lags.and_then(Result::ok);
+            @let is_measured = lags.is_some();
+            @let lags = lags.unwrap_or_default();
+            @let topics = Vec::from_iter(lags.keys().map(|(topic, _)| topic));
+            tr {
+                td.wrap { (html::group_link(&group.group_id)) }
+                td { (state(&group.group_state)) }
+                td { (group.group_type.as_str()) }
+                td.nowrap { "Broker " (coordinator) }
+                td.wrap { (topic_links(topics)) }
+                td.number { @if is_measured { (total(&lags)) } @else { span.muted { "not measured" } } }
+            }
+        }
+    };
+    let body = html! {
+        div.title { h1 { "Groups" } span.muted { (plural(groups.len(), "group")) } }
+        (visit.notices())
+        (html::filter(query, "Group id, state or type", &html! {}))
+        @if shown.is_empty() {
+            (html::no_rows(query, "No groups", "A group appears when a consumer joins it. Only groups that you may describe appear here."))
+        } @else {
+            (html::table(&["Group", "State", "Type", "Coordinator", "Topics", ">Lag"], &rows))
+            (pager)
+        }
+    };
+    page("Groups", body)
+}
+
+/// The first few of the sorted names, each once.
+fn topic_links(mut topics: Vec<&String>) -> Markup {
+    const SHOWN: usize = 3;
+    topics.dedup();
+    html! {
+        @for (index, topic) in topics.iter().take(SHOWN).enumerate() {
+            @if index > 0 { ", " }
+            (html::topic_link(topic))
+        }
+        @if topics.len() > SHOWN { " and " (count(topics.len() - SHOWN)) " more" }
+        @if topics.is_empty() { (UNKNOWN) }
+    }
+}
+
+pub(super) fn detail(visit: &mut Visit, query: &Query) -> Rendered {
+    let id = query.get("id");
+    let missing = || Problem::not_found(format!("Group {id} does not exist."));
+    let group = match visit.cluster.describe(id) {
+        Err(error) if error.to_string().ends_with("GROUP_ID_NOT_FOUND") => None,
+        described => described?,
+    };
+    let group = group.ok_or_else(missing)?;
+    let lags = visit.cluster.lags(id, group.kind, &group.members).unwrap_or_else(|error| {
+        visit.note(format!("The lag is unknown: {error}"));
+        BTreeMap::new()
+    });
+    let mut ranked: Vec<_> = lags.iter().collect();
+    ranked.sort_by_key(|(_, lag)| Reverse(lag.records()));
+    let (shown, pager) = html::paginate(query, "page", &ranked);
+    let mut aged: BTreeMap<Place, Lag> =
+        shown.iter().map(|(place, lag)| ((*place).clone(), (*lag).clone())).collect();
+    // An age needs READ on the topic, and is unknown without it.
+    let _ = visit.cluster.add_seconds(&mut aged);
+    let has_ages = aged.values().all(|lag| lag.records().is_none() || lag.seconds.is_some());
+    let owners: BTreeMap<&Place, &Member> =
+        group.members.iter().flat_map(|it| it.partitions.iter().map(move |at| (at, it))).collect();
+    let longest = ranked.first().and_then(|(_, lag)| lag.records()).unwrap_or(0).max(1);
+    let rows = html! {
+        @for (place, lag) in shown {
+            tr {
+                td.wrap { (html::topic_link(&place.0)) }
+                td.number { (place.1) }
+                td.wrap { (escape::line(owners.get(*place).map_or(UNKNOWN, |it| it.client.as_str()))) }
+                td.number { (count(lag.committed.unwrap_or(-1))) }
+                td.number { (count(lag.end.unwrap_or(-1))) }
+                td.nowrap {
+                    progress.warn max=(longest) value=(lag.records().unwrap_or(0)) {}
+                    (count(lag.records().unwrap_or(-1)))
+                    @if lag.lost() > 0 { " " (badge("bad", &format!("{} lost", count(lag.lost())))) }
+                }
+                td.number { (age(aged.get(*place).and_then(|it| it.seconds))) }
+            }
+        }
+    };
+    let headings =
+        ["Topic", ">Partition", "Client", ">Committed", ">End offset", "Lag", ">Oldest unread"];
+    let coordinator = visit.brokers.iter().find(|it| it.address == group.coordinator);
+    let coordinator =
+        coordinator.map_or_else(|| UNKNOWN.to_owned(), |it| format!("Broker {}", it.id));
+    let assignor = if group.protocol.is_empty() { UNKNOWN } else { group.protocol.as_str() };
+    let timeline = timeline(visit, query, &group);
+    let body = html! {
+        // Each refresh would log a denial.
+        div id="live" data-refresh[has_ages] {
+            div.title {
+                h1 { a href="/console/groups" { "Groups" } " / " (escape::line(id)) }
+                (state(&group.state))
+            }
+            (visit.notices())
+            dl.stats {
+                (stat("Lag in records", &total(&lags), ""))
+                (stat("Members", &count(group.members.len()), ""))
+                (stat("Type", group.kind, ""))
+                (stat("Assignor", assignor, ""))
+                (stat("Coordinator", &coordinator, ""))
+            }
+            h2 { "Lag" }
+            @if shown.is_empty() {
+                (html::empty("No offsets", "The group has committed no offset in a topic that you may describe."))
+            } @else { (html::table(&headings, &rows)) (pager) }
+            @if !group.members.is_empty() { h2 { "Members" } (members(query, &group.members)) }
+            h2 { "Rebalance timeline" }
+            (timeline)
+        }
+    };
+    page(id, body)
+}
+
+fn members(query: &Query, members: &[Member]) -> Markup {
+    let (shown, pager) = html::paginate(query, "members", members);
+    let rows = html! {
+        @for member in shown {
+            tr {
+                td.wrap.mono { (escape::line(&member.id)) }
+                td.wrap { (escape::line(&member.client)) }
+                td.wrap { (escape::line(member.instance.as_deref().unwrap_or(UNKNOWN))) }
+                td { (member.host) }
+                td.number { (count(member.partitions.len())) }
+            }
+        }
+    };
+    html! { (html::table(&["Member", "Client", "Instance", "Host", ">Partitions"], &rows)) (pager) }
+}
+
+fn timeline(visit: &mut Visit, query: &Query, group: &Group) -> Markup {
+    let client = visit.cluster.connection(&group.coordinator);
+    let json = match client.and_then(|client| report::timeline(client, &group.id)) {
+        Ok(json) => json.unwrap_or_default(),
+        Err(error) => return html::problem(&error.into()),
+    };
+    let timeline: Value = serde_json::from_slice(&json).unwrap_or_default();
+    let events: Vec<_> = timeline["events"].as_array().into_iter().flatten().rev().collect();
+    if events.is_empty() {
+        let hint = "A Kelda broker records events from the time that it becomes the coordinator.";
+        return html::empty("No events", hint);
+    }
+    let (shown, pager) = html::paginate(query, "events", &events);
+    let rows = html! {
+        @for event in shown {
+            @let kind = event["event"].as_str().unwrap_or_default();
+            @let tone = match kind {
+                "stable" => "good",
+                "rebalancing" => "warn",
+                "timed_out" | "lost" => "bad",
+                _ => "",
+            };
+            tr {
+                td.nowrap.muted { (format::time(event["at_ms"].as_i64().unwrap_or(-1))) }
+                td { (badge(tone, &kind.replace('_', " "))) }
+                td.wrap { (escape::line(event["text"].as_str().unwrap_or_default())) }
+            }
+        }
+    };
+    html! { (html::table(&["Time", "Event", "Details"], &rows)) (pager) }
+}

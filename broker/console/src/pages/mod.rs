@@ -1,0 +1,48 @@
+//! The pages, by path.
+
+mod acls;
+mod activity;
+mod cluster;
+mod groups;
+mod reassignments;
+mod records;
+mod topics;
+mod transactions;
+mod visit;
+
+use maud::Markup;
+
+pub(crate) use self::visit::Visit;
+use crate::problem::Problem;
+use crate::query::Query;
+
+/// The content of a response.
+pub(crate) enum View {
+    Page { title: String, body: Markup },
+    Json(String),
+}
+
+type Rendered = Result<View, Problem>;
+
+fn page(title: impl Into<String>, body: Markup) -> Rendered {
+    Ok(View::Page { title: title.into(), body })
+}
+
+/// Queries the cluster and renders a page. Blocks.
+pub(crate) fn render(visit: &mut Visit, query: &Query) -> Rendered {
+    let segments: Vec<_> = query.path.split('/').filter(|it| !it.is_empty()).skip(1).collect();
+    match segments[..] {
+        [] => cluster::overview(visit, query),
+        ["brokers", id] => cluster::broker(visit, query, id),
+        ["topics"] => topics::list(visit, query),
+        ["topics", topic] => topics::partitions(visit, query, topic),
+        ["topics", topic, "configs"] => topics::configs(visit, query, topic),
+        ["topics", topic, "records"] => records::browse(visit, query, topic),
+        ["groups"] => groups::list(visit, query),
+        ["groups", "detail"] => groups::detail(visit, query),
+        ["transactions"] => transactions::list(visit, query),
+        ["reassignments"] => reassignments::list(visit, query),
+        ["acls"] => acls::list(visit, query),
+        _ => Err(Problem::not_found("The console has no such page.")),
+    }
+}

@@ -1,0 +1,352 @@
+//! The record browser: by offset or time, with a text filter, a live tail, and JSON.
+
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
+
+use jiff::tz::Offset;
+use jiff::{Timestamp, civil};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{FetchRequest, TopicName};
+use kelda_client::CliError;
+use kelda_client::admin::{Partition, Place};
+use kelda_client::client::text;
+use kelda_client::consumer::{EARLIEST, LATEST};
+use maud::{Markup, html};
+use protocol_compat::ErrorCode;
+use serde_json::{Value, json};
+
+use super::visit::by_broker;
+use super::{Rendered, View, Visit, page, topics};
+use crate::content::{self, preview};
+use crate::format::{self, count, plural};
+use crate::html;
+use crate::problem::Problem;
+use crate::query::{Query, link};
+use crate::search::{Budget, Hit, Search};
+
+const RECORDS_MAX: usize = 50;
+const PARTITIONS_MAX: usize = 100;
+/// The limit of one round of Fetch requests, over all brokers.
+const FETCH_BYTES: i32 = 8 << 20;
+const STARTS: [(&str, &str); 4] =
+    [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
+
+/// Offsets by partition, written as `0:17,1:4`.
+type Cursor = BTreeMap<i32, i64>;
+
+fn parse_cursor(text: &str) -> Result<Cursor, Problem> {
+    let pair = |pair: &str| {
+        let (partition, offset) = pair.split_once(':')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    let pairs: Option<Cursor> = text.split_terminator(',').map(pair).collect();
+    pairs.ok_or_else(|| Problem::invalid("The link's cursor is damaged."))
+}
+
+fn cursor(ranges: &BTreeMap<i32, Range<i64>>, is_end: bool) -> String {
+    let offset = |range: &Range<i64>| if is_end { range.end } else { range.start };
+    let pairs = ranges.iter().map(|(partition, range)| format!("{partition}:{}", offset(range)));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// `3`, `100-199`, or nothing for all partitions.
+fn parse_partitions(text: &str) -> Result<RangeInclusive<i32>, Problem> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.trim().parse(), last.trim().parse()) {
+        _ if text.is_empty() => Ok(0..=i32::MAX),
+        (Ok(first), Ok(last)) => Ok(first..=last),
+        _ => Err(Problem::invalid("Enter a partition such as `3`, or a range such as `100-199`.")),
+    }
+}
+
+/// Milliseconds since the epoch, or an ISO 8601 time, in UTC unless it has an offset.
+fn parse_time(text: &str) -> Result<i64, Problem> {
+    let in_utc = || Offset::UTC.to_timestamp(text.parse::<civil::DateTime>().ok()?).ok();
+    let time = || text.parse::<Timestamp>().ok().or_else(in_utc).map(Timestamp::as_millisecond);
+    text.parse().ok().or_else(time).filter(|ms| *ms >= 0).ok_or_else(|| {
+        Problem::invalid("Enter a time such as `2026-12-17 06:21`, or milliseconds since 1970.")
+    })
+}
+
+/// One page of records.
+struct Found {
+    hits: Vec<Hit>,
+    /// The cursor of the next page.
+    next: Option<String>,
+    /// The cursor after the newest records.
+    ends: String,
+    is_backward: bool,
+    /// Whether the search ended before the page was full.
+    is_partial: bool,
+}
+
+pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
+    let partitions = visit.topic(topic)?;
+    let found = find(visit, query, topic, &partitions);
+    if query.get("format") == "json" {
+        let Found { hits, next, .. } = found?;
+        let records: Vec<_> = hits.iter().map(to_json).collect();
+        let next = next.map(|next| query.with(&[("cursor", &next)]));
+        return Ok(View::Json(
+            json!({"records": records, "next": next, "notices": visit.notices}).to_string(),
+        ));
+    }
+    let is_live = !query.get("live").is_empty();
+    let results = match found {
+        Ok(found) if is_live => {
+            let next = query.with(&[("since", &found.ends)]);
+            list(query, &found, Some(&next))
+        }
+        Ok(found) => results(query, &found),
+        // The form stays, so that the input can be corrected.
+        Err(problem) if problem.status.as_u16() == 400 => html::problem(&problem),
+        Err(problem) => return Err(problem),
+    };
+    let kept = ["partition", "q", "committed"].map(|name| (name, query.get(name)));
+    let controls = html! {
+        input name="partition" value=(query.get("partition")) placeholder="All partitions"
+            aria-label="Partition";
+        (html::select(query, "from", &STARTS))
+        input name="at" value=(query.get("at")) placeholder="17 or 2026-12-17 06:21"
+            aria-label="Offset or time";
+        (html::checkbox(query, "committed", "Only committed"))
+    };
+    let body = html! {
+        (topics::heading(topic, &partitions, "Records"))
+        div.bar {
+            (html::filter(query, "Text in key, value or headers", &controls))
+            div.toolbar {
+                @if is_live { a.button.primary href=(link(&query.path, &kept)) { "Stop live tail" } }
+                @else {
+                    a.button href=(link(&query.path, &[&kept[..], &[("live", "1")]].concat())) {
+                        "Live tail"
+                    }
+                }
+                a.button href=(query.with(&[("format", "json")])) { "JSON" }
+            }
+        }
+        (visit.notices())
+        (results)
+    };
+    page(topic, body)
+}
+
+fn find(
+    visit: &mut Visit,
+    query: &Query,
+    topic: &str,
+    all: &[(Place, Partition)],
+) -> Result<Found, Problem> {
+    let wanted = parse_partitions(query.get("partition").trim())?;
+    let mut partitions: Vec<_> =
+        all.iter().filter(|it| wanted.contains(&it.0.1)).cloned().collect();
+    if partitions.is_empty() {
+        let last = all.len().saturating_sub(1);
+        return Err(Problem::invalid(format!("The topic's partitions are 0 to {last}.")));
+    }
+    if let Some(((_, next), _)) = partitions.get(PARTITIONS_MAX) {
+        visit.note(format!(
+            "The browser reads {PARTITIONS_MAX} partitions at a time. For the next ones, enter \
+             `{next}-{}` as the partition.",
+            (*next as usize + PARTITIONS_MAX).min(all.len()) - 1
+        ));
+        partitions.truncate(PARTITIONS_MAX);
+    }
+    if let Some(((_, index), _)) = partitions.iter().find(|(_, it)| it.leader.is_none()) {
+        visit.note(format!("Offline partitions, such as partition {index}, are left out."));
+    }
+    let is_committed = !query.get("committed").is_empty();
+    let ends = visit.offsets(&partitions, LATEST, is_committed);
+    let starts = visit.offsets(&partitions, EARLIEST, is_committed);
+    let range = |(place, end): (&Place, &i64)| Some((place.1, *starts.get(place)?..*end));
+    let mut remaining: BTreeMap<_, _> = ends.iter().filter_map(range).collect();
+    let since = parse_cursor(query.get("since"))?;
+    // A partition without a leader keeps its place in the live tail.
+    let kept = since.iter().map(|(partition, offset)| (*partition, *offset..*offset));
+    let ends = cursor(&kept.chain(remaining.clone()).collect(), true);
+    let (from, at) = (query.get("from"), query.get("at").trim());
+    let is_backward = from.is_empty();
+    let mut lowest = match from {
+        "offset" => {
+            let offset = at.replace(',', "").parse::<i64>();
+            let offset = offset.map_err(|_| Problem::invalid("Enter an offset such as `17`."))?;
+            remaining.keys().map(|partition| (*partition, offset)).collect()
+        }
+        "time" => {
+            let offsets = visit.offsets(&partitions, parse_time(at)?, is_committed);
+            let offset = |place: &Place| offsets.get(place).copied().filter(|it| *it >= 0);
+            partitions
+                .iter()
+                .map(|(place, _)| (place.1, offset(place).unwrap_or(i64::MAX)))
+                .collect()
+        }
+        _ => since,
+    };
+    let mut highest = Cursor::new();
+    let side = if is_backward { &mut highest } else { &mut lowest };
+    side.extend(parse_cursor(query.get("cursor"))?);
+    for (partition, range) in &mut remaining {
+        range.end = range.end.min(*highest.get(partition).unwrap_or(&i64::MAX));
+        range.start = range.start.max(*lowest.get(partition).unwrap_or(&0)).min(range.end);
+    }
+    let limit = query.get("limit").parse().unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
+    let (filter, budget) = (query.get("q"), Budget::start());
+    let mut search = Search { remaining, is_backward, filter, limit, budget, errors: Vec::new() };
+    let unread = search.remaining.clone();
+    let hits = search.run(&mut |wanted| fetch(visit, topic, &partitions, is_committed, wanted))?;
+    let has_more = search.remaining.values().any(|range| !range.is_empty());
+    if has_more && search.remaining == unread {
+        // The next page would be this one again.
+        let detail = format!("No records could be read. {}", visit.notices.join(" "));
+        return Err(CliError::Failed(detail).into());
+    }
+    if has_more && partitions.len() > 1 && !hits.is_empty() && search.budget.is_spent() {
+        visit.note(
+            "The search reached its limit, so later pages may have records from this period."
+                .to_owned(),
+        );
+    }
+    search.errors.into_iter().for_each(|error| visit.note(error));
+    let next = has_more.then(|| cursor(&search.remaining, is_backward));
+    Ok(Found { is_partial: has_more && hits.len() < limit, hits, next, ends, is_backward })
+}
+
+fn fetch(
+    visit: &mut Visit,
+    topic: &str,
+    partitions: &[(Place, Partition)],
+    is_committed: bool,
+    wanted: &[(i32, i64)],
+) -> Result<Vec<PartitionData>, Problem> {
+    let share = FETCH_BYTES / i32::try_from(wanted.len().max(8)).unwrap_or(i32::MAX);
+    let by_leader = by_broker(wanted.iter().filter_map(|(index, offset)| {
+        let (_, partition) = partitions.iter().find(|(place, _)| place.1 == *index)?;
+        let wanted = FetchPartition::default().with_partition(*index).with_fetch_offset(*offset);
+        Some((partition.leader?, wanted.with_partition_max_bytes(share)))
+    }));
+    let mut fetched = Vec::new();
+    for (id, wanted) in by_leader {
+        let wanted =
+            FetchTopic::default().with_topic(TopicName(text(topic))).with_partitions(wanted);
+        let request = FetchRequest::default()
+            .with_max_bytes(FETCH_BYTES)
+            .with_isolation_level(is_committed.into())
+            .with_topics(vec![wanted]);
+        let topics = visit.call(id, &request).into_iter().flat_map(|it| it.responses);
+        for data in topics.flat_map(|it| it.partitions) {
+            if data.error_code == ErrorCode::TopicAuthorizationFailed.code() {
+                Problem::check(data.error_code, &format!("Reading topic {topic}"))?;
+            }
+            if visit.accepts(id, data.error_code) {
+                fetched.push(data);
+            }
+        }
+    }
+    Ok(fetched)
+}
+
+fn results(query: &Query, found: &Found) -> Markup {
+    let is_everything =
+        matches!(query.get("from"), "" | "oldest") && query.get("cursor").is_empty();
+    html! {
+        @if !found.hits.is_empty() {
+            (list(query, found, None))
+        } @else if found.is_partial {
+            (html::empty("No match so far", "One search reads a limited amount. Continue it to read more."))
+        } @else if is_everything {
+            (html::no_rows(query, "No records", "Write some with `kelda produce TOPIC`, or wait for them with the live tail."))
+        } @else {
+            (html::no_rows(query, "No further records", "The partitions have no records from this position on."))
+        }
+        @if let Some(next) = &found.next {
+            nav.pager {
+                span { (plural(found.hits.len(), "record")) }
+                a.button rel="next" href=(query.with(&[("cursor", next)])) {
+                    @if found.is_partial { "Continue the search" }
+                    @else if found.is_backward { "Older records" }
+                    @else { "Newer records" }
+                }
+            }
+        }
+    }
+}
+
+/// `tail` is the link to the records that come after these.
+fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
+    html! {
+        div.card.scroll.records {
+            div.row {
+                span.number { "Partition" } span.number { "Offset" } span { "Time" }
+                span { "Key" } span { "Value" } span.number { "Size" }
+            }
+            div id="records" data-tail=[tail] {
+                @for hit in &found.hits { (record(query, hit)) }
+                @if found.next.is_some() && !query.get("since").is_empty() {
+                    p.gap { "The live tail skipped some records here" }
+                }
+            }
+        }
+    }
+}
+
+fn record(query: &Query, hit: &Hit) -> Markup {
+    let (key, value) = (hit.key.as_ref(), hit.value.as_ref());
+    let (partition, offset) = (hit.partition.to_string(), hit.offset.to_string());
+    let alone = [("partition", &*partition), ("from", "offset"), ("at", &*offset), ("limit", "1")];
+    let size: usize = key.iter().chain(&value).map(|it| it.size).sum();
+    html! {
+        details open[query.get("limit") == "1"] {
+            summary.row {
+                span.number { (partition) }
+                span.number { (count(hit.offset)) }
+                span.muted { (format::time(hit.timestamp)) }
+                span.mono { (preview(key)) }
+                span.mono { (preview(value)) }
+                span.number.muted { (format::bytes(size as f64)) }
+            }
+            dl {
+                dt { "Key" } dd { (content::full(key)) }
+                dt { "Value" } dd { (content::full(value)) }
+                @for (name, value) in &hit.headers {
+                    dt { "Header" }
+                    dd.mono { span.name { (preview(Some(name))) } ": " (preview(value.as_ref())) }
+                }
+                @if hit.header_count > hit.headers.len() {
+                    dt {} dd.muted { "and " (count(hit.header_count - hit.headers.len())) " more" }
+                }
+                dt {} dd { a href=(link(&query.path, &alone)) { "Link to this record" } }
+            }
+        }
+    }
+}
+
+fn to_json(hit: &Hit) -> Value {
+    let headers = hit.headers.iter().map(|(name, value)| {
+        json!({"key": content::to_json(Some(name)), "value": content::to_json(value.as_ref())})
+    });
+    json!({
+        "partition": hit.partition,
+        "offset": hit.offset,
+        "timestamp": hit.timestamp,
+        "key": content::to_json(hit.key.as_ref()),
+        "value": content::to_json(hit.value.as_ref()),
+        "headers": headers.collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_utc_unless_they_have_an_offset() {
+        for text in ["60000", "1970-01-01 00:01", "1970-01-01T00:01:00Z", "1970-01-01T01:01+01:00"]
+        {
+            assert_eq!(parse_time(text).ok(), Some(60_000), "{text}");
+        }
+        for text in ["", "-2", "yesterday", "1969-01-01", "9999-12-31 23:59:59"] {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! The list of topics, and the partitions and configs of one topic.
+
+use std::cmp::Reverse;
+
+use kelda_client::admin::{Configs, Partition, Place, Resource};
+use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::{CliError, escape};
+use kelda_coordinator::topics::is_internal;
+use maud::{Markup, html};
+
+use super::visit::Numbers;
+use super::{Rendered, Visit, page};
+use crate::format::{self, UNKNOWN, count, plural};
+use crate::html::{self, badge, stat, topic_path};
+use crate::query::{Query, link};
+
+type Partitions = [(Place, Partition)];
+
+/// Kafka's `ConfigSource` of a value that nobody set.
+const DEFAULT_SOURCE: i8 = 5;
+
+fn is_unhealthy(partition: &Partition) -> bool {
+    partition.leader.is_none() || partition.isr.len() < partition.replicas.len()
+}
+
+fn health(partitions: &Partitions) -> Markup {
+    let offline = partitions.iter().filter(|(_, it)| it.leader.is_none()).count();
+    match partitions.iter().filter(|(_, it)| is_unhealthy(it)).count() {
+        0 => badge("good", "In sync"),
+        _ if offline > 0 => badge("bad", &format!("{} offline", count(offline))),
+        behind => badge("warn", &format!("{} under-replicated", count(behind))),
+    }
+}
+
+/// The sum over the partitions, unless some of them has no number.
+fn total(partitions: &Partitions, numbers: &Numbers) -> Option<i64> {
+    partitions.iter().try_fold(0_i64, |sum, (place, _)| sum.checked_add(*numbers.get(place)?))
+}
+
+/// The log start offsets and the high watermarks.
+fn bounds(visit: &mut Visit, partitions: &Partitions) -> [Numbers; 2] {
+    [EARLIEST, LATEST].map(|timestamp| visit.offsets(partitions, timestamp, false))
+}
+
+/// The number of offsets. Compaction and transaction markers make the records fewer.
+fn records(partitions: &Partitions, [starts, ends]: &[Numbers; 2]) -> String {
+    let offsets = total(partitions, ends).zip(total(partitions, starts));
+    count(offsets.map_or(-1, |(end, start)| end.saturating_sub(start)))
+}
+
+fn replication_factor(partitions: &Partitions) -> usize {
+    partitions.iter().map(|(_, it)| it.replicas.len()).min().unwrap_or(0)
+}
+
+pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
+    let mut all = Vec::from_iter(visit.cluster.partitions(&[]).map_err(CliError::from)?);
+    let shows_internal = !query.get("internal").is_empty();
+    all.retain(|((topic, _), _)| shows_internal || !is_internal(topic));
+    let mut topics: Vec<_> = all.chunk_by(|a, b| a.0.0 == b.0.0).collect();
+    topics.retain(|topic| query.matches(&[&topic[0].0.0]));
+    let only_unhealthy = !query.get("unhealthy").is_empty();
+    topics.retain(|topic| !only_unhealthy || topic.iter().any(|(_, it)| is_unhealthy(it)));
+    let mut sizes = None;
+    match query.get("sort") {
+        "partitions" => topics.sort_by_key(|topic| Reverse(topic.len())),
+        "size" => {
+            let sizes = sizes.insert(visit.leader_sizes(&topics.concat()));
+            topics.sort_by_cached_key(|topic| Reverse(total(topic, sizes)));
+        }
+        _ => {}
+    }
+    let (shown, pager) = html::paginate(query, "page", &topics);
+    let partitions = shown.concat();
+    let sizes = sizes.unwrap_or_else(|| visit.leader_sizes(&partitions));
+    let bounds = bounds(visit, &partitions);
+    let rows = html! {
+        @for topic in shown {
+            @let name = &topic[0].0.0;
+            tr {
+                td.wrap { (html::topic_link(name)) }
+                td { (health(topic)) }
+                td.number { (count(topic.len())) }
+                td.number { (replication_factor(topic)) }
+                td.number { a href=(topic_path(name, "/records")) { (records(topic, &bounds)) } }
+                td.number { (format::size(total(topic, &sizes))) }
+            }
+        }
+    };
+    let orders = [("", "By name"), ("size", "By size"), ("partitions", "By partitions")];
+    let controls = html! {
+        (html::select(query, "sort", &orders))
+        (html::checkbox(query, "unhealthy", "Only unhealthy"))
+        (html::checkbox(query, "internal", "Internal topics"))
+    };
+    let partition_count = topics.iter().map(|topic| topic.len()).sum();
+    let body = html! {
+        div.title {
+            h1 { "Topics" }
+            span.muted { (plural(topics.len(), "topic")) ", " (plural(partition_count, "partition")) }
+        }
+        (visit.notices())
+        (html::filter(query, "Topic name", &controls))
+        @if !shown.is_empty() {
+            (html::table(&["Topic", "State", ">Partitions", ">Replicas", ">Records", ">Size"], &rows))
+            (pager)
+        } @else if only_unhealthy {
+            (html::no_rows(query, "All topics are in sync", "Each partition has a leader and a full ISR."))
+        } @else {
+            (html::no_rows(query, "No topics", "Create one with `kelda topic create NAME`. Only topics that you may describe appear here."))
+        }
+    };
+    page("Topics", body)
+}
+
+/// The title and the tabs of a topic's pages.
+pub(super) fn heading(topic: &str, partitions: &Partitions, current: &str) -> Markup {
+    html! {
+        div.title {
+            h1 { a href="/console/topics" { "Topics" } " / " (topic) }
+            (health(partitions))
+        }
+        nav.tabs aria-label="Topic" {
+            @for (suffix, name) in [("", "Partitions"), ("/records", "Records"), ("/configs", "Configs")] {
+                (html::tab(&topic_path(topic, suffix), name, name == current))
+            }
+        }
+    }
+}
+
+pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
+    let all = visit.topic(topic)?;
+    let (sizes, bounds) = (visit.leader_sizes(&all), bounds(visit, &all));
+    let only_unhealthy = !query.get("unhealthy").is_empty();
+    let selected: Vec<_> =
+        all.iter().filter(|(_, it)| !only_unhealthy || is_unhealthy(it)).collect();
+    let (shown, pager) = html::paginate(query, "page", &selected);
+    let rows = html! {
+        @for (place, partition) in shown.iter().copied() {
+            @let index = place.1.to_string();
+            tr {
+                td {
+                    a href=(link(&topic_path(topic, "/records"), &[("partition", &index)])) {
+                        "Partition " (index)
+                    }
+                }
+                td {
+                    @if let Some(id) = partition.leader { "Broker " (id) }
+                    @else { (badge("bad", "Offline")) }
+                }
+                td { @for id in &partition.replicas { (replica(partition, *id)) } }
+                @for offsets in &bounds { td.number { (count(*offsets.get(place).unwrap_or(&-1))) } }
+                td.number { (format::size(sizes.get(place).copied())) }
+            }
+        }
+    };
+    let headings = ["Partition", "Leader", "Replicas", ">Start offset", ">End offset", ">Size"];
+    let body = html! {
+        (heading(topic, &all, "Partitions"))
+        (visit.notices())
+        dl.stats {
+            (stat("Partitions", &count(all.len()), ""))
+            (stat("Replication factor", &count(replication_factor(&all)), ""))
+            (stat("Records", &records(&all, &bounds), ""))
+            (stat("Size of one replica", &format::size(total(&all, &sizes)), ""))
+        }
+        @if only_unhealthy {
+            div.toolbar { a.button href=(query.path) { "Show all partitions" } }
+        } @else if all.iter().any(|(_, it)| is_unhealthy(it)) {
+            div.toolbar { a.button href="?unhealthy=1" { "Show only unhealthy partitions" } }
+        }
+        (html::table(&headings, &rows))
+        (pager)
+    };
+    page(topic, body)
+}
+
+fn replica(partition: &Partition, id: i32) -> Markup {
+    html! {
+        @if partition.offline.contains(&id) { span.badge.replica.bad { (id) " offline" } }
+        @else if !partition.isr.contains(&id) { span.badge.replica.warn { (id) " out of sync" } }
+        @else { span.badge.replica.good title="In sync" { (id) } }
+    }
+}
+
+pub(super) fn configs(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
+    let partitions = visit.topic(topic)?;
+    let configs = visit.cluster.configs(Resource::Topic(topic)).map_err(CliError::from)?;
+    page(topic, html! { (heading(topic, &partitions, "Configs")) (config_table(query, &configs)) })
+}
+
+/// The configs of a topic or a broker. Those that somebody set come first.
+pub(super) fn config_table(query: &Query, configs: &Configs) -> Markup {
+    let mut configs: Vec<_> = configs.iter().filter(|(name, _)| query.matches(&[name])).collect();
+    configs.sort_by_key(|(_, config)| config.source.min(DEFAULT_SOURCE));
+    let (shown, pager) = html::paginate(query, "page", &configs);
+    let rows = html! {
+        @for (name, config) in shown {
+            tr {
+                td.wrap.mono { (escape::line(name)) }
+                td.wrap.mono {
+                    @if config.is_sensitive { i.muted { "hidden" } }
+                    @else { (escape::line(config.value.as_deref().unwrap_or(UNKNOWN))) }
+                }
+                td {
+                    @match config.source {
+                        1 => { (badge("good", "Topic")) }
+                        2 => { (badge("good", "Broker")) }
+                        3 => { (badge("good", "Cluster")) }
+                        4 => { (badge("", "Properties file")) }
+                        _ => { span.muted { "Default" } }
+                    }
+                }
+            }
+        }
+    };
+    html! {
+        (html::filter(query, "Config name", &html! {}))
+        @if shown.is_empty() { (html::no_rows(query, "No configs", "The broker reported none.")) }
+        @else { (html::table(&["Name", "Value", "Source"], &rows)) (pager) }
+    }
+}

@@ -1,0 +1,188 @@
+//! The requests of one page. A broker that fails costs one timeout and leaves a notice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{DescribeLogDirsRequest, ListOffsetsRequest};
+use kafka_protocol::protocol::Request;
+use kelda_client::Security;
+use kelda_client::admin::{Broker, Cluster, Partition, Place, by_topic};
+use kelda_client::client::name_of;
+use kelda_client::connect::{Connect, topics};
+use maud::Markup;
+
+use crate::html;
+use crate::problem::{DENIED, Problem};
+
+const REQUEST_TIMEOUT_SECONDS: u64 = 3;
+/// After this time a page opens no further connection.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const NOTICES_MAX: usize = 5;
+
+/// Numbers by partition.
+pub(super) type Numbers = BTreeMap<Place, i64>;
+
+pub(crate) struct Visit {
+    pub(super) cluster: Cluster,
+    /// The registered brokers, by id.
+    pub(super) brokers: Vec<Broker>,
+    failed: BTreeSet<i32>,
+    pub(super) notices: Vec<String>,
+}
+
+impl Visit {
+    pub(crate) fn new(
+        bootstrap: String,
+        connect: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static,
+    ) -> Result<Self, Problem> {
+        let deadline = Instant::now() + PAGE_TIMEOUT;
+        let mut cluster = Cluster::connect(&Connect {
+            bootstrap_server: bootstrap,
+            timeout: REQUEST_TIMEOUT_SECONDS,
+            client_id: "kelda-console".to_owned(),
+            // The user decides when to retry.
+            patience: Some(Duration::ZERO),
+            security: Security::relayed(move |address| match Instant::now() < deadline {
+                true => connect(address),
+                false => Err(io::Error::other("the page has taken too long")),
+            }),
+        })?;
+        let brokers = cluster.brokers()?;
+        Ok(Self { cluster, brokers, failed: BTreeSet::new(), notices: Vec::new() })
+    }
+
+    /// The ids of the unfenced brokers.
+    pub(super) fn live_brokers(&self) -> Vec<i32> {
+        self.brokers.iter().filter(|it| !it.is_fenced).map(|it| it.id).collect()
+    }
+
+    /// Sends a request to a broker, unless the broker is fenced or has failed.
+    pub(super) fn call<R: Request>(&mut self, id: i32, request: &R) -> Option<R::Response> {
+        let broker = self.brokers.iter().find(|it| it.id == id && !it.is_fenced)?;
+        if self.failed.contains(&id) {
+            return None;
+        }
+        let response = self.cluster.call(&broker.address, request);
+        if let Err(error) = &response {
+            self.failed.insert(id);
+            self.note(format!("The data of broker {id} is missing: {error}"));
+        }
+        response.ok()
+    }
+
+    /// Whether a broker's error code is NONE. Any other leaves a notice.
+    pub(super) fn accepts(&mut self, id: i32, code: i16) -> bool {
+        if code != 0 {
+            let cause = match name_of(code) {
+                // The user has passed this broker's rule.
+                name if name.ends_with(DENIED) => {
+                    "the ACLs deny it to the principal of the broker that serves this console"
+                        .into()
+                }
+                name => name,
+            };
+            self.note(format!("Some data of broker {id} is missing: {cause}"));
+        }
+        code == 0
+    }
+
+    pub(super) fn note(&mut self, text: String) {
+        if self.notices.len() < NOTICES_MAX && !self.notices.contains(&text) {
+            self.notices.push(text);
+        }
+    }
+
+    pub(super) fn notices(&self) -> Markup {
+        html::notices(&self.notices)
+    }
+
+    /// The partitions of one topic, in order.
+    pub(super) fn topic(&mut self, name: &str) -> Result<Vec<(Place, Partition)>, Problem> {
+        let names = [name.to_owned()];
+        let partitions = self.cluster.partitions(&names).unwrap_or_default();
+        if partitions.is_empty() {
+            let found = topics(self.cluster.bootstrap()?, &names)?;
+            found
+                .iter()
+                .try_for_each(|it| Problem::check(it.error_code, &format!("Topic {name}")))?;
+        }
+        Ok(partitions.into_iter().collect())
+    }
+
+    /// The offsets at a time, or at `EARLIEST` or `LATEST`; -1 where no record is that new.
+    pub(super) fn offsets(
+        &mut self,
+        partitions: &[(Place, Partition)],
+        timestamp: i64,
+        is_committed: bool,
+    ) -> Numbers {
+        let mut offsets = Numbers::new();
+        for (id, places) in by_broker(partitions.iter().filter_map(leader)) {
+            let wanted = places.into_iter().map(|place| {
+                let partition = ListOffsetsPartition::default().with_partition_index(place.1);
+                (place, partition.with_timestamp(timestamp))
+            });
+            let topics = by_topic(wanted).map(|(name, all)| {
+                ListOffsetsTopic::default().with_name(name).with_partitions(all)
+            });
+            let request = ListOffsetsRequest::default()
+                .with_replica_id((-1).into())
+                .with_isolation_level(is_committed.into())
+                .with_timeout_ms(1_000)
+                .with_topics(topics.collect());
+            for topic in self.call(id, &request).into_iter().flat_map(|it| it.topics) {
+                for it in topic.partitions {
+                    if self.accepts(id, it.error_code) {
+                        offsets.insert((topic.name.to_string(), it.partition_index), it.offset);
+                    }
+                }
+            }
+        }
+        offsets
+    }
+
+    /// The sizes of replicas in bytes, by broker. They need DESCRIBE on the cluster.
+    pub(super) fn sizes<'a>(
+        &mut self,
+        replicas: impl Iterator<Item = (i32, &'a Place)>,
+    ) -> BTreeMap<i32, Numbers> {
+        let mut sizes: BTreeMap<i32, Numbers> = BTreeMap::new();
+        for (id, places) in by_broker(replicas) {
+            let topics =
+                by_topic(places.into_iter().map(|place| (place, place.1))).map(|(name, all)| {
+                    DescribableLogDirTopic::default().with_topic(name).with_partitions(all)
+                });
+            let request = DescribeLogDirsRequest::default().with_topics(Some(topics.collect()));
+            let Some(response) = self.call(id, &request) else { continue };
+            if response.error_code != 0 {
+                break;
+            }
+            for topic in response.results.iter().flat_map(|directory| &directory.topics) {
+                let current = topic.partitions.iter().filter(|it| !it.is_future_key);
+                let place = |index| (topic.name.to_string(), index);
+                let found = current.map(|it| (place(it.partition_index), it.partition_size));
+                sizes.entry(id).or_default().extend(found);
+            }
+        }
+        sizes
+    }
+
+    /// The sizes of the leaders' logs.
+    pub(super) fn leader_sizes(&mut self, partitions: &[(Place, Partition)]) -> Numbers {
+        self.sizes(partitions.iter().filter_map(leader)).into_values().flatten().collect()
+    }
+}
+
+pub(super) fn leader((place, partition): &(Place, Partition)) -> Option<(i32, &Place)> {
+    Some((partition.leader?, place))
+}
+
+pub(super) fn by_broker<T>(items: impl Iterator<Item = (i32, T)>) -> BTreeMap<i32, Vec<T>> {
+    let mut brokers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    items.for_each(|(id, item)| brokers.entry(id).or_default().push(item));
+    brokers
+}

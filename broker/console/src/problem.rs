@@ -1,0 +1,58 @@
+//! Why a page, or a part of it, cannot be shown.
+
+use axum::http::StatusCode;
+use kelda_client::client::{name_of, refusal};
+use kelda_client::{CliError, ClientError};
+
+/// How the names of authorization errors end.
+pub(crate) const DENIED: &str = "_AUTHORIZATION_FAILED";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Problem {
+    pub(crate) status: StatusCode,
+    pub(crate) title: &'static str,
+    pub(crate) detail: String,
+}
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, title: &'static str, detail: impl Into<String>) -> Self {
+        Self { status, title, detail: detail.into() }
+    }
+
+    pub(crate) fn not_found(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "Not found", detail)
+    }
+
+    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "Invalid request", detail)
+    }
+
+    /// Fails unless the error code of a response about `what` is NONE.
+    pub(crate) fn check(code: i16, what: &str) -> Result<(), Self> {
+        match code {
+            0 => Ok(()),
+            _ if name_of(code).starts_with("UNKNOWN_TOPIC") => {
+                Err(Self::not_found(format!("{what} does not exist.")))
+            }
+            _ => Err(CliError::Failed(format!("{what}: {}", refusal(code, None))).into()),
+        }
+    }
+}
+
+impl From<CliError> for Problem {
+    fn from(error: CliError) -> Self {
+        let detail = error.to_string();
+        match error {
+            CliError::NotFound(_) => Self::not_found(detail),
+            CliError::Usage(_) => Self::invalid(detail),
+            _ if detail.contains(DENIED) => Self::new(StatusCode::FORBIDDEN, "Not allowed", detail),
+            _ => Self::new(StatusCode::SERVICE_UNAVAILABLE, "The request failed", detail),
+        }
+    }
+}
+
+impl From<ClientError> for Problem {
+    fn from(error: ClientError) -> Self {
+        CliError::from(error).into()
+    }
+}

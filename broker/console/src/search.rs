@@ -1,0 +1,332 @@
+//! Finds one page of records in several partitions, forwards or backwards, within a budget.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{ControlFlow, Range};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kelda_client::CliError;
+use kelda_client::consumer::{Found, Position, read_within};
+use protocol_compat::batch::{BatchIter, Record};
+
+use crate::content::Content;
+use crate::problem::Problem;
+
+/// A search ends after examining this much, or after [`TIME_MAX`]. The next page continues it.
+const BYTES_MAX: usize = 32 << 20;
+const TIME_MAX: Duration = Duration::from_millis(600);
+/// The limit of one batch after decompression.
+const BATCH_BYTES_MAX: usize = 32 << 20;
+/// The content on one page. Each record gets an equal share.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+const HEADERS_MAX: usize = 32;
+/// A backward search reads windows of offsets, which grow by this factor.
+const WINDOW_GROWTH: i64 = 4;
+const WINDOW_MAX: i64 = 4_096;
+
+/// A record that a search found.
+#[derive(Clone, Debug)]
+pub(crate) struct Hit {
+    pub(crate) partition: i32,
+    pub(crate) offset: i64,
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<Content>,
+    pub(crate) value: Option<Content>,
+    pub(crate) headers: Vec<(Content, Option<Content>)>,
+    pub(crate) header_count: usize,
+}
+
+/// Fetches partitions from these offsets. A partition that fails is left out.
+pub(crate) type Fetch<'a> = dyn FnMut(&[(i32, i64)]) -> Result<Vec<PartitionData>, Problem> + 'a;
+
+pub(crate) struct Search<'a> {
+    /// The offsets that are not searched yet, by partition.
+    pub(crate) remaining: BTreeMap<i32, Range<i64>>,
+    pub(crate) is_backward: bool,
+    /// Text that the key, the value or a header must contain.
+    pub(crate) filter: &'a str,
+    pub(crate) limit: usize,
+    pub(crate) budget: Budget,
+    /// Why batches were skipped.
+    pub(crate) errors: Vec<String>,
+}
+
+/// What a search has used up.
+pub(crate) struct Budget {
+    began: Instant,
+    examined: usize,
+    /// Time runs out only after some progress, so that the next page starts further on.
+    has_advanced: bool,
+}
+
+impl Budget {
+    pub(crate) fn start() -> Self {
+        Self { began: Instant::now(), examined: 0, has_advanced: false }
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.examined >= BYTES_MAX || (self.has_advanced && self.began.elapsed() >= TIME_MAX)
+    }
+}
+
+/// The part of a partition that one pass reads.
+struct Window {
+    range: Range<i64>,
+    position: Position,
+    hits: VecDeque<Hit>,
+    /// The hits that the partition can still add to the page.
+    room: usize,
+}
+
+impl Window {
+    fn is_read(&self) -> bool {
+        self.position.next >= self.range.end
+    }
+}
+
+impl Search<'_> {
+    /// Returns the next records in the direction of the search, and updates `remaining`.
+    pub(crate) fn run(&mut self, fetch: &mut Fetch<'_>) -> Result<Vec<Hit>, Problem> {
+        let mut found: BTreeMap<i32, VecDeque<Hit>> = BTreeMap::new();
+        let mut width = 1;
+        while !self.budget.is_spent() {
+            let mut windows = self.windows(&found, width);
+            let mut has_moved = false;
+            while !self.budget.is_spent() && self.read(&mut windows, fetch)? {
+                has_moved = true;
+            }
+            for (partition, window) in windows {
+                self.advance(partition, window, found.entry(partition).or_default());
+            }
+            if !has_moved {
+                break;
+            }
+            width = (width * WINDOW_GROWTH).min(WINDOW_MAX);
+        }
+        Ok(self.merge(found))
+    }
+
+    fn windows(&self, found: &BTreeMap<i32, VecDeque<Hit>>, width: i64) -> BTreeMap<i32, Window> {
+        let window = |(partition, range): (&i32, &Range<i64>)| {
+            let room = self.limit.saturating_sub(found.get(partition).map_or(0, VecDeque::len));
+            // Without a filter, more offsets than records are needed only where offsets have gaps.
+            let is_dense = self.filter.is_empty() && width <= 64;
+            let width = if is_dense { width.min(i64::try_from(room).ok()?) } else { width };
+            let lowest = if self.is_backward { range.end.saturating_sub(width) } else { 0 };
+            let range = range.start.max(lowest)..range.end;
+            let position = Position { next: range.start, end: Some(range.end), epoch: None };
+            let is_needed = room > 0 && !range.is_empty();
+            is_needed.then(|| (*partition, Window { range, position, hits: VecDeque::new(), room }))
+        };
+        self.remaining.iter().filter_map(window).collect()
+    }
+
+    /// Fetches once for the unfinished windows. Returns whether any of them moved on.
+    fn read(
+        &mut self,
+        windows: &mut BTreeMap<i32, Window>,
+        fetch: &mut Fetch<'_>,
+    ) -> Result<bool, Problem> {
+        let is_full = |window: &Window| !self.is_backward && window.hits.len() >= window.room;
+        let open = windows.iter().filter(|(_, window)| !window.is_read() && !is_full(window));
+        let wanted: Vec<_> = open.map(|(index, window)| (*index, window.position.next)).collect();
+        if wanted.is_empty() {
+            return Ok(false);
+        }
+        let mut has_moved = false;
+        for mut data in fetch(&wanted)? {
+            let partition = data.partition_index;
+            let Some(window) = windows.get_mut(&partition) else { continue };
+            let Window { position, hits, room, range } = window;
+            let mut take = |found: &Found<'_>| -> Result<ControlFlow<()>, CliError> {
+                let sizes = parts(found.record).map(|part| part.len() + size_of::<Bytes>());
+                self.budget.examined += size_of::<Record>() + sizes.sum::<usize>();
+                if self.matches(found.record) {
+                    hits.push_back(self.hit(partition, found.record));
+                }
+                if hits.len() > *room {
+                    hits.pop_front();
+                }
+                let is_last = found.record.offset.0 + 1 >= range.end;
+                let is_done =
+                    self.budget.examined >= BYTES_MAX || (!self.is_backward && hits.len() == *room);
+                Ok(if is_last || is_done {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                })
+            };
+            let before = position.next;
+            data.records = data.records.map(|records| until(records, range.end));
+            if let Err(error) = read_within(partition, position, &data, BATCH_BYTES_MAX, &mut take)
+            {
+                self.errors.push(format!("Skipped a batch at offset {} of {error}", position.next));
+                let batches = BatchIter::new(data.records.as_deref().unwrap_or_default());
+                let mut ends = batches.flatten().map(|batch| batch.header.next_offset().0);
+                position.next = ends.find(|end| *end > position.next).unwrap_or(range.end);
+            }
+            has_moved |= position.next > before;
+            self.budget.has_advanced |= if self.is_backward { window.is_read() } else { has_moved };
+            if self.budget.is_spent() {
+                break;
+            }
+        }
+        Ok(has_moved)
+    }
+
+    /// Moves a window's hits to `found`, in the direction of the search.
+    fn advance(&mut self, partition: i32, window: Window, found: &mut VecDeque<Hit>) {
+        let Some(remaining) = self.remaining.get_mut(&partition) else { return };
+        if !self.is_backward {
+            remaining.start = window.position.next.min(remaining.end);
+            found.extend(window.hits);
+        } else if window.is_read() {
+            // A full window may have dropped older hits.
+            let oldest = window.hits.front().filter(|_| window.hits.len() == window.room);
+            remaining.end = oldest.map_or(window.range.start, |hit| hit.offset);
+            found.extend(window.hits.into_iter().rev());
+        }
+    }
+
+    /// Interleaves the partitions by time, and leaves what does not fit to the next page.
+    fn merge(&mut self, mut found: BTreeMap<i32, VecDeque<Hit>>) -> Vec<Hit> {
+        let mut page = Vec::new();
+        let rank = |hit: &Hit| if self.is_backward { !hit.timestamp } else { hit.timestamp };
+        while page.len() < self.limit {
+            let queues = found.values_mut().filter(|hits| !hits.is_empty());
+            let Some(next) = queues.min_by_key(|hits| hits.front().map(rank)) else { break };
+            page.extend(next.pop_front());
+        }
+        for hit in found.values().filter_map(VecDeque::front) {
+            match self.remaining.get_mut(&hit.partition) {
+                Some(remaining) if self.is_backward => remaining.end = hit.offset + 1,
+                Some(remaining) => remaining.start = hit.offset,
+                None => {}
+            }
+        }
+        page
+    }
+
+    fn matches(&self, record: &Record) -> bool {
+        self.filter.is_empty()
+            || parts(record).any(|part| String::from_utf8_lossy(part).contains(self.filter))
+    }
+
+    fn hit(&self, partition: i32, record: &Record) -> Hit {
+        let share = PAGE_BYTES_MAX / self.limit.max(1);
+        let small = |bytes: &Bytes| Content::new(bytes, share / HEADERS_MAX);
+        let headers = record.headers.iter().take(HEADERS_MAX);
+        Hit {
+            partition,
+            offset: record.offset.0,
+            timestamp: record.timestamp.0,
+            key: record.key.as_ref().map(|key| Content::new(key, share / 4)),
+            value: record.value.as_ref().map(|value| Content::new(value, share)),
+            headers: headers.map(|it| (small(&it.key), it.value.as_ref().map(small))).collect(),
+            header_count: record.headers.len(),
+        }
+    }
+}
+
+fn parts(record: &Record) -> impl Iterator<Item = &Bytes> {
+    let headers = record.headers.iter().flat_map(|it| it.value.iter().chain([&it.key]));
+    record.key.iter().chain(&record.value).chain(headers)
+}
+
+/// Drops the batches after the one that reaches `end`, so that they are not decompressed.
+fn until(records: Bytes, end: i64) -> Bytes {
+    let mut length = 0;
+    for batch in BatchIter::new(&records) {
+        let Ok(batch) = batch else { break };
+        length += batch.bytes.len();
+        if batch.header.next_offset().0 >= end {
+            return records.slice(..length);
+        }
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::ids::Offset;
+
+    use super::*;
+
+    /// Two partitions with a record at every `step`th offset below 600, in a batch of its own.
+    fn fetch(wanted: &[(i32, i64)], step: i64, padding: usize) -> Vec<PartitionData> {
+        let batch = |offset: i64| {
+            let options = BatchOptions { base_offset: Offset(offset), ..BatchOptions::default() };
+            let mut builder = BatchBuilder::new(options);
+            let value = format!("v{offset};{}", " ".repeat(padding));
+            builder
+                .push(NewRecord { value: Some(value.as_bytes()), ..NewRecord::default() })
+                .unwrap();
+            builder.build().unwrap().to_vec()
+        };
+        let read = |(partition, from): &(i32, i64)| {
+            let offsets = (*from..600).filter(|offset| offset % step == 0).take(7);
+            let records: Vec<u8> = offsets.flat_map(batch).collect();
+            PartitionData::default()
+                .with_partition_index(*partition)
+                .with_records(Some(records.into()))
+        };
+        wanted.iter().map(read).collect()
+    }
+
+    fn search(remaining: BTreeMap<i32, Range<i64>>, is_backward: bool, filter: &str) -> Search<'_> {
+        let (budget, errors) = (Budget::start(), Vec::new());
+        Search { remaining, is_backward, filter, limit: 20, budget, errors }
+    }
+
+    #[test]
+    fn a_batch_that_cannot_be_read_is_skipped() {
+        let damage = |mut data: PartitionData| {
+            let mut bytes = data.records.take().unwrap().to_vec();
+            // An unknown codec, in the batch at offset 1.
+            if bytes.starts_with(&1_i64.to_be_bytes()) {
+                bytes[22] |= 7;
+            }
+            data.with_records(Some(bytes.into()))
+        };
+        let mut search = search(BTreeMap::from([(0, 1..3)]), false, "");
+        let page = search.run(&mut |it| Ok(fetch(it, 1, 0).into_iter().map(damage).collect()));
+        assert_eq!(Vec::from_iter(page.unwrap().iter().map(|hit| hit.offset)), [2]);
+        assert_eq!(search.errors.len(), 1);
+    }
+
+    #[test]
+    fn pages_have_each_matching_record_once_and_in_order() {
+        for (is_backward, step, filter) in
+            [(false, 1, ""), (true, 1, ""), (true, 99, ""), (false, 1, "7;"), (true, 3, "7;")]
+        {
+            let remaining = BTreeMap::from([(0, 0..595), (1, 300..595)]);
+            let mut search = search(remaining, is_backward, filter);
+            let mut hits = Vec::new();
+            while search.remaining.values().any(|range| !range.is_empty()) {
+                search.budget = Budget::start();
+                let page = search.run(&mut |wanted| Ok(fetch(wanted, step, 0))).unwrap();
+                assert!(page.len() <= 20);
+                hits.extend(page);
+            }
+            for (partition, start) in [(0, 0), (1, 300)] {
+                let matches = |it: &i64| it % step == 0 && format!("v{it};").contains(filter);
+                let mut expected: Vec<_> = (start..595).filter(matches).collect();
+                if is_backward {
+                    expected.reverse();
+                }
+                let own = hits.iter().filter(|hit| hit.partition == partition);
+                assert_eq!(own.map(|hit| hit.offset).collect::<Vec<_>>(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_search_without_a_match_ends_within_its_budget() {
+        let remaining = BTreeMap::from([(0, 0..600)]);
+        let mut search = search(remaining, false, "absent");
+        assert!(search.run(&mut |wanted| Ok(fetch(wanted, 1, 1 << 20))).unwrap().is_empty());
+        assert!((1..=32).contains(&search.remaining[&0].start), "{:?}", search.remaining);
+    }
+}

@@ -1,0 +1,207 @@
+//! Handles the console's HTTP requests. Pages and logins run on a few threads of their own, so
+//! that they never delay the health checks on the same listener.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, Version, header};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::any;
+use maud::Markup;
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::access::{self, User};
+use crate::html::{self, Frame};
+use crate::pages::{self, View, Visit};
+use crate::problem::Problem;
+use crate::query::Query;
+use crate::sessions::Sessions;
+use crate::{Backend, Logins, Settings, Visitor, login};
+
+const PAGES_MAX: usize = 4;
+const LOGINS_MAX: usize = 2;
+/// How long a request waits for a thread.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+const FORM_BYTES_MAX: usize = 16 << 10;
+
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
+         connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    // With `no-referrer`, browsers would send forms without their origin.
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+    // The listener limits the age of a connection, and would cut off a later response.
+    ("connection", "close"),
+];
+
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/console/console.css", "text/css; charset=utf-8", include_str!("../assets/console.css")),
+    ("/console/console.js", "text/javascript; charset=utf-8", include_str!("../assets/console.js")),
+    ("/console/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+];
+
+struct Console {
+    backend: Arc<dyn Backend>,
+    settings: Settings,
+    sessions: Mutex<Sessions>,
+    pages: Arc<Semaphore>,
+    logins: Arc<Semaphore>,
+}
+
+/// The routes under `/console`.
+pub fn routes(backend: Arc<dyn Backend>, settings: Settings) -> Router {
+    let threads = |count| Arc::new(Semaphore::new(count));
+    let (pages, logins) = (threads(PAGES_MAX), threads(LOGINS_MAX));
+    let console = Console { backend, settings, sessions: Mutex::default(), pages, logins };
+    let paths = ["/console", "/console/", "/console/{*rest}"].into_iter();
+    paths
+        .fold(Router::new(), |all, path| all.route(path, any(handle)))
+        .with_state(Arc::new(console))
+}
+
+async fn handle(State(console): State<Arc<Console>>, request: Request) -> Response {
+    let path = request.uri().path();
+    let mut response = match ASSETS.iter().find(|(asset, ..)| *asset == path) {
+        Some((_, kind, content)) => {
+            let headers = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "max-age=300")];
+            (headers, *content).into_response()
+        }
+        None => {
+            let (node_id, path) = (console.settings.node_id, path.to_owned());
+            let mut frame = Frame { node_id, path, user: None, has_login_form: false };
+            let response = console.respond(&mut frame, request).await;
+            response.unwrap_or_else(|it| page(&frame, it.status, it.title, &html::problem(&it)))
+        }
+    };
+    for (name, value) in HEADERS {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+fn page(frame: &Frame, status: StatusCode, title: &str, body: &Markup) -> Response {
+    (status, Html(frame.around(title, body).into_string())).into_response()
+}
+
+fn internal(detail: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal error", detail)
+}
+
+/// Runs a job on a new thread, once `threads` has a permit.
+async fn on_thread<R: Send + 'static>(
+    threads: &Arc<Semaphore>,
+    job: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, Problem> {
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(threads).acquire_owned()).await;
+    let Ok(Ok(permit)) = permit else {
+        let detail = "Too many requests are in progress. Try again in a moment.";
+        return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "The console is busy", detail));
+    };
+    let (sender, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("console".to_owned()).spawn(move || {
+        let _permit = permit;
+        let _ = sender.send(job());
+    });
+    thread.map_err(|error| internal(format!("Failed to start a thread: {error}")))?;
+    result.await.map_err(|_| internal("The request failed. The broker's log has the cause."))
+}
+
+impl Console {
+    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn respond(&self, frame: &mut Frame, request: Request) -> Result<Response, Problem> {
+        let (mut request, body) = request.into_parts();
+        if request.version == Version::HTTP_10 {
+            // No browser uses this version. nginx does, and adds no header of its own by default.
+            request.headers.insert(header::VIA, HeaderValue::from_static("1.0 proxy"));
+        }
+        let Parts { method, uri, headers, .. } = &request;
+        let visitor: &Visitor = request.extensions.get().ok_or_else(|| internal("No visitor."))?;
+        access::check_site(&self.settings, method, headers)?;
+        let logins = self.backend.logins();
+        frame.has_login_form = logins == Logins::Passwords;
+        let token = login::token(self.settings.node_id, headers).unwrap_or_default();
+        let is_https = visitor.is_tls
+            || headers.get(header::ORIGIN).is_some_and(|it| it.as_bytes().starts_with(b"https:"));
+        let is_exposed = !is_https && !access::is_local(visitor, headers);
+        let redirect = |token: &str, to: &str| {
+            let cookie = login::cookie(self.settings.node_id, token, is_https);
+            ([(header::SET_COOKIE, cookie)], Redirect::to(to)).into_response()
+        };
+        let form = |frame: &Frame, status, next: &str, has_failed| {
+            page(frame, status, "Log in", &login::form(next, has_failed, is_exposed))
+        };
+        match (method.as_str(), uri.path()) {
+            ("POST", "/console/login") if frame.has_login_form => {
+                let body = to_bytes(body, FORM_BYTES_MAX).await;
+                let fields = Query::new("", &body.map_err(|it| Problem::invalid(it.to_string()))?);
+                let next = login::destination(fields.get("next")).to_owned();
+                let (backend, address) = (Arc::clone(&self.backend), visitor.address);
+                let check =
+                    move || backend.log_in(fields.get("user"), fields.get("password"), address);
+                return Ok(match on_thread(&self.logins, check).await? {
+                    Some((name, limit)) => {
+                        redirect(&self.sessions().open(&name, limit, Instant::now()), &next)
+                    }
+                    None => form(frame, StatusCode::FORBIDDEN, &next, true),
+                });
+            }
+            ("POST", "/console/logout") => {
+                self.sessions().close(token);
+                return Ok(redirect("", "/console"));
+            }
+            ("GET", "/console/login") if frame.has_login_form => {
+                return Ok(form(frame, StatusCode::OK, "", false));
+            }
+            _ if matches!(*method, Method::GET | Method::HEAD) => {}
+            _ => {
+                let status = StatusCode::METHOD_NOT_ALLOWED;
+                return Err(Problem::new(status, "Not supported", "The console is read-only."));
+            }
+        }
+        let session = self.sessions().user(token, Instant::now()).map(str::to_owned);
+        frame.user = session
+            .map(User::Session)
+            .or_else(|| access::user(&self.settings, logins, visitor, headers));
+        let query = Query::new(uri.path(), uri.query().unwrap_or_default().as_bytes());
+        match frame.user.clone() {
+            Some(user) => self.render(frame.clone(), user, visitor, query).await,
+            None if frame.has_login_form => {
+                Ok(form(frame, StatusCode::FORBIDDEN, &query.with(&[]), false))
+            }
+            None => Err(access::refusal(logins)),
+        }
+    }
+
+    async fn render(
+        &self,
+        frame: Frame,
+        user: User,
+        visitor: &Visitor,
+        query: Query,
+    ) -> Result<Response, Problem> {
+        let (backend, address) = (Arc::clone(&self.backend), visitor.address);
+        let bootstrap = self.settings.bootstrap.clone();
+        let job = move || -> Result<Response, Problem> {
+            let connect = move |broker: &str| backend.connect(user.name(), address, broker);
+            Ok(match pages::render(&mut Visit::new(bootstrap, connect)?, &query)? {
+                View::Page { title, body } => page(&frame, StatusCode::OK, &title, &body),
+                View::Json(text) => {
+                    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
+                }
+            })
+        };
+        on_thread(&self.pages, job).await?
+    }
+}

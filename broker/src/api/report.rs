@@ -1,0 +1,35 @@
+//! Kelda's tagged fields of DescribeCluster: see `kelda_client::report`.
+
+use std::rc::Rc;
+
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kelda_client::report::{ACTIVITY_TAG, TIMELINE_TAG};
+
+use super::describe_cluster;
+use crate::core::Core;
+use crate::net::context::Context;
+
+/// Responds to DescribeCluster, with the reports that the request asks for.
+pub(super) async fn describe(
+    core: &Rc<Core>,
+    context: &Context,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    let mut response = describe_cluster::handle(core, context, &request);
+    let (wanted, tags) = (&request.unknown_tagged_fields, &mut response.unknown_tagged_fields);
+    if wanted.contains_key(&ACTIVITY_TAG) {
+        tags.extend(core.shared.history.encode().map(|samples| (ACTIVITY_TAG, samples)));
+    }
+    if let Some(Ok(group)) = wanted.get(&TIMELINE_TAG).map(|it| std::str::from_utf8(it)) {
+        for owner in core.shared.placement.cores() {
+            let group = group.to_owned();
+            let timeline = core.on_core(owner, move |core| core.coordinators.timeline(&group));
+            if let Ok(Some(Ok(json))) = timeline.await.map(|it| it.as_ref().map(serde_json::to_vec))
+            {
+                tags.insert(TIMELINE_TAG, json.into());
+                break;
+            }
+        }
+    }
+    response
+}

@@ -1,0 +1,31 @@
+//! The rules of Kelda's tagged fields of DescribeCluster. A denied field is ignored.
+
+use controller::acl::AclOperation::Describe;
+use controller::acl::ResourceType::{Group, Topic};
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use kelda_client::report::{ACTIVITY_TAG, TIMELINE_TAG};
+use serde_json::Value;
+
+use crate::authorization::Caller;
+
+pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRequest) {
+    request.unknown_tagged_fields.retain(|tag, value| match *tag {
+        ACTIVITY_TAG => caller.allows_cluster(Describe),
+        TIMELINE_TAG => {
+            std::str::from_utf8(value).is_ok_and(|group| caller.allows(Describe, Group, group))
+        }
+        _ => false,
+    });
+}
+
+/// Removes the events about topics that the caller may not describe.
+pub(super) fn hide_topics(caller: &Caller<'_>, response: &mut DescribeClusterResponse) {
+    let tags = &mut response.unknown_tagged_fields;
+    let Some(json) = tags.remove(&TIMELINE_TAG) else { return };
+    let Ok(mut timeline) = serde_json::from_slice::<Value>(&json) else { return };
+    let Some(events) = timeline.get_mut("events").and_then(Value::as_array_mut) else { return };
+    let count = events.len();
+    events.retain(|it| it["topic"].as_str().is_none_or(|topic| caller.may(Describe, Topic, topic)));
+    let json = if events.len() == count { json } else { timeline.to_string().into() };
+    tags.insert(TIMELINE_TAG, json);
+}

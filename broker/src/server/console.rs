@@ -1,0 +1,82 @@
+//! Connects the web console to this broker: its settings, its logins and its requests.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::Router;
+use kelda_console::{Backend, Logins, Settings};
+
+use super::http_security::{events, failure_delay};
+use crate::api::relay;
+use crate::core::shared::Shared;
+use crate::net::authenticator::Stored;
+use crate::net::principal::Principal;
+use crate::security::events::{Attempt, Events};
+
+struct Broker {
+    /// Weak, so that a page under way does not keep a stopping broker alive.
+    shared: Weak<Shared>,
+    events: Events,
+    failure_delay: Duration,
+}
+
+/// The routes of the console, or `None` if it is off.
+pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
+    let config = &shared.config;
+    let is_open = match config.settings.text("kelda.console.access") {
+        "off" => return None,
+        access => access == "open",
+    };
+    if is_open && shared.security.authenticates_clients() {
+        tracing::warn!(
+            "kelda.console.access=open: anyone who reaches the admin listener can use the web \
+             console as User:ANONYMOUS, without a login"
+        );
+    }
+    let listeners = config.advertised_listeners.iter().chain(&config.listeners);
+    let hosts = listeners.map(|it| it.host.as_str());
+    let hosts = hosts.chain(config.admin_listener.iter().map(|(host, _)| host.as_str()));
+    let hosts = hosts.chain(config.settings.list("kelda.console.hosts"));
+    let settings = Settings {
+        node_id: shared.node_id().0,
+        bootstrap: relay::BOOTSTRAP.to_owned(),
+        is_open,
+        hosts: hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect(),
+    };
+    let (events, failure_delay) = (events(config), failure_delay(config));
+    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay };
+    Some(kelda_console::routes(Arc::new(broker), settings))
+}
+
+impl Backend for Broker {
+    fn logins(&self) -> Logins {
+        match self.shared.upgrade() {
+            Some(shared) if shared.security.accepts_passwords() => Logins::Passwords,
+            Some(shared) if !shared.security.authenticates_clients() => Logins::None,
+            _ => Logins::Other,
+        }
+    }
+
+    fn log_in(&self, user: &str, password: &str, client: SocketAddr) -> Option<(String, Duration)> {
+        let shared = self.shared.upgrade()?;
+        let stored = Stored(&shared.controller.image());
+        let login = shared.security.check_password(user, password, &stored);
+        let attempt = Attempt::first(client);
+        if let Some((name, _)) = &login {
+            self.events.succeeded(attempt, &Principal::user(name), false);
+        } else {
+            let cause = "no SASL listener accepts this user name and password";
+            self.events.failed(attempt, Some(user), cause);
+            std::thread::sleep(self.failure_delay);
+        }
+        login
+    }
+
+    fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream> {
+        let shared = self.shared.upgrade().ok_or_else(|| io::Error::other("the broker stopped"))?;
+        relay::connect(&shared, Principal::user(user), client, broker)
+    }
+}

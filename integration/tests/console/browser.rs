@@ -1,0 +1,146 @@
+//! Headless Chromium, driven through WebDriver.
+//!
+//! With `KELDA_TEST_SCREENSHOTS=DIRECTORY`, the tests save a picture of each page there.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::Duration;
+use std::{env, fs};
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use integration::harness::{eventually, free_port_pair, repository, run, spawn_bound};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const FLAGS: [&str; 10] = [
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    // The browser exits when the driver's end of the pipe closes.
+    "--remote-debugging-pipe",
+    "--window-size=1280,1000",
+];
+
+pub(crate) struct Browser {
+    driver: Child,
+    address: String,
+    session: String,
+    directory: TempDir,
+}
+
+impl Browser {
+    pub(crate) fn start() -> Result<Self> {
+        let setup = repository().join("integration/setup.sh");
+        run(Command::new(setup).arg("browser"), Duration::from_secs(900))?;
+        let (port, directory) = (free_port_pair(), tempfile::tempdir()?);
+        let mut command = Command::new("chromedriver");
+        command.arg(format!("--port={port}")).env("KELDA_TEST_LOG", directory.path().join("log"));
+        let (driver, address) = (spawn_bound(&command)?, format!("127.0.0.1:{port}"));
+        let mut browser = Self { driver, address, session: String::new(), directory };
+        eventually(|| browser.send("GET /status", ""))?;
+        let profile = format!("--user-data-dir={}/profile", browser.directory.path().display());
+        let mut flags = [&FLAGS[..], &[&profile]].concat();
+        // Chromium's sandbox does not work for root.
+        flags.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+        let options =
+            json!({"goog:chromeOptions": {"args": flags}, "goog:loggingPrefs": {"browser": "ALL"}});
+        let session = browser.call("", &json!({"capabilities": {"alwaysMatch": options}}))?;
+        browser.session = format!("/{}", session["sessionId"].as_str().context("no session")?);
+        Ok(browser)
+    }
+
+    /// The driver keeps the connection open, so the response ends with its JSON value.
+    fn send(&self, what: &str, body: &str) -> Result<Value> {
+        let (address, length) = (&self.address, body.len());
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(120)))?;
+        let head = format!("{what} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {length}");
+        stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+        let mut reader = BufReader::new(stream);
+        let lines = (&mut reader).lines().map_while(Result::ok);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let mut values = serde_json::Deserializer::from_reader(reader).into_iter::<Value>();
+        let mut response = values.next().context("no response")??;
+        ensure!(head.first().is_some_and(|it| it.contains(" 200 ")), "{what} {body}: {response}");
+        Ok(response["value"].take())
+    }
+
+    fn call(&self, command: &str, body: &Value) -> Result<Value> {
+        self.send(&format!("POST /session{}{command}", self.session), &body.to_string())
+    }
+
+    fn devtools(&self, method: &str, parameters: &Value) -> Result<Value> {
+        self.call("/goog/cdp/execute", &json!({"cmd": method, "params": parameters}))
+    }
+
+    pub(crate) fn open(&self, url: &str) -> Result<()> {
+        self.call("/url", &json!({"url": url})).map(drop)
+    }
+
+    /// The value of a JavaScript expression.
+    pub(crate) fn evaluate(&self, expression: &str) -> Result<Value> {
+        self.call("/execute/sync", &json!({"script": format!("return {expression}"), "args": []}))
+    }
+
+    fn on_element(&self, xpath: &str, command: &str, body: &Value) -> Result<()> {
+        let found = self.call("/element", &json!({"using": "xpath", "value": xpath}))?;
+        let id = found.as_object().and_then(|it| it.values().next()?.as_str()).context("no id")?;
+        self.call(&format!("/element/{id}/{command}"), body).map(drop)
+    }
+
+    /// Clicks the first link, button or record that contains this text.
+    pub(crate) fn click(&self, text: &str) -> Result<()> {
+        let xpath = format!("(//a|//button|//summary)[contains(., '{text}')]");
+        eventually(|| self.on_element(&xpath, "click", &json!({})))
+    }
+
+    pub(crate) fn fill(&self, name: &str, text: &str) -> Result<()> {
+        self.on_element(&format!("//input[@name='{name}']"), "value", &json!({"text": text}))
+    }
+
+    /// Waits, without reloading, until the page shows all of these texts. Returns all that it shows.
+    pub(crate) fn shows(&self, parts: &[&str]) -> Result<String> {
+        eventually(|| {
+            let text = self.evaluate("document.body.innerText")?;
+            let text = text.as_str().unwrap_or_default().to_owned();
+            crate::contains_all(&text, parts).map(|()| text)
+        })
+    }
+
+    /// Script errors and policy violations since the last call. An HTTP status is neither.
+    pub(crate) fn errors(&self) -> Result<Vec<String>> {
+        let log = self.call("/se/log", &json!({"type": "browser"}))?;
+        let entries = log.as_array().context("no log")?.iter();
+        let errors = entries.filter(|it| it["level"] == "SEVERE" && it["source"] != "network");
+        Ok(errors.map(|it| it["message"].to_string()).collect())
+    }
+
+    pub(crate) fn set_theme(&self, theme: &str) -> Result<()> {
+        let features = json!({"features": [{"name": "prefers-color-scheme", "value": theme}]});
+        self.devtools("Emulation.setEmulatedMedia", &features).map(drop)
+    }
+
+    pub(crate) fn screenshot(&self, name: &str) -> Result<()> {
+        let Some(directory) = env::var_os("KELDA_TEST_SCREENSHOTS") else { return Ok(()) };
+        let picture = self.devtools("Page.captureScreenshot", &json!({}))?;
+        let bytes = BASE64_STANDARD.decode(picture["data"].as_str().context("no picture")?)?;
+        Ok(fs::write(Path::new(&directory).join(format!("{name}.png")), bytes)?)
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        self.send(&format!("DELETE /session{}", self.session), "").ok();
+        self.driver.kill().ok();
+        self.driver.wait().ok();
+    }
+}
