@@ -291,6 +291,8 @@ mod tests {
             data.with_records(Some(bytes.into()))
         };
         let mut search = search(BTreeMap::from([(0, 1..3)]), false, "");
+        // The time limit must not end this search.
+        search.budget.began += Duration::from_secs(3_600);
         let page = search.run(&mut |it| Ok(fetch(it, 1, 0).into_iter().map(damage).collect()));
         assert_eq!(Vec::from_iter(page.unwrap().iter().map(|hit| hit.offset)), [2]);
         assert_eq!(search.errors.len(), 1);
