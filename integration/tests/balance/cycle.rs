@@ -23,7 +23,7 @@ fn a_cluster_grows_and_shrinks_under_load() -> Result<()> {
     let assignment: Vec<_> = rotations.into_iter().cycle().take(partitions).collect();
     rig.create(&assignment, &[("min.insync.replicas", "2")])?;
     eventually(|| rig.router().all_in_sync())?;
-    let load = Load::start(rig.router(), partitions.try_into()?);
+    let load = Load::start(rig.router(), partitions.try_into()?)?;
     rig.cluster.node(4).start_again();
     rig.cluster.node(5).start_again();
     rig.await_brokers(5);

@@ -51,11 +51,17 @@ fn leaders(router: &Router) -> Result<BTreeMap<i32, String>> {
 }
 
 impl Load {
-    pub(crate) fn start(router: Router, partitions: i32) -> Self {
+    /// Returns once every partition has an acknowledged record, so that every move copies data.
+    pub(crate) fn start(router: Router, partitions: i32) -> Result<Self> {
+        let (leaders, clients, acknowledged) = Default::default();
+        let mut producer = Producer { router, leaders, clients, serial: 0, acknowledged };
+        for chunk in Vec::from_iter(0..partitions).chunks(10 * PARTITIONS_PER_ROUND) {
+            eventually(|| {
+                producer.round(chunk.iter().copied()).inspect_err(|_| producer.leaders.clear())
+            })?;
+        }
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
-            let (leaders, clients, acknowledged) = Default::default();
-            let mut producer = Producer { router, leaders, clients, serial: 0, acknowledged };
             let mut turns = (0..partitions).cycle();
             while stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                 if producer.round(turns.by_ref().take(PARTITIONS_PER_ROUND)).is_err() {
@@ -64,7 +70,7 @@ impl Load {
             }
             producer.acknowledged
         });
-        Self { stop, thread }
+        Ok(Self { stop, thread })
     }
 
     /// Stops, and checks that each acknowledged record is at its offset. Returns their number.
