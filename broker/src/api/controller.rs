@@ -212,7 +212,9 @@ pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Body) -> Response
         return unsupported_version(&call.header).map(Some).map_err(|error| call.invalid(&error));
     }
     let apis = advertised(ListenerKind::Controller).collect();
-    call.respond(&describe(&call.controller()?.image(), call.version(), apis))
+    // A voter that is still loading its log must not look unreachable to an election.
+    let image = call.controller().map(ControllerHandle::image).unwrap_or_default();
+    call.respond(&describe(&image, call.version(), apis))
 }
 
 pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Body) -> Response {

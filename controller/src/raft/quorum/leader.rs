@@ -154,7 +154,8 @@ impl Quorum {
             Verdict::Follows => {}
         }
         // Fetch v17 has no high watermark. Such a replica still hears of each commit from now on.
-        let known = fetch.high_watermark.min(self.high_watermark);
+        let is_told = fetch.high_watermark < Offset(i64::MAX);
+        let known = if is_told { fetch.high_watermark } else { self.high_watermark };
         self.advance(out);
         let (from, replica) = (fetch.end.offset, fetch.replica);
         let until = now + fetch.wait_ms.min(self.timeouts.fetch_ms);
