@@ -25,7 +25,7 @@ pub(super) fn with_scratch<R>(run: impl FnOnce(&mut [u8]) -> R) -> R {
     SCRATCH.with_borrow_mut(|scratch| run(scratch))
 }
 
-/// A TLS session. Both halves run on one thread, so the lock is never contended.
+/// A TLS session. After the handshake, only one thread takes the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls(Arc<Mutex<rustls::Connection>>);
 
@@ -55,18 +55,29 @@ impl Tls {
     /// Appends the plaintext of all complete records. Returns true after the peer's close_notify.
     pub(super) fn decrypt(
         &self,
-        mut ciphertext: &[u8],
+        ciphertext: &[u8],
         plaintext: &mut BytesMut,
         socket: &TcpStream,
+    ) -> io::Result<bool> {
+        self.process(ciphertext, plaintext).inspect_err(|_| self.send_alert(socket))
+    }
+
+    /// Tells the peer why [`Self::process`] failed.
+    pub(super) fn send_alert(&self, socket: &TcpStream) {
+        let _ = self.flush(socket);
+    }
+
+    /// [`Self::decrypt`] without the alert, for a thread that does not have the socket.
+    pub(super) fn process(
+        &self,
+        mut ciphertext: &[u8],
+        plaintext: &mut BytesMut,
     ) -> io::Result<bool> {
         let mut session = self.lock();
         while !ciphertext.is_empty() {
             session.read_tls(&mut ciphertext)?;
-            let state = session.process_new_packets().map_err(|error| {
-                // The alert tells the peer why.
-                let _ = flush(&mut session, socket);
-                io::Error::new(io::ErrorKind::InvalidData, error)
-            })?;
+            let state = session.process_new_packets();
+            let state = state.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             let (mut reader, mut left) = (session.reader(), state.plaintext_bytes_to_read());
             while left > 0 {
                 let chunk = reader.fill_buf()?;
@@ -105,9 +116,9 @@ impl Tls {
         Ok(Sent::Full)
     }
 
-    /// Sends close_notify if the socket has room for it.
+    /// Sends close_notify if the socket has room for it and no handshake step is running.
     pub(super) fn close(&self, socket: &TcpStream) {
-        let mut session = self.lock();
+        let Ok(mut session) = self.0.try_lock() else { return };
         session.send_close_notify();
         let _ = flush(&mut session, socket);
     }
