@@ -57,7 +57,8 @@ fn ask(mut socket: TcpStream, answer: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn cpu() -> Duration {
+/// The CPU time of the calling thread.
+pub(crate) fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
@@ -105,7 +106,8 @@ fn serve(listener: &TcpListener, answer: usize, file: Option<&File>) -> anyhow::
     Ok(Bare { answers_per_cpu_s, mb_per_cpu_s })
 }
 
-fn send_file(socket: &TcpStream, file: &File, answer: usize) -> anyhow::Result<()> {
+/// Sends the first `answer` bytes of a file.
+pub(crate) fn send_file(socket: &TcpStream, file: &File, answer: usize) -> anyhow::Result<()> {
     let (mut offset, mut left) = (0, answer);
     while left > 0 {
         match rustix::fs::sendfile(socket, file, Some(&mut offset), left) {

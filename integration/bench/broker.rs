@@ -149,9 +149,14 @@ impl Broker {
         Ok(())
     }
 
-    /// Adds a setting for Kelda's next start.
+    /// Adds a setting. Kelda reads it at the next start, and Kafka after [`Self::empty`].
     pub(crate) fn set(&mut self, setting: &str) {
         self.settings.push(setting.to_owned());
+    }
+
+    /// Removes the setting that was added last.
+    pub(crate) fn unset(&mut self) {
+        self.settings.pop();
     }
 
     pub(crate) fn data(&self) -> PathBuf {

@@ -3,7 +3,8 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use integration::harness::damage::files_in;
@@ -11,6 +12,8 @@ use integration::wire::Client;
 use protocol_compat::batch::BatchIter;
 use rustix::fs::{Advice, fadvise};
 
+use crate::bare;
+use crate::limits::pair;
 use crate::loads::Session;
 use crate::produce::PACED;
 
@@ -36,6 +39,22 @@ fn read_file(path: &PathBuf) -> Result<usize> {
     while let count @ 1.. = file.read(&mut buffer)? {
         bytes += count;
     }
+    Ok(bytes)
+}
+
+/// Sends a file to a loopback client that discards it. Adds the sender's CPU time to `cpu`.
+fn send_file(path: &PathBuf, cpu: &Mutex<Duration>) -> Result<usize> {
+    let (mut client, server) = pair()?;
+    let reader = std::thread::spawn(move || {
+        let mut buffer = vec![0; 1 << 20];
+        while client.read(&mut buffer).is_ok_and(|count| count > 0) {}
+    });
+    let file = File::open(path)?;
+    let bytes = usize::try_from(file.metadata()?.len())?;
+    bare::send_file(&server, &file, bytes)?;
+    *cpu.lock().map_err(|_| anyhow!("panicked"))? += bare::cpu();
+    drop(server);
+    reader.join().map_err(|_| anyhow!("panicked"))?;
     Ok(bytes)
 }
 
@@ -80,6 +99,9 @@ impl Session<'_> {
 
         let (mb, seconds) = read_cold(&segments, |_, segment| read_file(segment))?;
         self.note("cold.device-mb", mb / seconds);
+        let cpu = Mutex::default();
+        let (mb, _) = read_cold(&segments, |_, segment| send_file(segment, &cpu))?;
+        self.note("cold.served-cpu", mb / cpu.into_inner()?.as_secs_f64());
         let before = self.broker.cpu_seconds()?;
         let (mb, seconds) = pass()?;
         let cpu = self.broker.cpu_seconds()? - before;

@@ -1,15 +1,18 @@
 //! What the disk sustains if all bytes in flight form one durable write, with no broker involved.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use protocol_compat::batch::crc32c;
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
 
-use crate::limits::quantile_ms;
+use crate::bare;
+use crate::limits::{pair, quantile_ms};
 
 const BLOCK: usize = 4096;
 const FILE_BYTES: usize = 64 << 20;
@@ -41,6 +44,30 @@ pub(crate) fn measure(directory: &Path, write_mb: f64) -> anyhow::Result<Device>
     let served_p50_ms = quantile_ms(serve(write)?, 500);
     std::fs::remove_file(path)?;
     Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500), served_p50_ms })
+}
+
+/// The CPU cost of a loopback server that only checksums each `write_mb`, appends them to one file
+/// in the page cache, syncs the file and responds.
+pub(crate) fn appended_mb_per_cpu_s(directory: &Path, write_mb: f64) -> anyhow::Result<f64> {
+    let path = directory.join("appended");
+    let mut file = File::create(&path)?;
+    let (mut client, mut server) = pair()?;
+    let request = vec![0x5a; (write_mb * 1e6) as usize];
+    let mut buffer = request.clone();
+    let serving = std::thread::spawn(move || {
+        while server.read_exact(&mut buffer).is_ok() {
+            let checksum = crc32c(&buffer);
+            file.write_all(&buffer)?;
+            file.sync_data()?;
+            server.write_all(&checksum.to_be_bytes())?;
+        }
+        io::Result::Ok(bare::cpu())
+    });
+    let times =
+        repeat(move || client.write_all(&request).and_then(|()| client.read_exact(&mut [0; 4])))?;
+    let cpu = serving.join().map_err(|_| anyhow::anyhow!("the server panicked"))??;
+    std::fs::remove_file(path)?;
+    Ok(write_mb * times.len() as f64 / cpu.as_secs_f64())
 }
 
 /// Repeats an operation for a second, and returns its durations.

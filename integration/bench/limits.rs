@@ -134,7 +134,8 @@ pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
     })
 }
 
-fn pair() -> anyhow::Result<(TcpStream, TcpStream)> {
+/// Both ends of a loopback connection.
+pub(crate) fn pair() -> anyhow::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let one = TcpStream::connect(listener.local_addr()?)?;
     let (other, _) = listener.accept()?;

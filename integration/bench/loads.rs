@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::broker::{Broker, Kind};
-use crate::{Options, cluster, groups, java, produce};
+use crate::{Options, cluster, groups, java, produce, security};
 
 /// Numbers of one broker: one a round.
 type Values = BTreeMap<String, Vec<f64>>;
@@ -296,7 +296,7 @@ impl Session<'_> {
         self.bench_for(if self.options.is_quick { 2.0 } else { 5.0 }, arguments)
     }
 
-    fn bench_for(&self, seconds: f64, arguments: &[&str]) -> anyhow::Result<Value> {
+    pub(crate) fn bench_for(&self, seconds: f64, arguments: &[&str]) -> anyhow::Result<Value> {
         self.bench_on(&self.broker.pid()?.to_string(), seconds, arguments)
     }
 
@@ -312,7 +312,7 @@ impl Session<'_> {
         let mut all = vec!["bench"];
         all.extend(arguments);
         all.extend(["--pid", pids, "-d", &seconds, "-w", warm_up, "--quiet", "--json"]);
-        if arguments[0] != "requests" {
+        if !["requests", "handshakes"].contains(&arguments[0]) {
             // Data of a load that is over goes at once, instead of being written back beside the next.
             all.extend(["--topic-config", "file.delete.delay.ms=0"]);
         }
@@ -406,6 +406,12 @@ impl Session<'_> {
             self.broker.set("kelda.cores=2");
             self.broker.start()?;
             self.try_produce(kind, &produce::TWO_CORES)?;
+            self.broker.unset();
+        }
+        if self.options.wants(security::NAME)
+            && let Err(error) = self.security(kind)
+        {
+            eprintln!("  {}: failed: {error:#}", security::NAME);
         }
         self.broker.stop()?;
         if cluster::WORKLOADS.iter().any(|load| self.options.wants(load.name))

@@ -4,7 +4,7 @@
 //!   broker.rs   starts and stops the brokers, one at a time, each on an empty directory
 //!   loads.rs    what is measured, and the loads that measure it
 //!   produce.rs  acks=all workloads      cold.rs   reads from the disk      stock.rs   stock clients
-//!   metrics.rs  the rows of the report      device.rs   bare durable writes
+//!   metrics.rs  the rows of the report      device.rs   bare durable writes      security.rs   TLS, logins and ACLs
 //!   java.rs     Kafka's own performance tools as loads      many.rs   thousands of partitions and connections
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
@@ -28,6 +28,7 @@ mod metrics;
 mod plot;
 mod produce;
 mod report;
+mod security;
 mod stock;
 
 use std::collections::BTreeMap;

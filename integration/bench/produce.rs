@@ -113,22 +113,24 @@ impl Session<'_> {
     }
 
     /// Repeats a workload until no JVM compiles any more, and returns that window.
-    fn steady_window(&self, pids: &[u32], load: &Workload) -> Result<Value> {
+    pub(crate) fn steady(
+        &self,
+        pids: &[u32],
+        name: &str,
+        seconds: f64,
+        window: impl Fn() -> Result<Value>,
+    ) -> Result<Value> {
         let compiled = || pids.iter().map(|pid| compiler_cpu_seconds(*pid)).sum::<f64>();
         for _ in 0..WINDOWS_MAX {
             let before = compiled();
-            let found = self.window(pids, load)?;
-            let seconds = load.seconds + self.warm_up_seconds();
-            let cpu = number(&found, "/broker/cpu_seconds")? * seconds / load.seconds;
+            let found = window()?;
+            let whole = seconds + self.warm_up_seconds();
+            let cpu = number(&found, "/broker/cpu_seconds")? * whole / seconds;
             let share = (compiled() - before) / cpu.max(0.01);
             if share < COMPILER_SHARE_MAX || self.options.is_quick {
                 return Ok(found);
             }
-            eprintln!(
-                "  {}: the JIT compiler used {:.0}% of the CPU time",
-                load.name,
-                share * 100.0
-            );
+            eprintln!("  {name}: the JIT compiler used {:.0}% of the CPU time", share * 100.0);
         }
         bail!("the JVM is still compiling")
     }
@@ -147,7 +149,7 @@ impl Session<'_> {
         rustix::fs::sync();
         let journaled = || journal_metric("kelda_journal_written_bytes_total");
         let before = journaled();
-        let found = self.steady_window(pids, load)?;
+        let found = self.steady(pids, name, load.seconds, || self.window(pids, load))?;
         for (measure, pointer) in [
             ("rate", "/records_per_s"),
             ("records", "/broker/records_per_cpu_s"),
@@ -155,6 +157,7 @@ impl Session<'_> {
             ("p99", "/latency_ms/p99"),
             ("memory", "/broker/rss_mb"),
             ("mb", "/mb_per_s"),
+            ("cpu", "/broker/mb_per_cpu_s"),
         ] {
             self.note_from(&format!("{name}.{measure}"), &found, pointer)?;
         }
@@ -173,6 +176,10 @@ impl Session<'_> {
             self.note(&format!("{name}.device-mb"), bare.mb_per_s);
             self.note(&format!("{name}.device-p50"), bare.p50_ms);
             self.note(&format!("{name}.served-p50"), bare.served_p50_ms);
+            if load.in_flight > 1 && load.partitions < 100 && pids.len() == 1 {
+                let cpu = device::appended_mb_per_cpu_s(&self.options.scratch, in_flight_mb)?;
+                self.note(&format!("{name}.served-cpu"), cpu);
+            }
         }
         Ok(())
     }

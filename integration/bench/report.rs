@@ -89,12 +89,15 @@ fn device_table(results: &Results) -> String {
     let kinds = [Kind::Fsync, Kind::Plain];
     let throughputs =
         workloads().map(|load| (load.name, load.title, "mb", "device", "MB per second"));
+    let cpu = "MB per CPU-second, bare server";
+    let costs = workloads().map(|load| (load.name, load.title, "cpu", "served", cpu));
     let others = [
         ("cold", "fetch from the disk", "mb", "device", "MB per second"),
+        ("cold", "fetch from the disk", "cpu", "served", cpu),
         ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "device", "median ms, bare write"),
         ("alone", "1 partition, 1 per batch, 1 x 1", "p50", "served", "median ms, bare server"),
     ];
-    let rows = throughputs.chain(others).map(|(name, title, measure, bound, what)| {
+    let rows = throughputs.chain(costs).chain(others).map(|(name, title, measure, bound, what)| {
         let cell = |kind| {
             let own = median(results, kind, &format!("{name}.{measure}"))?;
             let bare = median(results, kind, &format!("{name}.{bound}-{measure}"))?;
@@ -112,6 +115,9 @@ fn scaling_table(results: &Results) -> String {
     let rows = [
         ("10,000 partitions to 1,000", cpu, "wide-1000.records", "wide-10000.records", None),
         ("two cores to one", cpu, "wide-100.records", "two-cores.records", None),
+        ("10,000 ACLs to one", rate, "acls-many.rate", "acls-few.rate", None),
+        ("10,000 ACLs to one", cpu, "acls-few.records", "acls-many.records", None),
+        ("500 failing logins per second to none", "p99", "logins.p99", "logins.p99-alone", None),
         (
             "three nodes, 6 partitions, to `page-cache`",
             rate,
