@@ -498,7 +498,10 @@ impl Reader<'_> {
             self.refuse(CORDONED_LOG_DIRS, valid);
         }
         if self.settings.flag(MAINTENANCE) {
-            self.refuse(MAINTENANCE, "expected only as a dynamic config; use `kelda broker maintenance`");
+            self.refuse(
+                MAINTENANCE,
+                "expected only as a dynamic config; use `kelda broker maintenance`",
+            );
         }
         let (min, max) = ("group.min.session.timeout.ms", "group.max.session.timeout.ms");
         if self.settings.int(min) > self.settings.int(max) {
