@@ -22,6 +22,12 @@
       <artifactId>jose4j</artifactId>
       <version>0.9.6</version>
     </dependency>
+    <!-- SCRAM in 0.11 needs this API, which Java 11 removed. -->
+    <dependency>
+      <groupId>javax.xml.bind</groupId>
+      <artifactId>jaxb-api</artifactId>
+      <version>2.3.1</version>
+    </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>
