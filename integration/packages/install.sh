@@ -63,7 +63,7 @@ deb() {
   rm -rf root/var/lib/kelda
 
   install_package
-  has_files "$PWD/root/usr"
+  has_files "$(realpath root/usr)"
   [ -z "$(inside dpkg --verify kelda)" ]
   [ "$(inside stat -c '%U:%G %a' /etc/kelda /var/lib/kelda | xargs)" = 'root:kelda 750 kelda:kelda 750' ]
   [ -z "$(inside systemd-analyze verify kelda.service 2>&1 | sed -n /kelda/p)" ]
