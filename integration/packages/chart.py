@@ -94,7 +94,10 @@ class Chart(unittest.TestCase):
         self.assertIn(" log.retention.bytes=107374182400 ", described)
         self.assertIn(" broker.rack=a\\b ", described)
 
-        self.assertEqual(http_status(f"http://{nodes[0].address}:9404/console"), 200)
+        # Only a port forward reaches the console of a cluster without authentication.
+        console = f"http://{nodes[0].address}:9404/console"
+        self.assertEqual(http_status(console), 403)
+        self.assertEqual(http_status(console, host="localhost:9404"), 200)
 
         # The documented steps to scale down.
         decommission = "kelda broker decommission 3 --execute"

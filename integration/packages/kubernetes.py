@@ -51,13 +51,14 @@ def eventually(attempt: Callable[[], T]) -> T:
             time.sleep(0.2)
 
 
-def http_status(url: str) -> int:
+def http_status(url: str, host: str | None = None) -> int:
     """Like the kubelet, does not verify the server's certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     opener = urllib.request.build_opener(DIRECT, urllib.request.HTTPSHandler(context=context))
+    request = urllib.request.Request(url, headers={"Host": host} if host else {})
     try:
-        with opener.open(url, timeout=30) as response:
+        with opener.open(request, timeout=30) as response:
             return response.status
     except urllib.error.HTTPError as error:
         return error.code
