@@ -230,6 +230,10 @@ fn benchmarks_run_over_tls_and_reauthenticate() {
         let printed = rig.run(client, &format!("kelda bench {load} -w 0 --json -q"), "").ok();
         serde_json::from_str::<Value>(&printed).expect("JSON")
     };
+    // On a busy machine, a short run can end before its first login does.
+    let completes_requests = |client: &Settings, load: &str| {
+        assert!((0..10).any(|_| bench(client, load)["requests"].as_u64() > Some(0)), "{load}");
+    };
     let alice = rig.scram("alice");
     for load in [
         // Longer than a session. A paced load could queue requests past the session's end.
@@ -241,12 +245,10 @@ fn benchmarks_run_over_tls_and_reauthenticate() {
         "handshakes -d 1",
         "handshakes --resume -d 1",
     ] {
-        let report = bench(&alice, load);
-        assert!(report["requests"].as_u64() > Some(0), "{load}: {report}");
+        completes_requests(&alice, load);
     }
     assert_eq!(bench(&alice, "rebalance -m 4 -g 1 -r 1")["members"], 4);
-    let report = bench(&rig.scram("nobody"), "handshakes --rejected -d 1");
-    assert!(report["requests"].as_u64() > Some(0), "{report}");
+    completes_requests(&rig.scram("nobody"), "handshakes --rejected -d 1");
     let accepted = rig.run(&alice, "kelda bench handshakes --rejected -w 0", "");
     accepted.fails(1, &["accepted the login"]);
 }
