@@ -4,5 +4,6 @@ mod commands;
 mod continuous;
 mod cordon;
 mod cycle;
+mod faults;
 mod load;
 mod rig;

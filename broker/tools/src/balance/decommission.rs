@@ -60,7 +60,7 @@ pub(super) fn run(
                 partition_name(place)
             )));
         }
-        session.admin.persist(|admin| confirm_empty(admin, *id))?;
+        session.persist(|admin| confirm_empty(admin, *id))?;
     }
     // Voters may have failed while the replicas moved.
     let voters = voters::plan(session, ids)?;
@@ -117,7 +117,7 @@ fn unregister(
     is_voter: bool,
     report: &mut Report,
 ) -> Result<(), CliError> {
-    let brokers = session.admin.persist(|admin| Ok(admin.brokers()?))?;
+    let brokers = session.persist(|admin| Ok(admin.brokers()?))?;
     if brokers.iter().any(|broker| broker.id == id && !broker.is_fenced) {
         let (list, next) = if is_voter {
             ("drained_voters", "The quorum needs it: restart it with process.roles=controller")
@@ -135,7 +135,7 @@ fn unregister(
         drop(session.configure(id, name, None)?);
     }
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(id));
-    session.admin.persist(|admin| {
+    session.persist(|admin| {
         let response = admin.call_any(&request)?;
         if response.error_code != ErrorCode::BrokerIdNotRegistered.code() {
             check(response.error_code, response.error_message.as_deref())?;

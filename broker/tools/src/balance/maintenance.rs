@@ -12,7 +12,7 @@ use serde_json::json;
 use super::Mode;
 use super::print::{Report, place_objects};
 use super::progress::Bars;
-use super::session::{Session, topics, unknown_broker};
+use super::session::{Session, Snapshot, TopicIds, topic_configs, topics, unknown_broker};
 use crate::counted;
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -24,16 +24,13 @@ pub(super) fn run(
     is_forced: bool,
     report: &mut Report,
 ) -> Result<(), CliError> {
-    let cluster = session.snapshot()?.cluster;
+    let cluster = snapshot(session)?;
     let state = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state.name();
     if mode.cancel {
         return leave(session, id, &cluster, report);
     }
-    let configs =
-        session.admin.persist(|it| Ok(it.topic_configs(topics(&cluster), &[MIN_ISR])?))?;
-    let min_isr = |topic: &str| -> Option<usize> {
-        configs.get(topic)?.get(MIN_ISR)?.value.as_ref()?.parse().ok()
-    };
+    let configs = session.persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR])?))?;
+    let min_isr = |topic: &str| -> Option<usize> { configs.get(topic)?.get(MIN_ISR)?.parse().ok() };
     let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
     let refusal = format!("broker {id} cannot stop safely (--force overrides this)");
     let Handover { elections, blocked } = plan(&cluster);
@@ -55,7 +52,7 @@ pub(super) fn run(
     }
     session.configure(id, MAINTENANCE, Some("true"))??;
     // Someone else may have put another broker into maintenance at the same time.
-    let Handover { elections, blocked } = plan(&session.snapshot()?.cluster);
+    let Handover { elections, blocked } = plan(&snapshot(session)?);
     if !is_forced && !blocked.is_empty() {
         if state != State::Maintenance.name() {
             session.configure(id, MAINTENANCE, None)??;
@@ -74,6 +71,15 @@ pub(super) fn run(
         format!("Broker {id} is in maintenance mode, also after a restart. --cancel ends it.");
     report.fact("maintenance", json!(true), &text);
     Ok(())
+}
+
+/// The cluster, where maintenance mode outranks a cordon: such a broker may stop at any time.
+fn snapshot(session: &mut Session) -> Result<Cluster, CliError> {
+    let Snapshot { mut cluster, maintained, .. } = session.snapshot()?;
+    for (_, broker) in cluster.brokers.iter_mut().filter(|(id, _)| maintained.contains(id)) {
+        broker.state = State::Maintenance;
+    }
+    Ok(cluster)
 }
 
 fn leave(
@@ -111,8 +117,10 @@ fn elect(
         let mut batch: Vec<_> = places.drain(..places.len().min(ELECTIONS_MAX)).collect();
         session.elect(&batch)?;
         sleep(RETRY);
-        let partitions =
-            session.observe(batch.iter().map(|(topic, _)| topic.as_str()).collect())?;
+        let partitions = session.observe(
+            batch.iter().map(|(topic, _)| topic.as_str()).collect(),
+            &mut TopicIds::new(),
+        )?;
         let requested = batch.len();
         batch.retain(|place| partitions.get(place).is_some_and(|partition| !is_done(partition)));
         if batch.len() < requested {

@@ -16,7 +16,7 @@ use protocol_compat::ErrorCode;
 use super::Limits;
 use super::print::Report;
 use super::progress::Bars;
-use super::session::{Session, Snapshot};
+use super::session::{Session, Snapshot, TopicIds};
 use super::throttle::{self, Throttler};
 use crate::counted;
 
@@ -101,7 +101,7 @@ impl<'a> Mover<'a> {
     }
 
     fn clean_up(&mut self) -> Result<(), CliError> {
-        self.session.admin.persist(|admin| Ok(throttle::clean_up(admin)?))
+        self.session.persist(|admin| Ok(throttle::clean_up(admin)?))
     }
 
     fn converge(
@@ -152,7 +152,7 @@ impl<'a> Mover<'a> {
         let (leaving, mut cancelled) = (self.leaving, 0);
         // A running command may start more moves before it notices.
         for _ in 0..PLANS_MAX {
-            let places = self.session.admin.persist(|admin| {
+            let places = self.session.persist(|admin| {
                 let mut ongoing = admin.reassignments()?;
                 let topics = ongoing.keys().map(|(topic, _)| topic.as_str()).collect();
                 let planned = throttle::of_topics(admin, topics)?.planned();
@@ -176,7 +176,7 @@ impl<'a> Mover<'a> {
     /// Returns the number of moves that were still in progress.
     fn revert(&mut self, places: impl Iterator<Item = Place>) -> Result<usize, CliError> {
         let targets: BTreeMap<_, _> = places.map(|place| (place, None)).collect();
-        let rejected = self.session.admin.persist(|admin| Ok(reassign(admin, &targets)?))?;
+        let rejected = self.session.persist(|admin| Ok(reassign(admin, &targets)?))?;
         fail_on(&rejected, ErrorCode::NoReassignmentInProgress)?;
         Ok(targets.len().saturating_sub(rejected.len()))
     }
@@ -187,14 +187,15 @@ impl<'a> Mover<'a> {
         let mut execution = Execution::new(moves, self.limits.max_moves.into());
         let mut throttler = Throttler::new(self.limits.throttle);
         let (mut throttled, mut measured) = (Vec::new(), Instant::now());
+        let mut ids = TopicIds::new();
         while !execution.is_finished() {
-            let partitions = self.session.observe(execution.topics())?;
+            let partitions = self.session.observe(execution.topics(), &mut ids)?;
             let step = execution.observe(|place| partitions.get(place));
             let running: Vec<_> = execution.running().collect();
             if !running.iter().map(|it| &it.place).eq(&throttled) {
                 throttled = running.iter().map(|it| it.place.clone()).collect();
                 let targets = step.start.into_iter().map(|it| (it.place, Some(it.to))).collect();
-                let rejected = self.session.admin.persist(|admin| {
+                let rejected = self.session.persist(|admin| {
                     throttler.update(admin, &running)?;
                     Ok(reassign(admin, &targets)?)
                 })?;

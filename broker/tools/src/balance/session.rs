@@ -5,28 +5,38 @@ use std::path::Path;
 use std::time::Duration;
 
 use controller::decide::maintenance::MAINTENANCE;
-use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::{BrokerId, DescribeConfigsRequest};
 use kelda_balance::{Broker, Cluster, Disk, ELECTIONS_MAX, Partition, Place, RATES, State};
-use kelda_client::CliError;
 use kelda_client::admin::{self, LogDir};
-use kelda_client::client::text;
-use kelda_client::connect::{Connect, ConnectArgs, Failure};
+use kelda_client::client::{bootstrap_servers, text};
+use kelda_client::connect::{self, Connect, ConnectArgs, Failure};
 use kelda_client::refusal::{Refusal, check};
+use kelda_client::{CliError, escape};
 use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
 use kelda_config::valid::boolean;
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::Uuid;
 
 use super::throttle;
 
 /// The `resource_type` of a broker.
 const BROKER: i8 = 4;
+/// The `resource_type` of a topic.
+const TOPIC: i8 = 2;
+/// The most topics in one DescribeConfigs request.
+const TOPICS_PER_REQUEST: usize = 1_000;
+/// How often an operation that timed out starts again with another bootstrap server.
+const FAILOVERS_MAX: usize = 2;
+/// The time that a server has to prove that it does not hang.
+const PROBE_SECONDS: u64 = 3;
 
 /// The connections of one command.
 pub(super) struct Session {
     pub(super) admin: admin::Cluster,
     /// How long a request is retried.
     pub(super) patience: Duration,
+    connect: Connect,
 }
 
 /// The cluster at one moment.
@@ -34,7 +44,12 @@ pub(super) struct Snapshot {
     pub(super) cluster: Cluster,
     /// The partitions that are throttled for a planned move.
     pub(super) planned: BTreeSet<Place>,
+    /// The running brokers in maintenance mode, including those whose state is `Cordoned`.
+    pub(super) maintained: BTreeSet<i32>,
 }
+
+/// The id that each topic had when it was first observed.
+pub(super) type TopicIds = BTreeMap<String, Uuid>;
 
 impl Session {
     /// Connects, and adds all brokers to the bootstrap servers, because the given ones may stop.
@@ -42,18 +57,63 @@ impl Session {
         let connect = arguments.load()?;
         let brokers = admin::Cluster::connect(&connect)?.brokers()?;
         let others = brokers.iter().filter(|it| !it.is_fenced).map(|it| it.address.as_str());
-        let servers: Vec<_> =
-            [connect.bootstrap_server.as_str()].into_iter().chain(others).collect();
-        let connect = Connect { bootstrap_server: servers.join(","), ..connect.clone() };
-        Ok(Self { admin: admin::Cluster::connect(&connect)?, patience: connect.patience() })
+        let mut servers: Vec<_> = bootstrap_servers(&connect.bootstrap_server).collect();
+        for address in others {
+            if !servers.iter().any(|known| known == address) {
+                servers.push(address.to_owned());
+            }
+        }
+        let connect = Connect { bootstrap_server: servers.join(","), ..connect };
+        Ok(Self {
+            admin: admin::Cluster::connect(&connect)?,
+            patience: connect.patience(),
+            connect,
+        })
+    }
+
+    /// Retries `attempt` until the timeout, and then with other bootstrap servers. One request to
+    /// a broker that hangs takes the whole timeout, and that broker still accepts connections.
+    pub(super) fn persist<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut admin::Cluster) -> Result<T, Failure>,
+    ) -> Result<T, CliError> {
+        for _ in 0..FAILOVERS_MAX {
+            match self.admin.persist(&mut attempt) {
+                Err(CliError::TimedOut(reason)) => match self.fail_over() {
+                    Some(server) => eprintln!("kelda: {}; trying {server}", escape::line(&reason)),
+                    None => return Err(CliError::TimedOut(reason)),
+                },
+                outcome => return outcome,
+            }
+        }
+        self.admin.persist(attempt)
+    }
+
+    /// Connects to the next bootstrap server that responds, and returns its address.
+    fn fail_over(&mut self) -> Option<String> {
+        let timeout = self.connect.timeout.min(PROBE_SECONDS);
+        let probe = Connect { timeout, ..self.connect.clone() };
+        let mut servers: Vec<_> = bootstrap_servers(&probe.bootstrap_server).collect();
+        for _ in 0..servers.len() {
+            servers.rotate_left(1);
+            let next = servers.first().filter(|next| probe.client_of(next).is_ok());
+            let Some(next) = next else { continue };
+            self.connect.bootstrap_server = servers.join(",");
+            if let Ok(admin) = admin::Cluster::connect(&self.connect) {
+                self.admin = admin;
+                return Some(next.clone());
+            }
+        }
+        None
     }
 
     pub(super) fn snapshot(&mut self) -> Result<Snapshot, CliError> {
-        self.admin.persist(|admin| {
+        self.persist(|admin| {
             let mut cluster = Cluster { partitions: partitions(admin)?, brokers: BTreeMap::new() };
             let moving = cluster.partitions.iter().filter(|(_, it)| it.is_reassigning());
             let moving = moving.map(|((topic, _), _)| topic.as_str()).collect();
             let planned = throttle::of_topics(admin, moving)?.planned();
+            let (mut maintained, mut unlisted) = (BTreeSet::new(), BTreeSet::new());
             for broker in admin.brokers()? {
                 let described = if broker.is_fenced {
                     Broker { rack: broker.rack, state: State::Down, disk: None }
@@ -61,29 +121,39 @@ impl Session {
                     let (configs, log_dirs) = (configs(admin, &broker)?, admin.log_dirs(&broker)?);
                     for replica in log_dirs.iter().flat_map(|directory| &directory.replicas) {
                         cluster.note_size(&replica.place, replica.size);
+                        if !cluster.partitions.contains_key(&replica.place) {
+                            unlisted.insert(replica.place.0.clone());
+                        }
                     }
+                    maintained.extend(is_in_maintenance(&configs).then_some(broker.id));
                     live_broker(broker.rack, &configs, &log_dirs)
                 };
                 cluster.brokers.insert(broker.id, described);
             }
-            Ok(Snapshot { cluster, planned })
+            // These topics are new or deleted, or else the caller may not describe them.
+            if !unlisted.is_empty() {
+                metadata(admin, &Vec::from_iter(unlisted), &mut TopicIds::new())?;
+            }
+            Ok(Snapshot { cluster, planned, maintained })
         })
     }
 
-    /// The replicas and leaders of some topics. Sizes and reassignments are not filled in.
+    /// The replicas and leaders of some topics. Sizes and reassignments are not filled in. A topic
+    /// whose id differs from that in `ids` was deleted and created again, and is omitted.
     pub(super) fn observe(
         &mut self,
         topics: BTreeSet<&str>,
+        ids: &mut TopicIds,
     ) -> Result<BTreeMap<Place, Partition>, CliError> {
         let names: Vec<_> = topics.into_iter().map(str::to_owned).collect();
-        self.admin.persist(|admin| Ok(metadata(admin, &names)?))
+        self.persist(|admin| Ok(metadata(admin, &names, ids)?))
     }
 
     /// Requests preferred leader elections. The controller skips those that are not possible.
     pub(super) fn elect(&mut self, places: &[Place]) -> Result<(), CliError> {
         for chunk in places.chunks(ELECTIONS_MAX) {
             let places = chunk.iter().cloned().collect();
-            self.admin.persist(|admin| {
+            self.persist(|admin| {
                 let outcomes = admin.elect(false, Some(&places))?;
                 let failures = [ErrorCode::NotController, ErrorCode::ClusterAuthorizationFailed];
                 for (code, message) in outcomes.values() {
@@ -107,7 +177,7 @@ impl Session {
     ) -> Result<Result<(), Refusal>, CliError> {
         let request =
             admin::alter_configs_request([(admin::Resource::Broker(id), [(name, value)])]);
-        self.admin.persist(|admin| {
+        self.persist(|admin| {
             let response = match admin.brokers()?.iter().find(|it| it.id == id && !it.is_fenced) {
                 Some(broker) => admin.call(&broker.address, &request)?,
                 None => admin.call_any(&request)?,
@@ -136,18 +206,72 @@ pub(super) fn unknown_broker(id: i32) -> CliError {
 fn metadata(
     admin: &mut admin::Cluster,
     topics: &[String],
+    ids: &mut TopicIds,
 ) -> Result<BTreeMap<Place, Partition>, Refusal> {
-    let convert = |(place, admin::Partition { replicas, leader, isr, .. })| {
-        (place, Partition { replicas, leader, isr, ..Partition::default() })
-    };
-    Ok(admin.partitions(topics)?.into_iter().map(convert).collect())
+    let mut found = connect::topics(admin.bootstrap()?, topics)?;
+    for topic in &found {
+        check_access(topic.error_code, connect::name(topic), "DESCRIBE")?;
+    }
+    found.retain(|topic| {
+        let (name, id) = (connect::name(topic).to_owned(), topic.topic_id);
+        id.is_nil() || *ids.entry(name).or_insert(id) == id
+    });
+    let brokers = |list: &[BrokerId]| list.iter().map(|id| id.0).collect();
+    let mut partitions = BTreeMap::new();
+    for topic in &found {
+        for it in &topic.partitions {
+            let (replicas, isr) = (brokers(&it.replica_nodes), brokers(&it.isr_nodes));
+            let leader = Some(it.leader_id.0).filter(|id| *id >= 0);
+            let place = (connect::name(topic).to_owned(), it.partition_index);
+            partitions.insert(place, Partition { replicas, leader, isr, ..Partition::default() });
+        }
+    }
+    Ok(partitions)
+}
+
+/// Fails if access to a topic was denied: a decision that ignores the topic is not safe.
+fn check_access(code: i16, topic: &str, operation: &str) -> Result<(), Refusal> {
+    if code != ErrorCode::TopicAuthorizationFailed.code() {
+        return Ok(());
+    }
+    let message = format!("the command needs {operation} on every topic, including {topic}");
+    check(code, Some(&message))
+}
+
+/// The values of some configs, by topic and name. Deleted topics are omitted.
+pub(super) fn topic_configs(
+    admin: &mut admin::Cluster,
+    topics: BTreeSet<&str>,
+    keys: &[&str],
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, Refusal> {
+    let mut all = BTreeMap::new();
+    for chunk in Vec::from_iter(topics).chunks(TOPICS_PER_REQUEST) {
+        let resources = chunk.iter().map(|topic| {
+            DescribeConfigsResource::default()
+                .with_resource_type(TOPIC)
+                .with_resource_name(text(topic))
+                .with_configuration_keys(Some(keys.iter().copied().map(text).collect()))
+        });
+        let request = DescribeConfigsRequest::default().with_resources(resources.collect());
+        for result in admin.call_any(&request)?.results {
+            check_access(result.error_code, result.resource_name.as_str(), "DESCRIBE_CONFIGS")?;
+            if result.error_code != ErrorCode::UnknownTopicOrPartition.code() {
+                check(result.error_code, result.error_message.as_deref())?;
+                let configs = result.configs.iter();
+                let values = configs
+                    .filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
+                all.insert(result.resource_name.to_string(), values.collect());
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// All partitions. The reassignments are listed before and after the metadata, so that a partition
 /// whose move starts or ends in between does not seem to have a higher replication factor.
 fn partitions(admin: &mut admin::Cluster) -> Result<BTreeMap<Place, Partition>, Refusal> {
     let earlier = admin.reassignments()?;
-    let mut partitions = metadata(admin, &[])?;
+    let mut partitions = metadata(admin, &[], &mut TopicIds::new())?;
     for (place, ongoing) in earlier.into_iter().chain(admin.reassignments()?) {
         if let Some(partition) = partitions.get_mut(&place) {
             partition.replicas = ongoing.replicas;
@@ -182,6 +306,10 @@ pub(super) fn configs(
     Ok(configs)
 }
 
+fn is_in_maintenance(configs: &BTreeMap<String, String>) -> bool {
+    configs.get(MAINTENANCE).and_then(|value| boolean(value)) == Some(true)
+}
+
 fn live_broker(
     rack: Option<String>,
     configs: &BTreeMap<String, String>,
@@ -193,7 +321,7 @@ fn live_broker(
     let disks = open.clone().filter_map(|it| it.total_bytes.zip(it.usable_bytes));
     let state = if open.next().is_none() {
         State::Cordoned
-    } else if configs.get(MAINTENANCE).and_then(|value| boolean(value)) == Some(true) {
+    } else if is_in_maintenance(configs) {
         State::Maintenance
     } else {
         State::Active

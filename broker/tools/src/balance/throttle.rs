@@ -10,20 +10,16 @@ use protocol_compat::ErrorCode;
 
 use super::session;
 
-/// The most topics in one DescribeConfigs request.
-const TOPICS_PER_REQUEST: usize = 1_000;
 /// Someone else may remove the rates, so they are read again after this time.
 const RATES_TRUSTED_FOR: Duration = Duration::from_secs(2);
 
 /// The throttled replicas of some topics.
 pub(super) fn of_topics(admin: &mut Cluster, topics: BTreeSet<&str>) -> Result<Throttles, Refusal> {
     let mut throttles = Throttles::default();
-    for chunk in Vec::from_iter(topics).chunks(TOPICS_PER_REQUEST) {
-        for (topic, configs) in admin.topic_configs(chunk.iter().copied(), &REPLICA_LISTS)? {
-            let topic = Resource::Topic(topic);
-            for (name, config) in &configs {
-                throttles.insert(&topic, name, config.value.as_deref().unwrap_or_default());
-            }
+    for (topic, configs) in session::topic_configs(admin, topics, &REPLICA_LISTS)? {
+        let topic = Resource::Topic(topic);
+        for (name, value) in &configs {
+            throttles.insert(&topic, name, value);
         }
     }
     Ok(throttles)

@@ -26,7 +26,7 @@ pub(super) struct Voters {
 
 /// Fails if the voters that remain could not elect a controller.
 pub(super) fn plan(session: &mut Session, leaving: &[i32]) -> Result<Voters, CliError> {
-    let (quorum, response) = session.admin.persist(|admin| {
+    let (quorum, response) = session.persist(|admin| {
         let (quorum, response) = (admin.quorum()?, admin.call_any(&membership::describe())?);
         let described = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let described = described.filter(|partition| partition.error_code == 0);
@@ -39,10 +39,11 @@ pub(super) fn plan(session: &mut Session, leaving: &[i32]) -> Result<Voters, Cli
         quorum.voters.iter().copied().partition(|voter| leaving.contains(&voter.id));
     going.sort_by_key(|voter| (is_up(voter), voter.id == quorum.leader));
     let mut voters = Voters { removed: Vec::new(), kept: Vec::new(), remaining: staying.len() };
+    // In a static quorum, the followers may have directory ids, but the leader has none.
+    let is_dynamic = response.current_voters.iter().all(|it| !it.replica_directory_id.is_nil());
     for QuorumMember { id, .. } in going {
         let state = response.current_voters.iter().find(|voter| voter.replica_id.0 == id);
-        match state.map(|voter| voter.replica_directory_id).filter(|directory| !directory.is_nil())
-        {
+        match state.filter(|_| is_dynamic).map(|voter| voter.replica_directory_id) {
             Some(directory) => voters.removed.push((id, directory)),
             None => voters.kept.push(id),
         }
@@ -87,7 +88,7 @@ impl Voters {
                 .with_cluster_id(None)
                 .with_voter_id(id)
                 .with_voter_directory_id(directory);
-            session.admin.persist(|admin| {
+            session.persist(|admin| {
                 let response = admin.call_any(&request)?;
                 if response.error_code != ErrorCode::VoterNotFound.code() {
                     check(response.error_code, response.error_message.as_deref())?;
