@@ -182,10 +182,10 @@ fn broker(
 ) -> Broker {
     let state = if !registration.is_active() {
         State::Down
-    } else if registration.is_cordoned() {
-        State::Cordoned
     } else if is_in_maintenance(image, registration.id) {
         State::Maintenance
+    } else if registration.is_cordoned() {
+        State::Cordoned
     } else {
         State::Active
     };

@@ -8,7 +8,7 @@ use protocol_compat::ids::{BrokerId, PartitionIndex, TopicId};
 
 use super::partition_change::{PartitionChange, Rules};
 use super::partitions::is_available;
-use super::{Context, Decision, brokers};
+use super::{Context, Decision, brokers, maintenance};
 use crate::image::replay::changed_partition;
 use crate::image::topics::DIRECTORY_LOST;
 use crate::image::topics::LeaderRecoveryState;
@@ -67,10 +67,14 @@ fn alter_one(
         states.map(|state| (BrokerId(state.broker_id.0), state.broker_epoch)).collect()
     };
     check(context, leader, partition, asked, &isr)?;
+    // Only the end of a reassignment elects a leader here.
+    let is_moving = !partition.removing_replicas.is_empty();
+    let avoided = if is_moving { maintenance::brokers(context.image) } else { Vec::new() };
     let mut change =
         PartitionChange::new(topic.id(), (index, partition), Rules::of(context, topic), |id| {
             is_available(context, partition, id)
         });
+    change.last_choice = &avoided;
     change.isr = Some(isr.into_iter().map(|(id, _)| id).collect());
     change.is_recovered = asked.leader_recovery_state == LeaderRecoveryState::Recovered as i8;
     let Some(record) = change.build() else { return Ok((**partition).clone()) };

@@ -48,8 +48,13 @@ pub(super) fn preferred_leader(
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::messages::alter_partition_reassignments_request::{
+        ReassignablePartition, ReassignableTopic,
+    };
+    use kafka_protocol::messages::{AlterPartitionReassignmentsRequest, TopicName};
+
     use super::super::testkit::Bed;
-    use super::super::{Decision, elections};
+    use super::super::{Decision, elections, reassignments, text};
     use super::*;
     use crate::image::configs::ConfigResourceKind;
     use crate::records::MetadataRecord;
@@ -67,6 +72,23 @@ mod tests {
 
     fn leaders(bed: &Bed, topic: &str) -> [Option<i32>; 3] {
         [0, 1, 2].map(|index| bed.partition(topic, index).leader.map(|id| id.0))
+    }
+
+    #[test]
+    fn a_reassignment_does_not_elect_a_broker_in_maintenance() {
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("t", &[&[2, 1, 3]]);
+        set(&mut bed, true);
+        let target = ReassignablePartition::default().with_replicas(Some(vec![1.into(), 3.into()]));
+        let topic = ReassignableTopic::default()
+            .with_name(TopicName(text("t")))
+            .with_partitions(vec![target]);
+        let request = AlterPartitionReassignmentsRequest::default()
+            .with_allow_replication_factor_change(true)
+            .with_topics(vec![topic]);
+        bed.decide(|context, _, _| reassignments::alter(context, &request));
+        assert_eq!(bed.partition("t", 0).leader, Some(BrokerId(3)));
     }
 
     #[test]

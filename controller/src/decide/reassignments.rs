@@ -18,7 +18,7 @@ use protocol_compat::ids::{BrokerId, PartitionIndex};
 
 use super::partition_change::{PartitionChange, Replicas, Rules};
 use super::partitions::{check_manual, may_lead};
-use super::{Context, Decision, text};
+use super::{Context, Decision, maintenance, text};
 use crate::error::RequestError;
 use crate::image::{PartitionImage, TopicImage, TopicsImage};
 use crate::records::MetadataRecord;
@@ -93,10 +93,12 @@ fn alter_one(
     };
     let rules = Rules::of(context, topic);
     let new_directory = |id| context.default_directory(id);
+    let avoided = maintenance::brokers(context.image);
     let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
         may_lead(context, partition, id)
     });
     change.replicas = Some(replicas);
+    change.last_choice = &avoided;
     change.new_directory = &new_directory;
     Ok(change.build().map(MetadataRecord::PartitionChange))
 }
