@@ -166,7 +166,10 @@ pub(crate) fn describe(
         let mut replicas: Vec<_> = view.others.iter().chain(&silent).chain([&leader]).collect();
         replicas.sort_by_key(|replica| replica.id);
         let state = |replica: &&ReplicaView| {
-            let directory = replica.directory.filter(|_| version >= 2);
+            // The voters of a static quorum have no directory id, whatever their fetches say.
+            let voter = view.voters.iter().find(|it| replica.is_voter && it.id == replica.id);
+            let directory = voter.map_or(replica.directory, |voter| voter.directory);
+            let directory = directory.filter(|_| version >= 2);
             ReplicaState::default()
                 .with_replica_id(WireId(replica.id.0))
                 .with_replica_directory_id(directory.map_or(Uuid::nil(), |id| id.0))
