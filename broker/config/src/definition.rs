@@ -205,14 +205,17 @@ fn definition(columns: Vec<&'static str>) -> Definition {
 }
 
 fn reason_without_effect(name: &str) -> Option<&'static str> {
+    static PATTERNS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
+        let rows = lines(WITHOUT_EFFECT).map(|columns| (column(&columns, 0), column(&columns, 1)));
+        rows.flat_map(|(patterns, reason)| patterns.split(' ').map(move |it| (it, reason)))
+            .collect()
+    });
     let is_meant = |pattern: &str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
         (Some(end), _) => name.ends_with(end),
         (None, Some(beginning)) => name.starts_with(beginning),
         (None, None) => name == pattern,
     };
-    let mut found =
-        lines(WITHOUT_EFFECT).filter(|columns| column(columns, 0).split(' ').any(is_meant));
-    found.next().map(|columns| column(&columns, 1))
+    PATTERNS.iter().find(|(pattern, _)| is_meant(pattern)).map(|(_, reason)| *reason)
 }
 
 fn resources(table: &[ConfigDef]) -> Vec<ResourceDefinition> {
