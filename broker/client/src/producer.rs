@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, TopicName};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStamp};
@@ -158,49 +159,86 @@ impl Sender {
         self.bytes = 0;
         // The next records without keys go elsewhere, all of a batch to one place.
         self.next = self.next.wrapping_add(1) & i32::MAX;
-        let mut outcome = Ok(());
-        for (partition, lines) in (0..).zip(waiting).filter(|(_, lines)| !lines.is_empty()) {
-            let sent = self.send_all(partition, &lines);
-            outcome = outcome.and(sent);
-        }
-        outcome
+        let partitions = (0..).zip(&waiting).filter(|(_, lines)| !lines.is_empty());
+        self.send_all(partitions.map(|(partition, lines)| (partition, &lines[..])).collect())
     }
 
-    /// Sends records in one batch, or in halves where the topic allows no batch as large.
-    fn send_all(&mut self, partition: i32, lines: &[Line]) -> Result<(), CliError> {
-        match self.send(partition, lines) {
-            Ok(true) => Ok(()),
-            Ok(false) => {
-                let (first, second) = lines.split_at(lines.len() / 2);
-                let first = self.send_all(partition, first);
-                let second = self.send_all(partition, second);
-                first.and(second)
-            }
-            Err(error) => {
-                // It may have been written all the same. Another batch with its numbers would pass for it.
-                self.is_unnamed = self.options.acks == ALL;
-                (self.options.refused)(error)
-            }
+    /// Sends one batch to each partition, or halves where the topic allows no batch as large.
+    fn send_all(&mut self, partitions: BTreeMap<i32, &[Line]>) -> Result<(), CliError> {
+        let (mut outcomes, mut result) = (BTreeMap::new(), Ok(()));
+        if let Err(error) = self.send(&partitions, &mut outcomes) {
+            result = self.failed(error);
         }
+        for (partition, outcome) in outcomes {
+            let Some(lines) = partitions.get(&partition) else { continue };
+            let settled = match outcome {
+                Outcome::Written => {
+                    self.sent += lines.len() as u64;
+                    Ok(())
+                }
+                Outcome::TooLarge => {
+                    let (first, second) = lines.split_at(lines.len() / 2);
+                    let first = self.send_all([(partition, first)].into());
+                    let second = self.send_all([(partition, second)].into());
+                    first.and(second)
+                }
+                Outcome::Rejected(error) => self.failed(error),
+            };
+            result = result.and(settled);
+        }
+        result
     }
 
-    /// Sends one batch. False when it is too large and can be split.
-    fn send(&mut self, partition: i32, lines: &[Line]) -> Result<bool, CliError> {
-        if self.is_unnamed {
+    fn failed(&mut self, error: CliError) -> Result<(), CliError> {
+        // The batch may have been written. Another one with its sequence would count as a duplicate.
+        self.is_unnamed = self.options.acks == ALL;
+        (self.options.refused)(error)
+    }
+
+    /// Sends one request to each leader, and retries until every partition has an outcome.
+    fn send(
+        &mut self,
+        partitions: &BTreeMap<i32, &[Line]>,
+        outcomes: &mut BTreeMap<i32, Outcome>,
+    ) -> Result<(), CliError> {
+        if self.is_unnamed && !partitions.is_empty() {
             self.producer = producer(&mut self.leaders)?;
             self.sequences.clear();
             self.is_unnamed = false;
         }
-        let sequence = self.sequences.get(&partition).copied().unwrap_or(0);
-        let records = self.batch(lines, sequence)?;
-        let is_taken = self.ask(partition, &records, lines.len() > 1)?;
-        if is_taken {
-            self.sent += lines.len() as u64;
-            // After the largest number comes 0.
+        let mut batches = Vec::new();
+        for (&partition, lines) in partitions {
+            let sequence = self.sequences.get(&partition).copied().unwrap_or(0);
             let count = i32::try_from(lines.len()).unwrap_or_default();
-            self.sequences.insert(partition, sequence.wrapping_add(count) & i32::MAX);
+            batches.push(Batch {
+                partition,
+                sequence,
+                count,
+                records: self.batch(lines, sequence)?,
+            });
         }
-        Ok(is_taken)
+        let request =
+            ProduceRequest::default().with_acks(self.options.acks).with_timeout_ms(self.timeout_ms);
+        let result = self.leaders.retry(|leaders| {
+            let mut by_leader: BTreeMap<String, Vec<&Batch>> = BTreeMap::new();
+            for batch in batches.iter().filter(|it| !outcomes.contains_key(&it.partition)) {
+                let address = leaders.address(batch.partition)?.to_owned();
+                by_leader.entry(address).or_default().push(batch);
+            }
+            let mut result = Ok(());
+            for (address, batches) in by_leader {
+                let sent = produce(leaders, &address, request.clone(), &batches, outcomes);
+                result = result.and(sent);
+            }
+            result
+        });
+        for Batch { partition, sequence, count, .. } in batches {
+            if matches!(outcomes.get(&partition), Some(Outcome::Written)) {
+                // After the largest sequence comes 0.
+                self.sequences.insert(partition, sequence.wrapping_add(count) & i32::MAX);
+            }
+        }
+        result
     }
 
     fn batch(&self, lines: &[Line], base_sequence: i32) -> Result<Bytes, CliError> {
@@ -225,45 +263,80 @@ impl Sender {
         }
         builder.build().map_err(failed)
     }
+}
 
-    /// False when the batch is too large and `can_split`.
-    fn ask(&mut self, partition: i32, records: &Bytes, can_split: bool) -> Result<bool, CliError> {
-        let (acks, timeout_ms) = (self.options.acks, self.timeout_ms);
-        self.leaders.retry(|leaders| {
-            let data = PartitionProduceData::default()
-                .with_index(partition)
-                .with_records(Some(records.clone()));
-            let topic = TopicProduceData::default()
-                .with_name(TopicName(text(&leaders.topic)))
-                .with_partition_data(vec![data]);
-            let request = ProduceRequest::default()
-                .with_acks(acks)
-                .with_timeout_ms(timeout_ms)
-                .with_topic_data(vec![topic]);
-            let address = leaders.address(partition)?.to_owned();
-            let connection = leaders.connection(&address)?;
-            if acks == 0 {
-                connection.send_up_to(&request, BY_NAME_MAX)?;
-                return Ok(true);
+struct Batch {
+    partition: i32,
+    sequence: i32,
+    count: i32,
+    records: Bytes,
+}
+
+/// The final result of a batch.
+enum Outcome {
+    Written,
+    /// The batch has several records, and can be split.
+    TooLarge,
+    Rejected(CliError),
+}
+
+/// Sends batches to their leader. Fails if one of them is left without an outcome.
+fn produce(
+    leaders: &mut Leaders,
+    address: &str,
+    request: ProduceRequest,
+    batches: &[&Batch],
+    outcomes: &mut BTreeMap<i32, Outcome>,
+) -> Result<(), Failure> {
+    let data = batches.iter().map(|it| {
+        PartitionProduceData::default()
+            .with_index(it.partition)
+            .with_records(Some(it.records.clone()))
+    });
+    let topic = TopicProduceData::default()
+        .with_name(TopicName(text(&leaders.topic)))
+        .with_partition_data(data.collect());
+    let request = request.with_topic_data(vec![topic]);
+    let connection = leaders.connection(address)?;
+    if request.acks == 0 {
+        connection.send_up_to(&request, BY_NAME_MAX)?;
+        outcomes.extend(batches.iter().map(|it| (it.partition, Outcome::Written)));
+        return Ok(());
+    }
+    let topics = connection.call_up_to(&request, BY_NAME_MAX)?.responses;
+    let responses = topics.iter().flat_map(|topic| &topic.partition_responses);
+    let responses: BTreeMap<_, _> = responses.map(|it| (it.index, it)).collect();
+    let mut result = Ok(());
+    for batch in batches {
+        let response = responses.get(&batch.partition).ok_or_else(empty)?;
+        match outcome(&leaders.topic, batch, response) {
+            Ok(outcome) => drop(outcomes.insert(batch.partition, outcome)),
+            Err(reason) => result = Err(Failure::Passing(reason)),
+        }
+    }
+    result
+}
+
+/// Fails with the reason if the batch must be retried.
+fn outcome(
+    topic: &str,
+    batch: &Batch,
+    response: &PartitionProduceResponse,
+) -> Result<Outcome, String> {
+    match ErrorCode::from_code(response.error_code) {
+        Some(ErrorCode::None | ErrorCode::DuplicateSequenceNumber) => Ok(Outcome::Written),
+        Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) if batch.count > 1 => {
+            Ok(Outcome::TooLarge)
+        }
+        _ => {
+            // A record's own error is more specific than that of its batch.
+            let mut records = response.record_errors.iter();
+            let of_record = records.find_map(|error| error.batch_index_error_message.as_deref());
+            let reason = of_record.or(response.error_message.as_deref());
+            match Failure::refused(topic, response.error_code, reason) {
+                Failure::Passing(reason) => Err(reason),
+                Failure::Lasting(error) => Ok(Outcome::Rejected(error)),
             }
-            let answer = connection.call_up_to(&request, BY_NAME_MAX)?;
-            let mut partitions =
-                answer.responses.iter().flat_map(|topic| &topic.partition_responses);
-            let result = partitions.next().ok_or_else(empty)?;
-            match ErrorCode::from_code(result.error_code) {
-                Some(ErrorCode::None | ErrorCode::DuplicateSequenceNumber) => Ok(true),
-                Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) if can_split => {
-                    Ok(false)
-                }
-                _ => {
-                    // What is wrong with one record says more than that there is such a one.
-                    let mut records = result.record_errors.iter();
-                    let of_record =
-                        records.find_map(|error| error.batch_index_error_message.as_deref());
-                    let reason = of_record.or(result.error_message.as_deref());
-                    Err(Failure::refused(&leaders.topic, result.error_code, reason))
-                }
-            }
-        })
+        }
     }
 }
