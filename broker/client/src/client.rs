@@ -122,7 +122,22 @@ impl Client {
         timeout: Duration,
         security: &Security,
     ) -> Result<Self, ClientError> {
-        Self::dial(bootstrap, timeout, security)?.greet()
+        let mut result = Self::dial(bootstrap, timeout, security).and_then(Self::greet);
+        // A broker that hangs or is stopping still accepts connections.
+        let mut servers = bootstrap_servers(bootstrap);
+        while let Err(
+            error @ (ClientError::TimedOut { address, .. } | ClientError::Broken { address, .. }),
+        ) = &result
+            && !error.is_rejected()
+            && servers.any(|server| server == *address)
+        {
+            let others = servers.clone().collect::<Vec<_>>().join(",");
+            match Self::dial(&others, timeout, security).and_then(Self::greet) {
+                Err(ClientError::Unreachable { .. }) => break,
+                next => result = next,
+            }
+        }
+        result
     }
 
     /// A client for [`Client::stream`] only. Over plaintext, connecting sends no request.
@@ -363,7 +378,7 @@ pub fn host_and_port(address: &str, default_port: u16) -> String {
 }
 
 /// `HOST:PORT` of each entry of a comma-separated list of brokers.
-pub fn bootstrap_servers(list: &str) -> impl Iterator<Item = String> {
+pub fn bootstrap_servers(list: &str) -> impl Iterator<Item = String> + Clone {
     list.split(',').filter(|it| !it.trim().is_empty()).map(|it| host_and_port(it, 9092))
 }
 
@@ -420,7 +435,17 @@ fn access_fix(code: i16) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::host_and_port;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_bootstrap_server_that_does_not_respond_is_skipped() {
+        let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+        let [first, last] = silent.each_ref().map(|it| it.local_addr().expect("bound").to_string());
+        let error = Client::connect(&format!("{first},{last}"), Duration::from_millis(200));
+        assert!(matches!(error, Err(ClientError::TimedOut { address, .. }) if address == last));
+    }
 
     #[test]
     fn a_host_alone_has_the_usual_port() {
