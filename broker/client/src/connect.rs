@@ -1,6 +1,5 @@
 //! Where a command finds its brokers, and who leads what there.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -14,6 +13,7 @@ use kelda_config::nearest::nearest;
 use protocol_compat::ErrorCode;
 
 use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
+use crate::connections::Connections;
 use crate::error::CliError;
 use crate::escape;
 use crate::properties::{self, Properties};
@@ -275,7 +275,7 @@ pub struct Leaders {
     connect: Connect,
     /// `HOST:PORT` of each partition's leader, by index.
     leaders: Vec<String>,
-    connections: BTreeMap<String, Client>,
+    connections: Connections,
     /// Whether the broker may make the topic, where it is configured so.
     creates: bool,
 }
@@ -287,7 +287,7 @@ impl Leaders {
             topic: topic.to_owned(),
             connect: connect.clone(),
             leaders: Vec::new(),
-            connections: BTreeMap::new(),
+            connections: Connections::default(),
             creates: create,
         };
         // Where nobody is at first, the address is wrong more likely than that a broker comes back.
@@ -355,17 +355,12 @@ impl Leaders {
 
     /// A connection to one of the brokers that are asked first.
     pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
-        let address = self.connect.bootstrap_server.clone();
-        self.connection(&address)
+        self.connections.to(&self.connect, &self.connect.bootstrap_server)
     }
 
     /// The connection to a broker.
     pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
-        if !self.connections.contains_key(address) {
-            let client = self.connect.client_of(address)?;
-            self.connections.insert(address.to_owned(), client);
-        }
-        Ok(self.connections.get_mut(address).expect("inserted above"))
+        self.connections.to(&self.connect, address)
     }
 
     /// Runs `attempt` until it gives something, after each failure with new connections and leaders: an answer may still come on the old ones.

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod client;
 pub mod clock;
 pub mod connect;
+mod connections;
 pub mod consumer;
 pub mod error;
 pub mod escape;

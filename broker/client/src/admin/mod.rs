@@ -27,6 +27,7 @@ pub use self::status::{BrokerStatus, PROBE_TIMEOUT, QuorumState, Status};
 pub use self::topology::{Broker, LogDir, Partition, Quorum, QuorumMember, Replica};
 use crate::client::{Client, ClientError, name_of, text};
 use crate::connect::{Connect, Failure, retry};
+use crate::connections::Connections;
 use crate::error::CliError;
 use crate::escape;
 
@@ -36,7 +37,7 @@ pub type Place = (String, i32);
 /// A cluster, with a connection to each broker that was queried.
 pub struct Cluster {
     connect: Connect,
-    connections: BTreeMap<String, Client>,
+    connections: Connections,
 }
 
 impl Cluster {
@@ -48,22 +49,17 @@ impl Cluster {
     }
 
     fn unconnected(connect: Connect) -> Self {
-        Self { connect, connections: BTreeMap::new() }
+        Self { connect, connections: Connections::default() }
     }
 
     /// The connection to a bootstrap server.
     pub fn bootstrap(&mut self) -> Result<&mut Client, ClientError> {
-        let address = self.connect.bootstrap_server.clone();
-        self.connection(&address)
+        self.connections.to(&self.connect, &self.connect.bootstrap_server)
     }
 
     /// The connection to the broker at `HOST:PORT`.
     pub fn connection(&mut self, address: &str) -> Result<&mut Client, ClientError> {
-        if !self.connections.contains_key(address) {
-            let client = self.connect.client_of(address)?;
-            self.connections.insert(address.to_owned(), client);
-        }
-        Ok(self.connections.get_mut(address).expect("inserted above"))
+        self.connections.to(&self.connect, address)
     }
 
     /// Sends a request to the broker at `HOST:PORT`. After a failure, the next call reconnects.
@@ -73,7 +69,7 @@ impl Cluster {
         request: &R,
     ) -> Result<R::Response, ClientError> {
         let response = self.connection(address)?.call(request);
-        response.inspect_err(|_| drop(self.connections.remove(address)))
+        response.inspect_err(|_| self.connections.remove(address))
     }
 
     /// As [`Cluster::call`], to a bootstrap server.
