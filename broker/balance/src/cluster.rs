@@ -59,6 +59,13 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// The bytes that can be added before the disk is `percent` full. Negative if it is fuller.
+    #[must_use]
+    pub fn room(self, percent: u8) -> i128 {
+        let (total, usable) = (i128::from(self.total), i128::from(self.usable));
+        total * i128::from(percent) / 100 - (total - usable)
+    }
+
     /// Adds up log directories. The result is `None` if there are none.
     pub fn sum(directories: impl Iterator<Item = Self>) -> Option<Self> {
         directories.reduce(|sum, disk| Self {

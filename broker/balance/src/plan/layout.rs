@@ -271,10 +271,8 @@ fn nodes(cluster: &Cluster, options: Options) -> Vec<Node> {
     let node = |(at, id): (usize, i32)| {
         let broker = cluster.brokers.get(&id);
         let rack = broker.and_then(|broker| broker.rack.as_ref());
-        let room = broker.and_then(|broker| broker.disk).map_or(UNLIMITED, |disk| {
-            let (total, usable) = (i128::from(disk.total), i128::from(disk.usable));
-            total * i128::from(options.max_disk_percent) / 100 - (total - usable)
-        });
+        let disk = broker.and_then(|broker| broker.disk);
+        let room = disk.map_or(UNLIMITED, |disk| disk.room(options.max_disk_percent));
         Node {
             id,
             rack: rack.map_or(at, |rack| *racks.entry(rack).or_insert(at)),

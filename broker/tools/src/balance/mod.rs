@@ -69,6 +69,15 @@ impl Rebalance {
             }
             let proposal = mover.propose()?;
             report.plan(&proposal);
+            let percent = self.limits.max_disk_percent;
+            for (id, broker) in &proposal.snapshot.cluster.brokers {
+                if broker.disk.is_some_and(|disk| disk.room(percent) <= 0) {
+                    report.note(&format!(
+                        "Broker {id} receives no replicas: its disks are at least {percent}% full \
+                         (--max-disk-percent)."
+                    ));
+                }
+            }
             if self.mode.execute {
                 mover.execute(proposal, report)?;
             } else if !proposal.is_empty() {

@@ -90,6 +90,12 @@ impl<'a> Mover<'a> {
         proposal: Proposal,
         report: &mut Report,
     ) -> Result<Proposal, CliError> {
+        if proposal.plan.moves.iter().any(Move::copies) {
+            report.note(
+                "If you interrupt this command, the moves in progress continue: \
+                 run it again to resume, or with --cancel.",
+            );
+        }
         match self.converge(proposal, report) {
             Ok(proposal) => self.clean_up().map(|()| proposal),
             Err(error) => {
