@@ -39,6 +39,7 @@ pub mod topic;
 
 pub use broker_config::{BrokerConfig, EngineSetting};
 pub use controller::config_defs::value as valid;
+pub use controller::decide::maintenance::MAINTENANCE;
 pub use error::ConfigError;
 pub use listener::{Listener, SecurityProtocol};
 pub use providers::expand_client_properties;

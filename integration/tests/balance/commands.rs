@@ -16,6 +16,8 @@ fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {
     let rebalance = format!("cluster rebalance {ANY_DISK}");
     let plan = rig.text(&rebalance)?;
     assert!(plan.contains("6 -> 4") && plan.contains("Plan: move 4 partitions"), "{plan}");
+    let full = rig.text("cluster rebalance --max-disk-percent 1")?;
+    assert_eq!(full.contains("Broker 3 receives no replicas"), !full.contains("6 -> 4"), "{full}");
     rig.await_throttles(&[operators])?;
 
     let crawl = format!("{rebalance} --execute --throttle 1 --max-moves 2");
@@ -83,6 +85,7 @@ fn a_broker_in_maintenance_leads_nothing_even_after_a_restart() -> Result<()> {
     await_leaders(&rig, [1, 2, 2, 3])?;
     assert_eq!(rig.json("broker maintenance 2 --execute")?["maintenance"], true);
     await_leaders(&rig, [1, 3, 1, 3])?;
+    assert_eq!(rig.json("cluster status")?["brokers"][1]["state"], "maintenance");
     let (code, _, error) = rig.outcome("broker maintenance 3")?;
     assert!(code == Some(1) && error.contains("min.insync.replicas is 2"), "{error}");
 

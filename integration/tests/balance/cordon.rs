@@ -1,7 +1,10 @@
 //! `cordoned.log.dirs`. `KELDA_TEST_BROKER=kafka` runs the same test against Apache Kafka.
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, Cluster, Kind, eventually};
+use integration::harness::{Broker, Cluster, Kind, build_kelda, eventually};
 use integration::wire::requests::{text, topic_name};
 use integration::wire::router::create_request;
 use integration::wire::{Client, create_named};
@@ -77,6 +80,24 @@ fn a_cordon_reaches_a_remote_controller_and_survives_a_restart() -> Result<()> {
     assert!(result.error_message.is_some_and(|message| message.contains("are cordoned")));
     assert_eq!(cordon(&mut cluster.node(2).connect(), 2, None), None);
     await_verdict(&mut client, &request, None)
+}
+
+#[test]
+fn kafka_configs_lets_the_named_broker_validate_a_cordon() -> Result<()> {
+    let rig = Rig::start(3, &[]);
+    let alter = |value| {
+        let mut command = Command::new(build_kelda());
+        command.arg0("kafka-configs").args(["--bootstrap-server", &rig.cluster.nodes[0].address()]);
+        command.args(["--alter", "--broker", "2", "--add-config"]);
+        command.arg(format!("cordoned.log.dirs={value}")).output()
+    };
+    let error = String::from_utf8(alter("/no/such/directory")?.stderr)?;
+    assert!(error.contains("expected entries of log.dirs"), "{error}");
+    assert!(alter("*")?.status.success());
+    eventually(|| {
+        ensure!(rig.json("cluster status")?["brokers"][1]["state"] == "cordoned");
+        Ok(())
+    })
 }
 
 #[test]

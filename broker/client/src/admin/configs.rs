@@ -10,7 +10,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use protocol_compat::ErrorCode;
 
-use super::Cluster;
+use super::{Broker, Cluster};
 use crate::client::{ClientError, text};
 use crate::refusal::{Refusal, check};
 
@@ -86,9 +86,25 @@ impl Cluster {
     /// All configs of a topic or broker.
     pub fn configs(&mut self, resource: Resource<'_>) -> Result<Configs, Refusal> {
         let address = self.owner(resource)?;
-        let request =
-            DescribeConfigsRequest::default().with_resources(vec![resource.describe(None)]);
-        let response = self.call(&address, &request)?;
+        self.describe_configs(&address, resource.describe(None))
+    }
+
+    /// Some configs of a broker whose address is known.
+    pub(super) fn broker_configs(
+        &mut self,
+        broker: &Broker,
+        keys: &[&str],
+    ) -> Result<Configs, Refusal> {
+        self.describe_configs(&broker.address, Resource::Broker(broker.id).describe(Some(keys)))
+    }
+
+    fn describe_configs(
+        &mut self,
+        address: &str,
+        resource: DescribeConfigsResource,
+    ) -> Result<Configs, Refusal> {
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let response = self.call(address, &request)?;
         let Some(result) = response.results.first() else { return Ok(Configs::new()) };
         check(result.error_code, result.error_message.as_deref())?;
         Ok(configs_of(result))

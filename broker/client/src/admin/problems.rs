@@ -111,7 +111,12 @@ impl Status {
             &self.offline,
             true,
             "offline (no leader)",
-            "start the brokers that hold the replicas; an unclean election may lose records",
+            match self.quorum {
+                QuorumState::Lost(_) => "restore the quorum, which elects the leaders",
+                _ => {
+                    "start the brokers that hold the replicas; an unclean election may lose records"
+                }
+            },
         );
         add(
             &self.under_min_isr,
@@ -159,6 +164,9 @@ fn quorum(state: &QuorumState) -> Option<Problem> {
         QuorumState::Denied | QuorumState::Unsupported => return None,
     };
     let silent = quorum.voters.iter().filter(|voter| !quorum.is_fetching(voter));
+    let observes = |it: &QuorumMember, id| it.id == id && quorum.is_fetching(it);
+    let has_new_disk =
+        silent.clone().any(|voter| quorum.observers.iter().any(|it| observes(it, voter.id)));
     let silent: Vec<_> = silent.map(|voter| voter.id.to_string()).collect();
     let (count, total) = (silent.len(), quorum.voters.len());
     let subject = if count == 1 { "voter" } else { "voters" };
@@ -167,6 +175,11 @@ fn quorum(state: &QuorumState) -> Option<Problem> {
     match count {
         0 => None,
         _ if count * 2 >= total => Some(Area::Quorum.outage(format!("no quorum: {text}"), START_VOTERS)),
+        _ if has_new_disk => Some(Area::Quorum.degraded(
+            text,
+            "the controller runs as an observer, because its metadata directory is new; run \
+             `kafka-metadata-quorum remove-controller` and then `add-controller` for it",
+        )),
         _ => Some(Area::Quorum.degraded(
             text,
             "start each such controller, and check that it reaches the leader's controller listener",

@@ -1,10 +1,13 @@
 //! Collects the state of a cluster, without waiting long for nodes that do not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use kafka_protocol::messages::MetadataRequest;
+use kelda_config::MAINTENANCE;
+use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
 use protocol_compat::ErrorCode;
 
 use super::topology::partitions_of;
@@ -47,6 +50,10 @@ pub struct BrokerStatus {
     pub log_dirs_error: Option<String>,
     /// Empty if the broker is fenced or unreachable, or if the ACLs deny the request.
     pub log_dirs: Vec<LogDir>,
+    /// Whether the broker is in maintenance mode.
+    pub is_in_maintenance: bool,
+    /// Whether all of its log directories are cordoned.
+    pub is_cordoned: bool,
     /// The number of partitions that the broker leads.
     pub leaders: usize,
     /// The number of replicas that are assigned to the broker.
@@ -66,7 +73,7 @@ pub struct Status {
     pub partitions: BTreeMap<Place, Partition>,
     /// The reassignments in progress.
     pub reassignments: BTreeMap<Place, Reassignment>,
-    /// Partitions without a leader.
+    /// Partitions without a leader, or with an unreachable one that no controller can replace.
     pub offline: Vec<Place>,
     /// Partitions with a leader and a replica outside the ISR that no reassignment is adding.
     pub under_replicated: Vec<Place>,
@@ -85,6 +92,7 @@ impl Status {
 
     /// Derives the counts of each broker, and the offline and under-replicated partitions.
     fn classify(&mut self) {
+        let has_no_quorum = matches!(self.quorum, QuorumState::Lost(_));
         let mut brokers: BTreeMap<_, _> =
             self.brokers.iter_mut().map(|it| (it.broker.id, it)).collect();
         for (place, partition) in &self.partitions {
@@ -95,7 +103,9 @@ impl Status {
             }
             let adding = self.reassignments.get(place).map_or(&[][..], |it| &it.adding);
             let is_missing = |id| !partition.isr.contains(id) && !adding.contains(id);
-            if partition.leader.is_none() {
+            let leader = partition.leader.and_then(|id| brokers.get(&id));
+            let is_stuck = has_no_quorum && leader.is_some_and(|it| it.error.is_some());
+            if partition.leader.is_none() || is_stuck {
                 self.offline.push(place.clone());
             } else if partition.replicas.iter().any(is_missing) {
                 self.under_replicated.push(place.clone());
@@ -262,12 +272,33 @@ impl BrokerStatus {
             Err(Refusal::Broker(code, _)) if is_denial(code) => {}
             Err(error) => self.log_dirs_error = Some(CliError::from(error).to_string()),
         }
+        // The ACLs may deny this request, and the health of the broker does not depend on it.
+        let configs = cluster.broker_configs(&self.broker, &[MAINTENANCE, CORDONED_LOG_DIRS]);
+        let configs = configs.unwrap_or_default();
+        let value = |name| configs.get(name).and_then(|it| it.value.as_deref()).unwrap_or_default();
+        self.is_in_maintenance = value(MAINTENANCE).trim().eq_ignore_ascii_case("true");
+        let is_covered = |it: &LogDir| covers(value(CORDONED_LOG_DIRS), Path::new(&it.path));
+        self.is_cordoned = !self.log_dirs.is_empty() && self.log_dirs.iter().all(is_covered);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_a_quorum_an_unreachable_leader_means_offline() {
+        let partition = Partition { leader: Some(0), ..Partition::default() };
+        let dead = BrokerStatus { error: Some("refused".to_owned()), ..BrokerStatus::default() };
+        let offline = [QuorumState::Denied, QuorumState::Lost(String::new())].map(|quorum| {
+            let partitions = BTreeMap::from([(("t".to_owned(), 0), partition.clone())]);
+            let brokers = vec![dead.clone()];
+            let mut status = Status { quorum, brokers, partitions, ..Status::default() };
+            status.classify();
+            status.offline.len()
+        });
+        assert_eq!(offline, [0, 1]);
+    }
 
     #[test]
     fn a_replica_that_is_being_added_is_not_missing() {

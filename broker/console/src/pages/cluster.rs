@@ -81,6 +81,8 @@ fn broker_row(status: &BrokerStatus) -> Markup {
             td {
                 @if broker.is_fenced { (badge("bad", "Fenced")) }
                 @else if status.error.is_some() { (badge("warn", "Unreachable")) }
+                @else if status.is_in_maintenance { (badge("warn", "Maintenance")) }
+                @else if status.is_cordoned { (badge("warn", "Cordoned")) }
                 @else { (badge("good", "Up")) }
             }
             td { (escape::line(&broker.address)) }

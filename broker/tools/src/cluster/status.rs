@@ -84,6 +84,8 @@ fn broker_state(status: &BrokerStatus) -> &'static str {
     match (status.broker.is_fenced, &status.error) {
         (true, _) => "fenced",
         (_, Some(_)) => "unreachable",
+        _ if status.is_in_maintenance => "maintenance",
+        _ if status.is_cordoned => "cordoned",
         _ => "active",
     }
 }

@@ -5,7 +5,7 @@ mod cluster;
 mod host;
 mod settings;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use kelda_client::connect::ConnectArgs;
@@ -85,6 +85,10 @@ impl Check {
     }
 }
 
+fn is_address(file: &Path) -> bool {
+    file.to_string_lossy().rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+}
+
 impl Doctor {
     pub(super) fn run(self) -> Result<(), CliError> {
         let names_node = self.file.is_some() || !self.overrides.is_empty();
@@ -116,6 +120,11 @@ impl Doctor {
                 let fix = "correct the setting; the node does not start with it";
                 let problems = error.to_string();
                 Ok(problems.lines().map(|line| settings::CONFIG.fail(line.trim(), fix)).collect())
+            }
+            Err(error @ ConfigError::Read { .. })
+                if self.file.as_deref().is_some_and(is_address) =>
+            {
+                Err(CliError::NotFound(format!("{error}; to check a cluster, use -b HOST:PORT")))
             }
             Err(error) => Err(node_config::to_cli_error(error)),
         }

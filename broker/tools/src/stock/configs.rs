@@ -202,6 +202,13 @@ impl Configs {
         };
         let deleted = &self.delete_config;
         if let Some((resource, _)) = kind.resource() {
+            // Only the broker itself can validate its key stores and log directories.
+            if *kind == Kind::Broker
+                && !name.is_empty()
+                && let Ok(own) = broker(&mut client, name)
+            {
+                client = own;
+            }
             self.alter(&mut client, resource, name, &added).map_err(execution)?;
         } else {
             check_names(&entities, &added, deleted)?;
