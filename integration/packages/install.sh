@@ -39,7 +39,8 @@ tarball() {
 }
 
 from_git() {
-  "${CARGO:-cargo}" install --locked --git "$1" broker --root "$PWD"
+  # In a shared CARGO_TARGET_DIR, cargo would take an older build of the checkout for this commit.
+  "${CARGO:-cargo}" install --locked --git "$1" broker --root "$PWD" --target-dir target
   [ "$(ls bin)" = kelda ]
   serves "$PWD"
 }
