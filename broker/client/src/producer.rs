@@ -53,7 +53,7 @@ pub struct Options {
     pub partition: Option<i32>,
     /// Whether no two lines go together.
     pub one_by_one: bool,
-    /// Hears of each batch that was not taken. Where it gives the error back, no more lines are read.
+    /// Hears of each rejected batch, and of each request that failed. Where it gives the error back, no more lines are read.
     pub refused: fn(CliError) -> Result<(), CliError>,
 }
 
@@ -102,7 +102,8 @@ impl Sender {
         }
         Ok(Self {
             options,
-            timeout_ms: connect.timeout_ms(),
+            // The broker must respond before the socket times out, or written batches go uncounted.
+            timeout_ms: connect.timeout_ms() / 5 * 4,
             leaders,
             waiting: Vec::new(),
             bytes: 0,
@@ -159,8 +160,18 @@ impl Sender {
         self.bytes = 0;
         // The next records without keys go elsewhere, all of a batch to one place.
         self.next = self.next.wrapping_add(1) & i32::MAX;
-        let partitions = (0..).zip(&waiting).filter(|(_, lines)| !lines.is_empty());
-        self.send_all(partitions.map(|(partition, lines)| (partition, &lines[..])).collect())
+        // Each leader has its own deadline, so one that hangs does not fail the others' batches.
+        let mut by_leader: BTreeMap<String, BTreeMap<i32, &[Line]>> = BTreeMap::new();
+        for (partition, lines) in (0..).zip(&waiting).filter(|(_, lines)| !lines.is_empty()) {
+            let address = self.leaders.address(partition).unwrap_or_default().to_owned();
+            by_leader.entry(address).or_default().insert(partition, lines);
+        }
+        let mut result = Ok(());
+        for partitions in by_leader.into_values() {
+            let sent = self.send_all(partitions);
+            result = result.and(sent);
+        }
+        result
     }
 
     /// Sends one batch to each partition, or halves where the topic allows no batch as large.
@@ -201,7 +212,7 @@ impl Sender {
         partitions: &BTreeMap<i32, &[Line]>,
         outcomes: &mut BTreeMap<i32, Outcome>,
     ) -> Result<(), CliError> {
-        if self.is_unnamed && !partitions.is_empty() {
+        if self.is_unnamed {
             self.producer = producer(&mut self.leaders)?;
             self.sequences.clear();
             self.is_unnamed = false;

@@ -41,7 +41,10 @@ fn a_command_leaves_a_bootstrap_server_that_hangs() -> Result<()> {
          --delete-config follower.replication.throttled.replicas"
     ))?;
     let output = command.wait_with_output()?;
+    let servers = [4, 1].map(|id| rig.cluster.node(id).address()).join(",");
+    let list = Command::new(build_kelda()).args(["topic", "list", "-b", &servers]).output()?;
     rig.cluster.node(4).thaw();
+    assert!(String::from_utf8(list.stdout)?.contains(TOPIC), "the second server must be used");
     assert!(output.status.success(), "{}", String::from_utf8(output.stderr)?);
     Ok(())
 }

@@ -104,7 +104,8 @@ impl Status {
             let adding = self.reassignments.get(place).map_or(&[][..], |it| &it.adding);
             let is_missing = |id| !partition.isr.contains(id) && !adding.contains(id);
             let leader = partition.leader.and_then(|id| brokers.get(&id));
-            let is_stuck = has_no_quorum && leader.is_some_and(|it| it.error.is_some());
+            let is_stuck =
+                has_no_quorum && leader.is_some_and(|it| it.error.is_some() && !it.is_rejected);
             if partition.leader.is_none() || is_stuck {
                 self.offline.push(place.clone());
             } else if partition.replicas.iter().any(is_missing) {
@@ -278,7 +279,8 @@ impl BrokerStatus {
         let value = |name| configs.get(name).and_then(|it| it.value.as_deref()).unwrap_or_default();
         self.is_in_maintenance = value(MAINTENANCE).trim().eq_ignore_ascii_case("true");
         let is_covered = |it: &LogDir| covers(value(CORDONED_LOG_DIRS), Path::new(&it.path));
-        self.is_cordoned = !self.log_dirs.is_empty() && self.log_dirs.iter().all(is_covered);
+        let online = self.log_dirs.iter().filter(|it| it.error_code == 0);
+        self.is_cordoned = online.map(is_covered).min() == Some(true);
     }
 }
 
