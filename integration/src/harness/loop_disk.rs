@@ -146,8 +146,10 @@ impl LoopDisk {
         let free = wait_for(LIMIT, || {
             let mut umount = Command::new("umount");
             run(umount.arg(&self.mount), LIMIT).ok()?;
+            // Removing the mount point also unmounts the copies that other mount namespaces hold.
+            fs::remove_dir(&self.mount).and_then(|()| fs::create_dir(&self.mount)).ok();
             self.mount();
-            // While another mount namespace holds the file system, it is mounted again still shut down.
+            // While anything still holds the file system, it is mounted again still shut down.
             tempfile::tempfile_in(&self.mount)
                 .and_then(|file| file.sync_all())
                 .err()

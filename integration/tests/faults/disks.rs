@@ -1,6 +1,8 @@
 //! A disk that loses its power, fails or is full, under acknowledged load: each a file system of its own.
 
 use std::fs;
+use std::io::Read;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use integration::chaos::killloop::{Outcomes, run};
@@ -241,4 +243,18 @@ fn a_broker_without_a_log_directory_ends_with_an_error_and_its_next_start_has_wh
     disk.restore();
     broker.start_again();
     assert_eq!(broker.connect().read_all(&topic, 0, 0).1.len(), 1);
+}
+
+#[test]
+fn a_disk_is_restored_while_another_mount_namespace_has_a_copy() -> std::io::Result<()> {
+    let Some(disk) = LoopDisk::new(16) else { return Ok(()) };
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "sh", "-c", "echo; exec cat"]);
+    let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    holder.stdout.take().expect("piped").read_exact(&mut [0])?;
+    disk.cut();
+    disk.restore();
+    fs::write(disk.path().join("file"), "written")?;
+    assert!(holder.wait()?.success());
+    Ok(())
 }
