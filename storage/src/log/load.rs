@@ -136,6 +136,16 @@ pub(super) fn damaged(damage: Damage) -> LogError {
     LogError::Directory(damage.into())
 }
 
+/// Whether an interrupted job of the log left this file. A truncation reloads the log while other
+/// threads replace their own files in its directory, so their temporary files must stay.
+fn is_leftover(name: &str) -> bool {
+    let Some(target) = name.strip_suffix(TMP_SUFFIX) else {
+        return name.ends_with(DELETED_SUFFIX) || name.ends_with(CLEANED_SUFFIX);
+    };
+    [EPOCH_CHECKPOINT, names::PARTITION_METADATA, names::MANIFEST].contains(&target)
+        || jobs::SEGMENT_SUFFIXES.iter().any(|it| names::parse_file_name(target, it).is_some())
+}
+
 impl Loader<'_> {
     fn run(mut self) -> Result<Loaded, LogError> {
         self.list()?;
@@ -269,7 +279,7 @@ impl Loader<'_> {
             if is_dir || name == names::MANIFEST || name == names::DAMAGE_MARKER {
                 continue;
             }
-            if [DELETED_SUFFIX, CLEANED_SUFFIX, TMP_SUFFIX].iter().any(|s| name.ends_with(s)) {
+            if is_leftover(&name) {
                 leftovers.push(name);
             } else if let Some(base) = names::parse_file_name(&name, LOG_SUFFIX) {
                 listing.logs.push((base, size));

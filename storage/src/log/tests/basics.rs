@@ -5,6 +5,7 @@ use std::sync::Arc;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::testkit::{Spec, T, args, batch, marker};
+use crate::disk::OpenMode;
 use crate::disk::sim::{Call, Fault, SimDisk};
 use crate::log::{
     AppendError, Durability, LeaderAppend, Log, LogConfig, LogIo, ReadError, StageOutcome,
@@ -421,6 +422,21 @@ fn truncation_drops_what_diverged_and_appends_go_on() {
 }
 
 #[test]
+fn truncation_removes_only_the_temporary_files_of_the_log() {
+    let mut t = T::new(small_segments());
+    t.append(Spec::default());
+    let own = ["00000000000000000001.snapshot.tmp", "leader-epoch-checkpoint.tmp"];
+    let foreign = [".kelda_damage.deleted.tmp", "kelda-voter-state.tmp", "quorum-state.tmp"];
+    for name in own.iter().chain(&foreign) {
+        t.fs.open(&t.dir.join(name), OpenMode::Create).expect("created");
+    }
+    t.log.truncate_to(Offset(0));
+    t.run();
+    let left: Vec<_> = t.files().into_iter().filter(|name| name.ends_with(".tmp")).collect();
+    assert_eq!(left, foreign);
+}
+
+#[test]
 fn truncation_to_a_segments_base_or_the_log_start_works() {
     for offset in [0, 5, 8, 16, 40] {
         let mut t = T::new(LogConfig { segment_bytes: 800, ..small_segments() });
@@ -498,7 +514,7 @@ fn a_log_of_old_magic_is_refused_and_left_alone() {
     message[12..16].copy_from_slice(&crc.to_be_bytes());
     // Followed by enough for a header of today's.
     message.extend(message.clone());
-    let file = crate::disk::FileSystem::open(&*fs, &path, crate::disk::OpenMode::ReadWrite);
+    let file = crate::disk::FileSystem::open(&*fs, &path, OpenMode::ReadWrite);
     let file = file.expect("opens");
     file.write_all_at(&[message.clone().into()], 0).expect("writes");
     for clean_shutdown in [true, false] {
