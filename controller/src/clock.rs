@@ -14,8 +14,18 @@ fn instant() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces the wall clock of a simulation's thread, so that a seed repeats its run.
+    pub(crate) static WALL_MS: Cell<Option<i64>> = const { Cell::new(None) };
+}
+
 /// Milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> i64 {
+    #[cfg(test)]
+    if let Some(now_ms) = WALL_MS.get() {
+        return now_ms;
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Three controllers on simulated disks: they lose power, messages and each other. What was answered stays, no producer id is given
+//! Three controllers on simulated disks: they lose power, messages and each other, and their disk jobs interleave. What was answered stays, no producer id is given
 //! twice, and all have the same image at the same offset. `KELDA_SEEDS=0-1000` runs that many.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +54,18 @@ impl Peers for Outbox {
     fn meet(&self, _: BrokerId, _: &str, _: u16) {}
 }
 
+fn set_wall_clock(elapsed_ms: u64) {
+    clock::WALL_MS.set(Some(1_700_000_000_000 + i64::try_from(elapsed_ms).expect("small")));
+}
+
+type Jobs = Arc<Mutex<Vec<(u64, DiskJob)>>>;
+
+/// Takes the oldest job that was submitted by this time.
+fn take_job(jobs: &Jobs, submitted_by: u64) -> Option<DiskJob> {
+    let mut jobs = jobs.lock().expect("not poisoned");
+    jobs.first().is_some_and(|(at, _)| *at <= submitted_by).then(|| jobs.remove(0).1)
+}
+
 struct Member {
     disk: SimDisk,
     core: Option<Core>,
@@ -61,7 +73,7 @@ struct Member {
     /// Messages of an older life reach nobody.
     life: u64,
     /// Disk jobs with the time of their submission.
-    jobs: Arc<Mutex<Vec<(u64, DiskJob)>>>,
+    jobs: Jobs,
     /// How long each disk job takes.
     latency_ms: u64,
 }
@@ -79,6 +91,8 @@ struct Cluster {
     /// Nodes with a higher id are only brokers.
     voters: i32,
     is_dynamic: bool,
+    /// Whether a disk job may run in the middle of another, as on separate threads.
+    interleaves: bool,
     segment_ms: u64,
     now: Arc<AtomicU64>,
     members: BTreeMap<BrokerId, Member>,
@@ -95,12 +109,13 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64) -> Self {
-        let mut cluster = Self::stopped(seed, NODES, NODES);
+        let mut cluster = Self { interleaves: true, ..Self::stopped(seed, NODES, NODES) };
         (1..=NODES).for_each(|id| cluster.start(BrokerId(id)));
         cluster
     }
 
     fn stopped(seed: u64, voters: i32, nodes: i32) -> Self {
+        set_wall_clock(0);
         let members = (1..=nodes).map(|id| {
             let disk = SimDisk::new(seed * 10 + u64::try_from(id).expect("small"));
             (
@@ -118,6 +133,7 @@ impl Cluster {
         Self {
             voters,
             is_dynamic: false,
+            interleaves: false,
             segment_ms: 1,
             random: SplitMix64::seed_from_u64(seed),
             keeps: seed.is_multiple_of(2),
@@ -183,6 +199,14 @@ impl Cluster {
         core.spawn_jobs_with(Arc::new(move |job| {
             jobs.lock().expect("not poisoned").push((now.load(Ordering::Relaxed), job));
         }));
+        if self.interleaves {
+            let (jobs, mut random) = (Arc::clone(&member.jobs), SplitMix64::seed_from_u64(seed));
+            member.disk.preempt_with(move || {
+                if random.next_u64().is_multiple_of(3) {
+                    take_job(&jobs, u64::MAX).into_iter().for_each(|job| job());
+                }
+            });
+        }
         member.core = Some(core);
         self.post(id);
         Ok(())
@@ -248,12 +272,9 @@ impl Cluster {
         let member = self.members.get_mut(&id).expect("a member");
         let Some(core) = &mut member.core else { return };
         let now = self.now.load(Ordering::Relaxed);
-        member
-            .jobs
-            .lock()
-            .expect("not poisoned")
-            .extract_if(.., |(at, _)| now - *at >= member.latency_ms)
-            .for_each(|(_, job)| job());
+        if let Some(due) = now.checked_sub(member.latency_ms) {
+            std::iter::from_fn(|| take_job(&member.jobs, due)).for_each(|job| job());
+        }
         let run = || -> Result<(), ControllerError> {
             answer.into_iter().for_each(|answer| core.answer(answer));
             core.feed(event)?;
@@ -291,6 +312,7 @@ impl Cluster {
         let is_mail = next.is_some_and(|(when, _)| tick.is_none_or(|(tick, _)| when <= tick));
         let when = if is_mail { next.map(|next| next.0) } else { tick.map(|tick| tick.0) };
         self.now.fetch_max(when.unwrap_or(0), Ordering::Relaxed);
+        set_wall_clock(self.now.load(Ordering::Relaxed));
         match (next, tick) {
             (Some((_, at)), _) if is_mail => {
                 let Sent { to, life, heard, .. } = self.mail.swap_remove(at);
@@ -398,7 +420,7 @@ fn controllers_fail_over_and_lose_nothing() {
     let given = std::env::var("KELDA_SEEDS").ok();
     let range = given.as_deref().and_then(|text| text.split_once('-'));
     let range = range.and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    for seed in range.unwrap_or(0..20_u64) {
+    for seed in range.unwrap_or(0..60_u64) {
         let run = || {
             let mut cluster = Cluster::new(seed);
             cluster.run(1_000);

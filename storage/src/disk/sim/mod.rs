@@ -121,6 +121,15 @@ impl Default for Latency {
     }
 }
 
+/// What runs at a preemption point: see [`SimDisk::preempt_with`].
+struct Preemption(Box<dyn FnMut() + Send>);
+
+impl fmt::Debug for Preemption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Preemption")
+    }
+}
+
 /// A simulated disk. Clones are the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
@@ -147,6 +156,7 @@ impl SimDisk {
                 changes: 0,
                 off_at: None,
                 off: false,
+                preemption: None,
             })),
         }
     }
@@ -185,6 +195,19 @@ impl SimDisk {
     /// Forgets all planned errors.
     pub fn heal(&self) {
         self.lock().faults.clear();
+    }
+
+    /// Calls `other` before each open, listing, rename and removal, except those that `other` itself
+    /// makes. A test runs the work of another thread there, which interleaves two jobs
+    /// deterministically. The hook ends with a power loss or a kill.
+    pub fn preempt_with(&self, other: impl FnMut() + Send + 'static) {
+        self.lock().preemption = Some(Preemption(Box::new(other)));
+    }
+
+    fn preempt(&self) {
+        let Some(mut preemption) = self.lock().preemption.take() else { return };
+        (preemption.0)();
+        self.lock().preemption = Some(preemption);
     }
 
     /// Changes so far: writes, syncs, sizes, names. With [`SimDisk::power_off_at`] a test visits each point of a run.
@@ -254,6 +277,7 @@ impl SimDisk {
 
 impl FileSystem for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
+        self.preempt();
         let mut state = self.lock();
         let state = &mut *state;
         state.live()?;
@@ -288,6 +312,7 @@ impl FileSystem for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        self.preempt();
         let mut state = self.lock();
         state.live()?;
         state.fail(Call::Open, dir)?;
@@ -316,6 +341,7 @@ impl FileSystem for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.preempt();
         let mut state = self.lock();
         let gate = state.gate(Call::Rename, from)?;
         state.tree.rename(from, to)?;
@@ -323,6 +349,7 @@ impl FileSystem for SimDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.preempt();
         let mut state = self.lock();
         let gate = state.gate(Call::Remove, path)?;
         state.tree.remove_file(path)?;
@@ -387,6 +414,7 @@ struct State {
     changes: u64,
     off_at: Option<u64>,
     off: bool,
+    preemption: Option<Preemption>,
 }
 
 /// How a change goes on.
