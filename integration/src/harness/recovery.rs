@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tempfile::TempDir;
 
 use super::{Broker, Cluster, eventually, http};
@@ -12,6 +12,9 @@ use crate::wire::router::Router;
 /// Settings with which the scrubber starts a pass every second.
 pub const FAST_SCRUBBER: &[(&str, &str)] =
     &[("kelda.scrub.interval.ms", "1000"), ("kelda.scrub.bytes.per.second", "67108864")];
+
+/// The lines of a panic and its backtrace that an error shows.
+const PANIC_LINES: usize = 40;
 
 impl Cluster {
     /// The client address of each node.
@@ -68,9 +71,12 @@ impl Cluster {
             router.all_in_sync()
         })?;
         for (id, node) in (1..).zip(&mut self.nodes) {
+            ensure!(node.is_running(), "node {id} exited:\n{}", node.log_tail());
             let log = node.log();
-            ensure!(node.is_running(), "node {id} exited: {:?}", log.lines().next_back());
-            ensure!(!log.contains("panicked at"), "node {id} panicked");
+            if let Some(at) = log.find("panicked at") {
+                let panic: Vec<_> = log[at..].lines().take(PANIC_LINES).collect();
+                bail!("node {id} {}", panic.join("\n"));
+            }
         }
         Ok(())
     }
