@@ -25,13 +25,13 @@ pub(crate) fn alter(
         let response = AlterPartitionResponse::default().with_error_code(error.code().code());
         return Decision::answer(response);
     }
-    let mut records = Vec::new();
+    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context.image));
     let topics = request.topics.iter().map(|asked| {
         let topic = context.image.topics().by_id(TopicId(asked.topic_id));
         let partitions = asked.partitions.iter().map(|asked| {
             let answer = PartitionData::default().with_partition_index(asked.partition_index);
             let altered = match topic {
-                Some(topic) => alter_one(context, leader, topic, asked, &mut records),
+                Some(topic) => alter_one(context, leader, topic, asked, &avoided, &mut records),
                 None => Err(ErrorCode::UnknownTopicId),
             };
             match altered {
@@ -56,6 +56,7 @@ fn alter_one(
     leader: BrokerId,
     topic: &TopicImage,
     asked: &Asked,
+    avoided: &[BrokerId],
     records: &mut Vec<MetadataRecord>,
 ) -> Result<PartitionImage, ErrorCode> {
     let index = PartitionIndex(asked.partition_index);
@@ -67,14 +68,11 @@ fn alter_one(
         states.map(|state| (BrokerId(state.broker_id.0), state.broker_epoch)).collect()
     };
     check(context, leader, partition, asked, &isr)?;
-    // Only the end of a reassignment elects a leader here.
-    let is_moving = !partition.removing_replicas.is_empty();
-    let avoided = if is_moving { maintenance::brokers(context.image) } else { Vec::new() };
     let mut change =
         PartitionChange::new(topic.id(), (index, partition), Rules::of(context, topic), |id| {
             is_available(context, partition, id)
         });
-    change.last_choice = &avoided;
+    change.last_choice = avoided;
     change.isr = Some(isr.into_iter().map(|(id, _)| id).collect());
     change.is_recovered = asked.leader_recovery_state == LeaderRecoveryState::Recovered as i8;
     let Some(record) = change.build() else { return Ok((**partition).clone()) };

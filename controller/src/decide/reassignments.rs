@@ -33,12 +33,12 @@ pub(crate) fn alter(
         // So a broker answers that has nothing to forward.
         return Decision::answer(response.with_error_message(Some(text(""))));
     }
-    let mut records = Vec::new();
+    let (mut records, avoided) = (Vec::new(), maintenance::brokers(context.image));
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let rows = topic.partitions.iter().map(|partition| {
             let same_factor = !request.allow_replication_factor_change;
-            let decided = alter_one(context, &topic.name, partition, same_factor);
+            let decided = alter_one(context, &topic.name, partition, same_factor, &avoided);
             let row = ReassignablePartitionResponse::default()
                 .with_partition_index(partition.partition_index)
                 .with_error_message(None);
@@ -71,6 +71,7 @@ fn alter_one(
     name: &TopicName,
     asked: &ReassignablePartition,
     same_factor: bool,
+    avoided: &[BrokerId],
 ) -> Result<Option<MetadataRecord>, RequestError> {
     let unknown = |message| RequestError::new(ErrorCode::UnknownTopicOrPartition, message);
     let index = PartitionIndex(asked.partition_index);
@@ -93,12 +94,11 @@ fn alter_one(
     };
     let rules = Rules::of(context, topic);
     let new_directory = |id| context.default_directory(id);
-    let avoided = maintenance::brokers(context.image);
     let mut change = PartitionChange::new(topic.id(), (index, partition), rules, |id| {
         may_lead(context, partition, id)
     });
     change.replicas = Some(replicas);
-    change.last_choice = &avoided;
+    change.last_choice = avoided;
     change.new_directory = &new_directory;
     Ok(change.build().map(MetadataRecord::PartitionChange))
 }
