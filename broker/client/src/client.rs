@@ -346,7 +346,7 @@ impl Client {
         }
         let hint = match source.kind() {
             io::ErrorKind::PermissionDenied => "",
-            _ if !self.versions.is_empty() => "",
+            _ if !self.versions.is_empty() || self.security.is_relayed() => "",
             _ if self.security.has_tls() => TLS_HINT,
             _ => PLAINTEXT_HINT,
         };

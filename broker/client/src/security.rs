@@ -67,6 +67,11 @@ impl Security {
         Self { relay: Some(Arc::new(relay)), ..Self::default() }
     }
 
+    /// A relayed connection has no client properties that a user could correct.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.relay.is_some()
+    }
+
     /// Opens a socket. `timeout` also applies to reads and writes.
     pub(crate) fn connect(&self, address: &str, timeout: Duration) -> io::Result<TcpStream> {
         let Some(relay) = &self.relay else { return transport::connect(address, timeout) };

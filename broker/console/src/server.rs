@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Version, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::any;
 use maud::Markup;
+use serde_json::json;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::access::{self, User};
@@ -193,6 +194,7 @@ impl Console {
     ) -> Result<Response, Problem> {
         let (backend, address) = (Arc::clone(&self.backend), visitor.address);
         let bootstrap = self.settings.bootstrap.clone();
+        let is_json = query.get("format") == "json";
         let job = move || -> Result<Response, Problem> {
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
             Ok(match pages::render(&mut Visit::new(bootstrap, connect)?, &query)? {
@@ -202,6 +204,12 @@ impl Console {
                 }
             })
         };
-        on_thread(&self.pages, job).await?
+        match on_thread(&self.pages, job).await.and_then(|rendered| rendered) {
+            Err(Problem { status, title, detail }) if is_json => {
+                let text = json!({"error": title, "message": detail}).to_string();
+                Ok((status, [(header::CONTENT_TYPE, "application/json")], text).into_response())
+            }
+            rendered => rendered,
+        }
     }
 }

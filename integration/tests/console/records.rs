@@ -66,7 +66,8 @@ fn records_are_found_by_offset_time_and_text() -> Result<()> {
     assert_eq!(values("partition=0&from=offset&at=64&committed=1")?, ["<128>"]);
 
     for query in ["partition=9", "partition=x", "from=offset", "from=time&at=soon", "cursor=0"] {
-        page(&admin, "", &format!("/topics/t/records?format=json&{query}"), 400)?;
+        let error = page(&admin, "", &format!("/topics/t/records?format=json&{query}"), 400)?;
+        assert_eq!(serde_json::from_str::<Value>(&error)?["error"], "Invalid request");
         let form = page(&admin, "", &format!("/topics/t/records?{query}"), 200)?;
         contains_all(&form, &["Invalid request", "<form"])?;
     }
