@@ -40,7 +40,10 @@ pub enum State {
     /// In normal service.
     Active,
     /// In maintenance mode: the broker keeps its replicas and avoids leadership.
-    Maintenance,
+    Maintenance {
+        /// Whether all of its log directories are cordoned as well.
+        is_cordoned: bool,
+    },
     /// All log directories are cordoned. The controller rejects any target that names the broker.
     Cordoned,
     /// Fenced, and expected to return.
@@ -111,12 +114,27 @@ impl Partition {
 }
 
 impl State {
+    /// The state of a running broker.
+    #[must_use]
+    pub fn running(is_in_maintenance: bool, is_cordoned: bool) -> Self {
+        match (is_in_maintenance, is_cordoned) {
+            (true, _) => Self::Maintenance { is_cordoned },
+            (false, true) => Self::Cordoned,
+            (false, false) => Self::Active,
+        }
+    }
+
+    /// Whether no target of a reassignment may name the broker.
+    pub(crate) fn is_barred(self) -> bool {
+        matches!(self, Self::Leaving | Self::Cordoned | Self::Maintenance { is_cordoned: true })
+    }
+
     /// The name that commands print.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Active => "active",
-            Self::Maintenance => "maintenance",
+            Self::Maintenance { .. } => "maintenance",
             Self::Cordoned => "cordoned",
             Self::Down => "down",
             Self::Leaving => "leaving",

@@ -138,7 +138,8 @@ impl Balancer {
         self.execution.take_if(|(_, assumed)| !policy.is_enabled || *assumed != states);
 
         // A broker that is down or in maintenance is expected back soon.
-        let is_calm = !states.values().any(|it| matches!(it, State::Down | State::Maintenance));
+        let is_calm =
+            !states.values().any(|it| matches!(it, State::Down | State::Maintenance { .. }));
         let needs_repair = || cluster.partitions.values().any(|it| it.replicas.iter().any(is_dead));
         if need == Need::Sizes && is_calm && (planned.is_empty() || needs_repair()) {
             let moves = self.plan(&cluster, policy, &mut round);

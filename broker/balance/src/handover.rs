@@ -17,7 +17,7 @@ pub struct Handover {
 pub fn handover(cluster: &Cluster, id: i32, min_isr: impl Fn(&str) -> usize) -> Handover {
     let stays = |other: &&i32| {
         let state = cluster.brokers.get(*other).map(|broker| broker.state);
-        **other != id && !matches!(state, None | Some(State::Maintenance | State::Down))
+        **other != id && !matches!(state, None | Some(State::Maintenance { .. } | State::Down))
     };
     let mut handover = Handover::default();
     for (place, partition) in cluster.partitions.iter().filter(|it| it.1.isr.contains(&id)) {
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_partition_needs_enough_other_in_sync_replicas() {
-        let states = [State::Active, State::Active, State::Cordoned, State::Maintenance];
+        let states = [State::Active, State::Active, State::Cordoned, State::running(true, true)];
         let brokers = states.map(|state| Broker { rack: None, state, disk: None });
         let partitions = [&[1, 2, 3][..], &[2, 1, 4], &[1, 4], &[2]].map(|isr| Partition {
             replicas: vec![1, 2, 3, 4],

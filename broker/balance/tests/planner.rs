@@ -172,7 +172,13 @@ fn each_partition_that_cannot_leave_has_a_reason() {
 
 /// Clusters with brokers in every state, skewed sizes, and disks that may be nearly full.
 fn any_cluster() -> impl Strategy<Value = Cluster> {
-    let others = vec![State::Maintenance, State::Cordoned, State::Down, State::Leaving];
+    let others = vec![
+        State::running(true, false),
+        State::running(true, true),
+        State::Cordoned,
+        State::Down,
+        State::Leaving,
+    ];
     let state = prop_oneof![3 => Just(State::Active), 1 => select(others)];
     let free = proptest::option::of(0..300_u64);
     let shapes = vec((select(vec!['a', 'b', 'c', '-']), state, free), 1..9);
@@ -230,7 +236,8 @@ proptest! {
             prop_assert_eq!(from, &before.replicas);
             prop_assert_eq!(to.iter().collect::<BTreeSet<_>>().len(), from.len());
             prop_assert!(planned.added().all(|id| state(&id) == State::Active));
-            prop_assert!(to.iter().all(|id| !matches!(state(id), State::Cordoned | State::Leaving)));
+            let barred = [State::Cordoned, State::Leaving, State::running(true, true)];
+            prop_assert!(to.iter().all(|id| !barred.contains(&state(id))));
             if from.iter().all(|id| state(id) != State::Leaving) {
                 prop_assert!(from.iter().all(|id| state(id) == State::Active));
                 prop_assert!(racks(&cluster, to) >= racks(&cluster, from));

@@ -221,6 +221,12 @@ impl Client {
         Self { client_id: client_id.to_owned(), ..self }
     }
 
+    /// The server that this client is connected to.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// The newest version of a request that the broker and `max` allow.
     ///
     /// # Errors

@@ -180,14 +180,10 @@ fn broker(
     registration: &BrokerRegistration,
     log_dirs: Option<&DescribeLogDirsResponse>,
 ) -> Broker {
-    let state = if !registration.is_active() {
-        State::Down
-    } else if is_in_maintenance(image, registration.id) {
-        State::Maintenance
-    } else if registration.is_cordoned() {
-        State::Cordoned
+    let state = if registration.is_active() {
+        State::running(is_in_maintenance(image, registration.id), registration.is_cordoned())
     } else {
-        State::Active
+        State::Down
     };
     let cordoned = image.configs().get(&ConfigResource::broker(registration.id), CORDONED_LOG_DIRS);
     let disks = log_dirs.into_iter().flat_map(|it| &it.results).filter_map(|it| {

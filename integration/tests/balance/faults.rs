@@ -107,6 +107,7 @@ fn commands_refuse_to_ignore_topics_that_they_may_not_describe() -> Result<()> {
     for words in ["broker maintenance 1", "broker decommission 1", "cluster rebalance"] {
         await_refusal(&rig, words, "needs DESCRIBE on every topic")?;
     }
+    assert_eq!(rig.json("broker maintenance 1 --cancel")?["maintenance"], false);
     Ok(())
 }
 

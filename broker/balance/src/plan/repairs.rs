@@ -30,7 +30,7 @@ fn evacuate_one(layout: &mut Layout<'_>, partition: usize) -> Result<(), Obstacl
     if item.source.is_reassigning() {
         return Err(Obstacle::Reassigning);
     }
-    let must_go = |at: &usize| matches!(layout.nodes[*at].state, State::Leaving | State::Cordoned);
+    let must_go = |at: &usize| layout.nodes[*at].state.is_barred();
     let sources: Vec<_> = item.replicas.iter().copied().filter(must_go).collect();
     let mut open: Vec<_> =
         layout.active.iter().copied().filter(|broker| !item.replicas.contains(broker)).collect();

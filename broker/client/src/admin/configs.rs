@@ -16,6 +16,8 @@ use crate::refusal::{Refusal, check};
 
 /// The `config_operation` that removes a config.
 const DELETE: i8 = 1;
+/// The most topics in one DescribeConfigs request.
+const TOPICS_PER_REQUEST: usize = 1_000;
 
 /// The owner of configs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -116,15 +118,26 @@ impl Cluster {
         topics: impl IntoIterator<Item = &'a str>,
         keys: &[&str],
     ) -> Result<BTreeMap<String, Configs>, ClientError> {
-        let resources: Vec<_> =
-            topics.into_iter().map(|name| Resource::Topic(name).describe(Some(keys))).collect();
-        if resources.is_empty() {
-            return Ok(BTreeMap::new());
+        let described = self.describe_topics(topics, keys)?.into_iter();
+        Ok(described.filter_map(|(topic, configs)| Some((topic, configs.ok()?))).collect())
+    }
+
+    /// As [`Cluster::topic_configs`], with the error of each topic that was not described.
+    pub fn describe_topics<'a>(
+        &mut self,
+        topics: impl IntoIterator<Item = &'a str>,
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, Result<Configs, Refusal>>, ClientError> {
+        let mut all = BTreeMap::new();
+        for chunk in Vec::from_iter(topics).chunks(TOPICS_PER_REQUEST) {
+            let resources = chunk.iter().map(|name| Resource::Topic(name).describe(Some(keys)));
+            let request = DescribeConfigsRequest::default().with_resources(resources.collect());
+            for result in self.call_any(&request)?.results {
+                let checked = check(result.error_code, result.error_message.as_deref());
+                all.insert(result.resource_name.to_string(), checked.map(|()| configs_of(&result)));
+            }
         }
-        let response =
-            self.call_any(&DescribeConfigsRequest::default().with_resources(resources))?;
-        let results = response.results.iter().filter(|result| result.error_code == 0);
-        Ok(results.map(|result| (result.resource_name.to_string(), configs_of(result))).collect())
+        Ok(all)
     }
 
     /// Sets dynamic configs, and deletes those whose value is `None`.

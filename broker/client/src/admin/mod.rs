@@ -24,7 +24,7 @@ pub use self::moves::{Outcomes, Reassignment, elect_request, reassign_request};
 pub use self::problems::{Area, Problem, examples, low_space_mark};
 pub use self::share::SHARE;
 pub use self::status::{BrokerStatus, PROBE_TIMEOUT, QuorumState, Status};
-pub use self::topology::{Broker, LogDir, Partition, Quorum, QuorumMember, Replica};
+pub use self::topology::{Broker, LogDir, Partition, Quorum, QuorumMember, Replica, partitions_of};
 use crate::client::{Client, ClientError, name_of, text};
 use crate::connect::{Connect, Failure, retry};
 use crate::connections::Connections;

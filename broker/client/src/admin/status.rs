@@ -8,6 +8,7 @@ use std::time::Duration;
 use kafka_protocol::messages::MetadataRequest;
 use kelda_config::MAINTENANCE;
 use kelda_config::cordon::{CORDONED_LOG_DIRS, covers};
+use kelda_config::valid::boolean;
 use protocol_compat::ErrorCode;
 
 use super::topology::partitions_of;
@@ -277,7 +278,7 @@ impl BrokerStatus {
         let configs = cluster.broker_configs(&self.broker, &[MAINTENANCE, CORDONED_LOG_DIRS]);
         let configs = configs.unwrap_or_default();
         let value = |name| configs.get(name).and_then(|it| it.value.as_deref()).unwrap_or_default();
-        self.is_in_maintenance = value(MAINTENANCE).trim().eq_ignore_ascii_case("true");
+        self.is_in_maintenance = boolean(value(MAINTENANCE)) == Some(true);
         let is_covered = |it: &LogDir| covers(value(CORDONED_LOG_DIRS), Path::new(&it.path));
         let online = self.log_dirs.iter().filter(|it| it.error_code == 0);
         self.is_cordoned = online.map(is_covered).min() == Some(true);

@@ -223,7 +223,9 @@ impl Cluster {
     }
 }
 
-pub(super) fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place, Partition> {
+/// The partitions in a Metadata response.
+#[must_use]
+pub fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place, Partition> {
     let partitions = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |it| {
             let partition = Partition {

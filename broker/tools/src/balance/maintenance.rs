@@ -1,5 +1,6 @@
 //! `kelda broker maintenance`: moves leadership off a broker, and back.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use serde_json::json;
 use super::Mode;
 use super::print::{Report, place_objects};
 use super::progress::Bars;
-use super::session::{Session, Snapshot, TopicIds, topic_configs, topics, unknown_broker};
+use super::session::{Session, TopicIds, topic_configs, topics, unknown_broker};
 use crate::counted;
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -24,11 +25,12 @@ pub(super) fn run(
     is_forced: bool,
     report: &mut Report,
 ) -> Result<(), CliError> {
-    let cluster = snapshot(session)?;
-    let state = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state.name();
     if mode.cancel {
-        return leave(session, id, &cluster, report);
+        return leave(session, id, report);
     }
+    let cluster = session.snapshot()?.cluster;
+    let before = cluster.brokers.get(&id).ok_or_else(|| unknown_broker(id))?.state;
+    let state = before.name();
     let configs = session.persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR])?))?;
     let min_isr = |topic: &str| -> Option<usize> { configs.get(topic)?.get(MIN_ISR)?.parse().ok() };
     let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
@@ -52,9 +54,9 @@ pub(super) fn run(
     }
     session.configure(id, MAINTENANCE, Some("true"))??;
     // Someone else may have put another broker into maintenance at the same time.
-    let Handover { elections, blocked } = plan(&snapshot(session)?);
+    let Handover { elections, blocked } = plan(&session.snapshot()?.cluster);
     if !is_forced && !blocked.is_empty() {
-        if state != State::Maintenance.name() {
+        if !matches!(before, State::Maintenance { .. }) {
             session.configure(id, MAINTENANCE, None)??;
         }
         report.refuse(&blocked, &refusal)?;
@@ -73,23 +75,15 @@ pub(super) fn run(
     Ok(())
 }
 
-/// The cluster, where maintenance mode outranks a cordon: such a broker may stop at any time.
-fn snapshot(session: &mut Session) -> Result<Cluster, CliError> {
-    let Snapshot { mut cluster, maintained, .. } = session.snapshot()?;
-    for (_, broker) in cluster.brokers.iter_mut().filter(|(id, _)| maintained.contains(id)) {
-        broker.state = State::Maintenance;
+/// Leaving is always safe, so topics that the caller may not describe are no obstacle. The
+/// automatic leader rebalance returns their leadership.
+fn leave(session: &mut Session, id: i32, report: &mut Report) -> Result<(), CliError> {
+    if !session.persist(|admin| Ok(admin.brokers()?))?.iter().any(|broker| broker.id == id) {
+        return Err(unknown_broker(id));
     }
-    Ok(cluster)
-}
-
-fn leave(
-    session: &mut Session,
-    id: i32,
-    cluster: &Cluster,
-    report: &mut Report,
-) -> Result<(), CliError> {
     session.configure(id, MAINTENANCE, None)??;
-    let preferred = cluster.partitions.iter().filter(|(_, it)| it.replicas.first() == Some(&id));
+    let partitions = session.observe(BTreeSet::new(), &mut TopicIds::new())?;
+    let preferred = partitions.iter().filter(|(_, it)| it.replicas.first() == Some(&id));
     let (ready, behind): (Vec<_>, Vec<_>) = preferred.partition(|(_, it)| it.isr.contains(&id));
     let places = ready.into_iter().map(|(place, _)| place.clone()).collect();
     let waiting = behind.len() + elect(session, places, |partition| partition.leader == Some(id))?;

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use controller::decide::maintenance::MAINTENANCE;
+use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::{BrokerId, DescribeConfigsRequest};
 use kelda_balance::{Broker, Cluster, Disk, ELECTIONS_MAX, Partition, Place, RATES, State};
 use kelda_client::admin::{self, LogDir};
 use kelda_client::client::{bootstrap_servers, text};
@@ -22,14 +22,8 @@ use super::throttle;
 
 /// The `resource_type` of a broker.
 const BROKER: i8 = 4;
-/// The `resource_type` of a topic.
-const TOPIC: i8 = 2;
-/// The most topics in one DescribeConfigs request.
-const TOPICS_PER_REQUEST: usize = 1_000;
 /// How often an operation that timed out starts again with another bootstrap server.
 const FAILOVERS_MAX: usize = 2;
-/// The time that a server has to prove that it does not hang.
-const PROBE_SECONDS: u64 = 3;
 
 /// The connections of one command.
 pub(super) struct Session {
@@ -44,8 +38,6 @@ pub(super) struct Snapshot {
     pub(super) cluster: Cluster,
     /// The partitions that are throttled for a planned move.
     pub(super) planned: BTreeSet<Place>,
-    /// The running brokers in maintenance mode, including those whose state is `Cordoned`.
-    pub(super) maintained: BTreeSet<i32>,
 }
 
 /// The id that each topic had when it was first observed.
@@ -91,20 +83,11 @@ impl Session {
 
     /// Connects to the next bootstrap server that responds, and returns its address.
     fn fail_over(&mut self) -> Option<String> {
-        let timeout = self.connect.timeout.min(PROBE_SECONDS);
-        let probe = Connect { timeout, ..self.connect.clone() };
-        let mut servers: Vec<_> = bootstrap_servers(&probe.bootstrap_server).collect();
-        for _ in 0..servers.len() {
-            servers.rotate_left(1);
-            let next = servers.first().filter(|next| probe.client_of(next).is_ok());
-            let Some(next) = next else { continue };
-            self.connect.bootstrap_server = servers.join(",");
-            if let Ok(admin) = admin::Cluster::connect(&self.connect) {
-                self.admin = admin;
-                return Some(next.clone());
-            }
-        }
-        None
+        let mut servers: Vec<_> = bootstrap_servers(&self.connect.bootstrap_server).collect();
+        servers.rotate_left(1);
+        self.connect.bootstrap_server = servers.join(",");
+        self.admin = admin::Cluster::connect(&self.connect).ok()?;
+        Some(self.admin.bootstrap().ok()?.address().to_owned())
     }
 
     pub(super) fn snapshot(&mut self) -> Result<Snapshot, CliError> {
@@ -113,7 +96,7 @@ impl Session {
             let moving = cluster.partitions.iter().filter(|(_, it)| it.is_reassigning());
             let moving = moving.map(|((topic, _), _)| topic.as_str()).collect();
             let planned = throttle::of_topics(admin, moving)?.planned();
-            let (mut maintained, mut unlisted) = (BTreeSet::new(), BTreeSet::new());
+            let mut unlisted = BTreeSet::new();
             for broker in admin.brokers()? {
                 let described = if broker.is_fenced {
                     Broker { rack: broker.rack, state: State::Down, disk: None }
@@ -125,7 +108,6 @@ impl Session {
                             unlisted.insert(replica.place.0.clone());
                         }
                     }
-                    maintained.extend(is_in_maintenance(&configs).then_some(broker.id));
                     live_broker(broker.rack, &configs, &log_dirs)
                 };
                 cluster.brokers.insert(broker.id, described);
@@ -134,11 +116,11 @@ impl Session {
             if !unlisted.is_empty() {
                 metadata(admin, &Vec::from_iter(unlisted), &mut TopicIds::new())?;
             }
-            Ok(Snapshot { cluster, planned, maintained })
+            Ok(Snapshot { cluster, planned })
         })
     }
 
-    /// The replicas and leaders of some topics. Sizes and reassignments are not filled in. A topic
+    /// The replicas and leaders of some topics, or of all visible ones if none is named. Sizes and reassignments are not filled in. A topic
     /// whose id differs from that in `ids` was deleted and created again, and is omitted.
     pub(super) fn observe(
         &mut self,
@@ -216,17 +198,11 @@ fn metadata(
         let (name, id) = (connect::name(topic).to_owned(), topic.topic_id);
         id.is_nil() || *ids.entry(name).or_insert(id) == id
     });
-    let brokers = |list: &[BrokerId]| list.iter().map(|id| id.0).collect();
-    let mut partitions = BTreeMap::new();
-    for topic in &found {
-        for it in &topic.partitions {
-            let (replicas, isr) = (brokers(&it.replica_nodes), brokers(&it.isr_nodes));
-            let leader = Some(it.leader_id.0).filter(|id| *id >= 0);
-            let place = (connect::name(topic).to_owned(), it.partition_index);
-            partitions.insert(place, Partition { replicas, leader, isr, ..Partition::default() });
-        }
-    }
-    Ok(partitions)
+    let partitions = admin::partitions_of(&found).into_iter().map(|(place, partition)| {
+        let admin::Partition { leader, replicas, isr, .. } = partition;
+        (place, Partition { replicas, leader, isr, ..Partition::default() })
+    });
+    Ok(partitions.collect())
 }
 
 /// Fails if access to a topic was denied: a decision that ignores the topic is not safe.
@@ -245,23 +221,18 @@ pub(super) fn topic_configs(
     keys: &[&str],
 ) -> Result<BTreeMap<String, BTreeMap<String, String>>, Refusal> {
     let mut all = BTreeMap::new();
-    for chunk in Vec::from_iter(topics).chunks(TOPICS_PER_REQUEST) {
-        let resources = chunk.iter().map(|topic| {
-            DescribeConfigsResource::default()
-                .with_resource_type(TOPIC)
-                .with_resource_name(text(topic))
-                .with_configuration_keys(Some(keys.iter().copied().map(text).collect()))
-        });
-        let request = DescribeConfigsRequest::default().with_resources(resources.collect());
-        for result in admin.call_any(&request)?.results {
-            check_access(result.error_code, result.resource_name.as_str(), "DESCRIBE_CONFIGS")?;
-            if result.error_code != ErrorCode::UnknownTopicOrPartition.code() {
-                check(result.error_code, result.error_message.as_deref())?;
-                let configs = result.configs.iter();
-                let values = configs
-                    .filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
-                all.insert(result.resource_name.to_string(), values.collect());
+    for (topic, described) in admin.describe_topics(topics, keys)? {
+        match described {
+            Ok(configs) => {
+                let values = configs.into_iter().filter_map(|(name, it)| Some((name, it.value?)));
+                all.insert(topic, values.collect());
             }
+            Err(Refusal::Broker(code, _)) if code == ErrorCode::UnknownTopicOrPartition.code() => {}
+            Err(Refusal::Broker(code, message)) => {
+                check_access(code, &topic, "DESCRIBE_CONFIGS")?;
+                return Err(Refusal::Broker(code, message));
+            }
+            Err(error) => return Err(error),
         }
     }
     Ok(all)
@@ -306,10 +277,6 @@ pub(super) fn configs(
     Ok(configs)
 }
 
-fn is_in_maintenance(configs: &BTreeMap<String, String>) -> bool {
-    configs.get(MAINTENANCE).and_then(|value| boolean(value)) == Some(true)
-}
-
 fn live_broker(
     rack: Option<String>,
     configs: &BTreeMap<String, String>,
@@ -319,12 +286,7 @@ fn live_broker(
     let mut open =
         log_dirs.iter().filter(|it| it.error_code == 0 && !covers(cordoned, Path::new(&it.path)));
     let disks = open.clone().filter_map(|it| it.total_bytes.zip(it.usable_bytes));
-    let state = if open.next().is_none() {
-        State::Cordoned
-    } else if is_in_maintenance(configs) {
-        State::Maintenance
-    } else {
-        State::Active
-    };
+    let is_in_maintenance = configs.get(MAINTENANCE).and_then(|it| boolean(it)) == Some(true);
+    let state = State::running(is_in_maintenance, open.next().is_none());
     Broker { rack, state, disk: Disk::sum(disks.map(|(total, usable)| Disk { total, usable })) }
 }
