@@ -1,6 +1,7 @@
 //! A node that is not told who the controllers are asks some that it knows: `controller.quorum.bootstrap.servers` (KIP-853). A new
 //! broker that is told asks them of which cluster they are.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,11 @@ use protocol_compat::ids::BrokerId;
 use storage::disk::FileSystem;
 use storage::format::names::META_PROPERTIES;
 
-use super::ServerError;
+use super::http::Admin;
+use super::http_security::Protection;
+use super::{ServerError, bind_admin};
 use crate::net::link::Link;
+use crate::security::Security;
 use crate::security::dialer::Dialer;
 
 /// Key and version of DescribeCluster: the first that can ask for controllers.
@@ -25,6 +29,8 @@ const CONTROLLERS: i8 = 2;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Between two rounds.
 const RETRY: Duration = Duration::from_millis(200);
+/// A discovery that ends within this time needs no admin listener of its own.
+const LIVENESS_AFTER: Duration = Duration::from_secs(1);
 /// Rounds after which it is told again that nobody answers.
 const ROUNDS_TOLD: u32 = 15;
 
@@ -41,10 +47,16 @@ pub async fn complete(
     let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
     let dialer = Arc::new(Dialer::to_controllers(&config).map_err(ServerError::Refused)?);
     let can_fetch = !config.roles.controller && knows_cluster(&config, fs);
+    let mut admin = None;
     let found = tokio::select! {
-        found = find(&config, &known, &dialer, can_fetch) => found,
-        () = stop => return Ok(None),
+        found = find(&config, &known, &dialer, can_fetch) => Some(found),
+        Err(error) = serve_liveness(&config, &mut admin) => return Err(error),
+        () = stop => None,
     };
+    if let Some(admin) = admin {
+        admin.stop();
+    }
+    let Some(found) = found else { return Ok(None) };
     let Some(found) = found else {
         tracing::info!("DescribeCluster was denied: finding the active controller with Fetch");
         if config.quorum == QuorumConfig::Dynamic {
@@ -66,6 +78,20 @@ pub async fn complete(
         config.quorum = QuorumConfig::Joined(controllers(&found, config.node_id));
     }
     Ok(Some(config))
+}
+
+/// Opens the admin listener if discovery takes long, so that a liveness probe does not restart a
+/// node that waits for its controllers. Returns only with an error.
+async fn serve_liveness(
+    config: &BrokerConfig,
+    admin: &mut Option<Admin>,
+) -> Result<Infallible, ServerError> {
+    tokio::time::sleep(LIVENESS_AFTER).await;
+    if let Some(socket) = bind_admin(config)? {
+        let security = Security::load(&Arc::new(config.clone())).map_err(ServerError::Refused)?;
+        *admin = Some(Admin::wait_with(&socket, Protection::new(config, &security))?);
+    }
+    std::future::pending().await
 }
 
 /// Whether the cluster id is set or stored.

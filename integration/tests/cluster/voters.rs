@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use integration::harness::{Cluster, build_kelda};
+use integration::harness::{Cluster, build_kelda, eventually};
 use protocol_compat::ids::to_base64;
 
 #[test]
@@ -51,4 +51,21 @@ fn a_leader_that_is_taken_out_hands_over() {
     cluster.node(2).kill();
     let topic = cluster.create_topic("without-the-second", 1, &[]);
     cluster.write(&topic, "a");
+}
+
+#[test]
+fn a_broker_is_live_while_it_looks_for_its_controllers() -> anyhow::Result<()> {
+    let mut cluster = Cluster::unstarted(2, &[]);
+    let (controller, listener) = (cluster.node(1).controller(), cluster.node(2).address());
+    cluster.node(1).set("controller.quorum.voters", &format!("1@{controller}"));
+    let broker = cluster.node(2);
+    broker.set("process.roles", "broker");
+    broker.set("listeners", &format!("PLAINTEXT://{listener}"));
+    broker.set("controller.quorum.voters", "");
+    broker.set("controller.quorum.bootstrap.servers", &controller);
+    broker.spawn();
+    assert_eq!(eventually(|| cluster.status(2, "/livez"))?, 200);
+    assert_eq!(cluster.status(2, "/readyz")?, 503);
+    cluster.start_nodes(&[1]);
+    cluster.await_healthy()
 }
