@@ -187,6 +187,10 @@ pub trait FileSystem: Send + Sync + Debug {
     /// What the disk reports.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
+    /// Writes the dirty pages of the file system that holds `dir` in one pass, so that the syncs of
+    /// many files are quick afterwards. It guarantees nothing: those syncs report any failure.
+    fn write_back(&self, _dir: &Path) {}
+
     /// Takes an exclusive lock on a file (made when absent) until the guard is dropped.
     ///
     /// # Errors

@@ -131,6 +131,12 @@ impl FileSystem for PlainFs {
         Ok(())
     }
 
+    fn write_back(&self, dir: &Path) {
+        if let Ok(dir) = fs::File::open(dir) {
+            let _ = rustix::fs::syncfs(&dir);
+        }
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         Ok(Box::new(LockGuard::take(path)?))
     }

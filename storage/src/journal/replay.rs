@@ -18,6 +18,9 @@ use crate::log::{DirectoryFailed, evidence};
 type Result<T> = std::result::Result<T, DirectoryFailed>;
 type Key = (TopicId, PartitionIndex);
 
+/// With this many logs, one pass over the file system is quicker than a sync of each segment.
+const WRITE_BACK_FROM_LOGS: usize = 200;
+
 /// The names of the journals in a log directory.
 pub(crate) fn find(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>> {
     let files = evidence::list(fs, dir)?.into_iter().filter(|entry| !entry.is_dir);
@@ -38,6 +41,9 @@ pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
 pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> Result<bool> {
     let mut replay = Replay::new(fs, dir, checkpoints, Target::apply);
     let (journals, mut is_damaged) = (find(fs, dir)?, false);
+    if !journals.is_empty() && current_partitions(fs, dir)?.len() >= WRITE_BACK_FROM_LOGS {
+        fs.write_back(dir);
+    }
     for name in &journals {
         let path = dir.join(name);
         if replay.journal(&path, name)? {
@@ -47,6 +53,9 @@ pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) ->
                 "the journal is damaged: this replica may lack its last records"
             );
         }
+    }
+    if replay.logs.values().flatten().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
+        fs.write_back(dir);
     }
     let mut restored_bytes = 0;
     for (key, log) in replay.logs {

@@ -53,7 +53,7 @@ pub(super) struct Target {
     /// The highest offset that an entry reports as durable.
     durable: Offset,
     file: Option<FileRef>,
-    needs_sync: bool,
+    pub(super) needs_sync: bool,
     restored_bytes: u64,
     /// Holds the batches that conflict with the log.
     stray: Option<(PathBuf, FileRef)>,
