@@ -317,7 +317,9 @@ impl LogDir {
                 self.checkpoints.write()?;
             }
             let file = self.fs.open(&path, OpenMode::Truncate)?;
-            file.write_all_at(&[cache.into()], 0)
+            file.write_all_at(&[cache.into()], 0)?;
+            // The directory may have failed, and been distrusted, since the check above.
+            self.failure().map_or(Ok(()), |_| self.distrust())
         };
         if let Err(error) = write() {
             tracing::debug!(path = %path.display(), %error, "failed to write the page cache marker");
