@@ -46,6 +46,8 @@ pub struct LogCopy {
     /// Whether it is known where the log begins.
     has_begun: bool,
     source_start: Option<Offset>,
+    /// The source's count of rewrites when the copy began.
+    source_rewrites: Option<u64>,
 }
 
 impl LogCopy {
@@ -71,6 +73,15 @@ impl LogCopy {
     /// Consumers positioned there would otherwise get OFFSET_OUT_OF_RANGE.
     pub fn set_source_start(&mut self, offset: Offset) {
         self.source_start = Some(offset);
+    }
+
+    /// Whether the copy is still a prefix of `source`, which it is not after a truncation or a
+    /// compaction. Call this before each read of the source. Never blocks.
+    #[must_use]
+    pub fn follows(&mut self, source: &Log) -> bool {
+        self.set_source_start(source.log_start_offset());
+        *self.source_rewrites.get_or_insert(source.rewrites) == source.rewrites
+            && !source.is_cutting()
     }
 
     /// Takes the batches of a slice of the log.
@@ -107,6 +118,9 @@ impl LogCopy {
     /// # Errors
     /// The copy is of no use any more.
     pub fn take_rest(&mut self, log: &mut Log, now: Timestamp) -> Result<(), CopyError> {
+        if !self.follows(log) {
+            return Err(CopyError::Source("it was truncated or compacted meanwhile".to_owned()));
+        }
         loop {
             let from = self.end().max(log.log_start_offset());
             match log.read(from, STEP_BYTES, log.written(), true) {
@@ -138,7 +152,11 @@ impl LogCopy {
 
     fn begin(&mut self, offset: Offset) -> Result<(), DirectoryFailed> {
         let offset = self.source_start.map_or(offset, |start| start.min(offset));
-        if !std::mem::replace(&mut self.has_begun, true) && offset != self.log.staged() {
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        // Retention has overtaken the copy. The gap may have held the marker of a transaction that
+        // the copy would then keep open forever.
+        let is_overtaken = self.source_start.is_some() && offset > self.log.staged();
+        if (is_first && offset != self.log.staged()) || is_overtaken {
             self.log.truncate_fully_and_start_at(offset);
             self.log.run_blocking()?;
         }
@@ -173,7 +191,7 @@ impl LogDir {
             Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
         let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, Some(tracker))?;
         log.set_identity(partition_metadata::encode(topic_id).into_bytes());
-        Ok(LogCopy { log, has_begun: false, source_start: None })
+        Ok(LogCopy { log, has_begun: false, source_start: None, source_rewrites: None })
     }
 
     /// Gives a whole copy the partition's name. Durable on return; the partition can be opened then.

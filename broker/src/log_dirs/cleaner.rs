@@ -210,7 +210,8 @@ impl Survey {
             survey.dirty_ratio = survey.dirty_ratio.max(cleanable.dirty_ratio);
             survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
             let ratio = cleanable.dirty_ratio;
-            if cleanable.is_due && survey.dirtiest.is_none_or(|dirtiest| ratio > dirtiest.ratio) {
+            let is_due = cleanable.is_due && !partition.is_being_copied();
+            if is_due && survey.dirtiest.is_none_or(|dirtiest| ratio > dirtiest.ratio) {
                 let (topic, index) = (partition.topic.id, partition.index);
                 survey.dirtiest = Some(Dirtiest { ratio, owner: core.id, topic, index });
             }
@@ -291,7 +292,7 @@ async fn clean_here(
     config: &CleanerConfig,
 ) -> Option<CleaningOutcome> {
     let topic = core.partitions.topic_by_id(topic)?;
-    let partition = topic.place(index).here().map(Rc::clone)?;
+    let partition = topic.place(index).here().filter(|it| !it.is_being_copied()).map(Rc::clone)?;
     let begin = monotonic();
     let order = config.order(core);
     if !partition.replica.borrow_mut().log_mut().start_cleaning(order) {

@@ -30,6 +30,8 @@ use crate::runtime::clock::monotonic;
 
 /// Unused rate that a copy may catch up with.
 const WINDOW: Duration = Duration::from_secs(1);
+/// How often a move checks whether a truncation or compaction of its source has ended.
+const STABLE_POLL: Duration = Duration::from_millis(10);
 
 /// A move that is wanted or under way.
 #[derive(Debug)]
@@ -41,6 +43,16 @@ pub struct Move {
     /// The copy's size.
     pub size_bytes: Cell<u64>,
     is_cancelled: Cell<bool>,
+    /// The move no longer waits for its turn.
+    is_started: Cell<bool>,
+}
+
+impl Partition {
+    /// Compaction must wait while this holds. It could remove a tombstone or a transaction marker
+    /// from the source after the copy has taken the records that they apply to.
+    pub(crate) fn is_being_copied(&self) -> bool {
+        self.moving.borrow().as_ref().is_some_and(|moving| moving.is_started.get())
+    }
 }
 
 /// The moves of a core wait for each other.
@@ -100,6 +112,7 @@ pub fn start(
             end: Cell::new(Offset(0)),
             size_bytes: Cell::new(0),
             is_cancelled: Cell::new(false),
+            is_started: Cell::new(false),
         });
         *moving = Some(Rc::clone(&wanted));
         let (core, partition) = (Rc::clone(core), Rc::downgrade(&partition));
@@ -112,6 +125,7 @@ async fn run(core: &Rc<Core>, partition: &Weak<Partition>, moving: &Rc<Move>) {
     let Ok(_turn) = core.moves.0.acquire().await else { return };
     let Some(name) = partition.upgrade().map(|partition| partition.name()) else { return };
     let began = monotonic();
+    moving.is_started.set(true);
     let ended = loop {
         let ended = match copy(core, partition, moving).await {
             Ok(copied) => switch(core, partition, moving, copied).await,
@@ -141,11 +155,24 @@ async fn run(core: &Rc<Core>, partition: &Weak<Partition>, moving: &Rc<Move>) {
     }
 }
 
-/// Most of a partition.
-struct Copied {
-    log: LogCopy,
-    /// How often it had been cut when the copy began.
-    cuts: u64,
+/// Stops a compaction, and waits until neither that nor a truncation changes the source's files.
+async fn await_stable(partition: &Weak<Partition>, moving: &Move) -> Result<(), Ended> {
+    while !moving.is_cancelled.get() {
+        {
+            let partition = partition.upgrade().ok_or(Ended::Gone)?;
+            let mut replica = partition.replica.borrow_mut();
+            if replica.is_offline() {
+                return Err(Ended::Gone);
+            }
+            let log = replica.log_mut();
+            log.stop_cleaning();
+            if !log.is_cleaning() && !log.is_cutting() {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(STABLE_POLL).await;
+    }
+    Err(Ended::Cancelled)
 }
 
 /// Copies until little is left.
@@ -153,31 +180,28 @@ async fn copy(
     core: &Rc<Core>,
     partition: &Weak<Partition>,
     moving: &Move,
-) -> Result<Copied, Ended> {
+) -> Result<LogCopy, Ended> {
+    await_stable(partition, moving).await?;
     let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
     let (directories, now, to) =
         (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
-    let (cuts, begin) = {
+    let begin = {
         let partition = partition.upgrade().ok_or(Ended::Gone)?;
-        let cuts = partition.replica.borrow().cuts();
         let (id, config) = (partition.topic.id, partition.topic.config().log.clone());
         let partition = partition.topic.partition_name(partition.index);
-        (cuts, move || directories.begin_copy(to, &partition, id, config, now))
+        move || directories.begin_copy(to, &partition, id, config, now)
     };
     let mut copy = core.shared.pool.call(begin).await.map_err(|_| Ended::Stopping)??;
     loop {
         let read = match partition.upgrade() {
             _ if moving.is_cancelled.get() => Err(Ended::Cancelled),
-            Some(partition) if partition.replica.borrow().cuts() != cuts => Err(Ended::Cut),
+            Some(partition) if !copy.follows(partition.replica.borrow().log()) => Err(Ended::Cut),
             // No longer than this: a partition that is closed waits for all who hold it.
-            Some(partition) => {
-                copy.set_source_start(partition.replica.borrow().log().log_start_offset());
-                Ok(next_slice(&partition, copy.end()))
-            }
+            Some(partition) => Ok(next_slice(&partition, copy.end())),
             None => Err(Ended::Gone),
         };
         let step = match read {
-            Ok(Ok(None)) => return Ok(Copied { log: copy, cuts }),
+            Ok(Ok(None)) => return Ok(copy),
             Ok(Ok(Some(slice))) => {
                 let now = core.wall_clock();
                 rate.charge(monotonic(), slice.len.into());
@@ -205,7 +229,13 @@ async fn copy(
             Ok(Err(error)) => Err(CopyError::Source(error.to_string()).into()),
             Err(ended) => Err(ended),
         };
-        if let Err(ended) = step {
+        if let Err(mut ended) = step {
+            // A read that overlapped a truncation may have failed for that reason alone.
+            if matches!(ended, Ended::Copy(CopyError::Source(_)))
+                && partition.upgrade().is_some_and(|it| !copy.follows(it.replica.borrow().log()))
+            {
+                ended = Ended::Cut;
+            }
             discard(core, moving.to, copy).await;
             return Err(ended);
         }
@@ -256,7 +286,7 @@ async fn switch(
     core: &Rc<Core>,
     partition: &Weak<Partition>,
     moving: &Move,
-    copied: Copied,
+    mut copy: LogCopy,
 ) -> Result<(), Ended> {
     // Its topic is not deleted, and no other gets its name, in the middle of it.
     let _still = core.updates.hold().await;
@@ -264,12 +294,12 @@ async fn switch(
         let place = partition.topic.place(partition.index);
         place.here().is_some_and(|here| Rc::ptr_eq(here, partition))
     });
-    let is_whole = |here: &Rc<Partition>| here.replica.borrow().cuts() == copied.cuts;
-    if here.as_ref().is_some_and(|here| !is_whole(here)) {
-        discard(core, moving.to, copied.log).await;
+    if here.as_ref().is_some_and(|here| !copy.follows(here.replica.borrow().log())) {
+        // A partition that is closed waits for all who hold it.
+        drop(here);
+        discard(core, moving.to, copy).await;
         return Err(Ended::Cut);
     }
-    let copy = copied.log;
     let Some(here) = here.filter(|_| !moving.is_cancelled.get()) else {
         discard(core, moving.to, copy).await;
         return Err(Ended::Gone);
@@ -282,9 +312,8 @@ async fn switch(
     };
     let (name, directories, now) =
         (topic.partition_name(index), Arc::clone(&core.shared.directories), core.wall_clock());
-    let to = moving.to;
+    let (to, recent_batches) = (moving.to, log.recent_batches());
     let finish = move || {
-        let mut copy = copy;
         let whole = copy.take_rest(&mut log, now);
         let size = copy.size_bytes();
         // Closed in any case: it is opened again, here or there.
@@ -314,6 +343,10 @@ async fn switch(
     }
     core.shared.directories.closed(new);
     place::open_in(core, &topic, index, new).await;
+    // Producers now retry the requests that the close rejected.
+    if let Some(partition) = topic.place(index).here() {
+        partition.replica.borrow_mut().log_mut().adopt(recent_batches);
+    }
     outcome
 }
 

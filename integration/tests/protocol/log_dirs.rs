@@ -5,10 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use integration::harness::damage::files_in;
 use integration::harness::{Broker, Kind, skip, wait_for};
-use integration::wire::batch::{Batch, Record};
+use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{text, topic_name};
-use integration::wire::{Client, create_topic};
+use integration::wire::{Client, create_topic, create_topic_with};
 use kafka_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
@@ -68,6 +69,12 @@ fn settled(broker: &Broker, topic: &str) -> String {
     place.expect("it settles").into_keys().next().expect("one")
 }
 
+/// Waits until partition 0 of a topic is only in this directory, and is served.
+fn await_place(client: &mut Client, topic: &str, place: &str) {
+    let expected = BTreeMap::from([(place.to_owned(), false)]);
+    wait_for(LIMIT, || (places(client, topic) == expected).then_some(())).expect("it moves");
+}
+
 fn fill(client: &mut Client, topic: &str, batches: usize) {
     let value = "v".repeat(10_000);
     for _ in 0..batches {
@@ -124,6 +131,76 @@ fn a_move_keeps_to_its_rate_and_hears_of_another() {
     assert!(wait_for(Duration::from_secs(5), || is_there(&mut client)).is_none());
     set(&mut client, "1", rate, "1000000000");
     wait_for(LIMIT, || is_there(&mut client)).expect("it goes on");
+}
+
+#[test]
+fn retries_are_recognised_after_a_move() {
+    let broker = broker();
+    let mut client = broker.connect();
+    let topic = create_topic(&mut client, "retried", 1);
+    let send = |client: &mut Client| {
+        let responses = [0, 1, 2, 3, 4].map(|sequence| {
+            let batch = Batch::value("once").from_producer(77, 0, sequence);
+            client.produce(&topic, 0, batch.bytes())
+        });
+        responses.map(|response| (response.error_code, response.base_offset))
+    };
+    let first = send(&mut client);
+    // More than a start reads to find earlier batches.
+    fill(&mut client, &topic, 60);
+    let to = other(&settled(&broker, &topic));
+    assert_eq!(alter(&mut client, &path(&broker, to), &topic, 0), 0);
+    await_place(&mut client, &topic, to);
+    assert_eq!(send(&mut client), first);
+}
+
+#[test]
+fn compaction_during_a_move_brings_no_deleted_key_back() {
+    let broker = broker();
+    let mut client = broker.connect();
+    let rate = "replica.alter.log.dirs.io.max.bytes.per.second";
+    set(&mut client, "1", rate, "1");
+    set(&mut client, "1", "log.cleaner.backoff.ms", "50");
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("delete.retention.ms", "1"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    let [moved, control] =
+        ["moved", "control"].map(|name| create_topic_with(&mut client, name, 1, &configs));
+    let filler = Record::keyed("filler", &"v".repeat(600_000));
+    let write = |client: &mut Client, record: &Record| {
+        for topic in [&moved, &control] {
+            let batch = Batch::of(vec![record.clone().at(now_ms())]).bytes();
+            assert_eq!(client.produce(topic, 0, batch).error_code, 0);
+        }
+    };
+    let last_value = |client: &mut Client, topic: &str| {
+        let mut records = client.read_all(topic, 0, 0).1.into_iter();
+        records.rfind(|it| it.key.as_deref() == Some(b"deleted")).map(|it| it.value)
+    };
+    write(&mut client, &Record::keyed("deleted", "value"));
+    // The segment rolls, so the copy takes the first one and then waits for its rate.
+    (0..2).for_each(|_| write(&mut client, &filler));
+    let to = other(&settled(&broker, &moved));
+    assert_eq!(alter(&mut client, &path(&broker, to), &moved, 0), 0);
+    let has_begun = || {
+        let files = files_in(Path::new(&path(&broker, to)));
+        let mut copies = files.iter().filter(|it| it.to_string_lossy().contains("-future"));
+        let has_value = |bytes: Vec<u8>| bytes.windows(5).any(|it| it == b"value");
+        copies.any(|file| fs::read(file).is_ok_and(has_value)).then_some(())
+    };
+    wait_for(LIMIT, has_begun).expect("the copy has the value");
+    write(&mut client, &Record { value: None, ..Record::keyed("deleted", "") });
+    let compacted = wait_for(LIMIT, || {
+        write(&mut client, &filler);
+        last_value(&mut client, &control).is_none().then_some(())
+    });
+    compacted.expect("compaction removes the tombstone of a partition that stays");
+    assert_eq!(last_value(&mut client, &moved), Some(None), "the tombstone waits for the move");
+    set(&mut client, "1", rate, "1000000000");
+    await_place(&mut client, &moved, to);
+    assert_eq!(last_value(&mut client, &moved).flatten(), None);
 }
 
 #[test]

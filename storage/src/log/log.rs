@@ -69,6 +69,13 @@ pub(super) struct PendingSave {
     pub(super) seals: bool,
 }
 
+/// The result of [`Log::recent_batches`].
+#[derive(Debug)]
+pub struct RecentBatches {
+    producers: Producers,
+    end: Offset,
+}
+
 /// One partition's log. Owned by one core at a time (`Send`, no locks).
 #[derive(Debug)]
 pub struct Log {
@@ -124,6 +131,8 @@ pub struct Log {
     pub(super) compaction: Compaction,
     pub(super) cut: Option<Cut>,
     pub(super) high_watermark_before_cut: Offset,
+    /// Counts the completed truncations and the segment replacements of compaction.
+    pub(crate) rewrites: u64,
     pub(super) dead: Option<DirectoryFailed>,
 
     /// Where batches above the high watermark begin.
@@ -225,6 +234,7 @@ impl Log {
             compaction: Compaction::default(),
             cut: None,
             high_watermark_before_cut: Offset(0),
+            rewrites: 0,
             dead: None,
             boundaries: VecDeque::new(),
             hints: Hints::default(),
@@ -245,11 +255,26 @@ impl Log {
         let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
         let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
         new.journaled.is_enabled = self.journaled.is_enabled;
+        new.rewrites = self.rewrites + 1;
         *self = new;
         self.identity = identity;
         (self.graveyard, self.compaction) = (graveyard, compaction);
         self.high_watermark = high_watermark.clamp(self.log_start, self.written);
         Ok(())
+    }
+
+    /// The batches by which this log recognises retries, for [`Log::adopt`].
+    #[must_use]
+    pub fn recent_batches(&self) -> RecentBatches {
+        RecentBatches { producers: self.producers.clone(), end: self.staged }
+    }
+
+    /// Takes over what another instance of the same log remembered. A producer snapshot has only
+    /// the last batch of each producer, but a producer may retry any of its last five.
+    pub fn adopt(&mut self, recent: RecentBatches) {
+        if recent.end == self.staged {
+            self.producers.adopt(recent.producers);
+        }
     }
 
     /// The partition's directory.

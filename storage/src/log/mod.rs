@@ -46,7 +46,7 @@ pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace}
 pub use config::{CleanupPolicy, Durability, LogConfig};
 pub use error::{AppendError, Damage, DirectoryFailed, LogError, ReadError};
 pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
-pub use log::Log;
+pub use log::{Log, RecentBatches};
 pub use lookup::LookupJob;
 pub use offline::{Inspection, OfflineDir};
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};

@@ -380,6 +380,21 @@ impl Producers {
         }
     }
 
+    /// Takes the batches of `other`, which describes the same log. Transactions stay as they are.
+    pub(super) fn adopt(&mut self, other: Self) {
+        for (id, known) in other.producers {
+            match self.producers.get_mut(&id) {
+                Some(own) if own.epoch == known.epoch && own.last() == known.last() => {
+                    (own.window, own.count) = (known.window, known.count);
+                }
+                None if known.transaction_start.is_none() => {
+                    self.producers.insert(id, known);
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// First offset that is not decided or whose decision is not below the high watermark.
     pub(super) fn first_unstable(&self) -> Option<Offset> {
         let ongoing = self.ongoing.keys().next();

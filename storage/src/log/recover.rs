@@ -20,6 +20,8 @@ use crate::small_files;
 
 /// Data before a snapshot that is looked through for older batches of its producers.
 const WARM_BYTES: u64 = 4 << 20;
+/// The most segments that this data may span.
+const WARM_SEGMENTS: usize = 8;
 /// Index entries before the recovery point that are compared with the data.
 const ENTRIES_VERIFIED: usize = 64;
 /// Largest transaction marker that is read; real ones have 78 bytes.
@@ -500,12 +502,29 @@ impl Loader<'_> {
         producers: &mut Producers,
         snapshot: Offset,
     ) -> Result<(), LogError> {
-        let Some(segment) = segments.iter().rev().find(|segment| segment.base < snapshot) else {
-            return Ok(());
-        };
+        let mut budget = WARM_BYTES;
+        for segment in segments.iter().rev().filter(|it| it.base < snapshot).take(WARM_SEGMENTS) {
+            let read = self.warm_from(segment, producers, snapshot.min(segment.end), budget)?;
+            budget = budget.saturating_sub(read);
+            if budget == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks through about `budget` bytes of a segment before `snapshot`. Returns the size of the
+    /// part of the segment that precedes `snapshot`.
+    fn warm_from(
+        &self,
+        segment: &Segment,
+        producers: &mut Producers,
+        snapshot: Offset,
+        budget: u64,
+    ) -> Result<u64, LogError> {
         let path = segment.files.path(LOG_SUFFIX);
         let mut headers: Vec<(u64, BatchHeader)> = Vec::new();
-        let mut walk = || -> io::Result<()> {
+        let mut walk = || -> io::Result<u64> {
             let points = match segment.memory() {
                 Some(index) => index.points.iter().map(|p| (p.last_relative, p.position)).collect(),
                 None => {
@@ -520,7 +539,7 @@ impl Loader<'_> {
             let relative = segment.relative(snapshot);
             let after = points.partition_point(|(last, _)| *last < relative);
             let end = after.checked_sub(1).map_or(0, |at| points[at].1);
-            let first = u64::from(end).saturating_sub(WARM_BYTES);
+            let first = u64::from(end).saturating_sub(budget);
             let start = points[..after]
                 .iter()
                 .map(|(_, position)| u64::from(*position))
@@ -546,7 +565,7 @@ impl Loader<'_> {
                     .run_to(position + 1)?;
                 producers.remember_older(header);
             }
-            Ok(())
+            Ok(scanner.position())
         };
         walk().map_err(|cause| self.failed("reading of", &path, cause))
     }

@@ -442,6 +442,7 @@ impl Log {
         let delay_ms = self.config.file_delete_delay_ms;
         self.graveyard.renamed(bases, Timestamp(self.now.0.saturating_add(delay_ms)));
         self.segments.splice(first..first + bases.len(), [segment]);
+        self.rewrites += 1;
         // They say where in the old files batches begin.
         self.hints = Hints::default();
     }

@@ -422,6 +422,19 @@ fn truncation_drops_what_diverged_and_appends_go_on() {
 }
 
 #[test]
+fn retries_are_recognised_across_segments_after_a_restart() {
+    let mut t = T::new(small_segments());
+    let spec = |n| Spec { producer: Some((1, 0, n)), value_bytes: 400, ..Spec::default() };
+    (0..7).for_each(|sequence| _ = t.append(spec(sequence)));
+    assert!(t.log.segment_count() >= 4);
+    let mut t = t.reopen(true);
+    for sequence in 2..7 {
+        let outcome = t.try_stage(spec(sequence));
+        assert!(matches!(outcome, Ok(StageOutcome::Duplicate(_))), "{sequence}: {outcome:?}");
+    }
+}
+
+#[test]
 fn truncation_removes_only_the_temporary_files_of_the_log() {
     let mut t = T::new(small_segments());
     t.append(Spec::default());

@@ -4,6 +4,7 @@ mod basics;
 mod compaction;
 mod compaction_crash;
 mod compaction_model;
+mod copy_model;
 mod damage;
 mod directory_crash;
 mod journal_crash;
