@@ -67,7 +67,7 @@ pub(crate) fn check_site(
         return Ok(());
     }
     let detail = "The request did not come from a page of this console. A reverse proxy must \
-        pass the Host header on unchanged.";
+        pass the Host header on unchanged, and a script must send an Origin header with a POST.";
     Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request", detail))
 }
 

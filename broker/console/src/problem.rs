@@ -31,7 +31,10 @@ impl Problem {
     pub(crate) fn check(code: i16, what: &str) -> Result<(), Self> {
         match code {
             0 => Ok(()),
-            _ if name_of(code).starts_with("UNKNOWN_TOPIC") => {
+            _ if ["UNKNOWN_TOPIC", "INVALID_TOPIC"]
+                .iter()
+                .any(|it| name_of(code).starts_with(it)) =>
+            {
                 Err(Self::not_found(format!("{what} does not exist.")))
             }
             _ => Err(CliError::Failed(format!("{what}: {}", refusal(code, None))).into()),

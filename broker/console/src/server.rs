@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, Version, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::any;
 use maud::Markup;
@@ -79,8 +79,11 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         None => {
             let (node_id, path) = (console.settings.node_id, path.to_owned());
             let mut frame = Frame { node_id, path, user: None, has_login_form: false };
-            let response = console.respond(&mut frame, request).await;
-            response.unwrap_or_else(|it| page(&frame, it.status, it.title, &html::problem(&it)))
+            let is_json = wants_json(request.uri());
+            console.respond(&mut frame, request).await.unwrap_or_else(|it| match is_json {
+                true => json_error(&it),
+                false => page(&frame, it.status, it.title, &html::problem(&it)),
+            })
         }
     };
     for (name, value) in HEADERS {
@@ -91,6 +94,15 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
 
 fn page(frame: &Frame, status: StatusCode, title: &str, body: &Markup) -> Response {
     (status, Html(frame.around(title, body).into_string())).into_response()
+}
+
+fn wants_json(uri: &Uri) -> bool {
+    Query::new("", uri.query().unwrap_or_default().as_bytes()).get("format") == "json"
+}
+
+fn json_error(problem: &Problem) -> Response {
+    let text = json!({"error": problem.title, "message": problem.detail}).to_string();
+    (problem.status, [(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
 fn internal(detail: impl Into<String>) -> Problem {
@@ -178,6 +190,11 @@ impl Console {
         let query = Query::new(uri.path(), uri.query().unwrap_or_default().as_bytes());
         match frame.user.clone() {
             Some(user) => self.render(frame.clone(), user, visitor, query).await,
+            None if frame.has_login_form && wants_json(uri) => Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                "Not logged in",
+                "Log in at /console/login, and send the session cookie.",
+            )),
             None if frame.has_login_form => {
                 Ok(form(frame, StatusCode::FORBIDDEN, &query.with(&[]), false))
             }
@@ -194,7 +211,6 @@ impl Console {
     ) -> Result<Response, Problem> {
         let (backend, address) = (Arc::clone(&self.backend), visitor.address);
         let bootstrap = self.settings.bootstrap.clone();
-        let is_json = query.get("format") == "json";
         let job = move || -> Result<Response, Problem> {
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
             Ok(match pages::render(&mut Visit::new(bootstrap, connect)?, &query)? {
@@ -204,12 +220,6 @@ impl Console {
                 }
             })
         };
-        match on_thread(&self.pages, job).await.and_then(|rendered| rendered) {
-            Err(Problem { status, title, detail }) if is_json => {
-                let text = json!({"error": title, "message": detail}).to_string();
-                Ok((status, [(header::CONTENT_TYPE, "application/json")], text).into_response())
-            }
-            rendered => rendered,
-        }
+        on_thread(&self.pages, job).await?
     }
 }

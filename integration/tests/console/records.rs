@@ -65,12 +65,21 @@ fn records_are_found_by_offset_time_and_text() -> Result<()> {
     assert_eq!(values("partition=0&from=offset&at=64")?, ["<128>", "aborted", "open"]);
     assert_eq!(values("partition=0&from=offset&at=64&committed=1")?, ["<128>"]);
 
-    for query in ["partition=9", "partition=x", "from=offset", "from=time&at=soon", "cursor=0"] {
+    for query in [
+        "partition=9",
+        "partition=x",
+        "from=offset",
+        "from=time&at=soon",
+        "cursor=0",
+        "from=x",
+        "limit=x",
+    ] {
         let error = page(&admin, "", &format!("/topics/t/records?format=json&{query}"), 400)?;
         assert_eq!(serde_json::from_str::<Value>(&error)?["error"], "Invalid request");
         let form = page(&admin, "", &format!("/topics/t/records?{query}"), 200)?;
         contains_all(&form, &["Invalid request", "<form"])?;
     }
+    page(&admin, "", "/topics/not%20a%20name/records", 404)?;
     let (min, max) = (i64::MIN, i64::MAX);
     for query in [format!("cursor=0:{min}&partition=0"), format!("from=offset&at={max}&limit=0")] {
         assert!(values(&query)?.is_empty(), "{query}");

@@ -55,7 +55,7 @@ fn parse_partitions(text: &str) -> Result<RangeInclusive<i32>, Problem> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         _ if text.is_empty() => Ok(0..=i32::MAX),
-        (Ok(first), Ok(last)) => Ok(first..=last),
+        (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
         _ => Err(Problem::invalid("Enter a partition such as `3`, or a range such as `100-199`.")),
     }
 }
@@ -181,7 +181,8 @@ fn find(
                 .map(|(place, _)| (place.1, offset(place).unwrap_or(i64::MAX)))
                 .collect()
         }
-        _ => since,
+        "" | "oldest" => since,
+        _ => return Err(Problem::invalid("`from` must be `oldest`, `offset` or `time`.")),
     };
     let mut highest = Cursor::new();
     let side = if is_backward { &mut highest } else { &mut lowest };
@@ -190,7 +191,11 @@ fn find(
         range.end = range.end.min(*highest.get(partition).unwrap_or(&i64::MAX));
         range.start = range.start.max(*lowest.get(partition).unwrap_or(&0)).min(range.end);
     }
-    let limit = query.get("limit").parse().unwrap_or(RECORDS_MAX).clamp(1, RECORDS_MAX);
+    let limit = match query.get("limit") {
+        "" => RECORDS_MAX,
+        text => text.parse().map_err(|_| Problem::invalid("`limit` must be a number."))?,
+    };
+    let limit = limit.clamp(1, RECORDS_MAX);
     let (filter, budget) = (query.get("q"), Budget::start());
     let mut search = Search { remaining, is_backward, filter, limit, budget, errors: Vec::new() };
     let unread = search.remaining.clone();
