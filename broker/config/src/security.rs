@@ -27,10 +27,6 @@ pub struct TokenConfig {
     pub secret_key: String,
     /// `delegation.token.max.lifetime.ms`.
     pub max_lifetime_ms: i64,
-    /// `delegation.token.expiry.time.ms`.
-    pub expiry_time_ms: i64,
-    /// `delegation.token.expiry.check.interval.ms`.
-    pub expiry_check_interval_ms: i64,
 }
 
 impl fmt::Debug for TokenConfig {
@@ -58,8 +54,6 @@ impl BrokerConfig {
         (!key.is_empty()).then(|| TokenConfig {
             secret_key: key.to_owned(),
             max_lifetime_ms: settings.int("delegation.token.max.lifetime.ms"),
-            expiry_time_ms: settings.int("delegation.token.expiry.time.ms"),
-            expiry_check_interval_ms: settings.int("delegation.token.expiry.check.interval.ms"),
         })
     }
 

@@ -107,7 +107,8 @@ fn commands_refuse_to_ignore_topics_that_they_may_not_describe() -> Result<()> {
     for words in ["broker maintenance 1", "broker decommission 1", "cluster rebalance"] {
         await_refusal(&rig, words, "needs DESCRIBE on every topic")?;
     }
-    assert_eq!(rig.json("broker maintenance 1 --cancel")?["maintenance"], false);
+    let text = rig.text("broker maintenance 1 --cancel")?;
+    assert!(text.contains("has left") && text.contains("the 4 partitions whose topics"), "{text}");
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(super) fn run(
     let configs = session.persist(|it| Ok(topic_configs(it, topics(&cluster), &[MIN_ISR])?))?;
     let min_isr = |topic: &str| -> Option<usize> { configs.get(topic)?.get(MIN_ISR)?.parse().ok() };
     let plan = |cluster: &Cluster| handover(cluster, id, |topic| min_isr(topic).unwrap_or(1));
-    let refusal = format!("broker {id} cannot stop safely (--force overrides this)");
+    let refusal = refusal(&cluster, id);
     let Handover { elections, blocked } = plan(&cluster);
     if is_forced {
         report.blocked(&blocked);
@@ -75,12 +75,23 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Leaving is always safe, so topics that the caller may not describe are no obstacle. The
-/// automatic leader rebalance returns their leadership.
+/// Names the other brokers in maintenance mode, because they count as stopped despite full ISRs.
+fn refusal(cluster: &Cluster, id: i32) -> String {
+    let others = cluster.brokers.iter().filter(|(other, _)| **other != id);
+    let others = others.filter(|(_, it)| matches!(it.state, State::Maintenance { .. }));
+    let others: Vec<_> = others.map(|(other, _)| other.to_string()).collect();
+    let cause = match &others[..] {
+        [] => String::new(),
+        [other] => format!(" while broker {other} is in maintenance mode"),
+        others => format!(" while brokers {} are in maintenance mode", others.join(", ")),
+    };
+    format!("broker {id} cannot stop safely{cause} (--force overrides this)")
+}
+
+/// Leaving is always safe, so topics that the caller may not describe are no obstacle.
 fn leave(session: &mut Session, id: i32, report: &mut Report) -> Result<(), CliError> {
-    if !session.persist(|admin| Ok(admin.brokers()?))?.iter().any(|broker| broker.id == id) {
-        return Err(unknown_broker(id));
-    }
+    let brokers = session.persist(|admin| Ok(admin.brokers()?))?;
+    let broker = brokers.iter().find(|it| it.id == id).ok_or_else(|| unknown_broker(id))?;
     session.configure(id, MAINTENANCE, None)??;
     let partitions = session.observe(BTreeSet::new(), &mut TopicIds::new())?;
     let preferred = partitions.iter().filter(|(_, it)| it.replicas.first() == Some(&id));
@@ -93,6 +104,16 @@ fn leave(session: &mut Session, id: i32, report: &mut Report) -> Result<(), CliE
         report.note(&format!(
             "It cannot lead {waiting} yet. Run this command again once it is in sync, or wait for \
              the automatic leader rebalance."
+        ));
+    }
+    // A broker that is down cannot lead anyway.
+    let log_dirs = (!broker.is_fenced).then(|| session.admin.log_dirs(broker).ok()).flatten();
+    let replicas = log_dirs.iter().flatten().flat_map(|directory| &directory.replicas);
+    let hidden = replicas.filter(|replica| !partitions.contains_key(&replica.place)).count();
+    if hidden > 0 {
+        report.note(&format!(
+            "The automatic leader rebalance covers the {} whose topics you may not describe.",
+            counted(hidden, "partition")
         ));
     }
     Ok(())

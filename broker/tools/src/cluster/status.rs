@@ -226,6 +226,7 @@ fn broker_json(status: &BrokerStatus) -> Value {
         "address": status.broker.address,
         "rack": status.broker.rack,
         "state": broker_state(status),
+        "cordoned": status.is_cordoned,
         "error": status.error,
         "leaders": status.leaders,
         "replicas": status.replicas,
