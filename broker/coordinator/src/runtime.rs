@@ -163,8 +163,28 @@ struct Step<S: Shard> {
     deadline: Instant,
 }
 
+impl<S: Shard> Step<S> {
+    fn new(next_append: &mut u64, deadline: Instant) -> Self {
+        let append = AppendId(*next_append);
+        *next_append += 1;
+        Self {
+            append,
+            transaction: None,
+            records: Vec::new(),
+            undo: Vec::new(),
+            replies: Vec::new(),
+            continuations: Vec::new(),
+            later: Vec::new(),
+            size_bytes: 0,
+            last_offset: None,
+            deadline,
+        }
+    }
+}
+
 struct Slot<S: Shard> {
     shard: S,
+    load: LoadId,
     leader_epoch: LeaderEpoch,
     /// Appended, not committed; oldest first.
     in_flight: VecDeque<Step<S>>,
@@ -397,6 +417,7 @@ impl<S: Shard> Slot<S> {
     fn new(shard: S, load: Load, high_watermark: Offset) -> Self {
         Self {
             shard,
+            load: load.id,
             leader_epoch: load.leader_epoch,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -408,7 +429,7 @@ impl<S: Shard> Slot<S> {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let waiting = self.in_flight.front().filter(|step| !step.replies.is_empty());
+        let waiting = self.in_flight.iter().find(|step| !step.replies.is_empty());
         let commit = waiting.map(|step| step.deadline);
         [commit, self.shard.next_deadline()].into_iter().flatten().min()
     }
@@ -491,22 +512,9 @@ impl<S: Shard> Slot<S> {
         if let Some(marker) = end {
             undo.extend(self.shard.replay_end_transaction(marker.producer_id, marker.commit));
         }
-        let next_append = &mut self.next_append;
-        let step = self.gathering.get_or_insert_with(|| {
-            let append = AppendId(*next_append);
-            *next_append += 1;
-            Step {
-                append,
-                transaction: fx.transaction,
-                records: Vec::new(),
-                undo: Vec::new(),
-                replies: Vec::new(),
-                continuations: Vec::new(),
-                later: Vec::new(),
-                size_bytes: 0,
-                last_offset: None,
-                deadline: now.clock + config.commit_timeout,
-            }
+        let step = self.gathering.get_or_insert_with(|| Step {
+            transaction: fx.transaction,
+            ..Step::new(&mut self.next_append, now.clock + config.commit_timeout)
         });
         step.records.extend(fx.records);
         step.undo.append(&mut undo);

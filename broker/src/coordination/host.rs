@@ -270,9 +270,14 @@ impl<S: Kind> Coordinators<S> {
                     }
                     Action::Work { partition, mut job } => {
                         S::restrict(&mut job, &self.filters.borrow());
-                        let core = Rc::clone(core);
+                        let serving =
+                            move |core: &Core| S::of(core).runtime.borrow().serving_load(partition);
+                        let (load, core) = (serving(core), Rc::clone(core));
                         tokio::task::spawn_local(async move {
-                            if let Some(job) = S::work(&core, partition, job).await {
+                            // A shard that was loaded again meanwhile has started its own jobs.
+                            if let Some(job) = S::work(&core, partition, job).await
+                                && serving(&core) == load
+                            {
                                 S::of(&core).feed(&core, partition, Event::Worked(job));
                             }
                         });

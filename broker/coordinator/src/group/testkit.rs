@@ -70,9 +70,9 @@ impl Story {
         let mut out = Vec::new();
         let mut loading = story.runtime.begin_load(now, P, LeaderEpoch(0), entropy, &mut out);
         for batches in &log {
-            loading.replay(batches).expect("batches");
+            story.end = story.end.max(loading.replay(batches).expect("batches").0);
         }
-        story.runtime.end_load(now, loading, Offset(end), &mut out);
+        story.runtime.end_load(now, loading, Offset(story.end), &mut out);
         story.carry_out(out);
         story.log = log;
         story

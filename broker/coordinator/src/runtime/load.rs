@@ -5,7 +5,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchError, BatchHeader, BatchIter, records};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex};
 
-use super::{Out, Runtime, Slot};
+use super::{Out, Runtime, Slot, Step};
 use crate::shard::{CoordinatorRecord, Effects, Now, ReplayContext, Shard};
 
 /// Names one load of a partition.
@@ -15,7 +15,7 @@ pub struct LoadId(PartitionIndex, u64);
 /// The newest load of a partition.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    id: LoadId,
+    pub(super) id: LoadId,
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) next_append: u64,
 }
@@ -27,6 +27,8 @@ pub struct Loading<S> {
     shard: S,
     now: Now,
     batch_bytes_max: usize,
+    /// The offset after the last replayed batch.
+    end: Offset,
 }
 
 impl<S: Shard> Runtime<S> {
@@ -45,13 +47,20 @@ impl<S: Shard> Runtime<S> {
         let id = LoadId(partition, self.loads);
         self.loading.insert(partition, Load { id, leader_epoch, next_append });
         let shard = (self.new_shard)(partition, entropy);
-        Loading { id, shard, now, batch_bytes_max: self.config.load_batch_bytes_max }
+        let batch_bytes_max = self.config.load_batch_bytes_max;
+        Loading { id, shard, now, batch_bytes_max, end: Offset(0) }
     }
 
     /// Whether a load is still wanted: no other has begun, and the partition is led here.
     #[must_use]
     pub fn awaits_load(&self, id: LoadId) -> bool {
         self.loading.get(&id.0).is_some_and(|load| load.id == id)
+    }
+
+    /// The load from which the shard of a partition serves, if it does.
+    #[must_use]
+    pub fn serving_load(&self, partition: PartitionIndex) -> Option<LoadId> {
+        self.shards.get(&partition).map(|slot| slot.load)
     }
 
     /// A log is replayed to its end, and its shard serves from now on. Records below `high_watermark` are committed.
@@ -64,6 +73,13 @@ impl<S: Shard> Runtime<S> {
     ) {
         let Some(load) = self.take_load(loading.id) else { return };
         let mut slot = Slot::new(loading.shard, load, high_watermark);
+        if high_watermark < loading.end {
+            // The next leader may lack the end of this log. Whatever depends on the loaded state
+            // therefore waits for the high watermark, as it does behind an append.
+            let mut step = Step::new(&mut slot.next_append, now.clock + self.config.commit_timeout);
+            step.last_offset = Some(Offset(loading.end.0 - 1));
+            slot.in_flight.push_back(step);
+        }
         let mut fx = Effects::default();
         slot.shard.loaded(now, &self.image, &mut fx);
         slot.absorb(now, load.id.0, &self.config, fx, out);
@@ -102,6 +118,7 @@ impl<S: Shard> Loading<S> {
                 tracing::error!(%error, offset = %batch.header.base_offset, "failed to read a batch of the coordinator log");
             }
         }
+        self.end = next.unwrap_or(self.end);
         next.ok_or_else(|| {
             BatchError::new(ErrorCode::CorruptMessage, "incomplete batch".to_owned())
         })

@@ -285,6 +285,30 @@ fn what_was_written_is_loaded_again() {
 }
 
 #[test]
+fn nothing_is_told_of_loaded_records_before_they_are_committed() {
+    let mut story = Story::new();
+    story.load(&[]);
+    story.ask(b'a');
+    let (_, batch) = story.append();
+    let mut again = Story::new();
+    again.load(&[batch]);
+    assert_eq!(again.ask(b'?'), []);
+    assert_eq!(again.event(Event::HighWatermark(Offset(1))), [reply(1, Answer::Ok(1))]);
+}
+
+#[test]
+fn a_reply_behind_one_that_has_timed_out_has_its_own_deadline() {
+    let mut story = Story::new();
+    story.load(&[]);
+    for letter in *b"ab" {
+        story.ask(letter);
+        story.append();
+        story.now.clock = story.runtime.next_deadline().expect("a deadline");
+        assert_eq!(story.event(Event::Tick).len(), 1);
+    }
+}
+
+#[test]
 fn a_leader_that_goes_on_loads_nothing_again() {
     let mut story = Story::new();
     assert!(!story.runtime.goes_on(P, LeaderEpoch(1)), "nothing is here");

@@ -616,9 +616,9 @@ impl Shard for TxnShard {
         let ids: Vec<_> = self.known.keys().map(Arc::clone).collect();
         for id in ids {
             self.settle(now, &id);
-            let transaction = &self.known[&id].transaction;
-            if transaction.state.is_ending() {
-                self.write_markers(now, Markers::of(&id, transaction), fx);
+            if self.known[&id].transaction.state.is_ending() {
+                // The decision may not be committed yet.
+                fx.continuations.push(Continuation::Decided(id));
             }
         }
         self.expiry_check = Some(now.clock + self.config.expiry_check_interval);

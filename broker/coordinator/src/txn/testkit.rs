@@ -57,10 +57,12 @@ impl Story {
         let mut out = Vec::new();
         let mut loading = story.runtime.begin_load(now, SHARD, LeaderEpoch(1), 0, &mut out);
         for batches in &story.log {
-            loading.replay(batches).expect("batches");
+            story.end = loading.replay(batches).expect("batches").0;
         }
         story.runtime.end_load(now, loading, Offset(0), &mut out);
         story.carry_out(out);
+        assert_eq!(story.markers, [], "markers wait until the loaded decision is committed");
+        story.feed(Event::HighWatermark(Offset(story.end)));
         story
     }
 
