@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::records::metadata::{ClearElrRecord, ConfigRecord, MetadataRecord};
+use crate::records::metadata::{ConfigRecord, MetadataRecord};
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource as Replaced;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as AlterRow;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsResource as Altered;
@@ -270,12 +270,8 @@ fn alter_one(
         })
         .collect();
     if clear_elr {
-        // Who is eligible depends on the minimum: it starts anew, for one topic or for all.
-        let topic_name = match resource.kind {
-            ConfigResourceKind::Topic => resource.name.to_string(),
-            _ => String::new(),
-        };
-        records.push(MetadataRecord::ClearElr(ClearElrRecord { topic_name }));
+        let topic = (resource.kind == ConfigResourceKind::Topic).then_some(&*resource.name);
+        records = super::eligibility::with_cleared_elr(context.image, topic, records);
     }
     Ok(records)
 }

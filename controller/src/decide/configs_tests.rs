@@ -229,3 +229,20 @@ fn change_of_the_minimum_isr_starts_eligibility_anew() {
     only.validate_only = true;
     assert!(bed.decide(|c, _, _| incremental(c, &only)).records.is_empty());
 }
+
+#[test]
+fn a_partition_without_a_leader_keeps_its_elr_when_the_minimum_isr_changes() {
+    for (kind, name) in [(2, "t"), (4, "")] {
+        let mut bed = Bed::new();
+        bed.brokers(&[1, 2, 3]);
+        bed.assigned("t", &[&[1, 2], &[3, 2]]);
+        assert_eq!(bed.inc(kind, name, &[(MIN_ISR, SET, Some("2"))]).0, 0);
+        [2, 1].into_iter().for_each(|id| bed.set_fenced(id, true));
+        let [leaderless, led] = [0, 1].map(|index| bed.partition("t", index));
+        assert_eq!((leaderless.leader, leaderless.elr.len(), led.elr.len()), (None, 2, 1));
+        assert_eq!(bed.inc(kind, name, &[(MIN_ISR, SET, Some("1"))]).0, 0);
+        assert_eq!(bed.partition("t", 0), leaderless);
+        let after = bed.partition("t", 1);
+        assert_eq!((after.leader_epoch, after.elr.len()), (led.leader_epoch, 0));
+    }
+}

@@ -9,6 +9,7 @@ pub(crate) mod configs;
 pub mod decider;
 pub(crate) mod directories;
 pub(crate) mod elections;
+mod eligibility;
 pub(crate) mod features;
 pub(crate) mod isr;
 pub mod maintenance;
