@@ -32,6 +32,11 @@ fn partition(index: i32) -> TopicPartition {
 }
 
 fn append(log: &mut Log, count: usize) {
+    stage(log, count);
+    run(log);
+}
+
+fn stage(log: &mut Log, count: usize) {
     let mut header = BatchHeader {
         base_offset: Offset(0),
         batch_length: 56,
@@ -55,7 +60,6 @@ fn append(log: &mut Log, count: usize) {
         let leader = LeaderAppend { leader_epoch: LeaderEpoch(0), now: Timestamp(1) };
         log.stage(batch.clone(), leader).expect("staged");
     }
-    run(log);
 }
 
 fn run(log: &mut Log) {
@@ -313,6 +317,29 @@ fn what_a_killed_process_wrote_is_trusted_while_the_machine_runs_and_all_logs_we
     dir.recovered();
     let disk = disk.power_loss(PowerLoss::KeepUnsynced);
     assert!(!open(&disk).in_cache);
+}
+
+#[test]
+fn a_slice_from_before_a_truncation_never_shows_later_records() {
+    // The first truncation keeps no batch of the segment.
+    for kept in [0, 3] {
+        let dir = formatted(&SimDisk::new(1));
+        let (mut log, _) = open_log(&dir, 0);
+        stage(&mut log, 9);
+        log.run_blocking().expect("written");
+        let slice = log.read(Offset(0), u32::MAX, log.written(), true).expect("read");
+        let read = || {
+            let mut bytes = vec![0; slice.len as usize];
+            let count = slice.file.read_at(&mut bytes, slice.pos).expect("read");
+            bytes[..count].to_vec()
+        };
+        log.truncate_to(Offset(kept));
+        run(&mut log);
+        let left = read();
+        append(&mut log, 9);
+        assert_eq!(log.written(), Offset(kept + 9));
+        assert_eq!(read(), left, "{kept}");
+    }
 }
 
 #[test]

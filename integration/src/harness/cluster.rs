@@ -460,14 +460,19 @@ impl Cluster {
         self.nodes.iter().map(|node| node.data().join(&name)).collect()
     }
 
-    /// Stops all nodes, and asserts that the first segments of a topic's first partition are the same bytes.
+    /// Stops all nodes, and asserts that the logs of a topic's first partition are the same bytes.
     ///
     /// # Panics
     /// When they are not.
     pub fn assert_same_bytes(&mut self, topic: &str) {
         // Cut to their records when they stop. The controller last: the others tell it that they go.
         self.nodes.iter_mut().rev().for_each(Broker::stop);
-        let files = self.segments(topic).into_iter().map(|path| fs::read(path).expect("a segment"));
+        let files = self.nodes.iter().map(|node| {
+            let mut paths = super::damage::files_in(&node.data().join(format!("{topic}-0")));
+            paths.retain(|path| path.extension().is_some_and(|it| it == "log"));
+            paths.sort();
+            paths.iter().flat_map(|path| fs::read(path).expect("a segment")).collect::<Vec<_>>()
+        });
         let files: Vec<_> = files.collect();
         assert!(!files[0].is_empty() && files.iter().all(|file| *file == files[0]));
     }

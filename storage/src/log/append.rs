@@ -158,7 +158,8 @@ impl Log {
         now: Timestamp,
     ) {
         let active = self.segments.last().expect("a log has a segment");
-        if active.must_roll(&self.config, now, header, header.last_offset()) {
+        let is_forced = std::mem::take(&mut self.must_roll) && active.size > 0;
+        if is_forced || active.must_roll(&self.config, now, header, header.last_offset()) {
             self.roll(header.base_offset, now);
         }
         self.note_epoch(header.partition_leader_epoch, header.base_offset);

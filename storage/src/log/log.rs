@@ -133,6 +133,11 @@ pub struct Log {
     pub(super) high_watermark_before_cut: Offset,
     /// Counts the completed truncations and the segment replacements of compaction.
     pub(crate) rewrites: u64,
+    /// A reader was given uncommitted records, which `sendfile` may read from the file much later.
+    pub(super) has_lent_uncommitted: bool,
+    /// The next batch starts a segment. After a truncation, a response that is still being sent
+    /// would otherwise continue with the records that replace the truncated ones.
+    pub(super) must_roll: bool,
     pub(super) dead: Option<DirectoryFailed>,
 
     /// Where batches above the high watermark begin.
@@ -186,9 +191,10 @@ impl Log {
         fs: Arc<dyn FileSystem>,
         dir: Arc<Path>,
         config: LogConfig,
-        loaded: Loaded,
+        mut loaded: Loaded,
         now: Timestamp,
     ) -> Result<Self, DirectoryFailed> {
+        loaded.producers.high_watermark_moved(loaded.log_start);
         let active = loaded.segments.last().expect("a log has a segment");
         let writing = (active.base, open_active(active)?);
         let end = active.end;
@@ -235,6 +241,8 @@ impl Log {
             cut: None,
             high_watermark_before_cut: Offset(0),
             rewrites: 0,
+            has_lent_uncommitted: false,
+            must_roll: false,
             dead: None,
             boundaries: VecDeque::new(),
             hints: Hints::default(),
@@ -256,10 +264,14 @@ impl Log {
         let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
         new.journaled.is_enabled = self.journaled.is_enabled;
         new.rewrites = self.rewrites + 1;
+        // An earlier segment that a later truncation reaches may have been lent as well.
+        new.has_lent_uncommitted = self.has_lent_uncommitted;
+        new.must_roll = self.has_lent_uncommitted;
         *self = new;
         self.identity = identity;
         (self.graveyard, self.compaction) = (graveyard, compaction);
         self.high_watermark = high_watermark.clamp(self.log_start, self.written);
+        self.producers.high_watermark_moved(self.high_watermark);
         Ok(())
     }
 
@@ -346,6 +358,7 @@ impl Log {
     /// Offset before which every transaction is decided, at most the high watermark.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
+        debug_assert!(!self.producers.awaits_marker_below(self.high_watermark));
         let unstable = self.producers.first_unstable().unwrap_or(self.high_watermark);
         unstable.min(self.high_watermark).max(self.log_start)
     }

@@ -402,6 +402,11 @@ impl Producers {
         ongoing.into_iter().chain(unreplicated).min().copied()
     }
 
+    /// Whether a transaction counts as unstable although its marker is before `offset`.
+    pub(super) fn awaits_marker_below(&self, offset: Offset) -> bool {
+        self.unreplicated.values().any(|marker| *marker < offset)
+    }
+
     /// The high watermark moved: markers below it count.
     pub(super) fn high_watermark_moved(&mut self, high_watermark: Offset) {
         if !self.unreplicated.is_empty() {

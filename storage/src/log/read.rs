@@ -149,6 +149,7 @@ impl Log {
             let position = u32::try_from(found.position).unwrap_or(0) + len;
             self.hints.put(from, Boundary { offset: next, segment: segment.base, position });
         }
+        self.has_lent_uncommitted |= end > self.high_watermark && self.tracker.is_some();
         Ok(LogSlice { file, pos: found.position, len, first_batch_size })
     }
 

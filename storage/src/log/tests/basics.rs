@@ -435,6 +435,17 @@ fn retries_are_recognised_across_segments_after_a_restart() {
 }
 
 #[test]
+fn a_committed_transaction_stays_stable_after_a_truncation() {
+    let mut t = T::new(LogConfig::default());
+    t.append(Spec { producer: Some((1, 0, 0)), attributes: 0x10, ..Spec::default() });
+    t.append_batch(marker(1, 0, false, 1000));
+    t.append(Spec::default());
+    t.log.truncate_to(Offset(2));
+    t.run();
+    assert_eq!((t.log.high_watermark(), t.log.last_stable_offset()), (Offset(2), Offset(2)));
+}
+
+#[test]
 fn truncation_removes_only_the_temporary_files_of_the_log() {
     let mut t = T::new(small_segments());
     t.append(Spec::default());
