@@ -217,13 +217,13 @@ fn configure(core: &Rc<Core>, image: &MetadataImage, topic: &Rc<Topic>) {
     let config = effective(core, image, &topic.name);
     topic.set_config(Rc::clone(&config));
     for partition in topic.here() {
-        let mut released = Vec::new();
         {
             let mut replica = partition.replica.borrow_mut();
             replica.set_min_isr(partition.min_isr());
-            replica.set_config(config.log.clone(), &mut released);
+            replica.set_log_config(config.log.clone());
         }
-        crate::partition::deliver(core, released);
+        // A lower minimum ISR or durability can commit records that a coordinator waits for.
+        crate::partition::progress(core, &partition);
         core.partitions.mark_dirty(core, &partition);
     }
 }

@@ -502,6 +502,7 @@ impl Partitions {
         partition: Rc<Partition>,
         place_after: Place,
     ) -> Option<storage::log::Log> {
+        partition.topic.keep_leadership(&partition);
         partition.topic.set_place(partition.index, place_after);
         core.following.leave((partition.topic.id, partition.index));
         core.each_coordinator(|coordinators| coordinators.partition_lost(core, &partition));
@@ -544,6 +545,7 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
     if partition.replica.borrow().is_offline() {
         return;
     }
+    partition.topic.keep_leadership(partition);
     let mut released = Vec::new();
     partition.replica.borrow_mut().fail(ErrorCode::KafkaStorageError, &mut released);
     partition.replica.borrow_mut().log_mut().stop_cleaning();

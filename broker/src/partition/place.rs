@@ -267,7 +267,8 @@ async fn open_at(
         Ok(Ok((directory, mut log))) => {
             core.journals.attach(&mut log);
             let place = (directory, core.shared.directories.space(directory));
-            let partition = core.partitions.put(topic, index, place, Replica::new(log));
+            let replica = Replica::new(log).inheriting(topic.take_leadership(index));
+            let partition = core.partitions.put(topic, index, place, replica);
             core.partitions.mark_dirty(core, &partition);
             core.shared.replicas.forget((topic.id, index));
             let is_starting = core.shared.state.get() == BrokerState::Recovery;

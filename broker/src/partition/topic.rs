@@ -1,6 +1,7 @@
 //! A topic, seen from one core: its settings, and where each partition is.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
 
 use super::Partition;
+use crate::replica::Leadership;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Traffic;
 
@@ -54,6 +56,8 @@ pub struct Topic {
     pub traffic: Traffic,
     config: RefCell<Rc<TopicConfig>>,
     places: RefCell<Vec<Place>>,
+    /// The partitions that were led here when their logs were closed.
+    leaderships: RefCell<BTreeMap<PartitionIndex, Leadership>>,
 }
 
 impl Topic {
@@ -66,7 +70,18 @@ impl Topic {
             traffic: Traffic::default(),
             config: RefCell::new(config),
             places: RefCell::default(),
+            leaderships: RefCell::default(),
         }
+    }
+
+    /// Keeps the ISR of a partition that is about to be closed, for when it is opened again.
+    pub(super) fn keep_leadership(&self, partition: &Partition) {
+        let leadership = partition.replica.borrow_mut().leadership();
+        self.leaderships.borrow_mut().extend(leadership.map(|it| (partition.index, it)));
+    }
+
+    pub(super) fn take_leadership(&self, index: PartitionIndex) -> Option<Leadership> {
+        self.leaderships.borrow_mut().remove(&index)
     }
 
     pub(crate) fn partition_name(&self, index: PartitionIndex) -> TopicPartition {

@@ -93,6 +93,8 @@ pub struct Isr {
     members: Vec<BrokerId>,
     partition_epoch: i32,
     proposal: Proposal,
+    /// The last proposal as it was sent.
+    proposed: Option<NewIsr>,
     followers: Vec<Follower>,
     /// A follower joins only once it has deleted the records below this offset.
     log_start: Offset,
@@ -109,12 +111,25 @@ impl Isr {
             members: Vec::new(),
             partition_epoch: -1,
             proposal: Proposal::None,
+            proposed: None,
             followers: Vec::new(),
             log_start: Offset(0),
             now,
         };
         isr.update(assignment);
         isr
+    }
+
+    /// The same leader goes on after its log was closed. What the controller has accepted, or may
+    /// yet accept, still counts. The log may have changed, so each follower must fetch again.
+    pub(super) fn resumed(mut self, assignment: Assignment, now: Instant) -> Self {
+        // The response to a proposal may have arrived while the log was closed.
+        self.settle(Outcome::Unclear, now);
+        for follower in &mut self.followers {
+            (follower.end, follower.asked, follower.caught_up) = (None, None, self.now);
+        }
+        self.update(assignment);
+        self
     }
 
     /// Takes what the controller has decided, unless it is older than what is known.
@@ -270,12 +285,22 @@ impl Isr {
             && self.now.saturating_duration_since(follower.caught_up) > lag_max
     }
 
+    /// The high watermark waits for the added replica until the controller has given a clear
+    /// response, so the same request is retried even if that replica is gone.
+    fn is_expansion_unclear(&self) -> bool {
+        let adds = |members: &[BrokerId]| members.iter().any(|id| !self.members.contains(id));
+        matches!(&self.proposal, Proposal::Unclear(members, _) if adds(members))
+    }
+
     /// Who is in sync now, where that differs from who counts and may be proposed.
     fn changed(&self, ends: Ends, lag_max: Duration) -> Option<Vec<BrokerId>> {
         match &self.proposal {
             Proposal::UnderWay(_) => return None,
             Proposal::Unclear(_, since) if self.now.saturating_duration_since(*since) < UNCLEAR => {
                 return None;
+            }
+            Proposal::Unclear(members, _) if self.is_expansion_unclear() => {
+                return Some(members.clone());
             }
             Proposal::Unclear(..) | Proposal::None => {}
         }
@@ -308,9 +333,13 @@ impl Isr {
         let epoch = |id: BrokerId| {
             self.followers.iter().find(|follower| follower.id == id).and_then(|it| it.epoch)
         };
-        let with_epochs = members.iter().map(|id| (*id, epoch(*id))).collect();
+        // A retry keeps its broker epochs: a replica that has restarted may have lost records.
+        if !self.is_expansion_unclear() {
+            let members = members.iter().map(|id| (*id, epoch(*id))).collect();
+            self.proposed = Some(NewIsr { members, partition_epoch: self.partition_epoch });
+        }
         self.proposal = Proposal::UnderWay(members);
-        Some(NewIsr { members: with_epochs, partition_epoch: self.partition_epoch })
+        self.proposed.clone()
     }
 
     /// How the proposal under way ended.
@@ -393,6 +422,29 @@ mod tests {
         bed.isr.begins(BrokerId(2), Offset(4));
         assert_eq!(bed.propose(), Some(vec![1, 2]));
         assert_eq!(bed.isr.lowest_start(), Some(Offset(4)), "a proposed member counts");
+    }
+
+    #[test]
+    fn an_unclear_expansion_is_retried_unchanged_until_the_response_is_clear() {
+        let mut bed = Bed::new(&[1]);
+        bed.fetch(2, 0, 0);
+        assert_eq!(bed.propose(), Some(vec![1, 2]));
+        bed.isr.settle(Outcome::Unclear, bed.at(0));
+        bed.own = 10;
+        assert!(bed.isr.fetched(
+            BrokerId(2),
+            Some(BrokerEpoch(6)),
+            Offset(0),
+            Offset(10),
+            bed.at(2)
+        ));
+        bed.isr.judge(|_, _| false);
+        assert_eq!(bed.advance(), 0, "the controller may have added it");
+        let ends = Ends { high_watermark: Offset(0), lead_from: Offset(0), log_end: Offset(10) };
+        let retry = bed.isr.propose(ends, LAG).expect("a retry");
+        assert_eq!(retry.members, [(BrokerId(1), None), (BrokerId(2), Some(BrokerEpoch(5)))]);
+        bed.isr.settle(Outcome::Refused, bed.at(2));
+        assert_eq!((bed.advance(), bed.propose()), (10, None));
     }
 
     #[test]

@@ -61,6 +61,14 @@ enum Role {
     },
 }
 
+/// What a leader must remember while its log is closed. Its metadata may be older than an ISR
+/// that the controller has accepted.
+#[derive(Debug)]
+pub(crate) struct Leadership {
+    epoch: LeaderEpoch,
+    isr: Isr,
+}
+
 /// A replica of one partition. `T` is whom an append's outcome is told.
 #[derive(Debug)]
 pub struct Replica<T> {
@@ -81,6 +89,8 @@ pub struct Replica<T> {
     offline: bool,
     /// How often records were dropped that the leader does not have.
     cuts: u64,
+    /// How this broker led the partition when it last closed the log.
+    former: Option<Leadership>,
 }
 
 impl<T> Replica<T> {
@@ -101,6 +111,7 @@ impl<T> Replica<T> {
             followers: Watchers::default(),
             offline: false,
             cuts: 0,
+            former: None,
             log,
         };
         // What a restart finds must be durable before it counts.
@@ -138,21 +149,39 @@ impl<T> Replica<T> {
                 false
             }
             Role::Follower { .. } => {
-                let isr = Isr::new(me, assignment, now);
+                let isr = match self.former.take().filter(|it| it.epoch == self.leader_epoch) {
+                    Some(former) => former.isr.resumed(assignment, now),
+                    None => Isr::new(me, assignment, now),
+                };
                 self.role = Role::Leader { lead_from: self.log.staged(), isr };
                 true
             }
         }
     }
 
+    /// What the next replica of this log needs if it leads in the same epoch.
+    pub(crate) fn leadership(&mut self) -> Option<Leadership> {
+        let own = self.isr().map(|isr| Leadership { epoch: self.leader_epoch, isr: isr.clone() });
+        own.or_else(|| self.former.take())
+    }
+
+    /// Takes the result of [`Self::leadership`] from before the log was reopened.
+    pub(crate) fn inheriting(self, former: Option<Leadership>) -> Self {
+        Self { former, ..self }
+    }
+
     /// Follows from now on, or in a later epoch. Whoever waits for an append asks the next leader.
     pub fn follow(&mut self, epoch: LeaderEpoch, released: &mut Vec<Released<T>>) {
+        let (has_led, is_later) = (self.leads(), epoch > self.leader_epoch);
         self.leader_epoch = self.leader_epoch.max(epoch);
-        if self.leads() {
+        // After an unclean election, the offsets that an earlier leader reported mean other records.
+        if has_led || is_later {
             self.role = Role::Follower {
                 high_watermark: self.log.high_watermark(),
                 log_start: self.log.log_start_offset(),
             };
+        }
+        if has_led {
             self.release_all(ErrorCode::NotLeaderOrFollower, released);
         }
     }
@@ -204,11 +233,16 @@ impl<T> Replica<T> {
 
     /// Takes new settings, which may move the high watermark.
     pub fn set_config(&mut self, config: LogConfig, released: &mut Vec<Released<T>>) {
+        self.set_log_config(config);
+        self.progress(released);
+    }
+
+    /// Takes new settings. [`Self::progress`] then moves the high watermark.
+    pub(crate) fn set_log_config(&mut self, config: LogConfig) {
         self.log.set_config(config);
         if self.needs_sync() {
             self.log.request_sync();
         }
-        self.progress(released);
     }
 
     fn needs_sync(&self) -> bool {
@@ -550,7 +584,11 @@ impl<T> Replica<T> {
 
     /// Drops what the leader does not have, which says where its log parts from this one.
     pub fn cut(&mut self, parted: EpochAndOffset) {
-        let end = self.log.staged();
+        self.cut_at(self.common_end(parted));
+    }
+
+    /// The offset up to which this log may equal the leader's.
+    pub(crate) fn common_end(&self, parted: EpochAndOffset) -> Offset {
         let own = self.log.offset_for_leader_epoch(parted.epoch);
         let at = match own {
             None => parted.end_offset,
@@ -558,7 +596,7 @@ impl<T> Replica<T> {
             // The leader is asked again from there.
             Some(own) => own.end_offset,
         };
-        self.cut_at(at.min(end));
+        at.min(self.log.staged())
     }
 
     /// How often records were dropped: what was read of them is others' now.
@@ -579,8 +617,8 @@ impl<T> Replica<T> {
     pub fn start_at(&mut self, offset: Offset) {
         self.cuts += 1;
         self.log.truncate_fully_and_start_at(offset);
-        if let Role::Follower { high_watermark, .. } = &mut self.role {
-            *high_watermark = offset;
+        if let Role::Follower { high_watermark, log_start } = &mut self.role {
+            (*high_watermark, *log_start) = (offset, offset);
         }
     }
 
@@ -603,149 +641,4 @@ pub enum WaitFor {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::testkit::{lead, open, run};
-    use super::*;
-    use crate::runtime::clock::monotonic;
-
-    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
-    use storage::disk::sim::SimDisk;
-
-    fn append(replica: &mut Replica<()>) {
-        append_with(replica, Acks::All);
-    }
-
-    fn append_with(replica: &mut Replica<()>, acks: Acks) -> Option<WaitFor> {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
-        builder.push(NewRecord { value: Some(b"v"), ..NewRecord::default() }).expect("fits");
-        let bytes = builder.build().expect("a batch");
-        let header = BatchHeader::parse(&bytes).expect("a header");
-        let batch = CheckedBatch { bytes, header, unfinished: None };
-        replica.append(batch, acks, Timestamp(1)).expect("appended").1
-    }
-
-    #[test]
-    fn the_bytes_of_every_append_are_held_until_they_are_written() {
-        let mut replica = lead(&SimDisk::new(1), "/t-0");
-        for (acks, wait) in [
-            (Acks::None, WaitFor::Written(Offset(1))),
-            (Acks::Leader, WaitFor::Written(Offset(2))),
-            (Acks::All, WaitFor::Committed(Offset(3))),
-        ] {
-            assert_eq!(append_with(&mut replica, acks), Some(wait));
-        }
-    }
-
-    #[test]
-    fn what_a_leader_has_not_written_yet_is_not_out_of_range() {
-        let mut replica = lead(&SimDisk::new(1), "/t-0");
-        append(&mut replica);
-        // A follower has it already, from the leader before. It would drop its whole log.
-        let read = replica.log_mut().read(Offset(1), 100, Offset(0), true);
-        assert_eq!(read.expect("nothing yet").len, 0);
-        assert!(replica.log_mut().read(Offset(2), 100, Offset(0), true).is_err());
-    }
-
-    fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32) -> Assignment {
-        let ids = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect();
-        Assignment { replicas: ids(replicas), isr: ids(isr), partition_epoch }
-    }
-
-    /// O27: also where it was taken while there were enough. Its producer hears of nothing until they are back, or its time is over.
-    #[test]
-    fn nothing_is_committed_while_fewer_are_in_sync_than_must_be() {
-        let mut replica = open(&SimDisk::new(1), "/t-0");
-        run(&mut replica);
-        replica.set_min_isr(2);
-        let now = monotonic();
-        replica.lead(LeaderEpoch(1), BrokerId(1), assignment(&[1, 2], &[1, 2], 0), now);
-        let wait = append_with(&mut replica, Acks::All).expect("the other lacks it");
-        replica.wait(wait, ());
-        replica.settle_isr(Outcome::Taken(assignment(&[1, 2], &[1], 1)), now);
-        run(&mut replica);
-        assert!(replica.fetched(BrokerId(2), None, Offset(1), now));
-        let mut released = Vec::new();
-        replica.progress(&mut released);
-        assert!(released.is_empty() && replica.log().high_watermark() == Offset(0));
-        replica.settle_isr(Outcome::Taken(assignment(&[1, 2], &[1, 2], 2)), now);
-        replica.progress(&mut released);
-        assert!(matches!(released[..], [Released { result: Ok(()), .. }]));
-    }
-
-    #[test]
-    fn what_a_log_drops_to_begin_anew_does_not_become_committed() {
-        let mut replica = open::<()>(&SimDisk::new(1), "/t-0");
-        let assigned = assignment(&[1, 2], &[1, 2], 0);
-        replica.lead(LeaderEpoch(1), BrokerId(1), assigned, monotonic());
-        append(&mut replica);
-        run(&mut replica);
-        replica.follow(LeaderEpoch(2), &mut Vec::new());
-        replica.start_at(Offset(5));
-        replica.hear_leader(Offset(9), Offset(5));
-        replica.progress(&mut Vec::new());
-        assert_eq!(replica.log().high_watermark(), Offset(0));
-        run(&mut replica);
-        assert_eq!(replica.log().high_watermark(), Offset(5));
-    }
-
-    /// The answer to its last proposal may tell of the partition before the metadata does.
-    #[test]
-    fn a_leader_waits_for_no_replica_that_was_taken_away() {
-        let mut replica = open::<()>(&SimDisk::new(1), "/t-0");
-        run(&mut replica);
-        let now = monotonic();
-        replica.lead(LeaderEpoch(1), BrokerId(1), assignment(&[1, 2, 3], &[1, 2, 3], 0), now);
-        let run_of = |id| Some(BrokerEpoch(id));
-        assert!(replica.fetched(BrokerId(3), run_of(3), Offset(0), now));
-        replica.judge_followers(|_, _| true);
-        replica.settle_isr(Outcome::Taken(assignment(&[1, 2, 3], &[1, 2], 1)), now);
-        replica.lead(LeaderEpoch(2), BrokerId(1), assignment(&[1, 2], &[1, 2], 1), now);
-        append(&mut replica);
-        run(&mut replica);
-        assert!(replica.fetched(BrokerId(2), run_of(2), Offset(1), now));
-        assert!(!replica.fetched(BrokerId(3), run_of(3), Offset(0), now));
-        replica.progress(&mut Vec::new());
-        assert_eq!(replica.log().high_watermark(), Offset(1));
-    }
-
-    /// It may have others' records before the leader's log begins, and remember their producers (simulated seed 3091).
-    #[test]
-    fn a_follower_begins_anew_whose_last_epoch_the_leader_has_not_had() {
-        let mut leader = open::<()>(&SimDisk::new(1), "/t-0");
-        leader.start_at(Offset(5));
-        run(&mut leader);
-        leader.lead(LeaderEpoch(3), BrokerId(1), assignment(&[], &[], 0), monotonic());
-        append(&mut leader);
-        run(&mut leader);
-        let parted = leader.parts_from(LeaderEpoch(2), Offset(5)).expect("an answer");
-        let parted = parted.expect("another log");
-        assert_eq!(parted.end_offset, Offset(4), "before the leader's log begins");
-        assert_eq!(leader.parts_from(LeaderEpoch(3), Offset(6)), Ok(None));
-        // O105: one of Apache Kafka has nothing to cut then, and would ask for the same again for ever.
-        let lost = leader.parts_from(LeaderEpoch(2), Offset(4));
-        assert_eq!(lost, Err(ErrorCode::OffsetOutOfRange));
-    }
-
-    #[test]
-    fn a_killed_leader_knows_its_high_watermark_once_what_it_found_is_durable() {
-        let disk = SimDisk::new(1);
-        let mut first = lead(&disk, "/t-0");
-        assert!(first.knows_high_watermark(), "an empty log has nothing to wait for");
-        append(&mut first);
-        append(&mut first);
-        run(&mut first);
-        assert_eq!(first.log().high_watermark(), Offset(2));
-        append(&mut first);
-        assert!(first.knows_high_watermark(), "what it appended itself is not waited for");
-
-        let mut second = lead::<()>(&disk.kill(), "/t-0");
-        assert_eq!(second.log().written(), Offset(2));
-        assert!(
-            !second.knows_high_watermark(),
-            "two acknowledged records are not known to be durable"
-        );
-        run(&mut second);
-        assert!(second.knows_high_watermark());
-        assert_eq!(second.log().high_watermark(), Offset(2));
-    }
-}
+mod tests;

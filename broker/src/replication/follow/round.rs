@@ -128,9 +128,11 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
         if parted.end_offset < end {
             tracing::info!(dir = %replica.log().dir().display(), %end, epoch = %parted.epoch, leader_end = %parted.end_offset, "truncated log at diverging epoch");
         }
-        if parted.end_offset < fetched.log_start_offset {
+        // After an unclean election, the logs may diverge before this one starts.
+        let is_before_start = replica.common_end(parted) < replica.log().log_start_offset();
+        if parted.end_offset < fetched.log_start_offset || is_before_start {
             // All that it has is others', as is what it remembers of producers; or nobody can tell.
-            replica.start_at(fetched.log_start_offset);
+            replica.start_at(fetched.log_start_offset.max(Offset(0)));
         } else {
             replica.cut(parted);
         }
@@ -151,9 +153,16 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
                 return taken.and_trouble();
             }
         };
+        let epoch = batch.header.partition_leader_epoch;
+        if epoch > replica.leader_epoch() {
+            // A deposed Kafka leader has truncated and refilled its segment while sending it.
+            tracing::warn!(dir = %replica.log().dir().display(), %epoch, "rejected a batch with a later leader epoch than its leader's");
+            return taken.and_trouble();
+        }
         if replica.begins_with(&batch.header) {
             // It comes again once that is done.
             replica.start_at(batch.header.base_offset);
+            replica.hear_leader(batch.header.base_offset, fetched.log_start_offset);
             return Taken::Changed;
         }
         match replica.append_replicated(batch, now) {
@@ -201,6 +210,7 @@ fn next_batch(records: &mut Bytes) -> Option<Result<CheckedBatch, String>> {
 #[cfg(test)]
 mod tests {
     use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::hot::fetch_response::EpochAndOffset;
     use protocol_compat::ids::{PartitionIndex, TopicId, Uuid};
     use storage::disk::sim::SimDisk;
 
@@ -244,6 +254,64 @@ mod tests {
         assert_eq!(round(&mut rounds, &mut replica, 0), (Offset(2), Taken::Changed));
         let log = replica.log();
         assert_eq!((log.log_start_offset(), log.high_watermark()), (Offset(2), Offset(3)));
+    }
+
+    fn response(log_start: i64, epochs: &[i32], first: i64) -> Fetched {
+        let mut records = Vec::new();
+        for (offset, epoch) in (first..).zip(epochs) {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            builder.push(NewRecord::default()).expect("fits");
+            let mut batch = builder.build().expect("a batch").to_vec();
+            // The checksum covers neither field.
+            batch[..8].copy_from_slice(&offset.to_be_bytes());
+            batch[12..16].copy_from_slice(&epoch.to_be_bytes());
+            records.extend(batch);
+        }
+        Fetched {
+            place: PLACE,
+            error_code: ErrorCode::None,
+            high_watermark: Offset(first + i64::try_from(epochs.len()).expect("few")),
+            log_start_offset: Offset(log_start),
+            diverging_epoch: None,
+            records: records.into(),
+        }
+    }
+
+    fn follower(epoch: i32) -> Replica<()> {
+        let mut replica = open(&SimDisk::new(1), "/t-0");
+        run(&mut replica);
+        replica.follow(LeaderEpoch(epoch), &mut Vec::new());
+        replica
+    }
+
+    #[test]
+    fn batches_of_a_later_leader_are_not_taken_from_an_earlier_one() {
+        let mut replica = follower(1);
+        take(&mut replica, response(0, &[1, 1, 2], 0), Timestamp(1));
+        assert_eq!(replica.log().staged(), Offset(2));
+    }
+
+    #[test]
+    fn a_log_start_beyond_an_unclean_leaders_log_is_forgotten() {
+        for leader_start in [0, 3, 7] {
+            let mut replica = follower(0);
+            take(&mut replica, response(15, &[0; 20], 0), Timestamp(1));
+            run(&mut replica);
+            run(&mut replica);
+            assert_eq!(replica.log().log_start_offset(), Offset(15));
+            replica.follow(LeaderEpoch(1), &mut Vec::new());
+            let parted = EpochAndOffset { epoch: LeaderEpoch(0), end_offset: Offset(5) };
+            let diverging =
+                Fetched { diverging_epoch: Some(parted), ..response(leader_start, &[], 0) };
+            take(&mut replica, diverging, Timestamp(1));
+            run(&mut replica);
+            assert_eq!(replica.fetch_offset(), Offset(leader_start));
+            take(&mut replica, response(leader_start, &[1; 20], leader_start), Timestamp(1));
+            run(&mut replica);
+            let log = replica.log();
+            assert_eq!(log.log_start_offset(), Offset(leader_start));
+            assert_eq!(log.high_watermark(), Offset(leader_start + 20));
+        }
     }
 
     #[test]
