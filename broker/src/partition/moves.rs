@@ -32,6 +32,8 @@ use crate::runtime::clock::monotonic;
 const WINDOW: Duration = Duration::from_secs(1);
 /// How often a move checks whether a truncation or compaction of its source has ended.
 const STABLE_POLL: Duration = Duration::from_millis(10);
+/// How often a move that has caught up checks whether the controller is back.
+const CONTROLLER_POLL: Duration = Duration::from_millis(200);
 
 /// A move that is wanted or under way.
 #[derive(Debug)]
@@ -195,12 +197,18 @@ async fn copy(
     loop {
         let read = match partition.upgrade() {
             _ if moving.is_cancelled.get() => Err(Ended::Cancelled),
+            _ if let Err(ended) = check_target(core, to) => Err(ended),
             Some(partition) if !copy.follows(partition.replica.borrow().log()) => Err(Ended::Cut),
             // No longer than this: a partition that is closed waits for all who hold it.
             Some(partition) => Ok(next_slice(&partition, copy.end())),
             None => Err(Ended::Gone),
         };
         let step = match read {
+            // The switch needs the controller, and the partition is closed until that responds.
+            Ok(Ok(None)) if core.shared.is_unheard() => {
+                tokio::time::sleep(CONTROLLER_POLL).await;
+                Ok(())
+            }
             Ok(Ok(None)) => return Ok(copy),
             Ok(Ok(Some(slice))) => {
                 let now = core.wall_clock();
@@ -242,6 +250,12 @@ async fn copy(
     }
 }
 
+/// A directory that has failed may still accept the copy's writes.
+fn check_target(core: &Core, to: DirectoryId) -> Result<(), Ended> {
+    let failure = core.shared.directories.failure(to);
+    failure.map_or(Ok(()), |failure| Err(CopyError::Target(failure.clone()).into()))
+}
+
 /// None when so little is left that the partition may be closed for it.
 fn next_slice(partition: &Partition, from: Offset) -> Result<Option<LogSlice>, ReadError> {
     let mut replica = partition.replica.borrow_mut();
@@ -259,7 +273,7 @@ fn next_slice(partition: &Partition, from: Offset) -> Result<Option<LogSlice>, R
 async fn wait(core: &Core, moving: &Move, rate: &mut Bucket) {
     loop {
         let wait = rate.wait(monotonic());
-        if wait.is_zero() || moving.is_cancelled.get() {
+        if wait.is_zero() || moving.is_cancelled.get() || check_target(core, moving.to).is_err() {
             return;
         }
         tokio::time::sleep(wait.min(WINDOW)).await;
@@ -328,14 +342,14 @@ async fn switch(
         (closed, finished.map(|()| size))
     };
     let (closed, finished) = core.shared.pool.call(finish).await.map_err(|_| Ended::Stopping)?;
-    let outcome = match finished {
-        Ok(size) => {
-            moving.size_bytes.set(size);
-            let is_taken = assign(core, topic.id, index, to).await;
-            is_taken.then_some(()).ok_or(Ended::Refused)
-        }
-        Err(error) => Err(error.into()),
+    let assigned = async {
+        moving.size_bytes.set(finished?);
+        check_target(core, to)?;
+        assign(core, topic.id, index, to).await.then_some(()).ok_or(Ended::Refused)?;
+        // The source is deleted next. If it stays, its reopening corrects the assignment.
+        check_target(core, to)
     };
+    let outcome = assigned.await;
     let (new, needless) = if outcome.is_ok() { (to, old) } else { (old, to) };
     log_dirs::discard(core, needless, vec![(topic.partition_name(index), None)]).await;
     if let Err(failure) = closed {
