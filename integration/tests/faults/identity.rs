@@ -1,18 +1,13 @@
 //! Directory operations follow topic ids across cores, and deleted data leaves the disk.
 
-use std::path::Path;
-
 use anyhow::Result;
 use integration::harness::eventually;
-use integration::wire::requests::{text, topic_name};
 use integration::wire::router::{Router, create_request, delete_request, success};
-use kafka_protocol::messages::alter_replica_log_dirs_request::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic,
-};
-use kafka_protocol::messages::{AlterReplicaLogDirsRequest, DeleteTopicsRequest};
+use kafka_protocol::messages::DeleteTopicsRequest;
 
 use crate::support::{
-    ALL, await_removal, find, lead, number, start, two_directories, unstarted, until, values, write,
+    ALL, await_removal, find, lead, number, start, start_move, two_directories, unstarted, until,
+    values, write,
 };
 
 const TOPIC: &str = "orders";
@@ -90,20 +85,6 @@ fn a_replica_is_reassigned_away_and_back() -> Result<()> {
     cluster.await_healthy()
 }
 
-fn start_move(router: &Router, target: &Path) -> Result<()> {
-    let topic = AlterReplicaLogDirTopic::default()
-        .with_name(topic_name(TOPIC))
-        .with_partitions(vec![0, 1, 2]);
-    let directory = AlterReplicaLogDir::default()
-        .with_path(text(&target.to_string_lossy()))
-        .with_topics(vec![topic]);
-    let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]);
-    eventually(|| {
-        let partitions = router.any()?.try_call(2, &request)?.results.remove(0).partitions;
-        partitions.iter().try_for_each(|it| success("AlterReplicaLogDirs", it.error_code))
-    })
-}
-
 #[test]
 fn a_topic_is_recreated_while_it_moves_between_directories() -> Result<()> {
     let mut cluster = unstarted(1, &[]);
@@ -116,7 +97,7 @@ fn a_topic_is_recreated_while_it_moves_between_directories() -> Result<()> {
         for index in 0..3 {
             written = write(&router, TOPIC, index, &format!("round-{round}"), 3)?;
         }
-        start_move(&router, &directories[round % 2])?;
+        start_move(&router, TOPIC, &[0, 1, 2], &directories[round % 2])?;
         // Some moves complete; the deletion interrupts the others.
         if round % 5 == 0 {
             await_removal(&directories[1 - round % 2..][..1], TOPIC)?;

@@ -1,6 +1,7 @@
 //! Durability under compound faults, on real multi-core brokers.
 
 mod checkpoints;
+mod combinations;
 mod corruption;
 mod disks;
 mod elections;

@@ -9,7 +9,12 @@ use anyhow::{Context, Result, ensure};
 use integration::harness::damage::{files_in, flip_bit};
 use integration::harness::{Broker, Cluster, eventually, run};
 use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::{text, topic_name};
 use integration::wire::router::{Router, success};
+use kafka_protocol::messages::AlterReplicaLogDirsRequest;
+use kafka_protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic,
+};
 
 pub(crate) const ALL: &[i32] = &[1, 2, 3];
 pub(crate) const METADATA: &str = "__cluster_metadata-0";
@@ -60,6 +65,26 @@ pub(crate) fn two_directories(node: &Broker) -> [PathBuf; 2] {
     let [a, b] = [node.data(), node.data().with_file_name("data2")];
     node.set("log.dirs", &format!("{},{}", a.display(), b.display()));
     [a, b]
+}
+
+/// Requests a move of some partitions to a log directory.
+pub(crate) fn start_move(
+    router: &Router,
+    topic: &str,
+    indexes: &[i32],
+    target: &Path,
+) -> Result<()> {
+    let topic = AlterReplicaLogDirTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(indexes.to_vec());
+    let directory = AlterReplicaLogDir::default()
+        .with_path(text(&target.to_string_lossy()))
+        .with_topics(vec![topic]);
+    let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]);
+    eventually(|| {
+        let partitions = router.any()?.try_call(2, &request)?.results.remove(0).partitions;
+        partitions.iter().try_for_each(|it| success("AlterReplicaLogDirs", it.error_code))
+    })
 }
 
 pub(crate) fn batch(value: &str) -> Vec<u8> {
