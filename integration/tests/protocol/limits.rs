@@ -174,6 +174,9 @@ fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
     assert!(steps < ASKED / 2, "{steps} batches were written meanwhile");
     assert!(held() < BOUND + 2e6, "{} bytes", held());
 
+    let has_timed_out = || get(&admin, "/metrics").ok()?.body.find("REQUEST_TIMED_OUT");
+    wait_for(LIMIT, has_timed_out).expect("a request times out while its records wait");
+
     // Nor does who deletes the topic wait for what nobody will read.
     let delete = DeleteTopicsRequest::default()
         .with_topic_names(vec![topic_name(&topic)])
