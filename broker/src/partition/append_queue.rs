@@ -34,6 +34,11 @@ impl<T> AppendQueue<T> {
         self.waiting.push_back(append);
     }
 
+    /// All that wait, the newest first.
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = &T> {
+        self.waiting.iter().rev()
+    }
+
     /// The first, where nothing is done for it yet.
     #[must_use]
     pub fn first(&self) -> Option<&T> {

@@ -30,7 +30,9 @@ use protocol_compat::batch::message_set::upgrade;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, finish};
 use protocol_compat::batch::{BatchError, BatchHeader};
 use protocol_compat::hot::TopicRef;
-use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{
+    DirectoryId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
+};
 use storage::checkpointer::LogPositions;
 use storage::disk::{Completion, Done};
 use storage::log::{Appended, CleaningOutcome, DirectoryFailed, LogJobDone};
@@ -226,6 +228,20 @@ impl Partition {
         let deadline = self.leads_since.get() + KNOWN_WITHIN;
         let result = tokio::time::timeout_at(deadline.into(), known).await;
         result.unwrap_or(Err(ErrorCode::OffsetNotAvailable))
+    }
+
+    /// Whether a producer has an open transaction once the queued batches are in the log. A new
+    /// batch or marker goes behind those, so the log alone would tell of the past.
+    pub(crate) fn is_in_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
+        let queued = self.queue.borrow().newest_first().find_map(|it| match &it.incoming {
+            Incoming::Batch(CheckedBatch { header, .. })
+                if header.producer_id == id && header.attributes.is_transactional() =>
+            {
+                Some(!header.attributes.is_control() && header.producer_epoch == epoch)
+            }
+            _ => None,
+        });
+        queued.unwrap_or_else(|| self.replica.borrow().log().is_in_transaction(id, epoch))
     }
 
     /// Waits for the end of the cleaning that goes on; how it ended, unless the partition went offline first.

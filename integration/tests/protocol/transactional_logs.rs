@@ -1,10 +1,10 @@
 //! Transactions as partitions and groups have them: who may write, what is read of it, what markers do (O33, O83 to O91).
 
 use integration::wire::batch::{Batch, CONTROL, Record, TRANSACTIONAL, now_ms, read};
-use integration::wire::requests::{list_offsets_request, text, topic_name};
+use integration::wire::requests::{list_offsets_request, produce_request, text, topic_name};
 use integration::wire::transactions::Generation::{First, Second};
 use integration::wire::transactions::{Marker, Transactional, produce};
-use integration::wire::{Client, create_topic, unique};
+use integration::wire::{Client, create_topic, create_topic_with, unique};
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::describe_producers_response::PartitionResponse;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -41,6 +41,25 @@ fn o84_produce_asks_whether_the_partition_is_in_the_transaction_or_adds_it() {
         assert_eq!((send(1), send(0)), (0, code), "version {version}");
         producer.end(&mut client, true);
     }
+}
+
+#[test]
+fn a_late_batch_does_not_follow_a_marker_that_waits_for_recompression() {
+    let mut client = connect();
+    let configs = [("compression.type", "zstd"), ("compression.zstd.level", "22")];
+    let topic = create_topic_with(&mut client, "tl-queued", 1, &configs);
+    let mut producer = Transactional::new(&mut client, "tl-queued", First);
+    producer.write(&mut client, &topic, 0, "aborted");
+    // One connection keeps the order: the slow batch is queued before the marker.
+    let text: String = (0..900_000).map(|_| fastrand::alphanumeric()).collect();
+    let slow = produce_request(&topic, 0, 0, Batch::value(&text).bytes());
+    client.send(9, &slow).expect("sent");
+    assert_eq!(producer.end_at(&mut client, 4, false).0, 0);
+    let late = producer.produce(&mut client, 11, &topic, 0, "late");
+    producer.wait_for_state(&mut client, "CompleteAbort");
+    // The batch may have overtaken the marker, and is aborted then.
+    let (stable, _) = client.try_read(&topic, 0, true).expect("read");
+    assert_eq!(stable, client.list_offset(7, &topic, 0, -1).offset, "{late:?}");
 }
 
 #[test]

@@ -131,6 +131,22 @@ fn used_up_epochs_bring_another_id() {
 }
 
 #[test]
+fn the_epoch_that_a_timeout_has_reserved_is_given_to_no_producer() {
+    let old = producer(101, i16::MAX - 1);
+    let timed_out = || {
+        let mut story = Story::of(old);
+        story.add(old, 0);
+        story.sleep(61_000);
+        assert_eq!(story.write_markers()[0].producer, producer(101, i16::MAX));
+        story
+    };
+    let mut story = timed_out();
+    assert_eq!([story.begin(Some(old)), story.begin(Some(old))], [is(102, 0), is(102, 0)]);
+    let mut story = timed_out();
+    assert_eq!([story.end(old, false, 2), story.end(old, false, 2)], [is(102, 0), is(102, 0)]);
+}
+
+#[test]
 fn a_decided_transaction_ends_after_a_restart() {
     let mut story = Story::new();
     story.begin(None);

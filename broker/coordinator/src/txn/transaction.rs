@@ -25,6 +25,11 @@ impl Producer {
         self.epoch.0 >= i16::MAX - 1
     }
 
+    /// Whether this is the epoch that is kept for fencing.
+    fn is_reserved(self) -> bool {
+        self.epoch.0 == i16::MAX
+    }
+
     fn next(self) -> Self {
         Self { epoch: ProducerEpoch(self.epoch.0.saturating_add(1)), ..self }
     }
@@ -226,17 +231,14 @@ impl Transaction {
         last_epoch: Option<ProducerEpoch>,
         now: Timestamp,
     ) -> Result<Option<Self>, ErrorCode> {
+        let is_older = by.expected.is_some_and(|it| it.epoch != self.producer.epoch);
         let producer = match by.expected {
             Some(expected) if !self.has_id_of(expected) => return Err(ErrorCode::ProducerFenced),
-            // Its last call was carried out, and it never heard so.
-            Some(expected)
-                if expected.epoch != self.producer.epoch && Some(expected.epoch) == last_epoch =>
-            {
-                self.producer
-            }
-            Some(expected) if expected.epoch != self.producer.epoch => {
+            Some(expected) if is_older && Some(expected.epoch) != last_epoch => {
                 return Err(ErrorCode::ProducerFenced);
             }
+            // Its last call was carried out, and it never heard so.
+            _ if is_older && !self.producer.is_reserved() => self.producer,
             _ if self.producer.is_exhausted() => match by.fresh_id {
                 Some(id) => Producer { id, epoch: ProducerEpoch(0) },
                 None => return Ok(None),
@@ -289,6 +291,8 @@ impl Transaction {
             State::PrepareCommit | State::PrepareAbort if was_commit == commit => {
                 return Ok(End::Later);
             }
+            // A timeout has used the last epoch, so an empty abort brings a new producer id.
+            State::CompleteAbort if is_retry && !commit && self.producer.is_reserved() => {}
             State::CompleteCommit | State::CompleteAbort
                 if was_commit == commit && is_retry == raises =>
             {

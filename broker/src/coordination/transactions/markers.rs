@@ -121,9 +121,14 @@ async fn write(
 /// before that one, and is late.
 #[must_use]
 pub fn refusal(log: &Log, marker: &Marker) -> Option<ErrorCode> {
-    let is_late = marker.transaction_version >= RAISES_EPOCHS
-        && log.is_in_transaction(marker.producer_id, marker.producer_epoch);
-    is_late.then_some(ErrorCode::InvalidProducerEpoch)
+    refusal_if(log.is_in_transaction(marker.producer_id, marker.producer_epoch), marker)
+}
+
+/// `is_open` says whether a transaction is open in the marker's own epoch.
+fn refusal_if(is_open: bool, marker: &Marker) -> Option<ErrorCode> {
+    // The last epoch cannot be raised. Earlier releases and Kafka have given it to producers.
+    let raises = marker.transaction_version >= RAISES_EPOCHS && marker.producer_epoch.0 < i16::MAX;
+    (raises && is_open).then_some(ErrorCode::InvalidProducerEpoch)
 }
 
 fn write_here(
@@ -133,7 +138,8 @@ fn write_here(
 ) -> Pin<Box<dyn Future<Output = Result<(), ErrorCode>>>> {
     Box::pin(async move {
         core.entrances.ended(marker.producer_id);
-        if let Some(code) = refusal(partition.replica.borrow().log(), &marker) {
+        let is_open = partition.is_in_transaction(marker.producer_id, marker.producer_epoch);
+        if let Some(code) = refusal_if(is_open, &marker) {
             return Err(code);
         }
         if &*partition.topic.name == OFFSETS_TOPIC {

@@ -155,7 +155,7 @@ pub fn enter(
         entry == Entry::Verify
             && !kelda_config::dynamic::verifies_transactions(core.config(), core.image().configs())
     };
-    let is_open = || partition.replica.borrow().log().is_in_transaction(who.producer_id, who.epoch);
+    let is_open = || partition.is_in_transaction(who.producer_id, who.epoch);
     if is_first && is_open() || is_trusted() {
         drop(all);
         then(core, Ok(Admission::OPEN));
