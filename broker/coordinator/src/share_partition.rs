@@ -244,6 +244,11 @@ impl SharePartition {
         this
     }
 
+    /// Makes the next [`Self::take_changes`] report the start, although it has not moved.
+    pub fn pin_start(&mut self) {
+        self.start_written = -1;
+    }
+
     /// Everything before is done.
     #[must_use]
     pub fn start(&self) -> i64 {

@@ -16,7 +16,7 @@ use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::log::LogSlice;
 
 use super::queue::Ticket;
-use super::state::{Held, open};
+use super::state::{Held, open, open_for};
 use super::wake;
 use crate::core::Core;
 use crate::fetch::read::{Read, ReadRules, read};
@@ -80,7 +80,7 @@ pub async fn take(core: Rc<Core>, take: Take) -> Taken {
 /// Loads the share partition and registers the request's long poll with the log.
 async fn watch(core: &Rc<Core>, take: &Take) -> Result<(Rc<Partition>, Rc<Held>), ErrorCode> {
     let partition = place(core, take.key.topic, take.key.partition)?;
-    let held = open(core, &partition, &take.key).await?;
+    let held = open_for(core, &partition, &take.key, &take.member).await?;
     if let Some((from, number, index)) = take.watch {
         // Before anything is looked at, so that nothing is missed in between.
         let mailbox = core.shared.mailbox(from).clone();
@@ -352,6 +352,7 @@ pub async fn acknowledge(
 /// Takes back what a consumer has: it is gone.
 pub fn release(core: &Rc<Core>, key: &ShareKey, member: &str) {
     let Some(held) = core.shares.held.borrow().get(key).map(Rc::clone) else { return };
+    held.members.borrow_mut().remove(member);
     let limits = held.limits(core);
     let released = held.machine.borrow_mut().release_member(member, &limits);
     if released {

@@ -1,6 +1,7 @@
 //! A share partition with its way to the share coordinator: loaded once, written one change after the other.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,10 @@ pub struct Held {
     pub(super) has_yielded: Cell<bool>,
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
+    /// The start offset that the coordinator is known to have.
+    stored_start: Cell<i64>,
+    /// The members for whom this copy was compared with the coordinator's.
+    pub(super) members: RefCell<HashSet<Arc<str>>>,
     /// Changes that were asked to be written, and those that are.
     asked: Cell<u64>,
     written: Cell<u64>,
@@ -50,6 +55,30 @@ impl Held {
     pub(super) fn fail(&self, code: ErrorCode) {
         self.failed.set(Some(code));
         self.stepped.notify_waiters();
+    }
+
+    fn evict(self: &Rc<Self>, core: &Core, code: ErrorCode) {
+        let mut held = core.shares.held.borrow_mut();
+        if held.get(&self.key).is_some_and(|held| Rc::ptr_eq(held, self)) {
+            held.remove(&self.key);
+        }
+        drop(held);
+        self.fail(code);
+    }
+
+    /// Whether the state was reset or deleted through another broker; `None` if the coordinator
+    /// cannot tell now. A state that is created again repeats its epoch, but not its start offset.
+    async fn is_outdated(&self, core: &Rc<Core>) -> Option<bool> {
+        let stored_start = self.stored_start.get();
+        let read = ShareRequest::Read { key: self.key.clone(), leader_epoch: self.leader_epoch.0 };
+        match ask_anywhere(core, &self.key, read).await {
+            Ok(state) => Some(state.is_none_or(|state| {
+                let expected = stored_start..=self.machine.borrow().start();
+                state.state_epoch != self.state_epoch || !expected.contains(&state.start_offset)
+            })),
+            Err(ErrorCode::InvalidRequest | ErrorCode::FencedLeaderEpoch) => Some(true),
+            Err(_) => None,
+        }
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -77,18 +106,15 @@ impl Held {
             if let Some(changes) = changes {
                 let (state_epoch, leader_epoch) = (self.state_epoch, self.leader_epoch.0);
                 let changes = ShareState { state_epoch, leader_epoch, ..changes };
+                let start = changes.start_offset;
                 let request = ShareRequest::Write { key: self.key.clone(), changes };
                 if let Err(code) = ask(&core, &self.key, request).await {
                     // What was not written may not count: all that is not done is given again.
                     tracing::warn!(key = ?self.key, ?code, "failed to write share partition state");
-                    let mut held = core.shares.held.borrow_mut();
-                    if held.get(&self.key).is_some_and(|held| Rc::ptr_eq(held, &self)) {
-                        held.remove(&self.key);
-                    }
-                    drop(held);
-                    self.fail(code);
+                    self.evict(&core, code);
                     break;
                 }
+                self.stored_start.set(start);
             }
             self.written.set(asked);
             self.stepped.notify_waiters();
@@ -160,6 +186,38 @@ pub async fn ask(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> Shar
     Err(ErrorCode::CoordinatorNotAvailable)
 }
 
+/// Bounds [`Held::members`], which keeps those that leave without closing their session.
+const MEMBERS_MAX: usize = 1_024;
+
+/// As [`open`], for a member that fetches. Offsets are reset only while a group is empty, so each
+/// new member is the occasion to compare a cached share partition with the coordinator's state.
+pub(super) async fn open_for(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    key: &ShareKey,
+    member: &Arc<str>,
+) -> Result<Rc<Held>, ErrorCode> {
+    let cached = core.shares.held.borrow().get(key).map(Rc::clone);
+    if let Some(held) = cached {
+        if held.members.borrow().contains(member) {
+            return Ok(held);
+        }
+        match held.is_outdated(core).await {
+            None => return open(core, partition, key).await,
+            Some(true) => held.evict(core, ErrorCode::FencedStateEpoch),
+            Some(false) => {}
+        }
+    }
+    let held = open(core, partition, key).await?;
+    let mut members = held.members.borrow_mut();
+    if members.len() == MEMBERS_MAX {
+        members.clear();
+    }
+    members.insert(Arc::clone(member));
+    drop(members);
+    Ok(held)
+}
+
 /// The share partition, loaded if it is not there.
 pub(super) async fn open(
     core: &Rc<Core>,
@@ -187,6 +245,8 @@ pub(super) async fn open(
         has_yielded: Cell::new(false),
         state_epoch: state.state_epoch,
         leader_epoch,
+        stored_start: Cell::new(state.start_offset),
+        members: RefCell::default(),
         asked: Cell::new(0),
         written: Cell::new(0),
         is_writing: Cell::new(false),
@@ -197,6 +257,12 @@ pub(super) async fn open(
     if state.batches.iter().any(|batch| batch.state == DeliveryState::Archiving) {
         // The broker ended before they had their letters.
         held.write(core);
+    }
+    let is_earliest = matches!(offset_reset(&core.image(), &key.group), OffsetReset::Earliest);
+    if state.start_offset < 0 && !is_earliest {
+        // The next leader would choose a later start, and skip records that nobody acknowledged.
+        held.machine.borrow_mut().pin_start();
+        held.is_written(held.write(core)).await?;
     }
     Ok(held)
 }

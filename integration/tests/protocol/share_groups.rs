@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use integration::harness::{Broker, Kind, wait_for};
+use integration::harness::{Broker, Cluster, Kind, eventually, skip, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{text, topic_name};
+use integration::wire::router::success;
 use integration::wire::{Client, create_named, create_topic, unique};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -433,6 +434,79 @@ fn offsets_are_described_altered_and_deleted() {
     assert_eq!(a.client.call(0, &delete(&topic)).responses[0].error_code, 0);
     assert_eq!(a.client.call(0, &delete("sg-nowhere")).responses[0].error_code, 3);
     assert_eq!(starts(&mut a.client, &group, None), []);
+}
+
+#[test]
+fn a_reset_or_a_deletion_reaches_a_partition_that_another_broker_leads() -> anyhow::Result<()> {
+    use alter_share_group_offsets_request as r;
+    let single = [
+        ("share.coordinator.state.topic.replication.factor", "1"),
+        ("share.coordinator.state.topic.num.partitions", "1"),
+        ("share.coordinator.state.topic.min.isr", "1"),
+    ];
+    let mut cluster = Cluster::start_pair(Kind::Kelda, Kind::Kelda, &single);
+    let router = cluster.router();
+    router.create("__consumer_offsets", &[&[1]], &[])?;
+    router.create("t", &[&[2]], &[])?;
+    let configs = [("share.auto.offset.reset", "earliest"), ("share.assignment.interval.ms", "0")];
+    configure(&mut cluster.node(1).connect(), "g", &configs);
+    // Broker 2 has the group's configs once it has this later topic.
+    router.create("barrier", &[&[2]], &[])?;
+    for topic in ["barrier", "t"] {
+        let produce =
+            || Ok::<_, anyhow::Error>(router.leader(topic, 0)?.produce(topic, 0, records(10)));
+        eventually(|| success("Produce", produce()?.error_code))?;
+    }
+    let consume = |cluster: &mut Cluster| {
+        let mut member = Member::over(cluster.node(1).connect(), "g", &["t"]);
+        member.join();
+        let mut fetcher = Member::over(cluster.node(2).connect(), "g", &[]);
+        fetcher.owned.clone_from(&member.owned);
+        assert_eq!(fetcher.take(&[]), [(0, 9, 1)]);
+        assert_eq!(fetcher.say(&[(0, 9, &[1])]), (0, None));
+        (fetcher.session, member.epoch) = (-1, -1);
+        fetcher.acknowledge(&[]);
+        member.beat();
+    };
+    consume(&mut cluster);
+
+    let mut admin = cluster.node(1).connect();
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text("g"))]);
+    assert_eq!(admin.call(2, &delete).results[0].error_code, 0);
+    consume(&mut cluster);
+
+    let topic = r::AlterShareGroupOffsetsRequestTopic::default()
+        .with_topic_name(topic_name("t"))
+        .with_partitions(vec![r::AlterShareGroupOffsetsRequestPartition::default()]);
+    let reset = AlterShareGroupOffsetsRequest::default()
+        .with_group_id(GroupId(text("g")))
+        .with_topics(vec![topic]);
+    assert_eq!(admin.call(0, &reset).responses[0].partitions[0].error_code, 0);
+    consume(&mut cluster);
+    Ok(())
+}
+
+#[test]
+fn the_latest_offset_stays_the_start_across_a_restart() {
+    // Kafka stores the start offset with the first acknowledgement.
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let mut broker = Broker::start(&[]);
+    let topic = create_topic(&mut broker.connect(), "sg-latest", 1);
+    let mut member = Member::over(broker.connect(), "g", &[&topic]);
+    member.join();
+    let is_stored = wait_for(LIMIT, || {
+        member.fetch(&[], 10);
+        (starts(&mut member.client, "g", None) == [(topic.clone(), 0, 0)]).then_some(())
+    });
+    is_stored.expect("the first fetch stores the start offset");
+    member.client.produce(&topic, 0, records(5));
+    broker.stop();
+    broker.start_again();
+    let mut member = Member::over(broker.connect(), "g", &[&topic]);
+    member.join();
+    assert_eq!(member.take(&[]), [(0, 4, 1)]);
 }
 
 #[test]

@@ -369,6 +369,7 @@ impl Shard for ShareShard {
                 Ok(None)
             }
             ShareRequest::Snapshot => {
+                fx.is_divisible = true;
                 for (key, kept) in &self.kept {
                     let snapshot_epoch = kept.state.snapshot_epoch + 1;
                     let state = ShareState { snapshot_epoch, ..kept.state.clone() };
@@ -424,6 +425,7 @@ impl Shard for ShareShard {
 
     fn loaded(&mut self, _now: Now, image: &Arc<MetadataImage>, fx: &mut Fx) {
         // Topics may have gone while nobody looked.
+        fx.is_divisible = true;
         for key in self.kept.keys().filter(|key| image.topics().by_id(key.topic).is_none()) {
             fx.records.push(ShareRecord::Snapshot(key.clone(), None).write());
         }
@@ -439,6 +441,7 @@ impl Shard for ShareShard {
         if delta.deleted_topics.is_empty() {
             return;
         }
+        fx.is_divisible = true;
         for key in self.kept.keys().filter(|key| delta.deleted_topics.contains_key(&key.topic)) {
             fx.records.push(ShareRecord::Snapshot(key.clone(), None).write());
         }
