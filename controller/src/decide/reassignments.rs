@@ -2,6 +2,8 @@
 //!
 //! A reassignment adds replicas first; when they are in sync, the change that says so ends it ([`super::partition_change`]).
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::messages::alter_partition_reassignments_request::ReassignablePartition;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -35,15 +37,23 @@ pub(crate) fn alter(
     }
     let (mut records, avoided) = (Vec::new(), maintenance::brokers(context.image));
     let mut responses = Vec::with_capacity(request.topics.len());
+    let mut changed = BTreeSet::new();
     for topic in &request.topics {
         let rows = topic.partitions.iter().map(|partition| {
             let same_factor = !request.allow_replication_factor_change;
-            let decided = alter_one(context, &topic.name, partition, same_factor, &avoided);
+            let place = (topic.name.as_str(), partition.partition_index);
+            // Each row is decided against the same image, so a second change would not fit.
+            let decided = if changed.contains(&place) {
+                Err(RequestError::new(ErrorCode::InvalidRequest, "The partition is named twice."))
+            } else {
+                alter_one(context, &topic.name, partition, same_factor, &avoided)
+            };
             let row = ReassignablePartitionResponse::default()
                 .with_partition_index(partition.partition_index)
                 .with_error_message(None);
             match decided {
                 Ok(record) => {
+                    changed.extend(record.is_some().then_some(place));
                     records.extend(record);
                     row
                 }
@@ -105,7 +115,8 @@ fn alter_one(
 
 fn check_factor(partition: &PartitionImage, target: &[BrokerId]) -> Result<(), RequestError> {
     // What an ongoing reassignment leads to.
-    let now = partition.replicas.len() - partition.removing_replicas.len();
+    let now =
+        partition.replicas.iter().filter(|id| !partition.removing_replicas.contains(id)).count();
     if now == target.len() {
         return Ok(());
     }
@@ -237,6 +248,14 @@ mod tests {
         let rows = answer.responses[0].partitions.iter();
         rows.map(|row| (row.error_code, row.error_message.as_ref().map(ToString::to_string)))
             .collect()
+    }
+
+    #[test]
+    fn a_request_changes_a_partition_only_once() {
+        let mut bed = bed();
+        let rows = alter_all(&mut bed, true, &[(0, Some(&[2])), (0, Some(&[1]))]);
+        assert_eq!([rows[0].0, rows[1].0], [0, ErrorCode::InvalidRequest.code()]);
+        assert_eq!(listed(&bed), [(0, vec![2, 1], vec![2], vec![1])]);
     }
 
     /// Partition, replicas, those added, those removed.
