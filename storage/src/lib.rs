@@ -11,3 +11,4 @@ pub mod log;
 #[doc(hidden)]
 pub mod mutation;
 mod small_files;
+pub mod unsynced_topics;

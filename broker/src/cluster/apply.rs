@@ -106,6 +106,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     if !delta.created_topics.is_empty() && !Safeguard::TopicIdentity.is_disabled() {
         wait_for_deletions(core).await;
     }
+    super::unsynced::record(core, &image, delta).await;
     for resource in &delta.changed_configs {
         match resource.kind {
             ConfigResourceKind::Topic => {

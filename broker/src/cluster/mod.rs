@@ -4,3 +4,4 @@ pub mod apply;
 pub mod departed;
 pub mod register;
 pub mod suspects;
+mod unsynced;

@@ -10,10 +10,8 @@ use kafka_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerId, BrokerRegistrationRequest,
 };
 use kelda_client::client::text;
-use kelda_config::topic::TopicConfig;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{TopicId, Uuid};
-use storage::log::Durability;
 use storage::mutation::Safeguard;
 
 use crate::core::shared::Shared;
@@ -177,11 +175,10 @@ fn unflushed_topics(shared: &Shared) -> Vec<TopicId> {
         return Vec::new();
     }
     let image = shared.controller.image();
-    let unflushed = image.topics().iter().filter(|topic| {
-        let config = TopicConfig::effective(&shared.config, image.configs(), topic.name());
-        config.log.durability != Durability::Fsync
-    });
-    unflushed.map(|topic| topic.id()).collect()
+    // The current settings count too, because an earlier release kept no list.
+    let mut unflushed = shared.unsynced_topics.all();
+    unflushed.extend(super::unsynced::among(&shared.config, &image, image.topics().iter()));
+    unflushed.into_iter().collect()
 }
 
 /// A stop does not wait for a quorum that may have stopped before.

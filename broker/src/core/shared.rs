@@ -1,6 +1,7 @@
 //! What all cores share: immutable after the start, or atomics.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
@@ -9,6 +10,7 @@ use kelda_config::BrokerConfig;
 use protocol_compat::ids::{BrokerId, DirectoryId, Uuid};
 use storage::disk::FileSystem;
 use storage::log::DirectoryFailed;
+use storage::unsynced_topics::UnsyncedTopics;
 use tokio::sync::watch;
 
 use super::mailbox::Mailbox;
@@ -131,6 +133,8 @@ pub struct Shared {
     pub fs: Arc<dyn FileSystem>,
     /// The log directories.
     pub directories: Arc<Directories>,
+    /// The topics in which a power failure can lose, or has lost, acknowledged records.
+    pub(crate) unsynced_topics: UnsyncedTopics,
     /// Compaction.
     pub cleaner: Arc<Cleaner>,
     /// Limits on connections.
@@ -203,7 +207,14 @@ impl Shared {
     pub(crate) fn with_security(parts: Parts, security: Arc<Security>) -> Self {
         let Parts { config, mailboxes, .. } = parts;
         let cores = u16::try_from(mailboxes.len()).unwrap_or(u16::MAX);
+        let metadata_dir = config.metadata_log_dir.iter().chain(&config.log_dirs).next();
+        let unsynced_topics = UnsyncedTopics::open(
+            Arc::clone(&parts.fs),
+            metadata_dir.map_or_else(|| Path::new(""), PathBuf::as_path),
+            parts.directories.previous_broker_epoch().is_some(),
+        );
         Self {
+            unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
             deleted: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, Cluster, eventually};
+use integration::harness::{Broker, Cluster, eventually, http};
 use integration::wire::router::{Router, success};
 use integration::wire::set_topic_config;
 use integration::wire::transactions::{Generation, Transactional};
@@ -101,6 +101,28 @@ fn a_replica_whose_log_starts_beyond_an_unclean_leaders_end_loses_no_later_recor
     await_leader(&router, "t", 2, 2)?;
     cluster.node(2).stop();
     await_leader(&router, "t", 1, 1)?;
+    assert_eq!(values(&router, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn a_replica_that_lost_its_page_cache_does_not_lead_after_a_switch_to_fsync() -> Result<()> {
+    let (mut cluster, _controllers, router) = start();
+    let durability = "kelda.durability";
+    router.create("t", &[&[1, 2]], &[(MIN_ISR, "2"), (durability, "page-cache")])?;
+    let written = write(&router, "t", 0, "record", 5)?;
+    cluster.node(2).stop();
+    cluster.node(1).kill();
+    // The next start cannot tell this from a power failure.
+    fs::remove_file(cluster.node(1).data().join(".kelda_page_cache"))?;
+    await_leader(&router, "t", -1, 0)?;
+    set_topic_config(&mut router.any()?, "t", durability, "fsync");
+    cluster.start_nodes(&[1]);
+    until("only broker 2 is eligible", || {
+        let health = http::get(cluster.pages(1), "/healthz")?.body;
+        Ok(health.contains("t-0 has no leader: ELR [2]"))
+    })?;
+    cluster.start_nodes(&[2]);
     assert_eq!(values(&router, "t", 0)?, written);
     Ok(())
 }

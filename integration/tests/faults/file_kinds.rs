@@ -47,6 +47,7 @@ const ROLES: &[(&str, Role)] = &[
     ("kelda-durable-end", Role::Derived),
     ("kelda-voter-state", Role::Derived),
     (".kelda_page_cache", Role::Derived),
+    (".kelda_unsynced_topics", Role::Derived),
     (".lock", Role::Derived),
 ];
 
