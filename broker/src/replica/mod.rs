@@ -175,11 +175,9 @@ impl<T> Replica<T> {
         let (has_led, is_later) = (self.leads(), epoch > self.leader_epoch);
         self.leader_epoch = self.leader_epoch.max(epoch);
         // After an unclean election, the offsets that an earlier leader reported mean other records.
+        // So do the log's own offsets until a truncation in progress has ended.
         if has_led || is_later {
-            self.role = Role::Follower {
-                high_watermark: self.log.high_watermark(),
-                log_start: self.log.log_start_offset(),
-            };
+            self.role = Role::Follower { high_watermark: Offset(0), log_start: Offset(0) };
         }
         if has_led {
             self.release_all(ErrorCode::NotLeaderOrFollower, released);

@@ -304,6 +304,7 @@ mod tests {
             let diverging =
                 Fetched { diverging_epoch: Some(parted), ..response(leader_start, &[], 0) };
             take(&mut replica, diverging, Timestamp(1));
+            replica.follow(LeaderEpoch(2), &mut Vec::new());
             run(&mut replica);
             assert_eq!(replica.fetch_offset(), Offset(leader_start));
             take(&mut replica, response(leader_start, &[1; 20], leader_start), Timestamp(1));
