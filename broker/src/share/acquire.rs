@@ -356,6 +356,7 @@ pub fn release(core: &Rc<Core>, key: &ShareKey, member: &str) {
     let limits = held.limits(core);
     let released = held.machine.borrow_mut().release_member(member, &limits);
     if released {
+        held.is_doubtful.set(true);
         held.write(core);
         wake(core, key);
     }

@@ -125,6 +125,7 @@ impl Shares {
             let limits = held.limits(core);
             let expired = held.machine.borrow_mut().expire(now, &limits);
             if expired {
+                held.is_doubtful.set(true);
                 held.write(core);
                 wake(core, &held.key);
             }

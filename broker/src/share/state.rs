@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kelda_coordinator::ShareShard;
 use kelda_coordinator::group::share::config::{OffsetReset, offset_reset};
@@ -37,6 +37,10 @@ pub struct Held {
     stored_start: Cell<i64>,
     /// The members for whom this copy was compared with the coordinator's.
     pub(super) members: RefCell<HashSet<Arc<str>>>,
+    /// When the last comparison began.
+    compared_at: Cell<Instant>,
+    /// The next write is for a member that is gone, so the group may have been reset or deleted.
+    pub(super) is_doubtful: Cell<bool>,
     /// Changes that were asked to be written, and those that are.
     asked: Cell<u64>,
     written: Cell<u64>,
@@ -66,19 +70,24 @@ impl Held {
         self.fail(code);
     }
 
-    /// Whether the state was reset or deleted through another broker; `None` if the coordinator
-    /// cannot tell now. A state that is created again repeats its epoch, but not its start offset.
-    async fn is_outdated(&self, core: &Rc<Core>) -> Option<bool> {
+    /// Evicts this copy if the state was reset or deleted through another broker, and returns
+    /// whether it did. A state that is created again repeats its epoch, so its start offset is
+    /// compared too. An unavailable coordinator changes nothing.
+    async fn evict_if_outdated(self: &Rc<Self>, core: &Rc<Core>) -> bool {
+        self.compared_at.set(core.now());
         let stored_start = self.stored_start.get();
         let read = ShareRequest::Read { key: self.key.clone(), leader_epoch: self.leader_epoch.0 };
-        match ask_anywhere(core, &self.key, read).await {
-            Ok(state) => Some(state.is_none_or(|state| {
+        let is_outdated = match ask_anywhere(core, &self.key, read).await {
+            Ok(state) => state.is_none_or(|state| {
                 let expected = stored_start..=self.machine.borrow().start();
                 state.state_epoch != self.state_epoch || !expected.contains(&state.start_offset)
-            })),
-            Err(ErrorCode::InvalidRequest | ErrorCode::FencedLeaderEpoch) => Some(true),
-            Err(_) => None,
+            }),
+            Err(code) => matches!(code, ErrorCode::InvalidRequest | ErrorCode::FencedLeaderEpoch),
+        };
+        if is_outdated {
+            self.evict(core, ErrorCode::FencedStateEpoch);
         }
+        is_outdated
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -98,6 +107,9 @@ impl Held {
     /// One write at a time: what changes meanwhile goes into the next, and nothing overtakes.
     async fn write_all(self: Rc<Self>, core: Rc<Core>) {
         while self.written.get() < self.asked.get() && self.failed.get().is_none() {
+            if self.is_doubtful.take() && self.evict_if_outdated(&core).await {
+                break;
+            }
             let asked = self.asked.get();
             let (changes, dead) = {
                 let mut machine = self.machine.borrow_mut();
@@ -188,6 +200,10 @@ pub async fn ask(core: &Rc<Core>, key: &ShareKey, request: ShareRequest) -> Shar
 
 /// Bounds [`Held::members`], which keeps those that leave without closing their session.
 const MEMBERS_MAX: usize = 1_024;
+/// How long a new member waits for the comparison with the coordinator's state.
+const COMPARISON_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval of comparisons in the background, for a member that rejoins on an open session.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 
 /// As [`open`], for a member that fetches. Offsets are reset only while a group is empty, so each
 /// new member is the occasion to compare a cached share partition with the coordinator's state.
@@ -199,18 +215,20 @@ pub(super) async fn open_for(
 ) -> Result<Rc<Held>, ErrorCode> {
     let cached = core.shares.held.borrow().get(key).map(Rc::clone);
     if let Some(held) = cached {
-        if held.members.borrow().contains(member) {
+        let is_known = held.members.borrow().contains(member);
+        if is_known && core.now() < held.compared_at.get() + COMPARISON_INTERVAL {
             return Ok(held);
         }
-        match held.is_outdated(core).await {
-            None => return open(core, partition, key).await,
-            Some(true) => held.evict(core, ErrorCode::FencedStateEpoch),
-            Some(false) => {}
+        held.compared_at.set(core.now());
+        let core = Rc::clone(core);
+        let compared = tokio::task::spawn_local(async move { held.evict_if_outdated(&core).await });
+        if !is_known {
+            let _ = tokio::time::timeout(COMPARISON_TIMEOUT, compared).await;
         }
     }
     let held = open(core, partition, key).await?;
     let mut members = held.members.borrow_mut();
-    if members.len() == MEMBERS_MAX {
+    if members.len() > MEMBERS_MAX {
         members.clear();
     }
     members.insert(Arc::clone(member));
@@ -247,6 +265,8 @@ pub(super) async fn open(
         leader_epoch,
         stored_start: Cell::new(state.start_offset),
         members: RefCell::default(),
+        compared_at: Cell::new(core.now()),
+        is_doubtful: Cell::new(false),
         asked: Cell::new(0),
         written: Cell::new(0),
         is_writing: Cell::new(false),
