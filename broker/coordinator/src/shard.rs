@@ -203,6 +203,12 @@ pub trait Shard {
     fn is_size_limited(_records: &[CoordinatorRecord]) -> bool {
         false
     }
+
+    /// Whether replies and continuations wait until the loaded records are committed.
+    #[must_use]
+    fn awaits_loaded_records() -> bool {
+        true
+    }
 }
 
 /// A record of the log cannot be read.

@@ -25,7 +25,8 @@ pub(super) fn among<'a>(
     topics.filter(is_unsynced).map(|topic| topic.id()).collect()
 }
 
-/// Records the topics that a metadata change creates or configures.
+/// Records the topics that a metadata change creates or configures. After a failure, only the
+/// current settings tell the next start that a topic did not use fsync.
 pub(super) async fn record(core: &Core, image: &MetadataImage, delta: &MetadataDelta) {
     let of_kind = |kind| delta.changed_configs.iter().filter(move |it| it.kind == kind);
     let topics = image.topics();

@@ -74,6 +74,19 @@ fn a_lower_minimum_isr_completes_a_waiting_transaction() -> Result<()> {
 }
 
 #[test]
+fn offsets_stay_readable_after_a_failover_below_the_minimum_isr() -> Result<()> {
+    let (mut cluster, _controllers, router) = start();
+    router.create("__consumer_offsets", &[&[1, 2]], &[(MIN_ISR, "2")])?;
+    router.create("t", &[&[3]], &[])?;
+    eventually(|| router.commit("group", "t", 7))?;
+    // The follower learns of the last commit only with its next fetch.
+    cluster.node(1).kill();
+    await_leader(&router, "__consumer_offsets", 2, 1)?;
+    assert_eq!(eventually(|| router.committed("group"))?, Some(7));
+    Ok(())
+}
+
+#[test]
 fn a_partition_recovers_although_its_minimum_isr_changed_during_the_outage() -> Result<()> {
     let (mut cluster, _controllers, router) = start();
     router.create("t", &[&[1, 2]], &[(MIN_ISR, "2")])?;

@@ -246,6 +246,8 @@ impl GroupShard {
 
     /// A member id as classic groups have them: `prefix-uuid`.
     fn new_member_id(&mut self, prefix: &str) -> Arc<str> {
+        // The id must fit a protocol string.
+        let prefix = &prefix[..prefix.floor_char_boundary(i16::MAX as usize - 37)];
         format!("{prefix}-{}", self.new_uuid()).into()
     }
 
@@ -266,6 +268,7 @@ impl GroupShard {
                 members: group.member_count(),
                 past: self.timelines.past(group.id()),
                 offsets: offsets
+                    .filter(|(topic, _, value)| self.is_current(topic, value))
                     .map(|(topic, index, value)| (Arc::clone(topic), index, value.offset))
                     .collect(),
             }
@@ -384,18 +387,21 @@ impl Shard for GroupShard {
                 let timeout =
                     Duration::from_millis(request.session_timeout_ms.try_into().unwrap_or(0));
                 match self.groups.get(id.as_str()).filter(|_| bounds.contains(&timeout)) {
-                    Some(Group::Consumer(group)) if group.member_count() == 0 => {
-                        group.put_tombstones(fx);
-                        let body = GroupRequestBody::JoinGroup(request);
-                        self.again(token, GroupRequest { context, body }, fx);
+                    Some(group @ (Group::Consumer(_) | Group::Streams(_)))
+                        if group.member_count() == 0 =>
+                    {
+                        if request.member_id.is_empty() {
+                            group.put_tombstones(fx);
+                            let body = GroupRequestBody::JoinGroup(request);
+                            self.again(token, GroupRequest { context, body }, fx);
+                        } else {
+                            let code = ErrorCode::UnknownMemberId;
+                            fx.replies
+                                .push((token, classic::join_failed(&request.member_id, code)));
+                        }
                     }
                     Some(Group::Consumer(_)) => {
                         self.consumer_join(now, token, context, request, fx);
-                    }
-                    Some(Group::Streams(group)) if group.member_count() == 0 => {
-                        group.put_tombstones(fx);
-                        let body = GroupRequestBody::JoinGroup(request);
-                        self.again(token, GroupRequest { context, body }, fx);
                     }
                     Some(Group::Streams(_)) => {
                         let code = ErrorCode::InconsistentGroupProtocol;
@@ -573,6 +579,12 @@ impl Shard for GroupShard {
             }
             Undo::All(list) => list.into_iter().rev().for_each(|undo| self.revert(undo)),
         }
+    }
+
+    /// Offsets stay readable after a failover that leaves the ISR below its minimum. At worst a
+    /// reader sees a commit that was requested but not acknowledged.
+    fn awaits_loaded_records() -> bool {
+        false
     }
 
     fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, _fx: &mut Fx) {

@@ -179,6 +179,13 @@ impl GroupShard {
         Undo::All(undo)
     }
 
+    /// Whether an offset belongs to the topic that now has this name. The offsets of a deleted topic
+    /// stay in the log if no coordinator was active during the deletion.
+    pub(super) fn is_current(&self, topic: &str, value: &OffsetValue) -> bool {
+        let ids = value.topic_id.zip(self.topics.id(topic));
+        !self.deleted_topics.contains_key(topic) && ids.is_none_or(|(then, now)| then == now)
+    }
+
     pub(super) fn fetch_offsets(&self, request: OffsetFetch) -> FetchedOffsets {
         let allowed = self.groups.get(&request.group_id).map(|group| group.check_fetch(&request));
         if let Some(Err(error)) = allowed {
@@ -197,7 +204,7 @@ impl GroupShard {
                 return missing(ErrorCode::UnstableOffsetCommit);
             }
             let value = self.offsets.get(id, topic, partition);
-            match value.filter(|_| !self.deleted_topics.contains_key(topic)) {
+            match value.filter(|value| self.is_current(topic, value)) {
                 Some(value) => FetchedPartition {
                     partition,
                     offset: Some(value.offset),
@@ -220,7 +227,7 @@ impl GroupShard {
             None => {
                 let mut topics: Vec<FetchedTopic> = Vec::new();
                 let all = self.offsets.of_group(&request.group_id);
-                let all = all.filter(|(topic, _, _)| !self.deleted_topics.contains_key(*topic));
+                let all = all.filter(|(topic, _, value)| self.is_current(topic, value));
                 for (topic, partition, value) in all {
                     let found = find(topic, partition);
                     match topics.last_mut().filter(|last| last.name == *topic) {

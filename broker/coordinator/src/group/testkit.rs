@@ -70,9 +70,9 @@ impl Story {
         let mut out = Vec::new();
         let mut loading = story.runtime.begin_load(now, P, LeaderEpoch(0), entropy, &mut out);
         for batches in &log {
-            story.end = story.end.max(loading.replay(batches).expect("batches").0);
+            loading.replay(batches).expect("batches");
         }
-        story.runtime.end_load(now, loading, Offset(story.end), &mut out);
+        story.runtime.end_load(now, loading, Offset(end), &mut out);
         story.carry_out(out);
         story.log = log;
         story
@@ -205,7 +205,8 @@ impl Story {
             leader_epoch: None,
             metadata: metadata.into(),
         };
-        let topic = CommitTopic { name: "t".into(), topic_id: None, partitions: vec![part] };
+        let topic_id = self.cluster.replay.image().topics().by_name("t").map(|topic| topic.id());
+        let topic = CommitTopic { name: "t".into(), topic_id, partitions: vec![part] };
         let request = OffsetCommit {
             group_id: "g".into(),
             generation_id,

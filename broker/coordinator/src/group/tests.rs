@@ -399,6 +399,34 @@ fn a_deleted_topic_takes_its_offsets_along() {
 }
 
 #[test]
+fn a_recreated_topic_does_not_inherit_offsets_that_no_coordinator_deleted() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.topic("t", 2));
+    story.commit(-1, "", 9, "");
+    let log = story.log.clone();
+    story = story.reload();
+    assert_eq!(story.committed(), Some(9));
+    story.cluster(|cluster| cluster.remove("t"));
+    story.cluster(|cluster| cluster.topic("t", 2));
+    // The next coordinator's log lacks the tombstones.
+    story.log = log;
+    story = story.reload();
+    assert_eq!(story.committed(), None);
+    assert!(story.shard().views().all(|group| group.offsets.is_empty()));
+    story.commit(-1, "", 1, "");
+    assert_eq!(story.committed(), Some(1));
+}
+
+#[test]
+fn a_member_id_fits_a_protocol_string_with_the_longest_instance_id() {
+    let mut story = Story::new();
+    let token = story.join(9, "", Some(&"é".repeat(16_383)));
+    story.sleep_ms(6_000);
+    let length = story.joined(token).member_id.len();
+    assert!((32_000..=32_767).contains(&length), "{length}");
+}
+
+#[test]
 fn a_timeline_tells_who_came_and_why_each_rebalance() {
     let mut story = Story::new();
     let (a, b) = story.two();

@@ -73,7 +73,7 @@ impl<S: Shard> Runtime<S> {
     ) {
         let Some(load) = self.take_load(loading.id) else { return };
         let mut slot = Slot::new(loading.shard, load, high_watermark);
-        if high_watermark < loading.end {
+        if high_watermark < loading.end && S::awaits_loaded_records() {
             // The next leader may lack the end of this log. Whatever depends on the loaded state
             // therefore waits for the high watermark, as it does behind an append.
             let mut step = Step::new(&mut slot.next_append, now.clock + self.config.commit_timeout);

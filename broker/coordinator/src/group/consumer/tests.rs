@@ -480,6 +480,8 @@ mod migration {
         let mut a = Consumer::new("a", &["t"]);
         a.beat(&mut story);
         a.leave(&mut story, -1);
+        let stale = join(&mut story, "stale", &[]);
+        assert_eq!(joined(&mut story, stale).error_code, ErrorCode::UnknownMemberId as i16);
         assert_eq!(story.listed(), Some(("consumer", "Empty")));
         let asked = join(&mut story, "", &[]);
         assert_eq!(joined(&mut story, asked).error_code, ErrorCode::MemberIdRequired as i16);
