@@ -134,7 +134,9 @@ impl Driver {
             }
             answers.into_iter().for_each(|answer| answer());
         }
-        let now = self.core.leadership();
+        let (before, mut now) = (*self.leads.borrow(), self.core.leadership());
+        // The uncommitted writes of the active controller do not put it behind.
+        now.is_current |= self.core.leads() && before == Leadership { is_current: true, ..now };
         if now.is_current {
             self.loaded.store(true, Ordering::Release);
         }

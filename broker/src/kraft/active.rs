@@ -19,6 +19,9 @@ use crate::core::Core;
 const RETRY: Duration = Duration::from_millis(20);
 /// How long a request waits for a quorum to have a leader.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// A controller that resigns still responds to what it has committed. Repeating a client's request
+/// would fail, for example with VOTER_NOT_FOUND after the controller has removed itself.
+const LAST_RESPONSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A request that may go over the network.
 pub trait Forwarded:
@@ -134,7 +137,7 @@ impl ActiveController {
                 }
                 Some(id) => tokio::select! {
                     answer = self.send(id, &request, &asked) => answer,
-                    () = replaced(&mut leadership, id) => None,
+                    () = replaced(&mut leadership, id, Q::KEY) => None,
                 },
                 None => None,
             };
@@ -182,9 +185,12 @@ impl ActiveController {
     }
 }
 
-/// Returns when another leads.
-async fn replaced(leadership: &mut watch::Receiver<Leadership>, leader: BrokerId) {
+/// Returns when a request to `leader` should be sent to its successor.
+async fn replaced(leadership: &mut watch::Receiver<Leadership>, leader: BrokerId, api_key: i16) {
     let _ = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader)).await;
+    if super::envelope::is_for_client(api_key) {
+        sleep(LAST_RESPONSE_WITHIN).await;
+    }
 }
 
 /// How long a change that another node has decided may take to come here.

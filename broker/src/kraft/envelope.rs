@@ -55,6 +55,11 @@ pub(super) fn authorized_by(api_key: i16) -> Option<u64> {
     ORIGIN.try_with(|it| it.acl_version.filter(|_| it.api_key == api_key)).ok().flatten()
 }
 
+/// Whether a controller request with this API key is sent for a client.
+pub(super) fn is_for_client(api_key: i16) -> bool {
+    ORIGIN.try_with(|it| it.api_key == api_key).unwrap_or(false)
+}
+
 /// Sends a request to a controller: in an Envelope, unless it is the broker's own request.
 /// A client's request that the controller's release cannot express fails as unsupported.
 pub(super) async fn send<Q: Sendable>(

@@ -184,6 +184,23 @@ fn a_streams_group_creates_only_the_topics_that_its_member_may_create() -> Resul
 }
 
 #[test]
+fn concurrent_administrators_all_reach_the_active_controller() -> Result<()> {
+    let node = start(&[], &[], &[])?;
+    let mut sessions = (0..8).map(|_| node.login(ADMIN)).collect::<Result<Vec<_>>>()?;
+    for round in 0..20 {
+        let mut pending = Vec::new();
+        for (index, session) in sessions.iter_mut().enumerate() {
+            let acl = allow("bob", Read, Topic, &format!("t-{round}-{index}"));
+            pending.push(session.send("CreateAcls", 3, &json!({"Creations": [acl]}))?);
+        }
+        for (session, pending) in sessions.iter_mut().zip(&pending) {
+            assert_eq!(errors(&session.receive(pending)?), [0; 0]);
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn everyone_may_use_only_the_resources_without_acls() -> Result<()> {
     let settings = [("allow.everyone.if.no.acl.found", "true")];
     let node = start(&["free", "taken"], &[allow("bob", Read, Topic, "tak*")], &settings)?;
