@@ -35,6 +35,8 @@ use crate::runtime::out_queue::{OutQueue, Sent};
 const OUT_BYTES_MAX: usize = 4 << 20;
 /// Produce requests that may wait for their partitions before the next request is looked at.
 const PLACES_MAX: usize = 256;
+/// How long a connection whose session has ended waits for its pending responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A peer that takes so long to send more had nothing ready.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -348,7 +350,21 @@ impl Connection {
         if let Some(response) = response {
             self.complete(core, self.reserve(), |queue| queue.push_bytes(response));
         }
+        if result.is_err() {
+            // A producer that missed the response to an appended batch would write it again.
+            tokio::select! {
+                _ = tokio::time::timeout(DRAIN_TIMEOUT, self.wait_for_responses()) => {}
+                () = self.end.notified() => {}
+            }
+        }
         result
+    }
+
+    /// Returns once no earlier request lacks its response.
+    async fn wait_for_responses(&self) {
+        while !self.is_closed() && !self.sending.borrow().replies.is_empty() {
+            self.room.notified().await;
+        }
     }
 
     fn authenticated(&self, principal: Principal) {

@@ -218,6 +218,32 @@ fn an_expired_session_is_closed() -> Result<()> {
 }
 
 #[test]
+fn an_expired_session_gets_the_responses_to_all_appended_records() -> Result<()> {
+    let pki = Pki::new()?;
+    // A TLS client would stop reading once it has failed to send.
+    let listener = "SASL_PLAINTEXT";
+    let mut node = Node::new(1, &pki, &[listener, "CONTROLLER"])?;
+    node.set(&[("connections.max.reauth.ms", "500")]);
+    node.start()?;
+    create(&mut node.connect(listener, &pki.user(listener, "PLAIN", "alice")?)?, "t", &[1])?;
+    let produce = produce_request("t", 0, -1, batch("x"));
+    let mut acknowledged = 0;
+    for _ in 0..4 {
+        let mut raw = node.raw(listener, &Security::default())?;
+        log_in(&mut raw, "alice")?;
+        // Sending fails once the broker has closed the connection.
+        (0..20).for_each(|_| drop(raw.send(9, &produce)));
+        while let Ok(response) = raw.receive::<ProduceRequest>(9) {
+            assert_eq!(response.responses[0].partition_responses[0].base_offset, acknowledged);
+            acknowledged += 1;
+            drop(raw.send(9, &produce));
+        }
+    }
+    assert!(acknowledged > 0);
+    Ok(())
+}
+
+#[test]
 fn a_jaas_file_and_container_variables_work_and_no_secret_is_shown() -> Result<()> {
     let pki = Pki::new()?;
     let mut node = Node::new(1, &pki, &["SASL_PLAINTEXT", "SASL_SSL", "CONTROLLER"])?;
