@@ -22,6 +22,7 @@ use crate::image::security::ScramCredential;
 use crate::raft::markers::{KnownVoter, VOTER_STATE, VoterState};
 use crate::raft::quorum::Status;
 use crate::raft::quorum_store::{create_dir, read_file, replace_file, sync_dir_of, write_synced};
+use crate::raft::recovery::Inspection;
 use crate::raft::snapshot;
 use crate::records::control::Voter;
 
@@ -131,6 +132,29 @@ pub fn knows_controllers(
     };
     Ok(says(dir, |entry| entry.name == BOOTSTRAP_CHECKPOINT)?
         || says(&dir.join(METADATA_DIR), is_of_log)?)
+}
+
+/// Whether this node's metadata has the voter set of a dynamic quorum, or names the node as a voter
+/// of a static one. Bootstrap records and a log without either do not make a controller a voter.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn knows_voters(
+    config: &BootstrapConfig,
+    fs: &dyn FileSystem,
+) -> Result<bool, ControllerError> {
+    let Some(dir) = config.metadata_dir().map(|dir| dir.join(METADATA_DIR)) else {
+        return Ok(false);
+    };
+    if !knows_controllers(config, fs)? || !fs.exists(&dir).map_err(io_error("find", &dir))? {
+        return Ok(false);
+    }
+    let names_voters = |state: &VoterState| {
+        let listed = state.election().and_then(|election| election.voters);
+        !state.voters.is_empty() || listed.is_some_and(|voters| voters.contains(&config.node_id))
+    };
+    Ok(VoterState::load(fs, &dir)?.is_some_and(|state| names_voters(&state))
+        || names_voters(&Inspection::read(fs, &dir)?.state))
 }
 
 /// What stands in a directory.

@@ -22,6 +22,11 @@ pub trait Peers: Send + Sync + Debug {
 
     /// Where a voter is reached, as the log says.
     fn meet(&self, id: BrokerId, host: &str, port: u16);
+
+    /// The negative ids under which `controller.quorum.bootstrap.servers` are reached.
+    fn bootstrap_servers(&self) -> Vec<BrokerId> {
+        Vec::new()
+    }
 }
 
 /// Something that came from another node, or did not.

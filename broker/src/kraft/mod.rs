@@ -239,6 +239,9 @@ impl Links {
         let (key, correlation_id) = (header.api_key, header.correlation_id);
         match self.shared.speaker.read_request(key, header.api_version, body) {
             Ok(request) => {
+                if let Request::BeginEpoch { leader, epoch } = request {
+                    self.note_new_leader(leader, epoch, body);
+                }
                 let token = Token(TOKENS.fetch_add(1, Ordering::Relaxed));
                 let asker = Asker {
                     api_key: key,
@@ -263,6 +266,23 @@ impl Links {
             }
         }
         Ok(())
+    }
+
+    /// Takes the address from a BeginQuorumEpoch request. This node's log may lack the leader, or
+    /// have its former address.
+    fn note_new_leader(&self, leader: BrokerId, epoch: LeaderEpoch, body: &[u8]) {
+        let is_stale = self.controller().is_none_or(|it| epoch < it.leadership().borrow().epoch);
+        let name = self.shared.config.controller_listener_names.first().filter(|_| !is_stale);
+        if let Some(address) = name.and_then(|name| wire::announced_address(body, name)) {
+            self.note_leader(leader, address);
+        }
+    }
+
+    fn note_leader(&self, leader: BrokerId, address: Address) {
+        let mut book = lock(&self.shared.book);
+        if !(self.shared.is_fixed && book.contains_key(&leader)) {
+            book.insert(leader, address);
+        }
     }
 
     pub(crate) fn speaker(&self) -> &Speaker {
@@ -381,10 +401,7 @@ impl Links {
         match wire::read_answer_to(request, version, &answer) {
             Ok((standing, answer, leader_at)) => {
                 if let Some((leader, address)) = standing.leader.zip(leader_at) {
-                    let mut book = lock(&self.shared.book);
-                    if !(self.shared.is_fixed && book.contains_key(&leader)) {
-                        book.insert(leader, address);
-                    }
+                    self.note_leader(leader, address);
                 }
                 if answer == Answer::Refused(ErrorCode::InconsistentClusterId)
                     && let Some(held_back) = lock(&self.shared.strangers).line(monotonic())
@@ -425,6 +442,10 @@ impl Peers for Links {
 
     fn meet(&self, id: BrokerId, host: &str, port: u16) {
         lock(&self.shared.book).insert(id, (host.to_owned(), port));
+    }
+
+    fn bootstrap_servers(&self) -> Vec<BrokerId> {
+        lock(&self.shared.book).range(..BrokerId(0)).map(|(id, _)| *id).collect()
     }
 }
 

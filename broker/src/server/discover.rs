@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::QuorumConfig;
-use controller::bootstrap::knows_controllers;
+use controller::bootstrap::{knows_controllers, knows_voters};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
@@ -60,7 +60,7 @@ pub async fn complete(
     let Some(found) = found else {
         tracing::info!("DescribeCluster was denied: finding the active controller with Fetch");
         if config.quorum == QuorumConfig::Dynamic {
-            config.quorum = QuorumConfig::Joined(unidentified(known));
+            config.quorum = QuorumConfig::Joined(unidentified(&config));
         }
         return Ok(Some(config));
     };
@@ -104,9 +104,11 @@ fn knows_cluster(config: &BrokerConfig, fs: &dyn FileSystem) -> bool {
 /// Gives the bootstrap servers negative ids, as Kafka's brokers do. The response to a Fetch request
 /// names the leader and its address. That needs only CLUSTER_ACTION, whereas Kafka's controllers
 /// require ALTER for DescribeCluster.
-fn unidentified(known: Known) -> Vec<(BrokerId, String, u16)> {
+pub(super) fn unidentified(config: &BrokerConfig) -> Vec<(BrokerId, String, u16)> {
     let ids = (2..i32::MAX).map(|number| BrokerId(-number));
-    ids.zip(known.addresses).map(|(id, (host, port))| (id, host, port)).collect()
+    let others =
+        config.bootstrap_controllers.iter().filter(|it| !is_advertised(config, &it.0, it.1));
+    ids.zip(others).map(|(id, (host, port))| (id, host.clone(), *port)).collect()
 }
 
 /// Controllers that can be asked, and the setting that names them.
@@ -132,7 +134,7 @@ fn known(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<Option<Known>, Se
             // The first controller of a cluster need not ask itself.
             let is_first = addresses.iter().all(|(host, port)| is_here(config, host, *port));
             if addresses.is_empty()
-                || is_controller && (is_first || knows_controllers(&bootstrap_config(config), fs)?)
+                || is_controller && (is_first || knows_voters(&bootstrap_config(config), fs)?)
             {
                 return Ok(None);
             }
@@ -142,16 +144,19 @@ fn known(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<Option<Known>, Se
     }
 }
 
+fn is_advertised(config: &BrokerConfig, host: &str, port: u16) -> bool {
+    let mut listeners = config.controller_listeners.iter();
+    config.roles.controller && listeners.any(|own| own.host == host && own.port == port)
+}
+
 /// Whether an address is that of this node's own controller.
 fn is_here(config: &BrokerConfig, host: &str, port: u16) -> bool {
-    let is_advertised =
-        config.controller_listeners.iter().any(|own| own.host == host && own.port == port);
     let is_bound = config
         .listeners
         .iter()
         .any(|own| config.controller_listener_names.contains(&own.name) && own.port == port);
     let mut found = (host, port).to_socket_addrs().into_iter().flatten();
-    is_advertised || is_bound && found.any(is_of_this_machine)
+    is_advertised(config, host, port) || is_bound && found.any(is_of_this_machine)
 }
 
 /// A packet to one of this machine's own addresses would leave from there. None is sent.

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use super::http::Admin;
 use super::http_security::Protection;
-use super::{ServerError, bind_admin, controller_config, controller_http, introduce};
+use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
 use crate::net::transport;
 use crate::runtime::bind::SocketOptions;
@@ -142,7 +142,7 @@ pub(super) fn join_with(
         publisher(image, delta);
     };
     let own = config.node_id;
-    let others: BTreeMap<_, _> = match &config.quorum {
+    let mut others: BTreeMap<_, _> = match &config.quorum {
         QuorumConfig::Static(known) | QuorumConfig::Joined(known) => {
             let others = known.iter().filter(|(id, ..)| *id != own);
             others.map(|(id, host, port)| (*id, (host.clone(), *port))).collect()
@@ -153,6 +153,8 @@ pub(super) fn join_with(
     let known = others.clone();
     let mut links = None;
     if !listeners.is_empty() || !others.is_empty() {
+        let servers = discover::unidentified(config).into_iter().filter(|_| !is_fixed);
+        others.extend(servers.map(|(id, host, port)| (id, (host, port))));
         let speaker = Speaker {
             cluster_id: controller.cluster_id.clone(),
             id: own,

@@ -199,6 +199,14 @@ impl Speaker {
     }
 }
 
+/// The leader's address on a listener, according to the body of its BeginQuorumEpoch request.
+#[must_use]
+pub fn announced_address(body: &[u8], listener: &str) -> Option<Address> {
+    let BeginEpochRequest { listeners, .. } = decode(BEGIN_EPOCH.1, body).ok()?;
+    let mut named = listeners.into_iter().filter(|(name, ..)| name.eq_ignore_ascii_case(listener));
+    named.next().map(|(_, host, port)| (host, port)).filter(|(host, _)| !host.is_empty())
+}
+
 /// The cluster that is meant, the voter that is meant, and the request.
 fn read_request(key: i16, version: i16, body: &[u8]) -> Read<(Option<String>, BrokerId, Request)> {
     match (key, version) {

@@ -521,7 +521,10 @@ impl Broker {
     }
 
     /// Formats its log directories.
-    pub(super) fn format(&self, words: &[&str]) {
+    ///
+    /// # Panics
+    /// When that fails.
+    pub fn format(&self, words: &[&str]) {
         let mut command = Command::new(build_kelda());
         command.arg("format").arg(self.settings()).args(words);
         run(&command, LIMIT).expect("the folder is formatted");

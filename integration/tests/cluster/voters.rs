@@ -1,10 +1,21 @@
 //! Controllers join a cluster, lose their disks and leave (KIP-853).
 
+use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use integration::harness::{Cluster, build_kelda, eventually};
+use anyhow::ensure;
+use integration::harness::{Cluster, build_kelda, eventually, free_port_pair};
+use integration::wire::router::create_request;
 use protocol_compat::ids::to_base64;
+
+fn metadata_quorum(server: &str, words: &[&str]) -> anyhow::Result<String> {
+    let mut command = Command::new(build_kelda());
+    command.arg0("kafka-metadata-quorum").args(["--bootstrap-server", server]).args(words);
+    let output = command.output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
 
 #[test]
 fn a_controller_with_a_new_disk_takes_its_place_again() {
@@ -28,29 +39,26 @@ fn a_controller_with_a_new_disk_takes_its_place_again() {
 }
 
 #[test]
-fn a_leader_that_is_taken_out_hands_over() {
+fn a_leader_that_is_taken_out_hands_over() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_joining();
     let voters = cluster.voters(|voters| voters.len() == 3);
     let server = cluster.node(2).address();
-    let quorum = |words: &[&str]| {
-        let mut command = Command::new(build_kelda());
-        command.arg0("kafka-metadata-quorum").args(["--bootstrap-server", &server]).args(words);
-        let output = command.output().expect("the tool starts");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
+    let quorum = |words: &[&str]| metadata_quorum(&server, words);
     // The first has led since the beginning.
     let id = to_base64(voters[&1]);
-    let said = quorum(&["remove-controller", "-i", "1", "-d", &id]);
+    let said = quorum(&["remove-controller", "-i", "1", "-d", &id])?;
     assert_eq!(said.trim(), format!("Removed KRaft controller 1 with directory id {id}"));
     cluster.voters(|voters| voters.keys().eq(&[2, 3]));
     let file = cluster.node(1).settings();
-    let said = quorum(&["--command-config", &file.to_string_lossy(), "add-controller"]);
+    // The request fails until the node has caught up with the new leader.
+    let said =
+        eventually(|| quorum(&["--command-config", &file.to_string_lossy(), "add-controller"]))?;
     assert!(said.starts_with(&format!("Added controller 1 with directory id {id}")), "{said}");
     cluster.voters(|now| *now == voters);
     cluster.node(2).kill();
     let topic = cluster.create_topic("without-the-second", 1, &[]);
     cluster.write(&topic, "a");
+    Ok(())
 }
 
 #[test]
@@ -68,4 +76,76 @@ fn a_broker_is_live_while_it_looks_for_its_controllers() -> anyhow::Result<()> {
     assert_eq!(cluster.status(2, "/readyz")?, 503);
     cluster.start_nodes(&[1]);
     cluster.await_healthy()
+}
+
+/// `kafka-storage format --no-initial-controllers` writes bootstrap records, but no voter set.
+#[test]
+fn a_controller_with_only_bootstrap_records_joins_the_quorum() -> anyhow::Result<()> {
+    let records = include_bytes!(
+        "../../../controller/testdata/kafka-static/00000000000000000000-0000000000.checkpoint"
+    );
+    let mut cluster = Cluster::start_joining();
+    let id = cluster.connect().metadata(12, &[], false).cluster_id.unwrap_or_default();
+    let snapshot = "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint";
+    for (node, file) in [(2, "bootstrap.checkpoint"), (3, snapshot)] {
+        let before = cluster.voters(|voters| voters.len() == 3);
+        let controller = cluster.node(node);
+        controller.kill();
+        controller.lose_disk();
+        controller.format(&["--no-initial-controllers", &format!("--cluster-id={id}")]);
+        fs::write(controller.data().join(file), records)?;
+        controller.start_again();
+        cluster.voters(|now| now.len() == 3 && now.get(&node) != before.get(&node));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_voter_follows_a_leader_that_has_moved_to_another_address() {
+    let mut cluster = Cluster::start_joining();
+    cluster.voters(|voters| voters.len() == 3);
+    let topic = cluster.create_topic("moved", 1, &[]);
+    // The leader has the longest log, so only it can win the next election.
+    let leader = cluster.controller();
+    cluster.node(leader % 3 + 1).kill();
+    let moved = cluster.node(leader);
+    moved.kill();
+    let listeners =
+        format!("PLAINTEXT://{},CONTROLLER://127.0.0.1:{}", moved.address(), free_port_pair());
+    moved.set("listeners", &listeners);
+    moved.set("advertised.listeners", &listeners);
+    // The broker registers only if the other voter fetches from the new address.
+    moved.start_again();
+    assert_eq!(cluster.write(&topic, "a"), 0);
+}
+
+#[test]
+fn a_broker_finds_the_controller_that_replaced_the_one_it_knew() -> anyhow::Result<()> {
+    let mut cluster = Cluster::unstarted(3, &[("controller.quorum.voters", "")]);
+    let servers = [1, 2].map(|id| cluster.node(id).controller()).join(",");
+    for id in 1..=3 {
+        cluster.node(id).set("controller.quorum.bootstrap.servers", &servers);
+        cluster.node(id).set("controller.quorum.auto.join.enable", &(id == 2).to_string());
+    }
+    let broker = cluster.node(3);
+    broker.set("process.roles", "broker");
+    broker.set("listeners", &format!("PLAINTEXT://{}", broker.address()));
+    cluster.node(1).format(&["--standalone"]);
+    cluster.start_nodes(&[1, 3]);
+    cluster.node(3).freeze();
+    // The response to the broker's pending Fetch request must not name the second voter.
+    let mut first = cluster.node(1).connect();
+    first.call(7, &create_request("earlier", &[&[1]], &[]));
+    cluster.node(2).start_again();
+    let voters = cluster.voters(|voters| voters.len() == 2);
+    let remove = ["remove-controller", "-i", "1", "-d", &to_base64(voters[&1])];
+    metadata_quorum(&cluster.node(2).address(), &remove)?;
+    cluster.node(1).kill();
+    cluster.node(2).connect().call(7, &create_request("later", &[&[2]], &[]));
+    cluster.node(3).thaw();
+    eventually(|| {
+        let response = cluster.node(3).connect().try_metadata(12, &["later"])?;
+        ensure!(response.topics[0].error_code == 0, "the broker does not know the topic");
+        Ok(())
+    })
 }

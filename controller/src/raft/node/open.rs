@@ -85,6 +85,7 @@ impl Node {
             voters => voters.iter().map(|voter| BrokerId(voter.id)).collect(),
         };
         known.extend(&former);
+        known.extend(config.peers.iter().flat_map(|peers| peers.bootstrap_servers()));
         let epoch = election.as_ref().map_or_else(|| recent.end().epoch, |state| state.epoch);
         let leader = election.as_ref().and_then(|state| state.leader);
         let voted = election.as_ref().and_then(|state| state.voted);

@@ -123,6 +123,7 @@ impl Quorum {
         if !self.is_voter(self.me) && (!is_needed || self.chance(1) == 0) {
             return self.ask_for_leader(now, out);
         }
+        self.ask_bootstrap_server(out);
         let votes = self.ask_for_votes(true, out);
         self.role = Role::Prospective { votes, until: self.end_of_round(now) };
         self.count(now, out);

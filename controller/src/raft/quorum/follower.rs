@@ -146,6 +146,15 @@ impl Quorum {
         self.role = Role::Unattached { until: now + self.timeouts.retry_ms * 5 };
     }
 
+    /// A voter that was away may know only voters that have been replaced since.
+    pub(super) fn ask_bootstrap_server(&mut self, out: &mut Out) {
+        let servers: Vec<_> = self.known.iter().copied().filter(|id| id.0 < 0).collect();
+        if let Some(last) = servers.len().checked_sub(1).filter(|_| self.voters.len() > 1) {
+            let at = usize::try_from(self.chance(last as u64)).unwrap_or(0);
+            self.send_fetch(servers[at], self.log.prefix(self.flushed), out);
+        }
+    }
+
     /// The leader cannot be reached.
     pub(super) fn miss_leader(&mut self, now: u64, id: RequestId, out: &mut Out) {
         let retry_at = now + self.timeouts.retry_ms;
