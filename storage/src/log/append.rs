@@ -55,6 +55,10 @@ impl Log {
         let mut header = batch.header;
         let asked = if is_own { BatchHeader { base_sequence: -1, ..header } } else { header };
         self.check(&batch, base_offset)?;
+        let (size_bytes, segment_bytes) = (batch.bytes.len(), self.config.segment_bytes);
+        if size_bytes > segment_bytes as usize {
+            return Err(AppendError::TooLarge { size_bytes, segment_bytes });
+        }
         let mut marker = None;
         if header.producer_id.0 >= 0 {
             if header.attributes.is_control() {
@@ -141,10 +145,6 @@ impl Log {
         if delta < 0 || base_offset.checked_add(i64::from(delta) + 1).is_none() {
             return Err(AppendError::Malformed(format!("invalid last offset delta {delta}")));
         }
-        let segment_bytes = self.config.segment_bytes;
-        if size_bytes > segment_bytes as usize {
-            return Err(AppendError::TooLarge { size_bytes, segment_bytes });
-        }
         Ok(())
     }
 
@@ -167,6 +167,7 @@ impl Log {
         let active = self.segments.last_mut().expect("a log has a segment");
         let (base, position) = (active.base, active.size);
         active.add(header, self.config.index_interval_bytes);
+        active.modified = now;
         if header.producer_id.0 >= 0 {
             if let Some(marker) = marker {
                 let aborted = self.producers.append_marker(header, marker);

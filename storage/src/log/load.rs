@@ -193,6 +193,10 @@ impl Loader<'_> {
             tracker.lower_checkpoints(recovery_point, end)?;
         }
         self.finish_indexes(&mut segments)?;
+        for segment in segments.iter_mut().filter(|it| it.size > 0 && it.max_timestamp.is_none()) {
+            let modified = self.fs.modified(&segment.files.path(LOG_SUFFIX));
+            segment.modified = modified.map_or(self.args.now, |time| time.min(self.args.now));
+        }
         let contiguous_from = self.rules.contiguous_from.min(end);
         let epochs_from = self.rules.epochs_from.min(end);
         let manifest_dirty = self.tracker.as_ref().is_some_and(|tracker| {

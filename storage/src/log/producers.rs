@@ -395,6 +395,11 @@ impl Producers {
         }
     }
 
+    /// Whether a transaction is open here that is not open in `other`.
+    pub(super) fn has_transaction_beyond(&self, other: &Self) -> bool {
+        self.ongoing.keys().any(|first| !other.ongoing.contains_key(first))
+    }
+
     /// First offset that is not decided or whose decision is not below the high watermark.
     pub(super) fn first_unstable(&self) -> Option<Offset> {
         let ongoing = self.ongoing.keys().next();

@@ -406,33 +406,46 @@ impl Loader<'_> {
         let mut producers = Producers::default();
         let mut from = segments[0].base;
         for offset in self.snapshots().range(..=limit).rev().copied().collect::<Vec<_>>() {
-            let path = self.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
-            let bytes = small_files::read(&*self.fs, &path)
-                .map_err(|cause| self.failed("reading of", &path, cause))?;
-            match producer_snapshot::parse(&bytes) {
-                Ok(entries) => {
-                    producers = Producers::from_snapshot(
-                        &entries,
-                        self.args.now,
-                        self.config.producer_id_expiration_ms,
-                    );
-                    from = offset;
-                    break;
-                }
-                Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "unreadable producer snapshot: falling back to an older one");
-                    self.forget_snapshot(offset)?;
-                }
+            if let Some(stored) = self.read_snapshot(offset)? {
+                (producers, from) = (stored, offset);
+                break;
             }
         }
-        if !producers.is_empty() {
-            self.warm(segments, &mut producers, from)?;
-        }
-        for segment in segments.iter_mut().filter(|segment| segment.end > from) {
-            self.replay(segment, &mut producers, epochs, epochs_dirty, from)?;
+        self.warm(segments, &mut producers, from)?;
+        for at in 0..segments.len() {
+            let Segment { base, end, .. } = segments[at];
+            // Compaction may have removed the marker of a transaction that was open at `from`.
+            if base > from
+                && self.snapshots().contains(&base)
+                && let Some(stored) = self.read_snapshot(base)?
+                && producers.has_transaction_beyond(&stored)
+            {
+                producers = stored;
+                self.warm(segments, &mut producers, base)?;
+            }
+            if end > from {
+                self.replay(&mut segments[at], &mut producers, epochs, epochs_dirty, from)?;
+            }
         }
         producers.expire(self.args.now, self.config.producer_id_expiration_ms);
         Ok(producers)
+    }
+
+    /// Removes a producer snapshot that cannot be parsed.
+    fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, LogError> {
+        let path = self.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));
+        let bytes = small_files::read(&*self.fs, &path)
+            .map_err(|cause| self.failed("reading of", &path, cause))?;
+        match producer_snapshot::parse(&bytes) {
+            Ok(entries) => {
+                let expiration_ms = self.config.producer_id_expiration_ms;
+                Ok(Some(Producers::from_snapshot(&entries, self.args.now, expiration_ms)))
+            }
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "unreadable producer snapshot: falling back to an older one");
+                self.forget_snapshot(offset).map(|()| None)
+            }
+        }
     }
 
     fn replay(
@@ -502,6 +515,9 @@ impl Loader<'_> {
         producers: &mut Producers,
         snapshot: Offset,
     ) -> Result<(), LogError> {
+        if producers.is_empty() {
+            return Ok(());
+        }
         let mut budget = WARM_BYTES;
         for segment in segments.iter().rev().filter(|it| it.base < snapshot).take(WARM_SEGMENTS) {
             let read = self.warm_from(segment, producers, snapshot.min(segment.end), budget)?;

@@ -124,8 +124,7 @@ impl Log {
 
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
         let Some(retention_ms) = self.config.retention_ms else { return false };
-        let newest = segment.max_timestamp.map_or(segment.born, |(timestamp, _)| timestamp);
-        now.0.saturating_sub(newest.0) > retention_ms
+        now.0.saturating_sub(segment.newest().0) > retention_ms
     }
 
     fn drop_first(&mut self, count: usize) {

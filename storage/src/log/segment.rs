@@ -231,6 +231,8 @@ pub(super) struct Segment {
     pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     /// The wall clock when it was made or opened.
     pub(super) born: Timestamp,
+    /// The wall clock at its last append. After a restart, only known without `max_timestamp`.
+    pub(super) modified: Timestamp,
     /// Bytes since the last index entry.
     pub(super) since_index: u64,
     /// Up to where space was taken ahead.
@@ -255,6 +257,7 @@ impl Segment {
             first_timestamp: None,
             max_timestamp: None,
             born,
+            modified: born,
             since_index: 0,
             reserved: 0,
             zeroed: 0,
@@ -295,6 +298,11 @@ impl Segment {
             || self.files.rebuilt().is_some_and(|entries| entries.aborted > 0)
     }
 
+    /// The time from which retention and compaction count the segment's age.
+    pub(super) fn newest(&self) -> Timestamp {
+        self.max_timestamp.map_or(self.modified, |(timestamp, _)| timestamp)
+    }
+
     /// `offset` counted from the base, at least 0.
     pub(super) fn relative(&self, offset: Offset) -> u32 {
         u32::try_from((offset.0 - self.base.0).max(0)).unwrap_or(u32::MAX)
@@ -308,13 +316,15 @@ impl Segment {
         header: &BatchHeader,
         last_offset: Offset,
     ) -> bool {
-        let fits =
-            u64::from(self.size) + header.batch_size() as u64 <= u64::from(config.segment_bytes);
-        if !fits {
+        // A replicated batch may follow any gap, and may be larger than a segment.
+        if last_offset.0 - self.base.0 > i64::from(i32::MAX) {
             return true;
         }
         if self.size == 0 {
             return false;
+        }
+        if u64::from(self.size) + header.batch_size() as u64 > u64::from(config.segment_bytes) {
+            return true;
         }
         let age = match self.first_timestamp {
             Some(first) if first.0 >= 0 => header.max_timestamp.0.saturating_sub(first.0),
@@ -324,9 +334,6 @@ impl Segment {
         let (left_ms, jitter_max) =
             (span_ms.saturating_sub(age), config.segment_jitter_ms.min(span_ms));
         if left_ms < 0 || (left_ms < jitter_max && left_ms < self.jitter_ms(jitter_max)) {
-            return true;
-        }
-        if last_offset.0 - self.base.0 > i64::from(i32::MAX) {
             return true;
         }
         let room = config.segment_index_bytes as usize;

@@ -430,7 +430,7 @@ impl Log {
         let old = &self.segments[first..first + bases.len()];
         let Cleaned { mut segment, entries, .. } = *cleaned;
         let last = &old[old.len() - 1];
-        (segment.end, segment.born) = (last.end, last.born);
+        (segment.end, segment.born, segment.modified) = (last.end, last.born, last.newest());
         segment.index = Index::of_files(entries);
         let before: u64 = old.iter().map(|segment| u64::from(segment.written)).sum();
         let after = u64::from(segment.written);

@@ -41,7 +41,7 @@ impl Facts {
             times,
             is_sealed,
             first_timestamp: segment.first_timestamp,
-            newest: segment.max_timestamp.map_or(segment.born, |(timestamp, _)| timestamp),
+            newest: segment.newest(),
         }
     }
 }

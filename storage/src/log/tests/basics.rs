@@ -362,6 +362,46 @@ fn an_expired_active_segment_is_rolled_and_deleted() {
 }
 
 #[test]
+fn records_without_timestamps_age_from_their_segments_last_write() {
+    let mut t = T::new(LogConfig { retention_ms: Some(500), ..LogConfig::default() });
+    let retain = |t: &mut T| {
+        t.log.start_retention(Timestamp(t.now));
+        t.run();
+        t.log.log_start_offset().0
+    };
+    for _ in 0..3 {
+        t.append(Spec { timestamp: -1, ..Spec::default() });
+        t.now += 400;
+        assert_eq!(retain(&mut t), 0);
+    }
+    // A restart does not renew them: the simulated disk's files date from time 0.
+    t = t.reopen(true);
+    t.run();
+    assert_eq!(retain(&mut t), 3);
+}
+
+#[test]
+fn a_follower_takes_batches_after_any_gap_and_of_any_size() {
+    let mut t = T::new(small_segments());
+    let value_bytes = 2 * t.config.segment_bytes as usize;
+    let offsets = [3_000_000_000, 3_000_000_001, 9_000_000_000];
+    for offset in offsets {
+        let mut batch = batch(Spec { value_bytes, ..Spec::default() });
+        (batch.header.base_offset, batch.header.partition_leader_epoch) =
+            (Offset(offset), LeaderEpoch(0));
+        t.log.stage_replicated(batch, Timestamp(t.now)).expect("appended");
+    }
+    t.run();
+    for clean in [false, true] {
+        t = t.reopen(clean);
+        t.run();
+        let found: Vec<_> = t.batches(0).iter().map(|(header, _)| header.base_offset.0).collect();
+        assert_eq!(found, offsets);
+    }
+    assert!(t.try_stage(Spec { value_bytes, ..Spec::default() }).is_err());
+}
+
+#[test]
 fn a_log_that_may_keep_no_byte_keeps_none() {
     let config = LogConfig { retention_bytes: Some(0), retention_ms: None, ..LogConfig::default() };
     let mut t = T::new(config);

@@ -216,3 +216,27 @@ fn compaction_crash_before_producers_are_saved_and_another_after_it_lose_nothing
     t.run();
     assert_eq!(newest(&t.all()), newest(&all));
 }
+
+#[test]
+fn recovery_from_an_old_snapshot_does_not_reopen_a_transaction_whose_marker_is_compacted() {
+    let disk = SimDisk::new(3);
+    let mut t = T::on(disk.clone(), config());
+    let large = "x".repeat(200);
+    t.put("first", Some(&large));
+    let (records, producer) = (&[(&b"k"[..], Some(&b"old"[..]))], Some((1, 0, 0)));
+    t.pairs(Pairs { records, producer, transactional: true, ..Pairs::default() });
+    let inside = Offset(t.put("second", Some(&large)));
+    t.append_batch(marker(1, 0, false, t.now));
+    t.put("k", Some("new"));
+    for _ in 0..4 {
+        t.now += 2 * t.config.producer_id_expiration_ms;
+        t.log.tick(protocol_compat::ids::Timestamp(t.now));
+        t.roll();
+        t.clean();
+    }
+    assert!(t.batches(0).iter().all(|(header, _)| header.producer().is_none()));
+    assert!(t.files().contains(&names::file_name(inside, SNAPSHOT_SUFFIX)));
+    drop(t);
+    let t = open(&disk, inside);
+    assert_eq!(t.log.last_stable_offset(), t.log.high_watermark());
+}
