@@ -76,7 +76,8 @@ pub struct Read {
     pub messages: Option<Bytes>,
     /// The replica that a consumer had better read.
     pub preferred: Option<BrokerId>,
-    /// A follower should hear of the high watermark, though there may be no records for it.
+    /// The response must not wait for `min_bytes`: a follower should learn the high watermark, or
+    /// the slice stops short of its limit although more records follow.
     pub has_commits: bool,
 }
 
@@ -418,6 +419,8 @@ fn read_once(
     if rules.read_committed {
         read.aborted = Some(aborted(log, asked.fetch_offset, &slice)?);
     }
+    // A slice ends with its segment or at an index entry, and waiting would not extend it.
+    read.has_commits |= (1..max).contains(&slice.len) && log.offset_after(&slice)? < end;
     read.slice = (slice.len > 0).then_some(slice);
     Ok(read)
 }

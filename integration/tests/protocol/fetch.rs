@@ -118,6 +118,24 @@ fn o42_an_error_ends_the_wait() {
 }
 
 #[test]
+fn a_fetch_with_a_backlog_does_not_wait_for_min_bytes() {
+    let mut client = connect();
+    let topic = create_topic_with(&mut client, "backlog", 1, &[("segment.bytes", "1048576")]);
+    let batch = Batch::value(&"x".repeat(100_000)).bytes();
+    for _ in 0..18 {
+        assert_eq!(client.produce(&topic, 0, batch.clone()).error_code, 0);
+    }
+    // The last batch of the first segment, and a limit that falls inside a batch.
+    for offset in [9, 10] {
+        let mut request = fetch_request(&topic, 0, offset);
+        request.topics[0].partitions[0].partition_max_bytes = 550_000;
+        (request.min_bytes, request.max_wait_ms) = (550_000, i32::MAX);
+        let response = client.call(12, &request);
+        assert!(size(response.responses[0].partitions[0].records.as_ref()) > 100_000);
+    }
+}
+
+#[test]
 fn a_waiting_fetch_wakes_when_records_come() {
     let mut client = connect();
     let topic = create_topic(&mut client, "wake", 1);
