@@ -34,38 +34,49 @@ pub async fn handle(
 ) -> DeleteRecordsResponse {
     let patience = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let deadline = monotonic() + patience;
-    let mut topics = Vec::with_capacity(request.topics.len());
+    // All logs start their change before the first wait, so that the waits overlap.
+    let mut started = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let refused = is_internal(&topic.name) && &*context.client_id != "__admin_client";
         // Of a partition that is named twice the last word counts.
         let asked: IndexMap<i32, i64> =
             topic.partitions.iter().map(|asked| (asked.partition_index, asked.offset)).collect();
-        let mut partitions = Vec::with_capacity(asked.len());
+        let mut starts = Vec::with_capacity(asked.len());
         for (index, offset) in asked {
             let index = PartitionIndex(index);
             let start = if refused {
                 Err(ErrorCode::InvalidTopicException)
             } else {
-                on_partition(core, &topic.name, index, (offset, deadline), delete).await
+                on_partition(core, &topic.name, index, offset, advance).await
+            };
+            starts.push((index, start));
+        }
+        started.push((topic.name, starts));
+    }
+    let mut topics = Vec::with_capacity(started.len());
+    for (name, starts) in started {
+        let mut partitions = Vec::with_capacity(starts.len());
+        for (index, start) in starts {
+            let start = match start {
+                Ok(start) => on_partition(core, &name, index, (start, deadline), replicated).await,
+                Err(code) => Err(code),
             };
             let answer = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
             partitions.push(match start {
-                Ok(start) => answer.with_low_watermark(start),
+                Ok(start) => answer.with_low_watermark(start.0),
                 Err(code) => answer.with_error_code(code as i16).with_low_watermark(-1),
             });
         }
-        topics.push(
-            DeleteRecordsTopicResult::default().with_name(topic.name).with_partitions(partitions),
-        );
+        topics
+            .push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions));
     }
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-fn delete(
-    core: Rc<Core>,
-    partition: Rc<Partition>,
-    (offset, deadline): (i64, Instant),
-) -> Pin<Box<dyn Future<Output = Result<i64, ErrorCode>>>> {
+type LogStart = Pin<Box<dyn Future<Output = Result<Offset, ErrorCode>>>>;
+
+/// Moves the leader's log start offset.
+fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
     Box::pin(async move {
         let policy = partition.topic.config().log.cleanup_policy;
         if policy.compact && !policy.delete {
@@ -84,6 +95,17 @@ fn delete(
             start
         };
         core.partitions.mark_dirty(&core, &partition);
+        Ok(start)
+    })
+}
+
+/// Waits until the log start offset is durable on the ISR.
+fn replicated(
+    _: Rc<Core>,
+    partition: Rc<Partition>,
+    (start, deadline): (Offset, Instant),
+) -> LogStart {
+    Box::pin(async move {
         loop {
             let (own, is_replicated) = {
                 let replica = partition.replica.borrow();
@@ -95,10 +117,14 @@ fn delete(
                 // Below the minimum ISR, an eligible replica outside it may become the next leader.
                 let is_replicated = isr.members().len() >= partition.min_isr()
                     && isr.lowest_start().is_none_or(|lowest| lowest >= start);
+                if replica.log().log_start_offset() < start {
+                    // The topic was recreated or the log was truncated in the meantime.
+                    return Err(ErrorCode::NotLeaderOrFollower);
+                }
                 (replica.log().durable_log_start(), is_replicated)
             };
             if is_replicated && own >= start {
-                return Ok(start.0);
+                return Ok(start);
             }
             // As in Kafka, the timeout limits only the wait for followers.
             if !is_replicated && monotonic() >= deadline {

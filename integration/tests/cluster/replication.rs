@@ -6,9 +6,14 @@ use std::time::{Duration, Instant};
 use integration::harness::{Cluster, wait_for};
 use integration::load::{commit, committed};
 use integration::wire::batch::{Batch, Record, now_ms, read};
-use integration::wire::requests::{fetch_request, text};
+use integration::wire::requests::{fetch_request, text, topic_name};
+use integration::wire::router::create_request;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, unique};
+use kafka_protocol::messages::DeleteRecordsRequest;
+use kafka_protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsTopic,
+};
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -68,6 +73,27 @@ fn deleted_records_do_not_come_back_with_another_leader() {
         (answer.error_code == 0).then_some(answer.offset)
     });
     assert_eq!(start, Some(4));
+}
+
+/// Waiting for the followers' long poll of each partition in turn would exceed the timeout.
+/// The records have expired, so the followers' retention moves their log start offsets first.
+#[test]
+fn records_of_many_partitions_are_deleted_together() {
+    let mut cluster = Cluster::start(&[("replica.fetch.wait.max.ms", "3000")]);
+    let mut client = cluster.node(1).connect();
+    client.call(7, &create_request("many", &[&[1, 2][..]; 30], &[]));
+    let partitions = (0..30).map(|index| {
+        let mut produce = || client.produce("many", index, Batch::value("a").bytes()).error_code;
+        wait_for(LIMIT, || (produce() == 0).then_some(())).expect("a leader");
+        DeleteRecordsPartition::default().with_partition_index(index).with_offset(1)
+    });
+    let topic = DeleteRecordsTopic::default()
+        .with_name(topic_name("many"))
+        .with_partitions(partitions.collect());
+    let request = DeleteRecordsRequest::default().with_topics(vec![topic]).with_timeout_ms(25_000);
+    let response = client.call(2, &request);
+    let results = response.topics[0].partitions.iter().map(|it| (it.error_code, it.low_watermark));
+    assert_eq!(results.collect::<Vec<_>>(), [(0, 1); 30]);
 }
 
 /// A client that asks the wrong node, and does not look at leader epochs, gets there.

@@ -276,10 +276,8 @@ impl<'a> Fetcher<'a> {
                     taken.push(partition);
                 }
                 Taken::Heard => {
-                    let start = || partition.replica.borrow().log().log_start_offset();
-                    let before = start();
                     partition::progress(self.core, &partition);
-                    if start() > before {
+                    if self.rounds.has_unreported_start(place, &partition.replica.borrow()) {
                         // The leader waits for it, where records were deleted.
                         taken.push(partition);
                     }

@@ -44,9 +44,17 @@ impl Taken {
 pub struct Rounds {
     /// In which epoch each partition followed, and where its log ended: what comes fits only there. With the request that asked for it:
     /// an answer to one before is of a leader that may have lost its records since.
-    wanted: HashMap<Place, (u64, (LeaderEpoch, Offset)), FixedState>,
+    wanted: HashMap<Place, Reported, FixedState>,
     asked: u64,
     answered: u64,
+}
+
+/// What the last request that listed a partition said about it.
+#[derive(Clone, Copy, Debug)]
+struct Reported {
+    request: u64,
+    position: (LeaderEpoch, Offset),
+    log_start: Offset,
 }
 
 fn position<T>(replica: &Replica<T>) -> Option<(LeaderEpoch, Offset)> {
@@ -72,16 +80,22 @@ impl Rounds {
         replica: &Replica<T>,
     ) -> Option<Wanted> {
         let position = position(replica)?;
-        self.wanted.insert(place, (self.asked, position));
         let log = replica.log();
+        let log_start = log.durable_log_start();
+        self.wanted.insert(place, Reported { request: self.asked, position, log_start });
         Some(Wanted {
             place,
             leader_epoch: position.0,
             fetch_offset: replica.fetch_offset(),
             last_fetched_epoch: log.latest_leader_epoch(),
-            log_start_offset: log.durable_log_start(),
+            log_start_offset: log_start,
             directory,
         })
+    }
+
+    /// Whether the log start offset has moved since the leader was told, also by local retention.
+    pub(super) fn has_unreported_start<T>(&self, place: Place, replica: &Replica<T>) -> bool {
+        self.wanted.get(&place).is_some_and(|it| it.log_start < replica.log().log_start_offset())
     }
 
     /// Partitions that the leader is not asked for any more.
@@ -93,7 +107,7 @@ impl Rounds {
 
     /// Takes what came of a partition.
     pub fn take<T>(&self, replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken {
-        if self.wanted.get(&fetched.place).is_some_and(|(request, _)| *request > self.answered) {
+        if self.wanted.get(&fetched.place).is_some_and(|it| it.request > self.answered) {
             return Taken::Asked;
         }
         if !self.fits(fetched.place, replica) {
@@ -118,7 +132,7 @@ impl Rounds {
     /// Whether a replica is still where it was when the leader was asked.
     fn fits<T>(&self, place: Place, replica: &Replica<T>) -> bool {
         let asked = self.wanted.get(&place);
-        asked.is_some_and(|(_, then)| position(replica) == Some(*then))
+        asked.is_some_and(|then| position(replica) == Some(then.position))
     }
 }
 
