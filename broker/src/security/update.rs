@@ -31,13 +31,17 @@ impl Security {
             }
             let of_listener = |error| failed(format!("listener {}: {error}", endpoint.name));
             self.build(endpoint, sources, old.as_deref(), true).map_err(of_listener)?;
-            if !self.listeners().iter().any(|it| it.endpoint.port == endpoint.port) {
+            let listeners = self.listeners();
+            let holder = listeners.iter().find(|it| it.endpoint.port == endpoint.port);
+            if holder.is_none_or(|it| it.endpoint.host != endpoint.host) {
+                // While this node holds the port, only the host can be checked.
+                let port = if holder.is_some() { 0 } else { endpoint.port };
                 let options = SocketOptions {
                     backlog: 1,
                     send_buffer_bytes: None,
                     receive_buffer_bytes: None,
                 };
-                let bound = host::bind(&endpoint.host, endpoint.port, options);
+                let bound = host::bind(&endpoint.host, port, options);
                 bound.map_err(|error| of_listener(error.to_string()))?;
             }
         }

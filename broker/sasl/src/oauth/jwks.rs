@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 
@@ -44,7 +45,10 @@ impl Key {
             return None;
         }
         let key = match (text("kty")?, text("crv")) {
-            ("RSA", _) => DecodingKey::from_rsa_components(number("n")?, number("e")?),
+            ("RSA", _) => Ok(DecodingKey::from_rsa_raw_components(
+                &unsigned(number("n")?)?,
+                &unsigned(number("e")?)?,
+            )),
             ("EC", Some("P-256" | "P-384")) => {
                 DecodingKey::from_ec_components(number("x")?, number("y")?)
             }
@@ -54,6 +58,12 @@ impl Key {
         let owned = |name| text(name).map(str::to_owned);
         Some(Self { id: owned("kid"), algorithm: owned("alg"), key: key.ok()? })
     }
+}
+
+/// Decodes an RSA parameter. Some providers add a sign byte, or use the standard Base64 alphabet.
+fn unsigned(base64: &str) -> Option<Vec<u8>> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(base64.replace('+', "-").replace('/', "_")).ok()?;
+    Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
 fn fetch(endpoint: &Endpoint) -> Result<Vec<Value>, ClientError> {
@@ -189,5 +199,15 @@ impl Refresher {
             }
         }
         Some(requested)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_rsa_parameter_may_have_a_sign_byte_and_either_alphabet() {
+        for text in ["-_8", "APv_", "APv/", "+/8"] {
+            assert_eq!(super::unsigned(text), Some(vec![0xfb, 0xff]), "{text}");
+        }
     }
 }
