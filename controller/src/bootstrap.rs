@@ -157,6 +157,27 @@ pub fn knows_voters(
         || names_voters(&Inspection::read(fs, &dir)?.state))
 }
 
+/// Whether the node is formatted to join a quorum, and has not fetched anything yet.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn is_waiting_to_join(
+    config: &BootstrapConfig,
+    fs: &dyn FileSystem,
+) -> Result<bool, ControllerError> {
+    let Some(dir) = config.metadata_dir() else { return Ok(false) };
+    let exists = |path: &Path| fs.exists(path).map_err(io_error("find", path));
+    let inner = dir.join(METADATA_DIR);
+    if !exists(&dir.join(META_PROPERTIES))? || knows_voters(config, fs)? {
+        return Ok(false);
+    }
+    if !exists(&inner)? {
+        return exists(&dir.join(BOOTSTRAP_CHECKPOINT));
+    }
+    let found = Inspection::read(fs, &inner)?;
+    Ok(found.end.offset.0 == 0 && !found.needs_recovery())
+}
+
 /// What stands in a directory.
 struct Found {
     path: PathBuf,

@@ -29,8 +29,13 @@ enum Step {
     Update(UpdateRaftVoterRequest),
 }
 
-/// Looks after this controller's place among the voters until it has it.
-pub(crate) async fn keep(active: &ActiveController, config: &ControllerConfig, joins: bool) {
+/// Looks after this controller's place among the voters until it has it. Returns false while
+/// `kraft.version` does not allow the change.
+pub(crate) async fn keep(
+    active: &ActiveController,
+    config: &ControllerConfig,
+    joins: bool,
+) -> bool {
     loop {
         let quorum = active.ask(describe()).await;
         if quorum.error_code != 0 {
@@ -38,13 +43,13 @@ pub(crate) async fn keep(active: &ActiveController, config: &ControllerConfig, j
             continue;
         }
         let code = match step(&quorum, config, joins) {
-            Step::Done => return,
+            Step::Done => return true,
             Step::Add(request) => active.ask(request).await.error_code,
             Step::Remove(request) => active.ask(request).await.error_code,
             Step::Update(request) => active.ask(request).await.error_code,
         };
         if code == ErrorCode::UnsupportedVersion.code() {
-            return;
+            return false;
         }
         if code != 0 {
             tracing::debug!(code, "controller has not joined the quorum yet");

@@ -2,17 +2,18 @@
 //! broker that is told asks them of which cluster they are.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use controller::QuorumConfig;
-use controller::bootstrap::{knows_controllers, knows_voters};
+use controller::bootstrap::{is_waiting_to_join, knows_controllers, knows_voters};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kelda_config::BrokerConfig;
 use kelda_config::bootstrap::bootstrap_config;
 use protocol_compat::ids::BrokerId;
-use storage::disk::FileSystem;
+use storage::disk::{FileSystem, OpenMode};
+use storage::format::meta_properties::MetaProperties;
 use storage::format::names::META_PROPERTIES;
 
 use super::http::Admin;
@@ -47,9 +48,10 @@ pub async fn complete(
     let Some(known) = known(&config, fs)? else { return Ok(Some(config)) };
     let dialer = Arc::new(Dialer::to_controllers(&config).map_err(ServerError::Refused)?);
     let can_fetch = !config.roles.controller && knows_cluster(&config, fs);
+    let expected = config.cluster_id.clone().or_else(|| stored_cluster_id(&config, fs));
     let mut admin = None;
     let found = tokio::select! {
-        found = find(&config, &known, &dialer, can_fetch) => Some(found),
+        found = find(&config, &known, &dialer, expected.as_deref(), can_fetch) => Some(found),
         Err(error) = serve_liveness(&config, &mut admin) => return Err(error),
         () = stop => None,
     };
@@ -101,6 +103,15 @@ fn knows_cluster(config: &BrokerConfig, fs: &dyn FileSystem) -> bool {
         || directories.any(|dir| fs.exists(&dir.join(META_PROPERTIES)).unwrap_or(false))
 }
 
+fn stored_cluster_id(config: &BrokerConfig, fs: &dyn FileSystem) -> Option<String> {
+    config.log_dirs.iter().chain(&config.metadata_log_dir).find_map(|dir| {
+        let mut bytes = [0; 4096];
+        let file = fs.open(&dir.join(META_PROPERTIES), OpenMode::Read).ok()?;
+        let size = file.read_at(&mut bytes, 0).ok()?;
+        Some(MetaProperties::parse(&bytes[..size]).ok()?.cluster_id)
+    })
+}
+
 /// Gives the bootstrap servers negative ids, as Kafka's brokers do. The response to a Fetch request
 /// names the leader and its address. That needs only CLUSTER_ACTION, whereas Kafka's controllers
 /// require ALTER for DescribeCluster.
@@ -131,17 +142,34 @@ fn known(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<Option<Known>, Se
         }
         QuorumConfig::Dynamic => {
             let addresses = config.bootstrap_controllers.clone();
-            // The first controller of a cluster need not ask itself.
-            let is_first = addresses.iter().all(|(host, port)| is_here(config, host, *port));
-            if addresses.is_empty()
-                || is_controller && (is_first || knows_voters(&bootstrap_config(config), fs)?)
+            if addresses.is_empty() || is_controller && knows_voters(&bootstrap_config(config), fs)?
             {
                 return Ok(None);
+            }
+            if is_controller && addresses.iter().all(|(host, port)| is_here(config, host, *port)) {
+                return check_is_first(config, fs).map(|()| None);
             }
             Ok(Some(Known { setting: "controller.quorum.bootstrap.servers", addresses }))
         }
         QuorumConfig::Joined(_) => Ok(None),
     }
+}
+
+/// A controller whose bootstrap servers name only itself starts a new cluster, unless there is a
+/// sign that its cluster exists. Two quorums with one cluster id would corrupt each other's log.
+fn check_is_first(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<(), ServerError> {
+    let bootstrap = bootstrap_config(config);
+    let is_replacement =
+        config.joins_quorum && config.cluster_id.is_some() && !knows_controllers(&bootstrap, fs)?;
+    if is_replacement || is_waiting_to_join(&bootstrap, fs)? {
+        return Err(ServerError::Refused(
+            "this controller has no voter set, and controller.quorum.bootstrap.servers names only \
+             itself: add the other controllers to join their cluster, or run `kelda format \
+             --standalone FILE` on empty directories to start a new one"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn is_advertised(config: &BrokerConfig, host: &str, port: u16) -> bool {
@@ -155,8 +183,13 @@ fn is_here(config: &BrokerConfig, host: &str, port: u16) -> bool {
         .listeners
         .iter()
         .any(|own| config.controller_listener_names.contains(&own.name) && own.port == port);
-    let mut found = (host, port).to_socket_addrs().into_iter().flatten();
-    is_advertised(config, host, port) || is_bound && found.any(is_of_this_machine)
+    // One name may stand for all controllers.
+    let is_local = || {
+        let found: Vec<_> = (host, port).to_socket_addrs().into_iter().flatten().collect();
+        let is_own = |it: &SocketAddr| it.ip() == Ipv6Addr::LOCALHOST || is_of_this_machine(*it);
+        !found.is_empty() && found.iter().all(is_own)
+    };
+    is_advertised(config, host, port) || is_bound && is_local()
 }
 
 /// A packet to one of this machine's own addresses would leave from there. None is sent.
@@ -173,11 +206,13 @@ fn is_of_this_machine(address: SocketAddr) -> bool {
 }
 
 /// Asks one after the other until one knows the controllers. Returns `None` after a denial, if
-/// the node `can_fetch` without the response.
+/// the node `can_fetch` without the response. Another cluster than `expected` is the result only if
+/// no server of that one responds in the same round.
 async fn find(
     config: &BrokerConfig,
     known: &Known,
     dialer: &Arc<Dialer>,
+    expected: Option<&str>,
     can_fetch: bool,
 ) -> Option<DescribeClusterResponse> {
     let link = |(host, port): &(String, u16)| {
@@ -189,6 +224,7 @@ async fn find(
     let mut round = 0_u32;
     loop {
         round += 1;
+        let mut stranger = None;
         for link in &links {
             let answer: Option<DescribeClusterResponse> =
                 link.ask(DESCRIBE_CLUSTER, &request).await;
@@ -205,8 +241,14 @@ async fn find(
             }
             let known = answer.filter(|it| !controllers(it, config.node_id).is_empty());
             if let Some(known) = known.filter(|it| it.error_code == 0) {
-                return Some(known);
+                if expected.is_none_or(|id| id == &*known.cluster_id) {
+                    return Some(known);
+                }
+                stranger = Some(known);
             }
+        }
+        if stranger.is_some() {
+            return stranger;
         }
         if round == ROUNDS_TOLD {
             round = 0;

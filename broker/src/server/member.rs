@@ -272,8 +272,9 @@ pub async fn introduce_controller(
         if !active.is_here() {
             register(active, config).await;
         }
-        membership::keep(active, config, joins).await;
+        let mut is_settled = false;
         loop {
+            is_settled = is_settled || membership::keep(active, config, joins).await;
             tokio::time::sleep(REGISTERED_EVERY).await;
             let image = active.image();
             // Clusters begin to keep registrations with a later level, and may forget them by UnregisterController.

@@ -140,10 +140,19 @@ pub(super) fn check_voters(
         check_fixed(config, &fixed)?;
     }
     let promised = state.and_then(|state| state.voters.as_ref());
+    let recorded = promised.or(said.leader_change_voters.as_ref());
+    // A recovering node does not stand for election, and its log may end before the upgrade.
+    let would_lead_alone = config.is_controller
+        && config.quorum == QuorumConfig::Dynamic
+        && status != Status::Recovering;
+    if let Some(recorded) = recorded.filter(|voters| would_lead_alone && **voters != fixed) {
+        let why = "without controller.quorum.voters: keep that setting until this node has \
+                   replicated the upgrade to kraft.version 1";
+        return Err(refuse(config, recorded, why));
+    }
     if let Some(promised) = promised.filter(|_| config.is_controller) {
         check_same(config, promised, &fixed)?;
     }
-    let recorded = promised.or(said.leader_change_voters.as_ref());
     recorded.map_or(Ok(()), |voters| check_fixed(config, voters))?;
     Ok(fixed.into_iter().map(|id| (id, None)).collect())
 }
@@ -244,8 +253,11 @@ mod tests {
         // As if the line with all voters were forgotten.
         let refused = check(voters(&[1, 2, 3])).expect_err("others vote, too");
         assert!(refused.contains("has the voters 1, 2, 3"), "{refused}");
-        assert!(refused.contains("configured with the voters 3"), "{refused}");
+        assert!(refused.contains("without controller.quorum.voters"), "{refused}");
         assert!(check(voters(&[3])).is_ok());
+        // Removing quorum-state does not make it the only voter either.
+        let said = Said { leader_change_voters: voters(&[1, 2, 3]), ..Said::default() };
+        assert!(check_voters(&config, None, &said, Status::Voting).is_err());
     }
 
     #[test]

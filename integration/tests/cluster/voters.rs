@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::ensure;
-use integration::harness::{Cluster, build_kelda, eventually, free_port_pair};
+use integration::harness::{Broker, Cluster, build_kelda, eventually, free_port_pair};
 use integration::wire::router::create_request;
 use protocol_compat::ids::to_base64;
 
@@ -148,4 +148,42 @@ fn a_broker_finds_the_controller_that_replaced_the_one_it_knew() -> anyhow::Resu
         ensure!(response.topics[0].error_code == 0, "the broker does not know the topic");
         Ok(())
     })
+}
+
+#[test]
+fn a_controller_that_knows_only_itself_does_not_found_an_existing_cluster_again() {
+    const ID: &str = "MkU3OEVBNTcwNTJENDM2Qg";
+    for is_formatted in [false, true] {
+        let mut cluster = Cluster::unstarted(1, &[("controller.quorum.voters", "")]);
+        let node = cluster.node(1);
+        node.set("controller.quorum.bootstrap.servers", &node.controller());
+        if is_formatted {
+            node.format(&["--no-initial-controllers", "--cluster-id", ID]);
+        } else {
+            node.set("controller.quorum.auto.join.enable", "true");
+            node.set("kelda.cluster.id", ID);
+        }
+        node.spawn();
+        assert!(!node.wait().success());
+        assert!(node.has_logged("names only itself"), "{}", node.log());
+    }
+}
+
+#[test]
+fn a_formatted_broker_skips_a_bootstrap_server_of_another_cluster() {
+    let other = Broker::start(&[]);
+    let mut cluster = Cluster::unstarted(2, &[("controller.quorum.voters", "")]);
+    let (controller, broker) = (cluster.node(1).controller(), cluster.node(2));
+    broker.set("process.roles", "broker");
+    broker.set("listeners", &format!("PLAINTEXT://{}", broker.address()));
+    broker.set("controller.quorum.bootstrap.servers", &controller);
+    cluster.start_nodes(&[1, 2]);
+    let broker = cluster.node(2);
+    broker.stop();
+    broker.set(
+        "controller.quorum.bootstrap.servers",
+        &format!("{},{controller}", other.controller()),
+    );
+    broker.start_again();
+    assert_eq!(broker.connect().metadata(12, &[], false).brokers.len(), 2);
 }
