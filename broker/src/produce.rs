@@ -16,7 +16,9 @@ use storage::log::Appended;
 use crate::coordination::transactions::{Entry, verification};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
-use crate::partition::outcome::{AppendTarget, place_error, refuse, reject, reject_records};
+use crate::partition::outcome::{
+    AppendTarget, place_error, refuse, refuse_for_space, reject, reject_records,
+};
 use crate::partition::{self, Incoming, Partition, Place, Topic};
 use crate::replica::Acks;
 use crate::replication::alter_partition;
@@ -90,6 +92,7 @@ pub(crate) fn append_at(
     } else if let Place::Online(partition) = &place {
         append_part(core, partition, sent, rules, target);
     } else {
+        core.shared.refused.note(topic.id, index, &sent.records, core.now());
         target.finish(core, Err(place_error(&place).into()));
     }
 }
@@ -103,12 +106,15 @@ fn append_part(
 ) {
     let topic = &partition.topic;
     core.count(topic, Flow::ProduceRequests, 1);
+    let expect_retry = || core.shared.refused.note(topic.id, partition.index, &records, core.now());
     if acks == Acks::All && partition.isr_count.get() < partition.min_isr() {
+        expect_retry();
         reject(core, partition, target, ErrorCode::NotEnoughReplicas.into());
         return;
     }
     if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
         // It could not be committed now, and would be here a second time once the producer has tried again.
+        expect_retry();
         refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());
         return;
     }
@@ -209,10 +215,6 @@ fn take(
         partition::append(core, partition, incoming, acks, target);
         return;
     }
-    core.shared.metrics.low_space_refusals.inc();
-    let refused = ProduceError::text(
-        ErrorCode::KafkaStorageError,
-        "free space in the log directory is below kelda.low.space.bytes",
-    );
-    refuse(core, &partition.topic, target, refused);
+    let batch: &[u8] = if let Incoming::Batch(batch) = &incoming { &batch.bytes } else { &[] };
+    refuse_for_space(core, partition, batch, target);
 }

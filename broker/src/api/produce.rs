@@ -139,6 +139,15 @@ pub fn handle(
             let at = u32::try_from(at).unwrap_or(u32::MAX);
             let (topic, acks) = match (&topic, acks) {
                 (Err(error), _) => {
+                    if let Some(records) = part.records.filter(|_| allowed.is_ok()) {
+                        let (refused, now) = (&core.shared.refused, core.now());
+                        match &span.topic {
+                            TopicRef::Name(name) => {
+                                refused.note(&**name, part.index, &records, now)
+                            }
+                            TopicRef::Id(id) => refused.note(id, part.index, &records, now),
+                        }
+                    }
                     pending.set(core, at, Err(error.clone()));
                     continue;
                 }
@@ -196,6 +205,7 @@ fn send_remote(
         for RemotePart { topic, index, at, records } in list {
             let target = AppendTarget::Remote { core: from, request, at };
             let Some(topic) = core.partitions.topic_by_id(topic) else {
+                core.shared.refused.note(topic, index, &records, core.now());
                 target.finish(core, Err(ErrorCode::UnknownTopicOrPartition.into()));
                 continue;
             };

@@ -25,6 +25,7 @@ use crate::log_dirs::cleaner::Cleaner;
 use crate::metrics::history::History;
 use crate::net::OpenSockets;
 use crate::net::limits::ConnectionLimits;
+use crate::partition::refused::RefusedBatches;
 use crate::quota::Quotas;
 use crate::quota::replication::Throttles;
 use crate::runtime::clock::monotonic;
@@ -157,6 +158,7 @@ pub struct Shared {
     pub contact: Contact,
     /// Brokers that cannot be reached.
     pub suspects: Suspects,
+    pub(crate) refused: RefusedBatches,
     /// What is counted for all cores.
     pub metrics: Metrics,
     /// Names this run of the process.
@@ -240,6 +242,7 @@ impl Shared {
             state: StateCell::default(),
             contact: Contact::default(),
             suspects: Suspects::default(),
+            refused: RefusedBatches::default(),
             metrics: parts.metrics,
             incarnation: Uuid::new_v4(),
             broker_epoch: AtomicI64::new(-1),

@@ -13,6 +13,7 @@ pub(crate) mod offline;
 pub(crate) mod outcome;
 pub mod place;
 pub(crate) mod read_error;
+pub(crate) mod refused;
 pub(crate) mod scrubber;
 pub mod topic;
 
@@ -445,7 +446,12 @@ impl Partitions {
             return;
         };
         partition.in_flight.update(|count| count - 1);
+        let start = || partition.replica.borrow().log().durable_log_start();
+        let before = start();
         let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
+        if start() > before {
+            core.following.touch((partition.topic.id, partition.index));
+        }
         self.after(core, &partition, outcome);
     }
 
@@ -624,12 +630,16 @@ fn append_now(
     let count = u64::try_from(batch.header.records_count).unwrap_or(0);
     let mut replica = partition.replica.borrow_mut();
     let producer = batch.header.producer_id;
-    if partition.first_sequences.borrow().is_ahead(producer, batch.header.base_sequence)
-        && replica.isr().is_some()
-        && !replica.log().knows_producer(producer)
-    {
-        drop(replica);
-        return reject(core, partition, target, ErrorCode::OutOfOrderSequenceNumber.into());
+    if producer.0 >= 0 && replica.isr().is_some() && !replica.log().knows_producer(producer) {
+        let topic = (&*partition.topic.name, partition.topic.id);
+        if partition.first_sequences.borrow().is_ahead(producer, batch.header.base_sequence) {
+            drop(replica);
+            return reject(core, partition, target, ErrorCode::OutOfOrderSequenceNumber.into());
+        }
+        if !core.shared.refused.admits(topic, partition.index, &batch.header, core.now()) {
+            drop(replica);
+            return target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into()));
+        }
     }
     match replica.append(batch, acks, core.wall_clock()) {
         Ok((appended, wait)) => {
@@ -710,6 +720,9 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
     let first = partition.queue.borrow_mut().finished(turn);
     let Some(QueuedAppend { acks, target, .. }) = first else { return };
     match done {
+        Ok(Ok(Some(batch))) if !partition.space.take(batch.bytes.len().saturating_sub(size)) => {
+            outcome::refuse_for_space(core, &partition, &batch.bytes, target);
+        }
         Ok(Ok(Some(batch))) => {
             if batch.header.attributes.codec() != codec {
                 let count = u64::try_from(batch.header.records_count).unwrap_or(0);

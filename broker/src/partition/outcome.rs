@@ -200,6 +200,22 @@ pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: Produ
     target.finish(core, Err(error));
 }
 
+/// Rejects a batch at the low-space mark.
+pub(crate) fn refuse_for_space(
+    core: &Rc<Core>,
+    partition: &Partition,
+    batch: &[u8],
+    target: AppendTarget,
+) {
+    core.shared.metrics.low_space_refusals.inc();
+    core.shared.refused.note(partition.topic.id, partition.index, batch, core.now());
+    let error = ProduceError::text(
+        ErrorCode::KafkaStorageError,
+        "free space in the log directory is below kelda.low.space.bytes",
+    );
+    refuse(core, &partition.topic, target, error);
+}
+
 /// Returns whether the error counts as a failed request.
 fn count_error(core: &Core, topic: &Topic, code: ErrorCode) -> bool {
     match code {

@@ -357,6 +357,19 @@ fn producer(client: &mut integration::wire::Client) -> i64 {
     answer.expect("a producer id").producer_id.0
 }
 
+/// Kafka 4.4 appends the second batch, and then rejects the retry of the first (KAFKA-15591).
+#[test]
+fn a_new_producers_second_batch_does_not_overtake_the_retry_of_its_first() {
+    let broker = Broker::start_kind(Kind::Kelda, &[]);
+    let mut client = broker.connect();
+    let id = producer(&mut client);
+    let batch = |sequence| Batch::value("a").from_producer(id, 0, sequence).bytes();
+    assert_eq!(client.produce("late", 0, batch(0)).error_code, 3);
+    integration::wire::create_named(&mut client, "late", 1, &[]);
+    let codes = [1, 0, 1].map(|sequence| client.produce("late", 0, batch(sequence)).error_code);
+    assert_eq!(codes, [6, 0, 0]);
+}
+
 #[test]
 fn o31_epochs_and_sequences_of_producers() {
     let mut client = connect();

@@ -7,7 +7,7 @@ use protocol_compat::batch::{
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::log::{Log, PendingSave};
-use super::producers::Verdict;
+use super::producers::{Verdict, heard_before};
 use super::read::Boundary;
 use super::{AppendError, Appended, LeaderAppend, StageOutcome};
 use crate::format::marker::{self, EndTxnMarker};
@@ -90,7 +90,7 @@ impl Log {
             header.attributes = header.attributes.with_timestamp_type(TimestampType::LogAppendTime);
         }
         head[..PREFIX_BYTES].copy_from_slice(&header.prefix(base_offset, append.leader_epoch));
-        self.add(&header, &head[..head_bytes], &batch, marker.as_ref(), append.now);
+        self.add(&header, &head[..head_bytes], &batch, marker.as_ref(), (append.now, append.now));
         Ok(StageOutcome::Appended(Appended {
             base_offset,
             last_offset: header.last_offset(),
@@ -121,7 +121,9 @@ impl Log {
             marker = parse_marker(&batch)?;
         }
         let head = header.prefix(header.base_offset, header.partition_leader_epoch);
-        self.add(&header, &head, &batch, marker.as_ref(), now);
+        // A new replica copies old batches, whose producers the leader has forgotten.
+        let heard = heard_before(header.max_timestamp, now, self.config.producer_id_expiration_ms);
+        self.add(&header, &head, &batch, marker.as_ref(), (now, heard));
         Ok(Appended {
             base_offset: header.base_offset,
             last_offset: header.last_offset(),
@@ -155,7 +157,7 @@ impl Log {
         head: &[u8],
         batch: &CheckedBatch,
         marker: Option<&EndTxnMarker>,
-        now: Timestamp,
+        (now, heard): (Timestamp, Timestamp),
     ) {
         let active = self.segments.last().expect("a log has a segment");
         let is_forced = std::mem::take(&mut self.must_roll) && active.size > 0;
@@ -175,7 +177,7 @@ impl Log {
                     index.aborted.push(aborted);
                 }
             } else if !header.attributes.is_control() {
-                self.producers.append_data(header, now);
+                self.producers.append_data(header, heard);
             }
         }
         let end = header.next_offset();

@@ -69,6 +69,11 @@ impl Following {
         feed.add(place);
     }
 
+    /// Lists a partition in the next request, so that its leader learns its log start offset.
+    pub(crate) fn touch(&self, place: Place) {
+        self.leaders.borrow().values().for_each(|feed| feed.session.borrow_mut().touch(place));
+    }
+
     /// Follows nobody: the partition is led here, or closed.
     pub fn leave(&self, place: Place) {
         let leaders = self.leaders.borrow();
