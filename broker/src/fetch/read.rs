@@ -406,10 +406,12 @@ fn read_once(
         Err(code) => return Ok(Read::failed(code)),
     }
     // During a truncation the files no longer match the log in memory.
-    if !gets_records || log.is_cutting() {
+    if log.is_cutting() {
         return Ok(read);
     }
     let end = match rules.follower {
+        // A throttled follower gets no records, but learns that its offset is out of range.
+        _ if !gets_records => asked.fetch_offset,
         Some(_) => log.written(),
         None if rules.read_committed => log.last_stable_offset(),
         None => log.high_watermark(),

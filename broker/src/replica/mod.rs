@@ -451,7 +451,6 @@ impl<T> Replica<T> {
     pub fn follower_begins(&mut self, id: BrokerId, start: Offset) {
         if let Role::Leader { isr, .. } = &mut self.role {
             isr.begins(id, start);
-            isr.set_log_start(self.log.log_start_offset());
         }
     }
 
@@ -474,6 +473,7 @@ impl<T> Replica<T> {
         let (high_watermark, log_end) = (self.log.high_watermark(), self.log.written());
         match &mut self.role {
             Role::Leader { isr, lead_from } => {
+                isr.set_log_start(self.log.log_start_offset());
                 Some((isr, Ends { high_watermark, lead_from: *lead_from, log_end }))
             }
             Role::Follower { .. } => None,

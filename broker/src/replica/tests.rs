@@ -104,6 +104,22 @@ fn a_leader_waits_for_no_replica_that_was_taken_away() {
     assert_eq!(replica.log().high_watermark(), Offset(1));
 }
 
+#[test]
+fn a_follower_that_missed_a_deletion_of_records_is_not_proposed() {
+    let mut replica = open::<()>(&SimDisk::new(1), "/t-0");
+    run(&mut replica);
+    let (now, lag_max) = (monotonic(), Duration::from_secs(30));
+    replica.lead(LeaderEpoch(1), BrokerId(1), assignment(&[1, 2], &[1], 0), now);
+    append(&mut replica);
+    run(&mut replica);
+    replica.progress(&mut Vec::new());
+    assert!(replica.fetched(BrokerId(2), Some(BrokerEpoch(2)), Offset(1), now));
+    replica.judge_followers(|_, _| true);
+    assert!(replica.wants_isr_change(lag_max));
+    replica.log_mut().advance_log_start(Offset(1));
+    assert!(replica.propose_isr(lag_max).is_none());
+}
+
 /// It may have others' records before the leader's log begins, and remember their producers (simulated seed 3091).
 #[test]
 fn a_follower_begins_anew_whose_last_epoch_the_leader_has_not_had() {

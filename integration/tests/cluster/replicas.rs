@@ -173,6 +173,33 @@ fn a_new_replica_is_filled_no_faster_than_it_may_be_and_nobody_waits_for_it() {
 }
 
 #[test]
+fn a_throttled_follower_learns_that_its_offset_is_out_of_range() {
+    let mut cluster = Cluster::start(&[]);
+    let throttled = [("leader.replication.throttled.replicas", "*")];
+    let topic = cluster.create_topic("trimmed", 1, &throttled);
+    let leader = cluster.leader(&topic, 0);
+    let absent = leader % 3 + 1;
+    cluster.node(absent).stop();
+    set_config(&mut cluster, "leader.replication.throttled.rate", "1000");
+    for _ in 0..3 {
+        cluster.write(&topic, &"x".repeat(900_000));
+    }
+    let mut client = cluster.node(leader).connect();
+    assert_eq!(client.delete_records(&topic, 0, 1), (0, 1));
+    let topic_id = client.metadata(12, &[&topic], false).topics[0].topic_id;
+    let mut fetch = |offset| {
+        let replica = ReplicaState::default().with_replica_id(BrokerId(absent));
+        let mut request =
+            fetch_request("", 0, offset).with_replica_state(replica.with_replica_epoch(i64::MAX));
+        request.topics[0].topic_id = topic_id;
+        let response = client.call(15, &request).responses.remove(0).partitions.remove(0);
+        (response.error_code, response.records.is_none_or(|records| records.is_empty()))
+    };
+    assert!(wait_for(LIMIT, || (fetch(1) == (0, true)).then_some(())).is_some(), "throttled");
+    assert_eq!(fetch(0), (ErrorCode::OffsetOutOfRange.code(), true));
+}
+
+#[test]
 fn metrics_tell_which_replicas_are_in_sync() {
     let mut cluster = Cluster::start(&[]);
     let topic = cluster.create_topic("metrics", 1, &[("min.insync.replicas", "2")]);
