@@ -36,11 +36,17 @@ pub async fn create(
     let _ = create_as(core, context, topics).await;
 }
 
+/// The controller's defaults apply unless the broker sets its own (KIP-1211).
 fn topic_of_defaults(core: &Core, name: TopicName) -> CreatableTopic {
+    let config = core.config();
+    let is_set = |setting| config.settings.explicit_value(setting).is_some();
+    let partitions = if is_set("num.partitions") { config.num_partitions } else { -1 };
+    let factor =
+        if is_set("default.replication.factor") { config.default_replication_factor } else { -1 };
     CreatableTopic::default()
         .with_name(name)
-        .with_num_partitions(core.config().num_partitions)
-        .with_replication_factor(core.config().default_replication_factor)
+        .with_num_partitions(partitions)
+        .with_replication_factor(factor)
 }
 
 /// Creates a topic that takes the dead letters of share groups.
@@ -70,7 +76,10 @@ async fn create_as(
         return result;
     }
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
-    let response = core.shared.controller.ask(request).await;
+    let response = match context {
+        Some(_) => core.shared.controller.ask_briefly(request).await,
+        None => core.shared.controller.ask(request).await,
+    };
     for topic in response.topics {
         if topic.error_code == 0 {
             changes::created(core, context, &topic);

@@ -37,7 +37,7 @@ pub async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
         let request = AllocateProducerIdsRequest::default()
             .with_broker_id(BrokerId(core.shared.node_id().0))
             .with_broker_epoch(core.shared.broker_epoch());
-        let block = core.shared.controller.ask(request).await;
+        let block = core.shared.controller.ask_briefly(request).await;
         if block.error_code != 0 {
             // Clients try again; the code of the controller means nothing to them.
             tracing::warn!(code = block.error_code, "AllocateProducerIds request failed");
