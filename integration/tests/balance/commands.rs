@@ -23,6 +23,7 @@ fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {
     let crawl = format!("{rebalance} --execute --throttle 1 --max-moves 2");
     let command = rig.spawn(&crawl)?;
     rig.await_reassignments(2)?;
+    assert_eq!(rig.json("broker decommission 3 --cancel")?["cancelled"], 0, "the moves fill it");
     assert!(rig.throttles()?.contains(&format!("{TOPIC} follower.replication.throttled.replicas")));
     assert_eq!(rig.json("cluster rebalance --cancel")?["cancelled"], 2);
     let output = command.wait_with_output()?;

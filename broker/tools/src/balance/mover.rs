@@ -164,7 +164,7 @@ impl<'a> Mover<'a> {
                 let planned = throttle::of_topics(admin, topics)?.planned();
                 ongoing.retain(|place, it| {
                     let is_meant =
-                        leaving.is_empty() || leaving.iter().any(|id| it.replicas.contains(id));
+                        leaving.is_empty() || leaving.iter().any(|id| it.removing.contains(id));
                     is_meant && planned.contains(place)
                 });
                 Ok(ongoing)
