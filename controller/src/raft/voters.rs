@@ -217,6 +217,14 @@ fn check_own_place(config: &ControllerConfig, voters: &[Voter]) -> Result<(), Co
             "which cannot reach them: listeners must have one of controller.listener.names",
         ));
     }
+    let is_on_its_own = config.quorum == QuorumConfig::Dynamic
+        && config.peers.as_ref().is_some_and(|peers| peers.bootstrap_servers().is_empty());
+    if is_on_its_own && ids.len() > 1 {
+        tracing::warn!(
+            "controller.quorum.bootstrap.servers names no other controller: with an empty disk, \
+             this node would start a new cluster"
+        );
+    }
     let Some(own) = own.filter(|own| own.directory != config.directory_id) else { return Ok(()) };
     let what = format!(
         "the voter set names directory {} of node {}, and {} has directory.id {}",
