@@ -245,7 +245,10 @@ fn create_one(
     let additional = wanted - now;
     context.charge_partitions(additional)?;
     let first = i32::try_from(now).unwrap_or(i32::MAX);
-    let factor = topic.partitions().next().map_or(1, |(_, partition)| partition.replicas.len());
+    let factor = topic
+        .partitions()
+        .next()
+        .map_or(1, |(_, it)| it.replicas.len().saturating_sub(it.removing_replicas.len()).max(1));
     let partitions = match &request.assignments {
         None => place(context, additional, factor)?,
         Some(assignments) if assignments.len() != additional => {

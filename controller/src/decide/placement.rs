@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use protocol_compat::ids::BrokerId;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use crate::image::BrokerRegistration;
 
@@ -61,23 +63,32 @@ pub fn stripe<'a>(
              are registered or some brokers have all their log directories cordoned."
         ));
     }
-    let replicas_of = |turn: usize| {
+    // How often each broker follows, and how often it follows each leader.
+    let (mut follows, mut pairs) = (BTreeMap::new(), BTreeMap::new());
+    let mut replicas_of = |turn: usize| {
         let (rack, leader) = leaders[turn % leaders.len()];
-        // Brokers of a rack take turns, and not always with the same ones of other racks.
-        let shift = turn / racks.len() + turn / leaders.len();
+        // Breaks ties independently of the leader, which matters for topics with few partitions.
+        let shift = SplitMix64::seed_from_u64(turn as u64).next_u64();
+        let in_order = |list: &Vec<BrokerId>| {
+            let mut list: Vec<_> = list.iter().copied().filter(|id| *id != leader).collect();
+            let first = shift.checked_rem(list.len() as u64).unwrap_or(0);
+            list.rotate_left(usize::try_from(first).unwrap_or(0));
+            list.sort_by_cached_key(|id| (follows.get(id), pairs.get(&(leader, *id))));
+            list
+        };
         let lists: Vec<Vec<BrokerId>> = (1..=racks.len())
-            .map(|after| {
-                let lists = racks[(rack + after) % racks.len()].iter();
-                let turned = lists.flat_map(|list| {
-                    (0..list.len()).map(move |at| list[(at + shift % list.len()) % list.len()])
-                });
-                turned.filter(|id| *id != leader).collect()
-            })
+            .map(|after| racks[(rack + after) % racks.len()].iter().flat_map(in_order).collect())
             .collect();
         // One of each rack, the leader's as the last, then the second of each, and so on.
         let rounds =
             (0..total).flat_map(|round| lists.iter().filter_map(move |list| list.get(round)));
-        [leader].into_iter().chain(rounds.copied()).take(replication_factor).collect()
+        let replicas: Vec<_> =
+            [leader].into_iter().chain(rounds.copied()).take(replication_factor).collect();
+        for follower in replicas.iter().skip(1) {
+            *follows.entry(*follower).or_insert(0_usize) += 1;
+            *pairs.entry((leader, *follower)).or_insert(0_usize) += 1;
+        }
+        replicas
     };
     Ok((0..count).map(|partition| replicas_of(start.wrapping_add(partition))).collect())
 }
@@ -134,6 +145,30 @@ mod tests {
         assert!(all.iter().all(|replicas| {
             replicas.iter().collect::<std::collections::BTreeSet<_>>().len() == 7
         }));
+    }
+
+    #[test]
+    fn the_brokers_of_a_rack_hold_equally_many_replicas() {
+        for (layout, factor) in [("abbb", 2), ("abbb", 3), ("aaabbbbccccc", 3), ("aaaaa", 2)] {
+            let brokers = || {
+                (0..layout.len()).map(|at| {
+                    (BrokerId(i32::try_from(at).expect("few")), Some(&layout[at..=at]), false)
+                })
+            };
+            let one_topic = stripe(brokers(), 600, factor, 7).expect("enough brokers");
+            let many_topics =
+                (0..6000).flat_map(|start| stripe(brokers(), 1, factor, start).expect("enough"));
+            for (placed, percent) in [(one_topic, 2), (many_topics.collect(), 15)] {
+                let count = |id| placed.iter().filter(|replicas| replicas.contains(&id)).count();
+                let counts: Vec<_> = brokers().map(|(id, rack, _)| (rack, count(id))).collect();
+                for pair in counts.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
+                    assert!(
+                        pair[0].1.abs_diff(pair[1].1) * 100 <= pair[0].1 * percent,
+                        "{counts:?}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]
