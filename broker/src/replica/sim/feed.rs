@@ -223,6 +223,9 @@ impl Node {
                 Taken::Changed => feed.settling.push_back(at),
                 Taken::Heard => {
                     self.replicas[at].progress(&mut Vec::new());
+                    if feed.rounds.has_unreported_start(place, &self.replicas[at]) {
+                        feed.settling.push_back(at);
+                    }
                 }
                 Taken::Lost => feed.lost.push_back(at),
                 Taken::Refused(_) | Taken::Trouble => paused.push(at),

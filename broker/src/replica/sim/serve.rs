@@ -198,7 +198,9 @@ impl Node {
                 return read;
             }
         }
-        if let Err(code) = self.fetched(at, follower, wanted.fetch_offset) {
+        if let Err(code) =
+            self.fetched(at, follower, (wanted.log_start_offset, wanted.fetch_offset))
+        {
             (read.error_code, read.records) = (code, Bytes::new());
         }
         read

@@ -94,7 +94,7 @@ impl Rounds {
     }
 
     /// Whether the log start offset has moved since the leader was told, also by local retention.
-    pub(super) fn has_unreported_start<T>(&self, place: Place, replica: &Replica<T>) -> bool {
+    pub(crate) fn has_unreported_start<T>(&self, place: Place, replica: &Replica<T>) -> bool {
         self.wanted.get(&place).is_some_and(|it| it.log_start < replica.log().log_start_offset())
     }
 
