@@ -19,7 +19,8 @@ use crate::core::Core;
 const RETRY: Duration = Duration::from_millis(20);
 /// How long a request waits for a quorum to have a leader.
 const PATIENCE: Duration = Duration::from_secs(30);
-const BRIEF_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a client's request waits for a controller if the client will retry it anyway.
+pub(super) const BRIEF_PATIENCE: Duration = Duration::from_secs(3);
 /// A controller that resigns still responds to what it has committed. Repeating a client's request
 /// would fail, for example with VOTER_NOT_FOUND after the controller has removed itself.
 const LAST_RESPONSE_WITHIN: Duration = Duration::from_secs(1);
@@ -105,13 +106,6 @@ impl ActiveController {
     /// Asks, and where there is no leader waits for one.
     pub async fn ask<Q: Sendable>(&self, request: Q) -> Q::Response {
         self.ask_as(request, Asked::default()).await
-    }
-
-    /// As [`Self::ask`], within a client's request that is retried and must not hold up the
-    /// requests behind it while no controller responds.
-    pub(crate) async fn ask_briefly<Q: Sendable>(&self, request: Q) -> Q::Response {
-        let asking = self.ask_within(request.clone(), Asked::default(), BRIEF_PATIENCE);
-        timeout(BRIEF_PATIENCE, asking).await.unwrap_or_else(|_| request.not_controller())
     }
 
     /// As [`Self::ask`], for a client.

@@ -8,7 +8,7 @@ use kelda_client::client::text;
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
 use protocol_compat::ErrorCode;
 
-use super::active::applied;
+use super::active::{BRIEF_PATIENCE, applied};
 use super::changes;
 use crate::core::Core;
 use crate::net::context::Context;
@@ -33,7 +33,8 @@ pub async fn create(
             topic_of_defaults(core, name.clone())
         })
         .collect();
-    let _ = create_as(core, context, topics).await;
+    // The client retries, and the requests behind this one must not wait for a controller.
+    let _ = tokio::time::timeout(BRIEF_PATIENCE, create_as(core, context, topics)).await;
 }
 
 /// The controller's defaults apply unless the broker sets its own (KIP-1211).
@@ -76,10 +77,7 @@ async fn create_as(
         return result;
     }
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
-    let response = match context {
-        Some(_) => core.shared.controller.ask_briefly(request).await,
-        None => core.shared.controller.ask(request).await,
-    };
+    let response = core.shared.controller.ask(request).await;
     for topic in response.topics {
         if topic.error_code == 0 {
             changes::created(core, context, &topic);

@@ -5,7 +5,9 @@ use std::rc::Rc;
 use kafka_protocol::messages::{AllocateProducerIdsRequest, BrokerId};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::ProducerId;
+use tokio::time::timeout;
 
+use super::active::BRIEF_PATIENCE;
 use crate::core::Core;
 
 /// Ids that the controller gave to this core and that no producer has yet.
@@ -37,7 +39,8 @@ pub async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
         let request = AllocateProducerIdsRequest::default()
             .with_broker_id(BrokerId(core.shared.node_id().0))
             .with_broker_epoch(core.shared.broker_epoch());
-        let block = core.shared.controller.ask_briefly(request).await;
+        let block = timeout(BRIEF_PATIENCE, core.shared.controller.ask(request)).await;
+        let block = block.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
         if block.error_code != 0 {
             // Clients try again; the code of the controller means nothing to them.
             tracing::warn!(code = block.error_code, "AllocateProducerIds request failed");

@@ -21,15 +21,40 @@ const GENERATION_ENTRIES_MAX: usize = 16_384;
 /// A producer, its epoch, a partition, and the hash of the topic's name or id.
 type Key = (ProducerId, ProducerEpoch, PartitionIndex, u64);
 
-/// The lowest sequence number that failed, for each producer and partition.
+/// The failed batches of each producer and partition.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedBatches(Mutex<Generations>);
 
 #[derive(Debug, Default)]
 struct Generations {
     /// The current generation and the previous one.
-    entries: [HashMap<Key, i32>; 2],
+    entries: [HashMap<Key, Awaited>; 2],
     began: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Awaited {
+    /// The sequence number that must come next.
+    sequence: i32,
+    /// The first later one that has arrived since.
+    overtaking: Option<i32>,
+}
+
+impl Generations {
+    /// Whether a batch follows one that is still awaited. Otherwise the entry is removed.
+    fn overtakes(&mut self, key: &Key, sequence: i32) -> bool {
+        for entries in &mut self.entries {
+            let Some(awaited) = entries.get_mut(key) else { continue };
+            // Producers retry in order. If a later batch comes twice in a row, the awaited one has
+            // been given up or written elsewhere.
+            if sequence > awaited.sequence && awaited.overtaking != Some(sequence) {
+                awaited.overtaking.get_or_insert(sequence);
+                return true;
+            }
+            entries.remove(key);
+        }
+        false
+    }
 }
 
 fn key(topic: impl Hash, index: PartitionIndex, header: &BatchHeader) -> Key {
@@ -53,8 +78,10 @@ impl RefusedBatches {
         let Ok(header) = BatchHeader::parse(batch) else { return };
         if header.producer().is_some() && header.base_sequence >= 0 {
             let (key, mut table) = (key(topic, index, &header), self.lock(now));
-            let before = table.entries.iter().find_map(|entries| entries.get(&key).copied());
-            table.entries[0].insert(key, before.unwrap_or(i32::MAX).min(header.base_sequence));
+            if !table.overtakes(&key, header.base_sequence) {
+                let awaited = Awaited { sequence: header.base_sequence, overtaking: None };
+                table.entries[0].insert(key, awaited);
+            }
         }
     }
 
@@ -66,17 +93,10 @@ impl RefusedBatches {
         header: &BatchHeader,
         now: Instant,
     ) -> bool {
-        let (keys, mut table) =
-            ([key(name, index, header), key(id, index, header)], self.lock(now));
-        let mut failed =
-            table.entries.iter().flat_map(|it| keys.iter().filter_map(|key| it.get(key)));
-        let is_next = failed.all(|lowest| header.base_sequence <= *lowest);
-        for entries in table.entries.iter_mut().filter(|_| is_next) {
-            for key in &keys {
-                entries.remove(key);
-            }
-        }
-        is_next
+        let mut table = self.lock(now);
+        let [by_name, by_id] = [key(name, index, header), key(id, index, header)]
+            .map(|key| table.overtakes(&key, header.base_sequence));
+        !by_name && !by_id
     }
 }
 
@@ -88,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_batches_wait_for_the_retry_or_a_new_epoch_or_the_end_of_the_entry() {
+    fn later_batches_wait_only_while_the_retry_may_come() {
         let batch = |epoch, base_sequence| {
             let stamp =
                 ProducerStamp { id: ProducerId(7), epoch: ProducerEpoch(epoch), base_sequence };
@@ -107,9 +127,16 @@ mod tests {
         };
         refused.note("t", index, &batch(0, 3), start);
         refused.note("t", index, &batch(0, 4), start);
-        assert!(!admits(0, 4, Duration::ZERO) && admits(1, 4, Duration::ZERO));
-        assert!(admits(0, 3, Duration::ZERO) && admits(0, 4, Duration::ZERO));
+        let now = Duration::ZERO;
+        assert!(!admits(0, 5, now) && admits(1, 4, now));
+        // The whole pipeline fails a second time.
+        refused.note("t", index, &batch(0, 3), start);
+        assert!(!admits(0, 4, now) && !admits(0, 5, now));
+        assert!(admits(0, 3, now) && admits(0, 4, now));
+        // The producer has given up the first batch.
         refused.note(id, index, &batch(0, 3), start);
-        assert!(!admits(0, 4, GENERATION) && admits(0, 4, 2 * GENERATION));
+        assert!(!admits(0, 4, now) && admits(0, 4, now));
+        refused.note(id, index, &batch(0, 3), start);
+        assert!(!admits(0, 4, GENERATION) && admits(0, 5, 2 * GENERATION));
     }
 }
