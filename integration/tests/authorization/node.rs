@@ -58,6 +58,8 @@ pub(crate) fn settings(port: u16, sasl_port: u16, users: &[&str]) -> Vec<(String
         ("connection.failed.authentication.delay.ms", "0"),
         ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
         ("super.users", "User:admin;User:ANONYMOUS"),
+        // The fixture's records have timestamps of 1970.
+        ("log.retention.ms", "-1"),
     ]
     .map(|(name, value)| (name.to_owned(), value.to_owned()));
     settings.into()

@@ -447,7 +447,7 @@ fn a_reset_or_a_deletion_reaches_a_partition_that_another_broker_leads() -> anyh
     let mut cluster = Cluster::start_pair(Kind::Kelda, Kind::Kelda, &single);
     let router = cluster.router();
     router.create("__consumer_offsets", &[&[1]], &[])?;
-    router.create("t", &[&[2]], &[])?;
+    router.create("t", &[&[2]], &[("retention.ms", "-1")])?;
     let configs = [("share.auto.offset.reset", "earliest"), ("share.assignment.interval.ms", "0")];
     configure(&mut cluster.node(1).connect(), "g", &configs);
     // Broker 2 has the group's configs once it has this later topic.
