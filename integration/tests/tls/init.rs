@@ -30,10 +30,9 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let (directory, out) = (temporary.path(), temporary.path().join("out"));
     let read = |name: &str| fs::read_to_string(out.join(name));
-    init(
-        directory,
-        "--node a.example.com,[2001:db8::1]:9192 --alt-name kafka --install-dir /etc/kelda",
-    )?;
+    let cluster =
+        "--node a.example.com,[2001:db8::1]:9192 --alt-name kafka --install-dir /etc/kelda";
+    init(directory, cluster)?;
     for secret in ["ca.key", "node-1/keystore.pem", "clients/admin/client.properties"] {
         assert_eq!(fs::metadata(out.join(secret))?.permissions().mode() & 0o077, 0, "{secret}");
     }
@@ -48,12 +47,23 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     init(directory, "--client app")?;
     assert_has(&read("clients/app/client.properties")?, "bootstrap.servers=a.example.com:9092,");
     assert_eq!(read("node-1/keystore.pem")?, key);
+    let steps = init(directory, "--add-broker c.example.com")?;
+    assert_has(&steps, "kelda serve /etc/kelda/server.properties");
+    assert!(!init(directory, "--add-broker c.example.com")?.contains("Wrote"));
+    let added = read("node-3/server.properties")?;
+    assert_has(&added, "process.roles=broker\n");
+    assert_has(&added, "voters=1@a.example.com:9093,2@[2001:db8::1]:9193\n");
+    assert_has(&added, "super.users=User:admin;User:node-1;User:node-2\n");
+    assert!(!init(directory, cluster)?.contains("Wrote"));
+    let added_key = read("node-3/keystore.pem")?;
     init(directory, "--renew")?;
     assert_ne!(read("node-1/keystore.pem")?, key);
+    assert_ne!(read("node-3/keystore.pem")?, added_key);
     assert_eq!((read("ca.pem")?, &*read("node-2/server.properties")?), (ca, "edited"));
     for check in [
         "-purpose sslserver -verify_hostname kafka node-1/keystore.pem",
         "-purpose sslserver -verify_ip 2001:db8::1 node-2/keystore.pem",
+        "-purpose sslserver -verify_hostname c.example.com node-3/keystore.pem",
         "-purpose sslclient clients/app/keystore.pem",
     ] {
         let mut openssl = Command::new("openssl");
@@ -65,11 +75,26 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
         ("--node a:9092,a:9093", "overlap"),
         ("--node 0.0.0.0", "not a host name"),
         ("--node a:65535", "expected a port"),
+        ("--add-broker a.example.com", "already a node"),
+        ("--add-broker d.example.com,c.example.com:9093", "overlap"),
         ("--client ../x", "letters, digits"),
         ("--client node-1", "reserved"),
     ] {
         assert_has(&init(directory, options).expect_err(options).to_string(), expected);
     }
+    assert!(!read("nodes.json")?.contains("d.example.com"));
+    Ok(())
+}
+
+#[test]
+fn a_broker_is_added_only_to_a_generated_cluster() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let directory = temporary.path();
+    let error = || init(directory, "--add-broker b.example.com").expect_err("no cluster");
+    assert_has(&error().to_string(), "the cluster's CA");
+    assert!(!directory.join("out").exists());
+    init(directory, "")?;
+    assert_has(&error().to_string(), "a single node");
     Ok(())
 }
 
@@ -141,6 +166,21 @@ fn a_generated_cluster_serves_stock_clients_and_enforces_acls() -> Result<()> {
         password.trim()
     );
     assert_eq!(eventually(|| kcat(&consume))?, "paid\n");
+
+    // A fourth broker joins by the printed steps, while the others keep running.
+    let steps = init(directory, &format!("--add-broker 127.0.0.1:{}", free_ports()))?;
+    let allow = steps.lines().find_map(|line| line.strip_prefix("  kelda acl "));
+    admin(&format!("acl {}", allow.context("an ACL command")?.replace('\'', "")))?;
+    let _added = start(4)?;
+    eventually(|| {
+        admin("topic create wide --if-not-exists --partitions 4 --replication-factor 4")
+    })?;
+    admin("acl allow app --producer --topic wide")?;
+    for partition in 0..4 {
+        let produce = format!("-F out/clients/app/kcat.conf -P -t wide -p {partition} record");
+        eventually(|| kcat(&produce))?;
+    }
+    eventually(|| admin("cluster status"))?;
 
     // The nodes pick up renewed certificates while they run.
     init(directory, "--renew")?;

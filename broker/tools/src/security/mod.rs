@@ -40,9 +40,12 @@ struct Init {
     #[arg(default_value = "kelda-security")]
     directory: PathBuf,
     /// A node's address; repeat it for a cluster. The node listens on PORT (certificates), PORT+1
-    /// (controller) and PORT+2 (passwords). Default: localhost:9092.
+    /// (controller), PORT+2 (passwords) and, on a shared host, PORT+3 (admin). Default: localhost:9092.
     #[arg(long = "node", value_name = "HOST[:PORT]", value_delimiter = ',')]
     nodes: Vec<Node>,
+    /// Add a broker to the cluster that an earlier run generated in the directory. Repeatable.
+    #[arg(long = "add-broker", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    brokers: Vec<Node>,
     /// Another host name or IP address for every node's certificate. Repeatable.
     #[arg(long = "alt-name", value_name = "HOST", value_delimiter = ',')]
     alt_names: Vec<String>,
@@ -71,9 +74,13 @@ impl Init {
     fn run(self) -> Result<(), CliError> {
         let root =
             std::path::absolute(&self.directory).map_err(|it| failed(&self.directory, &it))?;
-        let plan = self.plan(&root)?;
+        let mut plan = self.plan(&root)?;
+        let known = plan.nodes.len();
+        let added = self.brokers.iter().map(|node| plan.add_broker(node.clone()));
+        let added = added.collect::<Result<Vec<_>, _>>().map_err(CliError::Usage)?;
         let authority = authority(&root)?;
-        create(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
+        let write = if plan.nodes.len() > known { replace } else { create };
+        write(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
         for (index, node) in plan.nodes.iter().enumerate() {
             let name = Plan::node_name(index);
             let directory = root.join(&name);
@@ -99,7 +106,12 @@ impl Init {
             }
         }
         say!("");
-        files::next_steps(&plan, &root).lines().for_each(|line| say!("{line}"));
+        let steps = if added.is_empty() {
+            files::next_steps(&plan, &root)
+        } else {
+            files::steps_for_brokers(&plan, &root, &added)
+        };
+        steps.lines().for_each(|line| say!("{line}"));
         Ok(())
     }
 
@@ -109,16 +121,22 @@ impl Init {
             .map_err(CliError::Usage)?;
         let path = root.join(PLAN_FILE);
         if !path.exists() {
+            if !self.brokers.is_empty() {
+                return Err(CliError::Usage(format!(
+                    "{} does not exist; --add-broker needs the directory that holds the cluster's CA",
+                    path.display()
+                )));
+            }
             return Ok(given);
         }
         let recorded = Plan::from_json(&read(&path)?)
             .ok_or_else(|| CliError::Failed(format!("{} is invalid", path.display())))?;
         let is_given =
             !self.nodes.is_empty() || !self.alt_names.is_empty() || self.install_dir.is_some();
-        if is_given && given != recorded {
+        if is_given && !given.is_same_cluster(&recorded) {
             return Err(CliError::Usage(format!(
-                "{} lists other nodes; omit --node, --alt-name and --install-dir, or use another \
-                 directory",
+                "{} lists other nodes; omit --node, --alt-name and --install-dir, and use \
+                 --add-broker to extend that cluster, or another directory for a new one",
                 path.display()
             )));
         }
@@ -159,7 +177,7 @@ fn user_name(name: &str) -> Result<String, String> {
         );
     }
     if name.strip_prefix("node-").is_some_and(|id| id.parse::<u32>().is_ok()) {
-        return Err("this name is reserved for a node, which is a super user".into());
+        return Err("this name is reserved for a node, which has every permission".into());
     }
     Ok(name.to_owned())
 }

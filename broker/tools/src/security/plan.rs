@@ -69,10 +69,11 @@ impl fmt::Display for Node {
     }
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) struct Plan {
-    /// Never empty.
+    /// The voters, of which there is at least one, and then the added brokers.
     pub(super) nodes: Vec<Node>,
+    voter_count: usize,
     alt_names: Vec<String>,
     pub(super) install_dir: Option<String>,
 }
@@ -87,20 +88,52 @@ impl Plan {
             nodes.push(Node { host: "localhost".to_owned(), port: DEFAULT_PORT });
         }
         alt_names.iter().try_for_each(|name| check_host(name.trim_start_matches("*.")))?;
-        for (index, node) in nodes.iter().enumerate() {
-            for other in nodes[..index].iter().filter(|other| other.shares_host_with(node)) {
-                if other.port.abs_diff(node.port) <= Port::Admin as u16 {
-                    return Err(format!("{other} and {node} overlap: each node needs four ports"));
-                }
-                if install_dir.is_some() && other.host == node.host {
-                    return Err("--install-dir needs a host for each node".to_owned());
-                }
-            }
-        }
         if install_dir.as_ref().is_some_and(|directory| !directory.starts_with('/')) {
             return Err("--install-dir must be an absolute path".to_owned());
         }
-        Ok(Self { nodes, alt_names, install_dir })
+        let mut plan = Self { nodes: Vec::new(), voter_count: nodes.len(), alt_names, install_dir };
+        nodes.into_iter().try_for_each(|node| plan.push(node))?;
+        Ok(plan)
+    }
+
+    /// Adds a broker that is no voter, unless it was added before. Returns its index.
+    pub(super) fn add_broker(&mut self, node: Node) -> Result<usize, String> {
+        if self.voter_count == 1 {
+            return Err("a single node has no controller listener that a broker could join".into());
+        }
+        match self.nodes.iter().position(|other| *other == node) {
+            Some(index) if self.is_voter(index) => Err(format!("{node} is already a node")),
+            Some(index) => Ok(index),
+            None => self.push(node).map(|()| self.nodes.len() - 1),
+        }
+    }
+
+    fn push(&mut self, node: Node) -> Result<(), String> {
+        for other in self.nodes.iter().filter(|other| other.shares_host_with(&node)) {
+            if other.port.abs_diff(node.port) <= Port::Admin as u16 {
+                return Err(format!("{other} and {node} overlap: each node needs four ports"));
+            }
+            if self.install_dir.is_some() && other.host == node.host {
+                return Err("--install-dir needs a host for each node".to_owned());
+            }
+        }
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    pub(super) fn voters(&self) -> &[Node] {
+        &self.nodes[..self.voter_count]
+    }
+
+    pub(super) fn is_voter(&self, index: usize) -> bool {
+        index < self.voter_count
+    }
+
+    /// Whether the plans differ at most in their added brokers.
+    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+        self.voters() == other.voters()
+            && self.alt_names == other.alt_names
+            && self.install_dir == other.install_dir
     }
 
     pub(super) fn from_json(text: &str) -> Option<Self> {
@@ -110,16 +143,25 @@ impl Plan {
         };
         let nodes = list("nodes")?.iter().map(|node| node.parse().ok()).collect::<Option<_>>()?;
         let install_dir = json.get("install_dir")?.as_str().map(str::to_owned);
-        Self::new(nodes, list("alt_names")?, install_dir).ok()
+        let mut plan = Self::new(nodes, list("alt_names")?, install_dir).ok()?;
+        if json.get("brokers").is_some() {
+            for broker in list("brokers")? {
+                plan.add_broker(broker.parse().ok()?).ok()?;
+            }
+        }
+        Some(plan)
     }
 
     pub(super) fn to_json(&self) -> String {
         let nodes: Vec<_> = self.nodes.iter().map(Node::to_string).collect();
-        let (alt_names, install_dir) = (&self.alt_names, &self.install_dir);
-        format!(
-            "{:#}\n",
-            json!({"nodes": nodes, "alt_names": alt_names, "install_dir": install_dir})
-        )
+        let (voters, brokers) = nodes.split_at(self.voter_count);
+        let json = json!({
+            "nodes": voters,
+            "brokers": brokers,
+            "alt_names": self.alt_names,
+            "install_dir": self.install_dir,
+        });
+        format!("{json:#}\n")
     }
 
     /// The name of a node's directory and of its user.
@@ -144,8 +186,9 @@ impl Plan {
         self.nodes.iter().any(|other| other != node && other.shares_host_with(node))
     }
 
+    /// The voters' addresses. Added brokers are left out, because they may have been removed again.
     pub(super) fn addresses(&self, port: Port) -> String {
-        self.nodes.iter().map(|node| node.address(port)).collect::<Vec<_>>().join(",")
+        self.voters().iter().map(|node| node.address(port)).collect::<Vec<_>>().join(",")
     }
 }
 
