@@ -41,6 +41,7 @@ fn crates_depend_downwards_only() {
         "controller",
         "kelda-balance",
         "kelda-exposition",
+        "kelda-pattern",
         "kelda-coordinator",
         "kelda-config",
         "kelda-tls",

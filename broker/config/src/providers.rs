@@ -8,8 +8,6 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use fancy_regex::Regex;
-
 use crate::security::is_listener_security;
 use crate::valid::{ConfigType, items};
 use crate::{Settings, definition, properties};
@@ -155,7 +153,7 @@ impl Providers<'_> {
     fn variable(&self, provider: &str, key: &str) -> Result<String, String> {
         let allowlist = format!("{PREFIX}{provider}.param.allowlist.pattern");
         if let Some(pattern) = self.settings.value(&allowlist) {
-            let matches = Regex::new(&format!("^(?:{})$", pattern.trim()))
+            let matches = kelda_pattern::compile_whole(pattern.trim())
                 .map_err(|error| format!("{allowlist} is invalid: {error}"))?
                 .is_match(key);
             if !matches.unwrap_or(false) {

@@ -2,13 +2,11 @@
 
 use std::fmt;
 
-use fancy_regex::{Regex, RegexBuilder};
+use kelda_pattern::{Regex, compile, compile_whole};
 
 use crate::Error;
 
 const SETTING: &str = "ssl.principal.mapping.rules";
-/// Bounds the work that a client's name can cause in a pattern with look-around.
-const BACKTRACK_LIMIT: usize = 100_000;
 
 #[derive(Clone)]
 pub(crate) struct Rules {
@@ -97,13 +95,9 @@ impl Rule {
             Some(("U", rest)) => (str::to_uppercase, rest),
             _ => (str::to_owned, rest),
         };
-        let compile = |pattern: &str| {
-            let regex = RegexBuilder::new(pattern).backtrack_limit(BACKTRACK_LIMIT).build();
-            regex.map_err(|error| error.to_string())
-        };
         let translated = translate(pattern);
         let pattern = compile(&translated)?;
-        let whole = compile(&format!(r"\A(?:{translated})\z"))?;
+        let whole = compile_whole(&translated)?;
         let replacement = pieces(replacement, &pattern)?;
         Ok((Self::Replace(Box::new(Replace { whole, pattern, replacement, change_case })), rest))
     }
@@ -111,7 +105,7 @@ impl Rule {
 
 impl Replace {
     /// Java's `replaceAll`, which also replaces an empty match directly after another match.
-    fn replace_all(&self, name: &str) -> Result<String, fancy_regex::Error> {
+    fn replace_all(&self, name: &str) -> Result<String, kelda_pattern::Error> {
         let mut result = String::new();
         let (mut copied, mut from) = (0, 0);
         while let Some(groups) = self.pattern.captures_from_pos(name, from)? {

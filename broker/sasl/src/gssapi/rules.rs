@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use fancy_regex::{Captures, Regex};
+use kelda_pattern::{Captures, Regex, compile, compile_whole};
 
 use crate::error::quoted;
 
 static SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
     let rule = r"^RULE:\[([0-9]+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?/?([LU])?$";
-    Regex::new(rule).expect("a valid expression")
+    compile(rule).expect("a valid expression")
 });
 
 /// A piece of a format or of a replacement.
@@ -77,7 +77,7 @@ impl Pattern {
         let components = part(1)?.parse().ok()?;
         let substitution = match part(4) {
             Some(from) => {
-                let from = Regex::new(from).ok()?;
+                let from = compile(from).ok()?;
                 let to = pieces(part(5)?, from.captures_len().saturating_sub(1), true)?;
                 Some(Substitution { from, to, limit: usize::from(part(6).is_none()) })
             }
@@ -86,7 +86,7 @@ impl Pattern {
         Some(Self {
             components,
             format: pieces(part(2)?, components, false)?,
-            condition: part(3).map(|it| Regex::new(&format!("^(?:{it})$"))).transpose().ok()?,
+            condition: part(3).map(compile_whole).transpose().ok()?,
             substitution,
             case: part(7).map(|it| if it == "L" { str::to_lowercase } else { str::to_uppercase }),
         })
@@ -94,7 +94,7 @@ impl Pattern {
 
     /// `parts` is the realm, then the components.
     fn apply(&self, parts: &[&str]) -> Result<Option<String>, String> {
-        let failed = |error: fancy_regex::Error| format!("a rule failed: {error}");
+        let failed = |error: kelda_pattern::Error| format!("a rule failed: {error}");
         if parts.len() - 1 != self.components {
             return Ok(None);
         }
@@ -204,6 +204,7 @@ mod tests {
             "RULE:[1:$1]([)",
             "RULE:[1:$1]s/a/$1/",
             "RULE:[1:$1]/X",
+            r"RULE:[1:$1]s/(a\g1b\g1c\g1|x)/y/",
         ] {
             assert!(PrincipalRules::parse(rule, "HOME").is_err(), "{rule}");
         }

@@ -1,10 +1,7 @@
 //! Names as Kafka's tools take them: expressions of Java's, with look-ahead and references back.
 
-use fancy_regex::{Regex, RegexBuilder};
 use kelda_client::error::CliError;
-
-/// Steps back that a name may take; one that takes more does not match.
-const BACKTRACK_MAX: usize = 100_000;
+use kelda_pattern::Regex;
 
 /// An expression that whole names match.
 pub(super) struct Pattern(Regex);
@@ -19,9 +16,7 @@ impl Pattern {
 pub(super) fn compile(given: &str) -> Result<Pattern, CliError> {
     let pattern = given.replace(',', "|").replace(char::is_whitespace, "");
     let pattern = pattern.trim_matches(['"', '\'']);
-    let build = |pattern: &str| RegexBuilder::new(pattern).backtrack_limit(BACKTRACK_MAX).build();
-    // By itself first: `a)(b` is none, and would be one between parentheses.
-    let whole = build(pattern).and_then(|_| build(&format!(r"\A(?:{pattern})\z")));
+    let whole = kelda_pattern::compile_whole(pattern);
     whole.map(Pattern).map_err(|_| CliError::Failed(format!("{pattern} is an invalid regex.")))
 }
 
