@@ -82,6 +82,9 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     ] {
         assert_has(&init(directory, options).expect_err(options).to_string(), expected);
     }
+    fs::create_dir(out.join("node-4"))?;
+    let error = init(directory, "--add-broker d.example.com").expect_err("a foreign directory");
+    assert_has(&error.to_string(), "node-4 exists");
     assert!(!read("nodes.json")?.contains("d.example.com"));
     Ok(())
 }

@@ -78,6 +78,14 @@ impl Init {
         let known = plan.nodes.len();
         let added = self.brokers.iter().map(|node| plan.add_broker(node.clone()));
         let added = added.collect::<Result<Vec<_>, _>>().map_err(CliError::Usage)?;
+        // Existing files are kept, so a copied directory would give the broker another node's identity.
+        let mut directories = (known..plan.nodes.len()).map(|it| root.join(Plan::node_name(it)));
+        if let Some(directory) = directories.find(|it| it.exists()) {
+            return Err(CliError::Usage(format!(
+                "{} exists, but {PLAN_FILE} does not list that node; move it away",
+                directory.display()
+            )));
+        }
         let authority = authority(&root)?;
         let write = if plan.nodes.len() > known { replace } else { create };
         write(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
