@@ -39,3 +39,42 @@ impl Safeguard {
         cfg!(debug_assertions) && DISABLED.get() == Some(self)
     }
 }
+
+/// A protection of repair and recovery that a simulation can disable. [`Safeguard`] is released
+/// and cannot gain variants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Protection {
+    /// No producer id or epoch is issued twice after a restore or a metadata repair.
+    UniqueIds,
+    /// Data is deleted only with proof that it is Kelda's own and obsolete.
+    ProofOfDeletion,
+    /// Missing journals and segments from another time are detected.
+    FileProvenance,
+    /// A repair stays within the free space, and affects only its own partition.
+    RepairBudget,
+    /// A follower that missed removed tombstones or markers does not keep what they removed.
+    CompactionAgreement,
+    /// One node's wall clock neither deletes what the others would keep nor stalls a timeout.
+    ClockAgreement,
+    /// The histories of two formations of a quorum are never merged.
+    QuorumIdentity,
+}
+
+thread_local! {
+    static DISABLED_PROTECTION: Cell<Option<Protection>> = const { Cell::new(None) };
+}
+
+impl Protection {
+    /// Disables this protection on the calling thread.
+    pub fn disable(self) {
+        DISABLED_PROTECTION.set(Some(self));
+    }
+
+    /// Always false without debug assertions.
+    #[inline]
+    #[must_use]
+    pub fn is_disabled(self) -> bool {
+        cfg!(debug_assertions) && DISABLED_PROTECTION.get() == Some(self)
+    }
+}
