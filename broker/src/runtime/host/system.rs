@@ -59,6 +59,11 @@ pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     Pool::start(threads)
 }
 
+/// Delivers the result of a pool job. The simulation delays it by the duration of the job's IO.
+pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
+    deliver();
+}
+
 /// Runs a blocking job on a new low-priority thread.
 pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("slow".to_owned()).stack_size(1 << 20);
