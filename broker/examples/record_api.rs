@@ -1,11 +1,12 @@
-//! Generates `tests/generated/released_api.rs`, which compiles only while every public item of a
+//! Generates a file of `tests/generated`, which compiles only while every public item of a
 //! release keeps its path and signature.
 //!
 //! The arguments are the release's rustdoc JSON files, one for each crate:
 //!
 //! ```text
-//! RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Zunstable-options --output-format json' \
-//!     cargo doc --no-deps --lib -p protocol-compat -p storage -p controller -p broker
+//! RUSTC_BOOTSTRAP=1 \
+//!     RUSTDOCFLAGS='-Zunstable-options --output-format json --document-hidden-items' \
+//!     cargo doc --no-deps --lib --workspace --exclude integration
 //! cargo run -p broker --example record_api -- target/doc/*.json
 //! ```
 
@@ -27,10 +28,15 @@ const PUBLIC_MODULES: &[(&str, &str)] = &[
     ("std::str::", "std::str"),
     ("std::thread::", "std::thread"),
     ("std::os::fd::", "std::os::fd"),
+    ("std::os::unix::net::", "std::os::unix::net"),
     ("std::sync::poison::", "std::sync"),
     ("std::sync::once_lock::", "std::sync"),
     ("bytes::", "bytes"),
+    ("clap_builder::", "clap"),
     ("imbl::", "imbl"),
+    ("regex::", "regex"),
+    ("rustls::", "rustls"),
+    ("rustls_pki_types::", "rustls::pki_types"),
     ("prometheus::", "prometheus"),
     ("foldhash::convenience::", "foldhash"),
     ("kafka_protocol::protocol::str_bytes::", "kafka_protocol::protocol"),
@@ -70,6 +76,10 @@ fn join(values: &Value, separator: &str, render: impl FnMut(&Value) -> String) -
 
 fn item<'a>(krate: &'a Value, id: &Value) -> &'a Value {
     &krate["index"][id.to_string()]
+}
+
+fn is_non_exhaustive(item: &Value) -> bool {
+    list(&item["attrs"]).iter().any(|attribute| attribute == "non_exhaustive")
 }
 
 fn definition(krate: &Value, id: &Value) -> String {
@@ -134,6 +144,7 @@ impl Source<'_> {
         match self.public.get(&name) {
             Some(public) => format!("{public}{arguments}"),
             // Other crates cannot name this type.
+            None if name.is_empty() => "_".to_owned(),
             None if self.krate["paths"][path["id"].to_string()]["crate_id"] == 0 => "_".to_owned(),
             None => format!("{name}{arguments}"),
         }
@@ -234,6 +245,12 @@ impl Source<'_> {
                 let output = output.ty(&function["sig"]["output"]);
                 let signature = format!("({}) -> {output}", inputs.join(", "));
                 let generics = [outer, &function["generics"]];
+                let mut words =
+                    signature.split(|c: char| !c.is_alphanumeric() && !"_'".contains(c));
+                if words.any(|word| word == "_") {
+                    // Other crates cannot write this signature.
+                    return println!("// {path} has a private type in its signature.");
+                }
                 self.check(keyword, &generics, &signature, &call.replace("::<>", ""));
             }
             ("constant" | "assoc_const" | "static", it) => {
@@ -245,32 +262,42 @@ impl Source<'_> {
     }
 
     /// A match arm that checks the fields of a struct or an enum variant.
-    fn arm(self, path: &str, kind: &Value) -> String {
+    fn arm(self, path: &str, kind: &Value, may_grow: bool) -> String {
         let (name, shape) = variant(kind);
         let ids = list(if name == "tuple" { shape } else { &shape["fields"] });
         let (mut pattern, mut body) = (String::new(), String::new());
+        let mut has_private_type = false;
         for (index, id) in ids.iter().filter(|id| !id.is_null()).enumerate() {
             let field = item(self.krate, id);
+            let ty = self.ty(&field["inner"]["struct_field"]);
+            if ty == "_" {
+                has_private_type = true;
+                continue;
+            }
             pattern += &format!("{}: a{index}, ", text(&field["name"]));
-            body += &format!("let _: &{} = a{index}; ", self.ty(&field["inner"]["struct_field"]));
+            body += &format!("let _: &{ty} = a{index}; ");
         }
-        let has_private = shape["has_stripped_fields"] == true
+        let has_private = may_grow
+            || has_private_type
+            || shape["has_stripped_fields"] == true
             || ids.contains(&Value::Null)
             || self.this == EXTENSIBLE;
         format!("{path} {{ {pattern}{} }} => {{ {body}}} ", if has_private { ".." } else { "" })
     }
 
-    fn data_type(self, path: &str, data: &Value) {
+    fn data_type(self, path: &str, data: &Value, may_grow: bool) {
         let names: Vec<_> = self.parameters(&data["generics"]).into_iter().map(|it| it.0).collect();
         let this = &format!("{path}<{}>", names.join(", "));
         let source = Source { this, ..self };
         let arms = if data["variants"].is_null() {
-            source.arm("It", &data["kind"])
+            source.arm("It", &data["kind"], may_grow)
         } else {
             join(&data["variants"], "", |id| {
                 let it = item(self.krate, id);
-                source.arm(&format!("It::{}", text(&it["name"])), &it["inner"]["variant"]["kind"])
-            })
+                let (path, kind) =
+                    (format!("It::{}", text(&it["name"])), &it["inner"]["variant"]["kind"]);
+                source.arm(&path, kind, is_non_exhaustive(it))
+            }) + if may_grow { "_ => {} " } else { "" }
         };
         let mut traits = vec!["Sized".to_owned()];
         for block in list(&data["impls"]).iter().map(|id| &item(self.krate, id)["inner"]["impl"]) {
@@ -279,6 +306,8 @@ impl Source<'_> {
                 Source { this, ..self }.members(&block["items"], &block["generics"]);
             } else if CHECKED_TRAITS.contains(&text(&block["trait"]["path"]))
                 && block["is_negative"] == false
+                && (block["is_synthetic"] == true
+                    || list(&block["generics"]["where_predicates"]).is_empty())
                 && names.is_empty()
             {
                 traits.push(self.path(&block["trait"]));
@@ -299,7 +328,7 @@ impl Source<'_> {
     fn item(self, path: &str, id: &Value) {
         let item = item(self.krate, id);
         match variant(&item["inner"]) {
-            ("struct" | "enum", data) => self.data_type(path, data),
+            ("struct" | "enum", data) => self.data_type(path, data, is_non_exhaustive(item)),
             ("trait", it) => {
                 let bound = serde_json::json!({ "trait_bound": { "trait": { "id": id } } });
                 let this = serde_json::json!({ "name": "This", "kind": { "type": { "bounds": [bound] } } });

@@ -1,4 +1,4 @@
-//! The public Rust items of the released version keep their paths and signatures.
+//! The public Rust items of each release keep their paths and signatures.
 //!
 //! The compiler is the test: this file stops compiling when one of them changes.
 
@@ -6,3 +6,8 @@
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
 #[path = "generated/released_api.rs"]
 mod generated;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api_26cfba5.rs"]
+mod generated_26cfba5;

@@ -354,8 +354,13 @@ mod tests {
         let stale = RENAMED.iter().filter(|(module, _)| !modules.contains_key(*module));
         let mut errors: Vec<_> = stale.map(|it| format!("{} does not exist", it.0)).collect();
         let targets: Vec<_> = modules.iter().filter(|it| *it.1).map(|it| logger_of(it.0)).collect();
-        let released = root.join("integration/tests/data/released/log-targets.txt");
-        let released = std::fs::read_to_string(released).expect("the released targets");
+        let releases = std::fs::read_dir(root.join("integration/tests/data/released"));
+        let read = |release: std::fs::DirEntry| {
+            std::fs::read_to_string(release.path().join("log-targets.txt"))
+        };
+        let released: std::io::Result<String> =
+            releases.expect("a directory").flatten().map(read).collect();
+        let released = released.expect("the released targets");
         let lost = released.lines().filter(|name| targets.iter().all(|it| it != name));
         errors.extend(lost.map(|name| format!("no module logs as {name}")));
         for target in targets.iter().filter(|it| released.lines().all(|name| name != *it)) {

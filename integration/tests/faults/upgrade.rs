@@ -1,7 +1,7 @@
-//! Log directories that the released version wrote open whole.
+//! Log directories that each release wrote open whole.
 //!
 //! Each archive holds a log directory and the state that the released broker served from it.
-//! `KELDA_RECORD_RELEASE=1 KELDA_BIN=<released kelda>` writes the archives.
+//! `KELDA_RECORD_RELEASE=COMMIT KELDA_BIN=<released kelda>` writes the archives of one release.
 
 use std::fs;
 use std::path::Path;
@@ -35,22 +35,34 @@ fn record(stop: Stop, archive: &Path) -> Result<()> {
     tar(cluster.node(1), "-cSzf", archive).map(drop)
 }
 
-fn opens_whole(stop: Stop, archive: &str) -> Result<()> {
-    let archive = repository().join("integration/tests/data/released").join(archive);
-    if std::env::var_os("KELDA_RECORD_RELEASE").is_some() {
+fn opens_whole(release: &str, stop: Stop) -> Result<()> {
+    let name = match stop {
+        Stop::Clean => "clean-stop.tar.gz",
+        Stop::Crash => "crash.tar.gz",
+    };
+    let archive = repository().join("integration/tests/data/released").join(release).join(name);
+    if std::env::var_os("KELDA_RECORD_RELEASE").is_some_and(|recorded| recorded == release) {
         return record(stop, &archive);
     }
     let mut cluster = unstarted(1, SETTINGS);
     let (router, data) = (cluster.router(), cluster.node(1).data());
     tar(cluster.node(1), "-xzf", &archive)?;
     let expected: State = serde_json::from_slice(&fs::read(data.with_file_name("state.json"))?)?;
-    execute(Command::new(build_kelda()).args(["log", "verify"]).arg(&data))?;
+    let verify = || execute(Command::new(build_kelda()).args(["log", "verify"]).arg(&data));
+    match (release, stop) {
+        ("fb66e2a", _) | (_, Stop::Clean) => drop(verify()?),
+        (_, Stop::Crash) => {
+            let error = verify().expect_err("a journal awaits replay").to_string();
+            assert!(error.contains("only in the journal"), "{error}");
+        }
+    }
     // The later starts read the files that the first one added.
     for stop in [Stop::Crash, Stop::Clean] {
         cluster.start_all();
         assert_eq!(lasting(observe(&router)?), expected);
         stop.apply(&mut cluster);
     }
+    verify()?;
     cluster.start_all();
     let written = write(&router, EVENTS, 0, "later", 1)?;
     assert_eq!(values(&router, EVENTS, 0)?[expected["committed records"].len()..], written);
@@ -59,11 +71,21 @@ fn opens_whole(stop: Stop, archive: &str) -> Result<()> {
 }
 
 #[test]
-fn a_released_directory_opens_after_a_clean_stop() -> Result<()> {
-    opens_whole(Stop::Clean, "clean-stop.tar.gz")
+fn a_directory_of_fb66e2a_opens_after_a_clean_stop() -> Result<()> {
+    opens_whole("fb66e2a", Stop::Clean)
 }
 
 #[test]
-fn a_released_directory_opens_after_a_crash() -> Result<()> {
-    opens_whole(Stop::Crash, "crash.tar.gz")
+fn a_directory_of_fb66e2a_opens_after_a_crash() -> Result<()> {
+    opens_whole("fb66e2a", Stop::Crash)
+}
+
+#[test]
+fn a_directory_of_26cfba5_opens_after_a_clean_stop() -> Result<()> {
+    opens_whole("26cfba5", Stop::Clean)
+}
+
+#[test]
+fn a_directory_of_26cfba5_opens_after_a_crash() -> Result<()> {
+    opens_whole("26cfba5", Stop::Crash)
 }

@@ -1,6 +1,7 @@
-//! Every name of the released version still exists. Additions need no change here.
+//! Every name of each release still exists. Additions need no change here.
 //!
-//! `KELDA_RECORD_RELEASE=1`, run in the tree of a release, writes the lists in `data/released`.
+//! `KELDA_RECORD_RELEASE=COMMIT`, run in the tree of a release, writes the lists in
+//! `data/released/COMMIT`.
 //! `broker/tests/released_api.rs` checks the public Rust items.
 
 use std::collections::BTreeSet;
@@ -18,17 +19,28 @@ use kafka_protocol::messages::{DescribeConfigsRequest, JoinGroupRequest};
 /// The names under which the binary can be called.
 const PROGRAMS: &str = "kelda cub kafka-broker-api-versions kafka-cluster kafka-configs \
     kafka-console-consumer kafka-console-producer kafka-consumer-groups kafka-get-offsets \
-    kafka-metadata-quorum kafka-server-start kafka-storage kafka-topics";
+    kafka-metadata-quorum kafka-server-start kafka-storage kafka-topics kafka-acls \
+    kafka-delete-records kafka-dump-log kafka-features kafka-leader-election kafka-log-dirs \
+    kafka-reassign-partitions";
 
 fn includes_released(list: &str, current: impl IntoIterator<Item = String>) -> Result<()> {
     let current: BTreeSet<_> = current.into_iter().collect();
-    let path = repository().join(format!("integration/tests/data/released/{list}.txt"));
-    if std::env::var_os("KELDA_RECORD_RELEASE").is_some() {
-        fs::write(&path, current.iter().fold(String::new(), |text, name| text + name + "\n"))?;
+    let (releases, file) =
+        (repository().join("integration/tests/data/released"), format!("{list}.txt"));
+    if let Some(release) = std::env::var_os("KELDA_RECORD_RELEASE") {
+        let text = current.iter().fold(String::new(), |text, name| text + name + "\n");
+        fs::write(releases.join(release).join(&file), text)?;
     }
-    let released = fs::read_to_string(path)?;
-    let missing: Vec<_> = released.lines().filter(|name| !current.contains(*name)).collect();
-    anyhow::ensure!(!released.is_empty() && missing.is_empty(), "missing {list}: {missing:#?}");
+    let mut count = 0;
+    for release in fs::read_dir(releases)? {
+        let path = release?.path().join(&file);
+        // An earlier release may lack the whole feature.
+        let released = if path.exists() { fs::read_to_string(&path)? } else { String::new() };
+        let missing: Vec<_> = released.lines().filter(|name| !current.contains(*name)).collect();
+        anyhow::ensure!(missing.is_empty(), "missing from {}: {missing:#?}", path.display());
+        count += released.lines().count();
+    }
+    anyhow::ensure!(count > 0, "no release has {list}");
     Ok(())
 }
 
@@ -71,6 +83,23 @@ fn make_targets() -> Result<()> {
     let targets =
         rules.filter_map(|it| it[0].split_once(':')).flat_map(|(names, _)| names.split(' '));
     includes_released("make-targets", targets.map(str::to_owned))
+}
+
+/// The dotted names of the properties in a JSON schema.
+fn properties(schema: &serde_json::Value, prefix: &str) -> Vec<String> {
+    let children = schema["properties"].as_object().into_iter().flatten();
+    children
+        .flat_map(|(name, child)| {
+            let nested = properties(child, &format!("{prefix}{name}."));
+            nested.into_iter().chain([format!("{prefix}{name}")])
+        })
+        .collect()
+}
+
+#[test]
+fn chart_values() -> Result<()> {
+    let schema = fs::read(repository().join("docker/helm/kelda/values.schema.json"))?;
+    includes_released("chart-values", properties(&serde_json::from_slice(&schema)?, ""))
 }
 
 #[test]
