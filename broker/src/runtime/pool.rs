@@ -261,11 +261,8 @@ impl Pool {
         job: impl FnOnce() -> R + Send + 'static,
         kind: Kind,
     ) -> oneshot::Receiver<R> {
-        let (sender, receiver) = oneshot::channel();
-        let run = move || {
-            let _ = sender.send(job());
-        };
-        self.push(Box::new(run), kind);
+        let (run, receiver) = with_receiver(job);
+        self.push(run, kind);
         receiver
     }
 }
@@ -286,6 +283,17 @@ impl PoolThreads {
             }
         }
     }
+}
+
+fn with_receiver<R: Send + 'static>(
+    job: impl FnOnce() -> R + Send + 'static,
+) -> (Job, oneshot::Receiver<R>) {
+    let (sender, receiver) = oneshot::channel();
+    let run = move || {
+        let result = job();
+        super::host::finish_job(move || drop(sender.send(result)));
+    };
+    (Box::new(run), receiver)
 }
 
 #[cfg(test)]
