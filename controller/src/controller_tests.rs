@@ -182,11 +182,11 @@ fn new_cluster_has_the_features_of_kafka_and_a_first_whole_image() {
         ("transaction.version", 2),
     ];
     assert_eq!(features, expected.map(|(n, l)| (n.to_owned(), l)));
-    // LeaderChange, KRaftVersion, Voters; Begin, six features, min.insync.replicas, End; RegisterController.
-    assert_eq!(image.offset().0, 12);
+    // LeaderChange, KRaftVersion, Voters; Begin, six features, min.insync.replicas, End; quorum id, RegisterController.
+    assert_eq!(image.offset().0, 13);
     let (offset, delta) = bed.last_published();
     assert!(delta.from_start);
-    assert_eq!(offset, 12);
+    assert_eq!(offset, 13);
     assert_eq!(bed.log.flushes(), 1, "one flush makes a new cluster");
     let state = std::fs::read_to_string(bed.dir.path().join(METADATA_DIR).join("quorum-state"));
     assert_eq!(
@@ -201,7 +201,7 @@ fn static_quorum_has_no_voters_in_its_log() {
     bed.quorum = QuorumConfig::Static(vec![(BrokerId(1), "127.0.0.1".into(), 9093)]);
     let handle = bed.start();
     assert_eq!(handle.image().features().level("kraft.version"), 0);
-    assert_eq!(handle.image().offset().0, 10);
+    assert_eq!(handle.image().offset().0, 11);
     let state = std::fs::read_to_string(bed.dir.path().join(METADATA_DIR).join("quorum-state"));
     assert_eq!(
         state.expect("written"),
@@ -469,13 +469,15 @@ fn producer_ids_are_never_given_twice() {
         .with_broker_id(messages::BrokerId(1))
         .with_broker_epoch(epoch);
     let first = bed.run(handle.ask(request.clone()));
-    assert_eq!((first.error_code, first.producer_id_start.0, first.producer_id_len), (0, 0, 1_000));
+    assert_eq!((first.error_code, first.producer_id_len), (0, 1_000));
+    let next = bed.run(handle.ask(request.clone())).producer_id_start.0;
+    assert_eq!(next, first.producer_id_start.0 + 1_000);
     bed.run(handle.shutdown());
     let handle = bed.start();
     let stale = bed.run(handle.ask(request.clone().with_broker_epoch(epoch + 1)));
     assert_eq!(stale.error_code, ErrorCode::StaleBrokerEpoch.code());
     let second = bed.run(handle.ask(request));
-    assert_eq!(second.producer_id_start.0, 1_000);
+    assert!((next + 1_000..1 << 53).contains(&second.producer_id_start.0));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The controller on its node: decides while it leads, follows the log while another does, and says what is committed.
 
+mod history;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -102,6 +104,8 @@ pub(crate) struct Core {
     leaderless_since: Option<Instant>,
     /// Somebody may lead now who may lose records.
     unclean_is_due: bool,
+    /// Whether this epoch has allocated producer ids.
+    has_skipped_ids: bool,
 }
 
 impl Core {
@@ -146,6 +150,7 @@ impl Core {
             last_leader: None,
             leaderless_since: None,
             unclean_is_due: false,
+            has_skipped_ids: false,
         };
         core.carry_out(tasks)?;
         core.end_turn()?;
@@ -301,6 +306,7 @@ impl Core {
         let published = image.map(|(image, mut delta)| {
             delta.from_start = !std::mem::replace(&mut self.has_published, true);
             self.node.adapt_timeouts(self.config.timeouts, &image);
+            self.node.adopt_quorum_id(&image);
             self.published = Arc::new(image);
             (Arc::clone(&self.published), Arc::new(delta))
         });
@@ -316,6 +322,7 @@ impl Core {
             self.append(&records)?;
             activation::check_features(self.replay.image().features().levels.iter())?;
         }
+        self.record_history()?;
         self.register_controller()
     }
 
@@ -533,6 +540,7 @@ impl Core {
             }
             return Ok(request.not_controller());
         }
+        self.raise_epochs_above_logs(request)?;
         let beat = |context: &mut Context<'_>, sessions: &mut Sessions, now| {
             brokers::heartbeat(context, sessions, now, request)
         };

@@ -20,6 +20,7 @@ mod core;
 pub mod decide;
 mod driver;
 pub mod error;
+pub mod history;
 mod identity;
 pub mod image;
 pub mod log_report;

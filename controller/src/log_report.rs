@@ -18,6 +18,8 @@ const FEATURE: &str = "kelda.log.reports";
 /// Far above the tags that Kafka assigns in sequence.
 const TAG: i32 = 19_269;
 const REPORT_BYTES: usize = 45;
+const EPOCHS_TAG: i32 = TAG + 1;
+const EPOCH_BYTES: usize = 24;
 
 /// How far the controller can rely on a reported log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,4 +103,30 @@ pub(crate) fn read(request: &BrokerHeartbeatRequest) -> LogReports {
         Some((key, report))
     };
     field.chunks_exact(REPORT_BYTES).filter_map(read).collect()
+}
+
+/// The latest leader epoch of each log that is ahead of the broker's metadata.
+pub type LogEpochs = BTreeMap<(TopicId, PartitionIndex), LeaderEpoch>;
+
+/// Asks the controller to raise the leader epochs of these partitions above those of the logs.
+pub fn attach_epochs(request: &mut BrokerHeartbeatRequest, epochs: &LogEpochs) {
+    if epochs.is_empty() {
+        return;
+    }
+    let mut out = BytesMut::with_capacity(epochs.len() * EPOCH_BYTES);
+    for ((topic, index), epoch) in epochs {
+        out.put_u128(topic.0.as_u128());
+        out.put_i32(index.0);
+        out.put_i32(epoch.0);
+    }
+    request.unknown_tagged_fields.insert(EPOCHS_TAG, out.freeze());
+}
+
+pub(crate) fn read_epochs(request: &BrokerHeartbeatRequest) -> LogEpochs {
+    let field = request.unknown_tagged_fields.get(&EPOCHS_TAG);
+    let read = |mut bytes: &[u8]| {
+        let key = (TopicId(Uuid::from_u128(bytes.get_u128())), PartitionIndex(bytes.get_i32()));
+        (key, LeaderEpoch(bytes.get_i32()))
+    };
+    field.into_iter().flat_map(|field| field.chunks_exact(EPOCH_BYTES)).map(read).collect()
 }

@@ -7,6 +7,7 @@ use std::fmt::Debug;
 
 use protocol_compat::ids::BrokerId;
 
+pub use crate::raft::lineage::Lineage;
 pub use crate::raft::quorum::messages::{
     Answer, Batches, Fetch, LogEnd, Replica, Request, RequestId, Standing, Token, Vote,
 };
@@ -22,6 +23,9 @@ pub trait Peers: Send + Sync + Debug {
 
     /// Where a voter is reached, as the log says.
     fn meet(&self, id: BrokerId, host: &str, port: u16);
+
+    /// The lineage to send with every later message, and to check those of other nodes against.
+    fn set_lineage(&self, _lineage: &Lineage) {}
 
     /// The negative ids under which `controller.quorum.bootstrap.servers` are reached.
     fn bootstrap_servers(&self) -> Vec<BrokerId> {

@@ -5,10 +5,14 @@
 use std::path::Path;
 
 use storage::disk::FileSystem;
+use storage::format::meta_properties::MetaProperties;
+use storage::format::names::META_PROPERTIES;
 
 use crate::bootstrap::BOOTSTRAP_CHECKPOINT;
 use crate::error::{ControllerError, io_error};
+use crate::raft::markers::{VoterState, read_small};
 use crate::raft::quorum::Status;
+use crate::raft::quorum_store::QuorumStore;
 use crate::raft::recovery::Inspection;
 
 /// Returns one line for each problem in the directory.
@@ -58,10 +62,7 @@ pub fn repair(
         if found.needs_recovery() {
             (found.state.status, found.state.loss_accepted) = (Status::Recovering, true);
         }
-        found.apply(fs)?;
-        if let Some(election) = found.state.election() {
-            crate::raft::quorum_store::QuorumStore::new(dir).store(fs, &election)?;
-        }
+        store(fs, dir, &found)?;
     }
     Ok(steps)
 }
@@ -94,7 +95,67 @@ pub fn force_vote(
     steps.push("let this node vote. Metadata that no running voter has is lost".to_owned());
     if apply {
         found.state.status = Status::Voting;
-        found.apply(fs)?;
+        if may_be_voter(fs, dir, &found.state)? {
+            found.state.skip_lost_epochs();
+        }
+        store(fs, dir, &found)?;
     }
     Ok(steps)
+}
+
+/// Prepares a directory that was put back from a backup. The next active controller then raises
+/// all leader epochs and fences all transactional producers. Without `apply`, it changes nothing.
+///
+/// # Errors
+/// As for [`verify`], or the backup is damaged.
+pub fn mark_restored(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    apply: bool,
+) -> Result<Vec<String>, ControllerError> {
+    let mut found = Inspection::read(fs, dir)?;
+    if let Some(loss) = &found.loss {
+        return Err(ControllerError::Refused(format!(
+            "{loss}. Restore an intact backup, or run `kelda log repair --apply {}` first",
+            dir.display()
+        )));
+    }
+    let Some(election) = found.state.election() else {
+        return Ok(vec!["this node has no metadata: nothing to do".to_owned()]);
+    };
+    if !may_be_voter(fs, dir, &found.state)? {
+        return Ok(vec!["this node is not a voter: nothing to do".to_owned()]);
+    }
+    if found.needs_recovery() {
+        (found.state.status, found.state.loss_accepted) = (Status::Recovering, true);
+    }
+    found.state.restored_from = Some(election.epoch.0);
+    let epoch = found.state.skip_lost_epochs();
+    if apply {
+        store(fs, dir, &found)?;
+    }
+    Ok(vec![format!(
+        "the next start raises all leader epochs to {epoch} and fences all transactional producers"
+    )])
+}
+
+/// False for an observer, which could follow no leader if its epoch were raised.
+fn may_be_voter(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    state: &VoterState,
+) -> Result<bool, ControllerError> {
+    let path = dir.with_file_name(META_PROPERTIES);
+    let Ok(MetaProperties { node_id, .. }) = MetaProperties::parse(&read_small(fs, &path)?) else {
+        return Ok(false);
+    };
+    if !state.voters.is_empty() {
+        return Ok(state.voters.iter().any(|voter| voter.id == node_id.0));
+    }
+    Ok(state.election().and_then(|it| it.voters).is_none_or(|voters| voters.contains(&node_id)))
+}
+
+fn store(fs: &dyn FileSystem, dir: &Path, found: &Inspection) -> Result<(), ControllerError> {
+    found.apply(fs)?;
+    found.state.election().map_or(Ok(()), |election| QuorumStore::new(dir).store(fs, &election))
 }

@@ -19,7 +19,7 @@ use protocol_compat::codec::UnregisterControllerRequest;
 use crate::core::{Core, ToldWhen};
 use crate::decide::{
     PartitionQuota, acls, activation, brokers, configs, directories, elections, isr, partitions,
-    producer_ids, quorum, quotas, reassignments, scram, topics,
+    quorum, quotas, reassignments, scram, topics,
 };
 use crate::error::ControllerError;
 use crate::not_controller::NotController;
@@ -128,9 +128,7 @@ requests! {
     64 UnregisterBrokerRequest = |core, _asked, r| {
         core.decide(|context, _, _| brokers::unregister(context, r))
     };
-    67 AllocateProducerIdsRequest = |core, _asked, r| {
-        core.decide(|context, _, _| producer_ids::allocate(context, r))
-    };
+    67 AllocateProducerIdsRequest = |core, _asked, r| core.allocate_producer_ids(r);
     70 ControllerRegistrationRequest = |core, _asked, r| {
         core.decide(|context, _, _| activation::register_other(context, r))
     };

@@ -166,6 +166,7 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
     if !Safeguard::CrashElection.is_disabled() {
         log_report::announce(&mut request, &unflushed_topics(shared));
     }
+    controller::history::announce(&mut request, &shared.controller.image());
     request
 }
 
@@ -199,6 +200,7 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     if !Safeguard::CrashElection.is_disabled() {
         log_report::attach(&mut request, &shared.replicas.reports());
     }
+    log_report::attach_epochs(&mut request, &shared.replicas.epochs_ahead());
     let image = shared.controller.image();
     if let Some(cordoned) = shared.directories.unreported_cordon(&image, shared.node_id()) {
         protocol_compat::codec::set_cordoned_log_dirs(&mut request, &cordoned);

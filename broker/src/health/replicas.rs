@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use controller::log_report::{LogReport, LogReports};
+use controller::log_report::{LogEpochs, LogReport, LogReports};
 use protocol_compat::hot::replication::Place as Key;
-use protocol_compat::ids::{DirectoryId, Offset, TopicPartition};
+use protocol_compat::ids::{DirectoryId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::Notify;
 
 /// Why a replica is offline.
@@ -39,6 +39,7 @@ pub(crate) struct Replicas {
 struct State {
     offline: BTreeMap<Key, Offline>,
     reports: LogReports,
+    epochs_ahead: LogEpochs,
     repairs: u64,
 }
 
@@ -64,6 +65,7 @@ impl Replicas {
     pub(crate) fn forget(&self, key: Key) -> Option<Offline> {
         let mut state = self.state();
         state.reports.remove(&key);
+        state.epochs_ahead.remove(&key);
         state.offline.remove(&key)
     }
 
@@ -80,6 +82,21 @@ impl Replicas {
 
     pub(crate) fn reports(&self) -> LogReports {
         self.state().reports.clone()
+    }
+
+    /// Sets or clears the epoch of a log that is ahead of the metadata. Returns whether it is new.
+    pub(crate) fn set_epoch_ahead(&self, key: Key, epoch: Option<LeaderEpoch>) -> bool {
+        let Some(epoch) = epoch else {
+            self.state().epochs_ahead.remove(&key);
+            return false;
+        };
+        let is_new = self.state().epochs_ahead.insert(key, epoch).is_none();
+        self.reported.notify_one();
+        is_new
+    }
+
+    pub(crate) fn epochs_ahead(&self) -> LogEpochs {
+        self.state().epochs_ahead.clone()
     }
 
     pub(crate) fn count_repair(&self) {

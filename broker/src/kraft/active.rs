@@ -91,6 +91,13 @@ impl ActiveController {
         self.links.as_ref()?.incompatible()
     }
 
+    /// What `/readyz` says while this node has no leader and knows of another history.
+    pub(crate) fn history_conflict(&self) -> Option<String> {
+        let has_foreign = super::lock(&self.links.as_ref()?.shared.histories).has_foreign();
+        has_foreign
+            .then(|| format!("not ready: a controller {}\n", super::histories::OTHER_HISTORY))
+    }
+
     /// Whether this node's controller is the active one.
     #[must_use]
     pub fn is_here(&self) -> bool {

@@ -11,6 +11,7 @@ pub mod changes;
 pub mod codes;
 pub(crate) mod envelope;
 pub(crate) mod failure_detector;
+pub(crate) mod histories;
 pub(crate) mod membership;
 pub(crate) mod producer_ids;
 
@@ -23,13 +24,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use controller::ControllerHandle;
 use controller::peers::wire::{self, Address, Speaker};
-use controller::peers::{Answer, Heard, Peers, Request, RequestId, Standing, Token};
+use controller::peers::{Answer, Heard, Lineage, Peers, Request, RequestId, Standing, Token};
 use kelda_config::BrokerConfig;
 use protocol_compat::ErrorCode;
 use protocol_compat::frame::RequestHeader;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 use tokio::sync::mpsc;
 
+use self::histories::{Histories, OTHER_HISTORY};
 use crate::net::link::{Link, Then, frame};
 use crate::net::transport;
 use crate::runtime::clock::monotonic;
@@ -56,6 +58,8 @@ const DURING_ELECTIONS: [ErrorCode; 5] = [
     ErrorCode::RequestTimedOut,
     ErrorCode::ReplicaNotAvailable,
 ];
+/// What a node says of the quorum in a response that rejects the whole request.
+const NO_STANDING: Standing = Standing { epoch: LeaderEpoch(0), leader: None };
 const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(10);
 
 /// Whoever waits for an answer.
@@ -95,6 +99,7 @@ struct Shared {
     /// Why a controller shares no version of a Raft request with this node, once one does not.
     incompatible: OnceLock<String>,
     said: Mutex<Said>,
+    histories: Mutex<Histories>,
     /// Lines of the log about controllers of other clusters.
     strangers: Mutex<Quiet>,
     config: Arc<BrokerConfig>,
@@ -191,6 +196,7 @@ impl Links {
             askers: Mutex::default(),
             incompatible: OnceLock::new(),
             said: Mutex::default(),
+            histories: Mutex::default(),
             strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
             config,
             security,
@@ -237,7 +243,7 @@ impl Links {
     ) -> io::Result<()> {
         static TOKENS: AtomicU64 = AtomicU64::new(0);
         let (key, correlation_id) = (header.api_key, header.correlation_id);
-        match self.shared.speaker.read_request(key, header.api_version, body) {
+        match self.read_request(key, header.api_version, body) {
             Ok(request) => {
                 if let Request::BeginEpoch { leader, epoch } = request {
                     self.note_new_leader(leader, epoch, body);
@@ -260,12 +266,47 @@ impl Links {
                 self.hear(Heard::Asked { token, request });
             }
             Err(code) => {
-                let nobody = Standing { epoch: LeaderEpoch(0), leader: None };
-                let body = self.write_answer(listener, key, nobody, &Answer::Refused(code));
+                let refusal = Answer::Refused(code);
+                let body = if self.is_of_other_cluster(key, header.api_version, body) {
+                    wire::answer(key, NO_STANDING, &refusal, None)
+                } else {
+                    self.write_answer(listener, key, NO_STANDING, &refusal)
+                };
                 let _ = frames.send(frame(&answer_header(correlation_id), &body)).await;
             }
         }
         Ok(())
+    }
+
+    /// Rejects the requests of another history before Raft can learn an epoch from them.
+    fn read_request(&self, key: i16, version: i16, body: &[u8]) -> Result<Request, ErrorCode> {
+        let request = self.shared.speaker.read_request(key, version, body)?;
+        let lineage = wire::request_lineage(key, version, body);
+        if !lock(&self.shared.histories).own.conflicts_with(&lineage) {
+            return Ok(request);
+        }
+        self.log_other_history(match request {
+            Request::Vote(vote) => vote.candidate.id,
+            Request::BeginEpoch { leader, .. } | Request::EndEpoch { leader, .. } => leader,
+            Request::Fetch(fetch) => fetch.replica.id,
+            Request::FetchSnapshot { replica, .. } => replica.id,
+        });
+        Err(ErrorCode::InconsistentClusterId)
+    }
+
+    /// Such a sender gets no lineage, so that it reports the cluster id as the cause.
+    fn is_of_other_cluster(&self, key: i16, version: i16, body: &[u8]) -> bool {
+        self.shared.speaker.read_request(key, version, body)
+            == Err(ErrorCode::InconsistentClusterId)
+    }
+
+    fn log_other_history(&self, node: BrokerId) {
+        if let Some(held_back) = lock(&self.shared.strangers).line(monotonic()) {
+            // Bootstrap servers have negative ids.
+            let peer =
+                if node.0 < 0 { "a bootstrap server".into() } else { format!("node {node}") };
+            tracing::error!(held_back, "{peer} {OTHER_HISTORY}");
+        }
     }
 
     /// Takes the address from a BeginQuorumEpoch request. This node's log may lack the leader, or
@@ -342,7 +383,8 @@ impl Links {
                 return None;
             }
         };
-        let (_, _, body) = self.shared.speaker.request(to, &request, Some(version));
+        let lineage = lock(&self.shared.histories).own.clone();
+        let (_, _, body) = self.shared.speaker.request_with(to, &request, Some(version), &lineage);
         {
             let mut said = lock(&self.shared.said);
             said.requests += 1;
@@ -353,6 +395,9 @@ impl Links {
 
     /// The way of a request to another controller, beside what the quorum itself says.
     fn way(&self, key: i16, to: BrokerId) -> Option<Link> {
+        if lock(&self.shared.histories).is_foreign(to) {
+            return None;
+        }
         let is_heartbeat = key == HEARTBEAT;
         let roads = if is_heartbeat { &self.shared.heartbeats } else { &self.shared.requests };
         roads.to(to)
@@ -377,7 +422,8 @@ impl Links {
             first.filter(|first| *first == listener)?;
             lock(&self.shared.book).get(&leader).cloned()
         });
-        wire::answer(api_key, standing, answer, leader_at.as_ref())
+        let lineage = lock(&self.shared.histories).own.clone();
+        wire::answer_with(api_key, standing, answer, leader_at.as_ref(), &lineage)
     }
 
     /// What another node of the quorum has answered, or that it has not.
@@ -397,6 +443,12 @@ impl Links {
             let mut said = lock(&self.shared.said);
             said.answers += 1;
             said.incoming_bytes += answer.len() as u64;
+        }
+        let lineage = wire::answer_lineage(wire::api(request).0, &answer);
+        if lock(&self.shared.histories).check_response(from, &lineage) {
+            self.log_other_history(from);
+            let answer = Answer::Refused(ErrorCode::InconsistentClusterId);
+            return self.hear(Heard::Answered { id, from, standing: NO_STANDING, answer });
         }
         match wire::read_answer_to(request, version, &answer) {
             Ok((standing, answer, leader_at)) => {
@@ -442,6 +494,10 @@ impl Peers for Links {
 
     fn meet(&self, id: BrokerId, host: &str, port: u16) {
         lock(&self.shared.book).insert(id, (host.to_owned(), port));
+    }
+
+    fn set_lineage(&self, lineage: &Lineage) {
+        lock(&self.shared.histories).own.clone_from(lineage);
     }
 
     fn bootstrap_servers(&self) -> Vec<BrokerId> {

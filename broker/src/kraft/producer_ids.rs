@@ -33,8 +33,11 @@ impl ProducerIdBlock {
 /// The controller gives none now.
 pub async fn next_id(core: &Rc<Core>) -> Result<ProducerId, ErrorCode> {
     loop {
-        if let Some(id) = core.producer_ids.borrow_mut().take() {
-            return Ok(ProducerId(id));
+        // A broker that ran through a restore of the controllers holds a retired block.
+        let first = controller::history::restore_producer_id(&core.image());
+        let next = core.producer_ids.borrow_mut().take().map(ProducerId);
+        if let Some(id) = next.filter(|id| Some(*id) >= first) {
+            return Ok(id);
         }
         let request = AllocateProducerIdsRequest::default()
             .with_broker_id(BrokerId(core.shared.node_id().0))

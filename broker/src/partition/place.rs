@@ -9,6 +9,7 @@ use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_director
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicPartition};
 use storage::log::Log;
+use storage::mutation::Protection;
 use tokio::task::JoinSet;
 
 use super::{Partition, Place, Topic, offline};
@@ -144,7 +145,18 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     let has_led = replica.leads();
     let registered = core.image().broker(me).map(|broker| broker.incarnation_id);
     let is_registered = registered == Some(core.shared.incarnation);
-    let leads = leads(me, is_registered, has_led, image);
+    // Batches of a lower epoch would corrupt the log's epoch history, and fence coordinators.
+    let ahead = replica.log().latest_leader_epoch().filter(|epoch| *epoch > image.leader_epoch);
+    let ahead = ahead.filter(|_| !Protection::UniqueIds.is_disabled());
+    if core.shared.replicas.set_epoch_ahead((topic.id, index), ahead) {
+        tracing::warn!(
+            partition = %partition.name(),
+            metadata_epoch = %image.leader_epoch,
+            "the log has a higher leader epoch than the metadata: not leading until the controller raises the epoch"
+        );
+    }
+    replica.log_mut().set_restore_epoch(controller::history::restore_epoch(&core.image()));
+    let leads = ahead.is_none() && leads(me, is_registered, has_led, image);
     if is_registered && image.leader.is_some() && image.isr.contains(&me) {
         partition.is_confirmed.set(true);
     }

@@ -60,7 +60,13 @@ pub(super) fn routes(
         })
 }
 
-async fn ready(State(served): State<Served>) -> (StatusCode, &'static str) {
+async fn ready(State(served): State<Served>) -> (StatusCode, String) {
+    let (status, text) = readiness(&served);
+    let conflict = served.controller.history_conflict().filter(|_| status != StatusCode::OK);
+    (status, conflict.unwrap_or_else(|| text.to_owned()))
+}
+
+fn readiness(served: &Served) -> (StatusCode, &'static str) {
     let leadership = *served.controller.leadership().borrow();
     served
         .has_caught_up

@@ -73,8 +73,19 @@ impl Admin {
         socket: &std::net::TcpListener,
         protection: Protection,
     ) -> io::Result<Self> {
-        let waits = || async {
-            (StatusCode::SERVICE_UNAVAILABLE, "not ready: waiting for the metadata quorum\n")
+        Self::wait_for_quorum(socket, protection, Arc::default())
+    }
+
+    /// As [`Self::wait_with`]. Once `quorum` is set, the response names a conflict of histories.
+    pub(super) fn wait_for_quorum(
+        socket: &std::net::TcpListener,
+        protection: Protection,
+        quorum: Arc<std::sync::OnceLock<crate::kraft::ActiveController>>,
+    ) -> io::Result<Self> {
+        let waits = move || {
+            let conflict = quorum.get().and_then(|quorum| quorum.history_conflict());
+            let waiting = || "not ready: waiting for the metadata quorum\n".to_owned();
+            std::future::ready((StatusCode::SERVICE_UNAVAILABLE, conflict.unwrap_or_else(waiting)))
         };
         let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
         Self::serve_with(routes, socket.try_clone()?, protection)

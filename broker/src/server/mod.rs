@@ -195,7 +195,10 @@ impl Server {
         let sockets = bind_all(&config)?;
         let controller_sockets = member::bind_controllers(&config)?;
         let admin = bind_admin(&config)?;
-        let wait = |socket| Admin::wait_with(socket, Protection::new(&config, &security));
+        let quorum = Arc::new(std::sync::OnceLock::new());
+        let wait = |socket| {
+            Admin::wait_for_quorum(socket, Protection::new(&config, &security), Arc::clone(&quorum))
+        };
         let waiting = admin.as_ref().map(wait).transpose()?;
         let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
         introduce(&config, &identity);
@@ -215,6 +218,7 @@ impl Server {
             &security,
             publisher,
         )?;
+        quorum.get_or_init(|| member.active.clone());
         if !member.is_current(&mut stop).await {
             let outcome = member.check_joined();
             member.stop().await;

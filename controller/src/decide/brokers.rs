@@ -149,6 +149,10 @@ fn check_registration(
             ),
         );
     }
+    if crate::history::is_foreign(request, context.image) {
+        let message = format!("broker {id} has the metadata of another quorum");
+        return refuse(ErrorCode::InconsistentClusterId, message);
+    }
     if let Some(before) = before
         && before.incarnation_id != request.incarnation_id
         && !before.in_controlled_shutdown

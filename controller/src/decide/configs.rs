@@ -188,6 +188,9 @@ fn check_name(resource: &ConfigResource) -> Result<(), RequestError> {
         }
         ConfigResourceKind::Topic => names::validate(name)
             .map_err(|message| RequestError::new(ErrorCode::InvalidTopicException, message)),
+        ConfigResourceKind::Broker if name == crate::history::RESOURCE => {
+            Err(invalid_request("Invalid negative broker ID."))
+        }
         // By the broker's own rules.
         ConfigResourceKind::Broker => Ok(()),
         ConfigResourceKind::Group if name.is_empty() => {

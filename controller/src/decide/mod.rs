@@ -10,6 +10,7 @@ pub mod decider;
 pub(crate) mod directories;
 pub(crate) mod elections;
 mod eligibility;
+pub(crate) mod epochs;
 pub(crate) mod features;
 pub(crate) mod isr;
 pub mod maintenance;

@@ -124,7 +124,7 @@ fn controller(controller: &ControllerRegistration) -> MetadataRecord {
     })
 }
 
-fn partition(
+pub(crate) fn partition(
     topic: &TopicImage,
     index: PartitionIndex,
     partition: &PartitionImage,

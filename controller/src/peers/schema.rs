@@ -1,5 +1,5 @@
 //! The fields of the Raft messages in the versions of [`super::wire::VERSIONS`]. Defaults are the
-//! values that this node sends in fields it does not use.
+//! values that this node sends in fields it does not use. Tag 19269 is Kelda's own, and Kafka skips it.
 
 use bytes::Bytes;
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, Offset, Uuid};
@@ -34,6 +34,7 @@ structures! {
         cluster_id: Option<String>,
         voter_id: BrokerId,
         topics: Topics<VotePartition>,
+        @19269 lineage: Bytes,
     }
     pub(super) struct VotePartition {
         index: i32,
@@ -50,6 +51,7 @@ structures! {
         voter_id: BrokerId,
         topics: Topics<BeginEpochPartition>,
         listeners: Listeners,
+        @19269 lineage: Bytes,
     }
     pub(super) struct BeginEpochPartition {
         index: i32,
@@ -61,6 +63,7 @@ structures! {
         cluster_id: Option<String>,
         topics: Topics<EndEpochPartition>,
         listeners: Listeners,
+        @19269 lineage: Bytes,
     }
     pub(super) struct EndEpochPartition {
         index: i32,
@@ -73,6 +76,7 @@ structures! {
         error_code: i16,
         topics: Topics<ElectionResult>,
         @0 nodes: Nodes,
+        @19269 lineage: Bytes,
     }
     pub(super) struct ElectionResult {
         index: i32,
@@ -93,6 +97,7 @@ structures! {
         rack_id: String,
         @0 cluster_id: Option<String>,
         @1 replica_id_and_epoch: Option<(BrokerId, i64)> as present,
+        @19269 lineage: Bytes,
     }
     pub(super) struct FetchPartition {
         index: i32,
@@ -110,6 +115,7 @@ structures! {
         session_id: i32,
         topics: Topics<FetchResult, Uuid>,
         @0 nodes: Vec<FetchNode>,
+        @19269 lineage: Bytes,
     }
     pub(super) struct FetchResult {
         index: i32,
@@ -135,6 +141,7 @@ structures! {
         max_bytes: i32 = i32::MAX,
         topics: Topics<SnapshotPartition>,
         @0 cluster_id: Option<String>,
+        @19269 lineage: Bytes,
     }
     pub(super) struct SnapshotPartition {
         index: i32,
@@ -148,6 +155,7 @@ structures! {
         error_code: i16,
         topics: Topics<SnapshotResult>,
         @0 nodes: Nodes,
+        @19269 lineage: Bytes,
     }
     pub(super) struct SnapshotResult {
         index: i32,

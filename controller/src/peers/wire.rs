@@ -15,7 +15,7 @@ use super::schema::{
     SnapshotPartition, SnapshotRequest, SnapshotResponse, SnapshotResult, Topics, VotePartition,
     VoteRequest,
 };
-use super::{Answer, Batches, Fetch, LogEnd, Replica, Request, Standing, Vote};
+use super::{Answer, Batches, Fetch, Lineage, LogEnd, Replica, Request, Standing, Vote};
 use crate::bootstrap::METADATA_TOPIC_ID;
 use crate::decide::topics::METADATA_TOPIC;
 use crate::image::Endpoint;
@@ -119,6 +119,19 @@ impl Speaker {
         request: &Request,
         newest: Option<i16>,
     ) -> (i16, i16, Bytes) {
+        self.request_with(to, request, newest, &Lineage::default())
+    }
+
+    /// As [`Self::request`], with the sender's lineage.
+    #[must_use]
+    pub fn request_with(
+        &self,
+        to: BrokerId,
+        request: &Request,
+        newest: Option<i16>,
+        lineage: &Lineage,
+    ) -> (i16, i16, Bytes) {
+        let lineage = lineage.encode();
         let cluster_id = Some(self.cluster_id.clone());
         let listeners = || {
             self.endpoints.iter().map(|it| (it.name.clone(), it.host.clone(), it.port)).collect()
@@ -137,20 +150,29 @@ impl Speaker {
                     last_offset: vote.last.offset,
                     pre_vote: vote.is_pre_vote,
                 });
-                keyed(api, &VoteRequest { cluster_id, voter_id: to, topics })
+                keyed(api, &VoteRequest { cluster_id, voter_id: to, topics, lineage })
             }
             Request::BeginEpoch { leader, epoch } => {
                 let topics = by_name(BeginEpochPartition { leader, epoch, ..Default::default() });
                 keyed(
                     BEGIN_EPOCH,
-                    &BeginEpochRequest { cluster_id, voter_id: to, topics, listeners: listeners() },
+                    &BeginEpochRequest {
+                        cluster_id,
+                        voter_id: to,
+                        topics,
+                        listeners: listeners(),
+                        lineage,
+                    },
                 )
             }
             Request::EndEpoch { leader, epoch, ref successors } => {
                 let candidates =
                     successors.iter().map(|&id| Replica { id, directory: None }).collect();
                 let topics = by_name(EndEpochPartition { index: 0, leader, epoch, candidates });
-                keyed(END_EPOCH, &EndEpochRequest { cluster_id, topics, listeners: listeners() })
+                keyed(
+                    END_EPOCH,
+                    &EndEpochRequest { cluster_id, topics, listeners: listeners(), lineage },
+                )
             }
             Request::Fetch(fetch) => {
                 let partition = FetchPartition {
@@ -166,6 +188,7 @@ impl Speaker {
                     topics: vec![(METADATA_TOPIC_ID.0, vec![partition])],
                     cluster_id,
                     replica_id_and_epoch: Some((fetch.replica.id, -1)),
+                    lineage,
                     ..Default::default()
                 };
                 keyed(if newest >= Some(FETCH.1) { FETCH } else { OLDER_FETCH }, &request)
@@ -175,8 +198,13 @@ impl Speaker {
                 let position = signed(position);
                 let topics =
                     by_name(SnapshotPartition { index: 0, epoch, snapshot, position, directory });
-                let request =
-                    SnapshotRequest { replica_id, topics, cluster_id, ..Default::default() };
+                let request = SnapshotRequest {
+                    replica_id,
+                    topics,
+                    cluster_id,
+                    lineage,
+                    ..Default::default()
+                };
                 keyed(FETCH_SNAPSHOT, &request)
             }
         }
@@ -211,7 +239,7 @@ pub fn announced_address(body: &[u8], listener: &str) -> Option<Address> {
 fn read_request(key: i16, version: i16, body: &[u8]) -> Read<(Option<String>, BrokerId, Request)> {
     match (key, version) {
         VOTE | OLDER_VOTE => {
-            let VoteRequest { cluster_id, voter_id, topics } = decode(version, body)?;
+            let VoteRequest { cluster_id, voter_id, topics, .. } = decode(version, body)?;
             let vote = partition(topics, METADATA_TOPIC)?;
             let vote = Vote {
                 candidate: Replica { id: vote.replica_id, directory: vote.replica_directory },
@@ -258,6 +286,33 @@ fn read_request(key: i16, version: i16, body: &[u8]) -> Read<(Option<String>, Br
     }
 }
 
+/// The lineage of a request's sender. It is empty if the sender states none.
+#[must_use]
+pub fn request_lineage(key: i16, version: i16, body: &[u8]) -> Lineage {
+    let field = match (key, version) {
+        VOTE | OLDER_VOTE => decode(version, body).map(|it: VoteRequest| it.lineage),
+        BEGIN_EPOCH => decode(version, body).map(|it: BeginEpochRequest| it.lineage),
+        END_EPOCH => decode(version, body).map(|it: EndEpochRequest| it.lineage),
+        FETCH | OLDER_FETCH => decode(version, body).map(|it: FetchRequest| it.lineage),
+        FETCH_SNAPSHOT => decode(version, body).map(|it: SnapshotRequest| it.lineage),
+        _ => Ok(Bytes::new()),
+    };
+    Lineage::decode(&field.unwrap_or_default())
+}
+
+/// As [`request_lineage`], for the response to a request with this key.
+#[must_use]
+pub fn answer_lineage(key: i16, body: &[u8]) -> Lineage {
+    let field = if key == FETCH.0 {
+        decode(FETCH.1, body).map(|it: FetchResponse| it.lineage)
+    } else if key == FETCH_SNAPSHOT.0 {
+        decode(FETCH_SNAPSHOT.1, body).map(|it: SnapshotResponse| it.lineage)
+    } else {
+        decode(election_version(key), body).map(|it: ElectionResponse| it.lineage)
+    };
+    Lineage::decode(&field.unwrap_or_default())
+}
+
 fn election_version(key: i16) -> i16 {
     if key == VOTE.0 { VOTE.1 } else { BEGIN_EPOCH.1 }
 }
@@ -265,6 +320,19 @@ fn election_version(key: i16) -> i16 {
 /// The body of the answer to a request with this key.
 #[must_use]
 pub fn answer(key: i16, told: Standing, answer: &Answer, leader_at: Option<&Address>) -> Bytes {
+    answer_with(key, told, answer, leader_at, &Lineage::default())
+}
+
+/// As [`answer`], with the sender's lineage.
+#[must_use]
+pub fn answer_with(
+    key: i16,
+    told: Standing,
+    answer: &Answer,
+    leader_at: Option<&Address>,
+    lineage: &Lineage,
+) -> Bytes {
+    let lineage = lineage.encode();
     let error_code = match answer {
         Answer::Refused(code) => code.code(),
         _ => 0,
@@ -286,7 +354,7 @@ pub fn answer(key: i16, told: Standing, answer: &Answer, leader_at: Option<&Addr
         let node =
             node.map(|(id, host, port)| FetchNode { id, host, port: port.into(), rack: None });
         let (topics, nodes) = (vec![(METADATA_TOPIC_ID.0, vec![result])], Vec::from_iter(node));
-        encode(FETCH.1, &FetchResponse { topics, nodes, ..Default::default() })
+        encode(FETCH.1, &FetchResponse { topics, nodes, lineage, ..Default::default() })
     } else if key == FETCH_SNAPSHOT.0 {
         let mut result = SnapshotResult { error_code, current_leader, ..Default::default() };
         if let Answer::Piece { snapshot, size, position, bytes } = answer {
@@ -296,13 +364,13 @@ pub fn answer(key: i16, told: Standing, answer: &Answer, leader_at: Option<&Addr
             result.bytes = bytes.clone();
         }
         let (topics, nodes) = (by_name(result), Vec::from_iter(node));
-        encode(FETCH_SNAPSHOT.1, &SnapshotResponse { topics, nodes, ..Default::default() })
+        encode(FETCH_SNAPSHOT.1, &SnapshotResponse { topics, nodes, lineage, ..Default::default() })
     } else {
         let Standing { leader, epoch } = told;
         let vote_granted = matches!(answer, Answer::Vote { is_granted: true });
         let result = ElectionResult { index: 0, error_code, leader, epoch, vote_granted };
         let (topics, nodes) = (by_name(result), Vec::from_iter(node));
-        encode(election_version(key), &ElectionResponse { error_code: 0, topics, nodes })
+        encode(election_version(key), &ElectionResponse { error_code: 0, topics, nodes, lineage })
     }
 }
 

@@ -65,11 +65,34 @@ pub(crate) struct VoterState {
     pub(crate) quorum_state: Option<String>,
     /// The latest voters of a dynamic quorum, which a damaged log may no longer name.
     pub(crate) voters: Vec<KnownVoter>,
+    /// The committed id of the quorum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) quorum_id: Option<String>,
+    /// The Raft epoch of the backup from which this node was last restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_from: Option<i32>,
 }
 
 impl VoterState {
     pub(crate) fn new(status: Status) -> Self {
-        Self { status, loss_accepted: false, quorum_state: None, voters: Vec::new() }
+        Self {
+            status,
+            loss_accepted: false,
+            quorum_state: None,
+            voters: Vec::new(),
+            quorum_id: None,
+            restored_from: None,
+        }
+    }
+
+    /// Moves the Raft epoch above every epoch of the lost metadata. The gap reaches the other
+    /// voters with the next election, and makes its winner raise the epochs of all partitions.
+    pub(crate) fn skip_lost_epochs(&mut self) -> LeaderEpoch {
+        let (known, voters) = self.election().map(|it| (it.epoch, it.voters)).unwrap_or_default();
+        let epoch = crate::history::epoch_after_loss(known, crate::clock::now_ms());
+        let election = QuorumState { epoch, leader: None, voted: None, voters };
+        self.quorum_state = Some(election.to_json());
+        epoch
     }
 
     /// Returns `None` if the file is missing or damaged.

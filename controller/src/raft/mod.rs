@@ -5,6 +5,7 @@ mod disk;
 #[cfg(test)]
 mod golden_tests;
 mod lane;
+pub(crate) mod lineage;
 pub(crate) mod log_port;
 pub(crate) mod markers;
 pub(crate) mod memory_log;

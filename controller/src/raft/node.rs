@@ -5,6 +5,7 @@
 //!   run:   event ──► machine ──► log, files and messages here, the rest as a [`Task`] of the controller
 //! ```
 
+mod history;
 mod open;
 mod snapshots;
 
@@ -22,6 +23,7 @@ use storage::mutation::Safeguard;
 pub(crate) use self::snapshots::SnapshotJob;
 use super::batch::{self, Content};
 use super::disk::{Disk, LogOp};
+use super::lineage::Lineage;
 use super::markers::{KnownVoter, VoterState};
 use super::quorum::messages::{
     Answer, Batches, Replica, Reply, Request, RequestId, Standing, Token,
@@ -91,6 +93,7 @@ pub(crate) struct Node {
     fixed_voters: Voters,
     is_static: bool,
     said: History,
+    lineage: Lineage,
     /// The state that was last handed to the disk.
     state: VoterState,
     barrier: Option<Barrier>,
@@ -195,6 +198,8 @@ impl Node {
                 self.recent.truncate(offset);
                 self.disk.push(LogOp::Truncate(self.recent.end()));
                 self.said.truncate(offset);
+                self.lineage.truncate(self.recent.end().epoch);
+                self.publish_lineage();
                 return Ok(self.tell_voters(now));
             }
             Action::Keep { snapshot, position, bytes, is_last } => {
@@ -275,6 +280,7 @@ impl Node {
             loss_accepted: false,
             quorum_state: Some(election.to_json()),
             voters,
+            ..self.state.clone()
         };
         let version = self.disk.store(self.state.clone());
         if is_binding {
@@ -348,7 +354,12 @@ impl Node {
 
     fn append_batches(&mut self, batches: Bytes, now_ms: i64) {
         self.bytes_since_snapshot += batches.len() as u64;
-        BatchIter::new(&batches).flatten().for_each(|batch| self.recent.append(&batch));
+        for batch in BatchIter::new(&batches).flatten() {
+            if self.lineage.append(self.recent.end().epoch, &batch.header) {
+                self.publish_lineage();
+            }
+            self.recent.append(&batch);
+        }
         self.disk.push(LogOp::Append { batches, now_ms });
     }
 

@@ -71,6 +71,9 @@ pub(super) fn recover(
                 dir.display()
             )));
         }
+        if std::mem::take(&mut found.state.loss_accepted) {
+            found.state.skip_lost_epochs();
+        }
         found.state.status = Status::Voting;
     } else if found.needs_recovery() {
         found.state.status = Status::Recovering;

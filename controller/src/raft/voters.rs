@@ -167,10 +167,20 @@ fn check_same(
     if all(promised) == all(set) {
         return Ok(());
     }
+    let advice = if all(promised).symmetric_difference(&all(set)).count() > 1 {
+        "Add or remove only one voter at a time, because a new voter cannot vote until it has \
+         caught up; see \"Changing a static quorum\" in docs/cluster.md"
+            .to_owned()
+    } else {
+        format!(
+            "To add or remove this one voter, stop all nodes and remove \
+             {METADATA_DIR}/quorum-state on each"
+        )
+    };
     let set: Vec<_> = set.iter().map(ToString::to_string).collect();
     let why = format!(
         "configured with the voters {}: controller.quorum.voters must be identical on all nodes. \
-         To change the voters, stop all nodes and remove {METADATA_DIR}/quorum-state on each",
+         {advice}",
         set.join(", ")
     );
     Err(refuse(config, promised, &why))

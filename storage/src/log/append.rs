@@ -45,6 +45,24 @@ impl Log {
         Ok(appended)
     }
 
+    /// Says that records of lower leader epochs come from a backup. An idempotent producer's later
+    /// batches may be lost, so its first batch after the restore may skip sequence numbers.
+    pub fn set_restore_epoch(&mut self, epoch: Option<LeaderEpoch>) {
+        self.restore_epoch = epoch;
+    }
+
+    fn check_sequence(&self, header: &BatchHeader, at: Offset) -> Result<Verdict, AppendError> {
+        let verdict = self.producers.check_data(header, at);
+        if matches!(verdict, Err(AppendError::OutOfOrderSequence { .. }))
+            && let Some(epoch) = self.restore_epoch
+            && let Some(backup) = self.offset_for_leader_epoch(LeaderEpoch(epoch.0 - 1))
+            && self.producers.resumes_after(header, backup.end_offset)
+        {
+            return Ok(Verdict::Append);
+        }
+        verdict
+    }
+
     fn stage_from(
         &mut self,
         batch: CheckedBatch,
@@ -66,9 +84,7 @@ impl Log {
                 if let Some(marker) = &marker {
                     self.producers.check_marker(&header, marker, base_offset)?;
                 }
-            } else if let Verdict::Duplicate(past) =
-                self.producers.check_data(&asked, base_offset)?
-            {
+            } else if let Verdict::Duplicate(past) = self.check_sequence(&asked, base_offset)? {
                 return Ok(StageOutcome::Duplicate(Appended {
                     base_offset: past.base_offset(),
                     last_offset: past.last_offset,

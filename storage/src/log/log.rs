@@ -88,6 +88,8 @@ pub struct Log {
     pub(super) writing: (Offset, FileRef),
     pub(super) staging: Staging,
     pub(super) producers: Producers,
+    /// See [`Log::set_restore_epoch`].
+    pub(super) restore_epoch: Option<LeaderEpoch>,
     pub(super) epochs: Epochs,
     pub(super) epochs_dirty: bool,
     /// What a power cut may still undo; made durable before the next append.
@@ -209,6 +211,7 @@ impl Log {
             writing,
             staging: Staging::default(),
             producers: loaded.producers,
+            restore_epoch: None,
             epochs: loaded.epochs,
             epochs_dirty: loaded.epochs_dirty,
             names: loaded.names,

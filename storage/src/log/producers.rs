@@ -280,6 +280,17 @@ impl Producers {
         Ok(Verdict::Append)
     }
 
+    /// Whether an idempotent batch is newer than all of its producer's, and those precede `end`.
+    pub(super) fn resumes_after(&self, header: &BatchHeader, end: Offset) -> bool {
+        let Some(producer) = self.producers.get(&header.producer_id) else { return false };
+        let is_newer = |last: &PastBatch| {
+            (header.producer_epoch, header.base_sequence) > (producer.epoch, last.last_sequence)
+        };
+        !header.attributes.is_transactional()
+            && producer.transaction_start.is_none()
+            && producer.last().is_some_and(|last| last.last_offset < end && is_newer(last))
+    }
+
     /// Whether a marker may be appended at `offset`. Changes nothing.
     pub(super) fn check_marker(
         &self,

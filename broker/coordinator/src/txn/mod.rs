@@ -225,6 +225,9 @@ pub struct TxnShard {
     expiry_check: Option<Instant>,
     /// Whether the cluster's `transaction.version` allows records with tagged fields.
     has_tagged_records: bool,
+    /// Lower producer ids precede a restore. Their later epochs are unknown, so each may be a
+    /// zombie's: they are fenced, and their transactional ids get new producer ids.
+    restore_id: Option<ProducerId>,
 }
 
 /// Puts back what was known of an id.
@@ -255,7 +258,13 @@ impl TxnShard {
             alarms: BTreeSet::new(),
             expiry_check: None,
             has_tagged_records: true,
+            restore_id: None,
         }
+    }
+
+    fn configure(&mut self, image: &MetadataImage) {
+        self.has_tagged_records = !image.features().lacks(FEATURE);
+        self.restore_id = controller::history::restore_producer_id(image);
     }
 
     fn write(&self, id: &Arc<str>, transaction: &Transaction, fx: &mut Fx) {
@@ -298,6 +307,10 @@ impl TxnShard {
                 let fenced = transaction.fenced(now.wall);
                 self.decide_end(id, &fenced, fx);
                 return None;
+            }
+            Some(known) if Some(known.transaction.producer.id) < self.restore_id => {
+                known.last_epoch = None;
+                by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall))
             }
             Some(known) => match known.transaction.begun(by, known.last_epoch, now.wall) {
                 Err(code) => return Some(TxnResponse::Failed(code)),
@@ -375,6 +388,9 @@ impl TxnShard {
 
     /// The answer to a request; `None` where it must wait for the end of the transaction.
     fn answer(&mut self, now: Now, request: &TxnRequest, fx: &mut Fx) -> Option<TxnResponse> {
+        if request.producer().is_some_and(|it| it.id.0 >= 0 && Some(it.id) < self.restore_id) {
+            return Some(TxnResponse::Failed(ErrorCode::ProducerFenced));
+        }
         let answer = match request {
             TxnRequest::Begin { id, by } => return self.begin(now, id, by, fx),
             TxnRequest::Add { id, producer, partitions, client_version } => {
@@ -557,6 +573,17 @@ impl TxnRequest {
         self
     }
 
+    /// The producer that the sender claims to be.
+    fn producer(&self) -> Option<Producer> {
+        match self {
+            Self::Begin { by, .. } => by.expected,
+            Self::Add { producer, .. }
+            | Self::Verify { producer, .. }
+            | Self::End { producer, .. } => Some(*producer),
+            Self::Describe(_) | Self::List => None,
+        }
+    }
+
     /// The id whose transaction the request may have to wait for.
     fn id(&self) -> Option<&Arc<str>> {
         match self {
@@ -612,7 +639,7 @@ impl Shard for TxnShard {
     }
 
     fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, fx: &mut Fx) {
-        self.has_tagged_records = !image.features().lacks(FEATURE);
+        self.configure(image);
         let ids: Vec<_> = self.known.keys().map(Arc::clone).collect();
         for id in ids {
             self.settle(now, &id);
@@ -631,7 +658,7 @@ impl Shard for TxnShard {
         _delta: &MetadataDelta,
         _fx: &mut Fx,
     ) {
-        self.has_tagged_records = !image.features().lacks(FEATURE);
+        self.configure(image);
     }
 
     fn unloaded(&mut self, code: ErrorCode) -> Vec<(Token, TxnResponse)> {

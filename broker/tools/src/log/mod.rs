@@ -1,6 +1,7 @@
 //! `kelda log`: dumps, verifies and repairs the files of a log directory without a broker.
 
 pub(super) mod dump;
+mod restored;
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,11 @@ enum Command {
         #[command(flatten)]
         options: DumpOptions,
     },
+    /// Prepare a stopped node whose log directories were put back from a backup.
+    MarkRestored {
+        /// The log directory that holds __cluster_metadata-0.
+        path: PathBuf,
+    },
     /// Verify every file. The exit code is 1 if any is damaged.
     Verify {
         /// A log directory, a partition directory or one of its files.
@@ -70,6 +76,7 @@ impl Log {
     pub(super) fn run(self) -> Result<(), CliError> {
         match self.command {
             Command::Dump { path, options } => dump(&path, &options),
+            Command::MarkRestored { path } => restored::mark(&path),
             Command::Verify { path } => verify(&Target::open(&path, false)?),
             Command::Repair { path, apply, force_vote } => {
                 let target = Target::open(&path, apply)?;

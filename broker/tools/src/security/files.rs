@@ -78,9 +78,11 @@ fn cluster(plan: &Plan) -> String {
     let voters = voters.collect::<Vec<_>>().join(",");
     let replicas = plan.voters().len().min(3);
     let in_sync = replicas - 1;
+    let id = plan.cluster_id.as_ref().map(|id| format!("kelda.cluster.id={id}\n"));
+    let id = id.unwrap_or_default();
     format!(
         "\
-controller.quorum.voters={voters}
+{id}controller.quorum.voters={voters}
 controller.listener.names=CONTROLLER
 listener.security.protocol.map=SSL:SSL,SASL_SSL:SASL_SSL,CONTROLLER:SSL
 listener.name.controller.ssl.client.auth=required

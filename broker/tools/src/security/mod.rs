@@ -125,8 +125,9 @@ impl Init {
 
     /// The nodes of the command line, which must equal those of an earlier run.
     fn plan(&self, root: &Path) -> Result<Plan, CliError> {
-        let given = Plan::new(self.nodes.clone(), self.alt_names.clone(), self.install_dir.clone())
-            .map_err(CliError::Usage)?;
+        let mut given =
+            Plan::new(self.nodes.clone(), self.alt_names.clone(), self.install_dir.clone())
+                .map_err(CliError::Usage)?;
         let path = root.join(PLAN_FILE);
         if !path.exists() {
             if !self.brokers.is_empty() {
@@ -135,6 +136,9 @@ impl Init {
                     path.display()
                 )));
             }
+            // Existing files are kept, and new ones must agree with them.
+            let is_new = !root.join(Plan::node_name(0)).join("server.properties").exists();
+            given.cluster_id = (is_new && given.voters().len() > 1).then(random_cluster_id);
             return Ok(given);
         }
         let recorded = Plan::from_json(&read(&path)?)
@@ -156,6 +160,12 @@ impl Init {
             CliError::Failed(format!("cannot issue {name}'s certificate: {error}"))
         })
     }
+}
+
+/// An id without a leading `-`, which Kafka's tools would take for an option.
+fn random_cluster_id() -> String {
+    let mut ids = std::iter::repeat_with(|| protocol_compat::ids::to_base64(uuid::Uuid::new_v4()));
+    ids.find(|id| !id.starts_with('-')).unwrap_or_default()
 }
 
 /// Loads the directory's CA, or creates one.

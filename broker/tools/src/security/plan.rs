@@ -76,6 +76,8 @@ pub(super) struct Plan {
     voter_count: usize,
     alt_names: Vec<String>,
     pub(super) install_dir: Option<String>,
+    /// `None` for a single node, which makes its own id, and in directories of earlier releases.
+    pub(super) cluster_id: Option<String>,
 }
 
 impl Plan {
@@ -91,7 +93,13 @@ impl Plan {
         if install_dir.as_ref().is_some_and(|directory| !directory.starts_with('/')) {
             return Err("--install-dir must be an absolute path".to_owned());
         }
-        let mut plan = Self { nodes: Vec::new(), voter_count: nodes.len(), alt_names, install_dir };
+        let mut plan = Self {
+            nodes: Vec::new(),
+            voter_count: nodes.len(),
+            alt_names,
+            install_dir,
+            cluster_id: None,
+        };
         nodes.into_iter().try_for_each(|node| plan.push(node))?;
         Ok(plan)
     }
@@ -144,6 +152,7 @@ impl Plan {
         let nodes = list("nodes")?.iter().map(|node| node.parse().ok()).collect::<Option<_>>()?;
         let install_dir = json.get("install_dir")?.as_str().map(str::to_owned);
         let mut plan = Self::new(nodes, list("alt_names")?, install_dir).ok()?;
+        plan.cluster_id = json["cluster_id"].as_str().map(str::to_owned);
         if json.get("brokers").is_some() {
             for broker in list("brokers")? {
                 plan.add_broker(broker.parse().ok()?).ok()?;
@@ -160,6 +169,7 @@ impl Plan {
             "brokers": brokers,
             "alt_names": self.alt_names,
             "install_dir": self.install_dir,
+            "cluster_id": self.cluster_id,
         });
         format!("{json:#}\n")
     }

@@ -14,6 +14,7 @@ use crate::controller::{ControllerConfig, QuorumConfig};
 use crate::error::ControllerError;
 use crate::image::replay::Replay;
 use crate::raft::disk::Disk;
+use crate::raft::lineage::Lineage;
 use crate::raft::log_port::{LogPort, OpenLog};
 use crate::raft::quorum::messages::{Batches, LogEnd, Replica};
 use crate::raft::quorum::{LogEnds, Quorum, Start, Status};
@@ -58,8 +59,12 @@ impl Node {
         let first = log.range()?.start;
         let begin = snapshots.iter().find(|id| first.0 > 0 && id.end_offset >= first);
         let begin = begin.map(|id| id.end()).unwrap_or_default();
+        let mut lineage = Lineage::default();
+        // An earlier release that ran on this directory has dropped the stored id.
+        let stored = found.state.quorum_id.as_ref().and_then(|id| id.parse().ok());
+        lineage.quorum_id = stored.or_else(|| crate::history::quorum_id(replay.image()));
         let (recent, mut log_ends, bytes_since_snapshot) =
-            read_log(log.as_mut(), begin, from, &mut said)?;
+            read_log(log.as_mut(), begin, from, &mut said, &mut lineage)?;
         if let Some(id) = newest {
             log_ends.set_snapshot(recent.begin(), id.end());
         }
@@ -121,6 +126,7 @@ impl Node {
             fixed_voters,
             is_static: matches!(config.quorum, QuorumConfig::Static(_)),
             said,
+            lineage,
             state: found.state,
             barrier: None,
             held: VecDeque::new(),
@@ -133,6 +139,7 @@ impl Node {
             bytes_since_snapshot,
             bootstrap,
         };
+        node.publish_lineage();
         node.introduce();
         // Who was asked knows better than this log where the controllers are.
         for (id, host, port) in joined.iter().filter(|(id, ..)| *id != me.id) {
@@ -163,6 +170,7 @@ fn read_log(
     begin: LogEnd,
     snapshot: Offset,
     said: &mut History,
+    lineage: &mut Lineage,
 ) -> Result<(RecentLog, LogEnds, u64), ControllerError> {
     let (mut recent, mut ends) = (RecentLog::new(begin), LogEnds::new(begin, Vec::new(), None));
     let mut size = 0;
@@ -177,6 +185,7 @@ fn read_log(
                     said.hear(batch.header.base_offset, records);
                 }
             }
+            lineage.append(recent.end().epoch, &batch.header);
             recent.append(&batch);
             ends.append(end_of(&batch));
         }

@@ -80,6 +80,9 @@ impl Node {
         self.disk.push(LogOp::Install(id, bytes));
         (self.recent, self.snapshot) = (RecentLog::new(snapshot), Some(id));
         self.said = History::new(Said::of_snapshot(id, &content));
+        self.lineage.truncate(snapshot.epoch);
+        self.adopt_quorum_id(replay.image());
+        self.publish_lineage();
         self.bytes_since_snapshot = 0;
         self.introduce();
         Ok(replay)

@@ -35,6 +35,11 @@ impl LogEnds {
         self.ends.last().copied().unwrap_or(self.begin)
     }
 
+    /// The epochs of the log in order, from that of the record before its start.
+    pub(crate) fn epochs(&self) -> impl Iterator<Item = LeaderEpoch> {
+        [&self.begin].into_iter().chain(&self.ends).map(|end| end.epoch)
+    }
+
     pub(crate) fn append(&mut self, end: LogEnd) {
         match self.ends.last_mut().filter(|last| last.epoch == end.epoch) {
             Some(last) => last.offset = end.offset,

@@ -335,6 +335,10 @@ impl Quorum {
         self.epoch
     }
 
+    pub(crate) fn log_epochs(&self) -> impl Iterator<Item = LeaderEpoch> {
+        self.log.epochs()
+    }
+
     pub(crate) fn high_watermark(&self) -> Offset {
         self.high_watermark
     }

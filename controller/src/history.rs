@@ -1,0 +1,128 @@
+//! What the metadata says about its own history: which formation of the quorum wrote it, and where
+//! it went back in time.
+//!
+//! The values are configs of a broker id that no node can have. Kafka and earlier releases keep
+//! such configs in their logs and snapshots, and never apply them.
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use kafka_protocol::messages::BrokerRegistrationRequest;
+use protocol_compat::ids::{LeaderEpoch, ProducerId, Uuid};
+use storage::mutation::Protection;
+
+use crate::image::configs::ConfigResourceKind;
+use crate::image::{ConfigResource, MetadataImage};
+use crate::records::MetadataRecord;
+use crate::records::metadata::ConfigRecord;
+
+pub(crate) const RESOURCE: &str = "-2";
+pub(crate) const QUORUM_ID: &str = "kelda.quorum.id";
+pub(crate) const EPOCH_FLOOR: &str = "kelda.epoch.floor";
+pub(crate) const RESTORE_EPOCH: &str = "kelda.restore.epoch";
+pub(crate) const RESTORE_PRODUCER_ID: &str = "kelda.restore.producer.id";
+/// The tagged field of BrokerRegistration that holds the broker's quorum id.
+const QUORUM_ID_TAG: i32 = 19_270;
+
+/// The least distance between two Raft epochs that marks a loss of metadata.
+pub(crate) const EPOCH_GAP: i32 = 64;
+/// More epochs than a loss is assumed to cover when the clock gives no better bound.
+const EPOCH_MARGIN: i32 = 100_000;
+/// 2020-01-01 in seconds. Epochs that count seconds from there last beyond 2060.
+const CLOCK_ORIGIN: i64 = 1_577_836_800;
+/// Keeps a clock that is far ahead from using up the epochs.
+const CLOCK_EPOCH_MAX: i32 = 1_500_000_000;
+
+fn get<T: FromStr>(image: &MetadataImage, name: &str) -> Option<T> {
+    let resource = ConfigResource { kind: ConfigResourceKind::Broker, name: RESOURCE.into() };
+    image.configs().get(&resource, name)?.parse().ok()
+}
+
+pub(crate) fn record(name: &str, value: &impl ToString) -> MetadataRecord {
+    MetadataRecord::Config(ConfigRecord {
+        resource_type: ConfigResourceKind::Broker as i8,
+        resource_name: RESOURCE.to_owned(),
+        name: name.to_owned(),
+        value: Some(value.to_string()),
+    })
+}
+
+/// The random id that the quorum got from its first Kelda leader.
+pub(crate) fn quorum_id(image: &MetadataImage) -> Option<Uuid> {
+    get(image, QUORUM_ID)
+}
+
+/// The Raft epoch that followed the latest loss of metadata.
+pub(crate) fn epoch_floor(image: &MetadataImage) -> Option<LeaderEpoch> {
+    get(image, EPOCH_FLOOR).map(LeaderEpoch)
+}
+
+/// Records of lower leader epochs come from the backup that was restored last.
+#[must_use]
+pub fn restore_epoch(image: &MetadataImage) -> Option<LeaderEpoch> {
+    get(image, RESTORE_EPOCH).map(LeaderEpoch)
+}
+
+/// Lower producer ids were issued before the latest restore.
+#[must_use]
+pub fn restore_producer_id(image: &MetadataImage) -> Option<ProducerId> {
+    get(image, RESTORE_PRODUCER_ID).map(ProducerId)
+}
+
+/// Tells the controller which quorum the broker's metadata comes from.
+pub fn announce(request: &mut BrokerRegistrationRequest, image: &MetadataImage) {
+    if let Some(id) = quorum_id(image) {
+        request.unknown_tagged_fields.insert(QUORUM_ID_TAG, Bytes::copy_from_slice(id.as_bytes()));
+    }
+}
+
+/// Whether a broker has announced the id of another quorum.
+pub(crate) fn is_foreign(request: &BrokerRegistrationRequest, image: &MetadataImage) -> bool {
+    let announced = request.unknown_tagged_fields.get(&QUORUM_ID_TAG);
+    announced.zip(quorum_id(image)).is_some_and(|(theirs, own)| theirs[..] != own.as_bytes()[..])
+        && !Protection::QuorumIdentity.is_disabled()
+}
+
+/// An epoch above all that can have followed `known` in metadata that is lost.
+///
+/// Epochs rise by less than one per second, so the clock also separates two restores of one
+/// backup. A clock that is behind an earlier result is wrong, and a margin replaces it.
+pub(crate) fn epoch_after_loss(known: LeaderEpoch, now_ms: i64) -> LeaderEpoch {
+    let seconds = (now_ms / 1_000 - CLOCK_ORIGIN).clamp(0, CLOCK_EPOCH_MAX.into());
+    let clock = i32::try_from(seconds).unwrap_or(CLOCK_EPOCH_MAX);
+    let is_plausible = clock >= EPOCH_MARGIN && clock + 3_600 >= known.0;
+    let base = if is_plausible { clock.max(known.0) } else { known.0.saturating_add(EPOCH_MARGIN) };
+    LeaderEpoch(base.saturating_add(EPOCH_GAP).min(i32::MAX - EPOCH_MARGIN).max(known.0))
+}
+
+/// Whether a Raft epoch follows another as [`epoch_after_loss`] makes it.
+pub(crate) fn is_after_loss(before: LeaderEpoch, epoch: LeaderEpoch) -> bool {
+    epoch.0 >= EPOCH_MARGIN && epoch.0.saturating_sub(before.0) >= EPOCH_GAP
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: i64 = 1_800_000_000_000;
+
+    #[test]
+    fn a_later_restore_of_the_same_backup_gets_a_higher_epoch() {
+        let first = epoch_after_loss(LeaderEpoch(5), NOW_MS);
+        assert_eq!(epoch_after_loss(LeaderEpoch(5), NOW_MS + 600_000).0, first.0 + 600);
+    }
+
+    #[test]
+    fn every_clock_gives_a_recognisable_gap() {
+        let restored = epoch_after_loss(LeaderEpoch(5), NOW_MS);
+        for known in [LeaderEpoch(0), LeaderEpoch(5), restored] {
+            for now_ms in [0, NOW_MS - 86_400_000, NOW_MS, i64::MAX] {
+                let epoch = epoch_after_loss(known, now_ms);
+                assert!(is_after_loss(known, epoch), "{known} {now_ms}");
+                assert!(epoch.0 < 1_600_000_000, "{known} {now_ms}");
+            }
+        }
+        assert!(epoch_after_loss(restored, 0).0 > restored.0 + EPOCH_MARGIN);
+        assert_eq!(epoch_after_loss(LeaderEpoch(i32::MAX), NOW_MS), LeaderEpoch(i32::MAX));
+    }
+}
