@@ -144,21 +144,24 @@ commit-loop:
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 commits
 
 # Three brokers, broken ROUNDS times in every way that processes and, as root, networks break.
-# Each episode has several faults at once; EPISODES=cluster has one at a time, under full load.
+# Half of the episodes have several faults at once (EPISODES=faults), and half have an operator
+# (EPISODES=operator; PROCEDURE=NAME selects one). EPISODES=cluster has one fault at a time.
 cluster-loop:
 	$(CARGO) build --release --locked -p broker --bin kelda
-	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) $(SEED) $(EPISODES)
+	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) $(SEED) $(EPISODES) $(PROCEDURE)
 
 # Upgrades three nodes one by one under load, and back. The old binary is KELDA_BEFORE, or else
-# is built once from the commit RELEASE. `--test tidy` shares the build with `make test`.
-RELEASE ?= fb66e2a
+# each commit in RELEASE, which is built once. `--test tidy` shares the build with `make test`.
+RELEASE ?= fb66e2a 26cfba5
 BUILD_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
-BEFORE = $(or $(KELDA_BEFORE),$(BUILD_DIR)/released/$(RELEASE)/kelda)
+BEFORE = $(or $(KELDA_BEFORE),$(RELEASE:%=$(BUILD_DIR)/released/%/kelda))
 .PHONY: upgrade-test
 upgrade-test: ROUNDS = 1
 upgrade-test: setup-faults setup-clients $(BEFORE)
 	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin killloop --test tidy
-	KELDA_BEFORE=$(BEFORE) KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/killloop $(ROUNDS) $(SEED) upgrade
+	for before in $(BEFORE); do \
+	  KELDA_BEFORE=$$before KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/killloop $(ROUNDS) $(SEED) upgrade || exit; \
+	done
 
 # Replaces each Kafka release with Kelda under load and rolls back. MIGRATIONS selects the cases.
 KAFKA_RELEASES = 3.9.1 4.0.0 4.1.2 4.2.2 4.3.2 4.4.0

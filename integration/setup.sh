@@ -3,7 +3,7 @@
 #
 #   lint       system packages and cargo-deny for `make verify`
 #   runner     system packages for test.sh
-#   faults     system packages to start brokers and to inject disk and network faults
+#   faults     system packages to start brokers and to inject disk, network and clock faults
 #   clients    system packages for the stock clients, Apache Kafka and the KDC
 #   gssapi     the system package that kcat needs for Kerberos
 #   packages   system packages to build and test the tarball, the .deb and the Helm chart
@@ -120,6 +120,8 @@ for group in "$@"; do
     runner) need jq jq ;;
     faults)
       need setpriv util-linux
+      compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' > /dev/null \
+        || compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
       # Only root can use these; the tests that need them are skipped for other users.
       if [ "$EUID" -eq 0 ]; then
         need mkfs.ext4 e2fsprogs

@@ -3,7 +3,9 @@
 //! with `commits` while offsets are committed and groups rebalance. With `cluster` three brokers are broken in every way, ROUNDS times; with
 //! `cluster-transactions` while Kafka's own clients have transactions there. With `transactions` each round is a history of transactions with
 //! faults of all kinds, which is checked; with `stock-transactions` Kafka's own clients take part.
-//! With `compound` each round injects several faults at once into three multi-core brokers.
+//! With `faults` each round injects several faults at once into three multi-core brokers.
+//! With `operator [PROCEDURE]` an operator performs one procedure in each round.
+//! With `compound` half of the rounds are of each of these two kinds.
 //! With `upgrade` each round upgrades a cluster from the binary that `KELDA_BEFORE` names, and back.
 
 use std::process::ExitCode;
@@ -25,7 +27,9 @@ fn main() -> ExitCode {
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),
         Some("upgrade") => return upgrade(rounds, seed),
-        Some("compound") => return compound(rounds, seed),
+        Some("faults") => return compound(rounds, 0, seed, None),
+        Some("operator") => return compound(0, rounds, seed, arguments.next().as_deref()),
+        Some("compound") => return compound(rounds - rounds / 2, rounds / 2, seed, None),
         Some("transactions") => return transactions(rounds, seed, Clients::Raw),
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
@@ -111,10 +115,22 @@ fn upgrade(rounds: u32, seed: u64) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn compound(rounds: u32, seed: u64) -> ExitCode {
-    match integration::chaos::killcluster::compound::run(rounds, seed) {
-        Ok(summary) => {
-            println!("{summary:?}\n{rounds} episodes, 0 anomalies");
+fn compound(faults: u32, procedures: u32, seed: u64, name: Option<&str>) -> ExitCode {
+    let run = || {
+        if faults > 0 {
+            println!("{:?}", integration::chaos::killcluster::compound::run(faults, seed)?);
+        }
+        if procedures > 0 {
+            println!(
+                "{:?}",
+                integration::chaos::killcluster::operator::run(procedures, seed, name)?
+            );
+        }
+        anyhow::Ok(())
+    };
+    match run() {
+        Ok(()) => {
+            println!("{} episodes, 0 anomalies", faults + procedures);
             ExitCode::SUCCESS
         }
         Err(error) => {
