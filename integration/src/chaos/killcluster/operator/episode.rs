@@ -14,12 +14,11 @@ use crate::harness::Cluster;
 use crate::harness::damage::flip_bit;
 
 /// Slow timers save CPU time, and keep an overloaded machine from causing failovers.
-const SETTINGS: [(&str, &str); 14] = [
+const SETTINGS: [(&str, &str); 13] = [
     ("auto.create.topics.enable", "false"),
     ("auto.leader.rebalance.enable", "false"),
     ("offsets.topic.num.partitions", "1"),
     ("transaction.state.log.num.partitions", "1"),
-    ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "10000"),
     ("broker.heartbeat.interval.ms", "500"),
     ("broker.session.timeout.ms", "6000"),
     ("controller.quorum.fetch.timeout.ms", "2000"),
@@ -263,6 +262,9 @@ impl Episode {
         for lost in lost_offsets(&plan) {
             eprintln!("  reported lost: offsets {lost:?}");
             self.clients.ledger.report_lost_offsets(partition, &lost);
+        }
+        if plan.contains("aborted records can return") {
+            self.clients.ledger.report_lost_aborts(partition);
         }
         for aborted in ranges(&plan, "'s transaction from offset ") {
             self.clients.ledger.report_abort(partition, &aborted);

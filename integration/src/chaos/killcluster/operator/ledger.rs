@@ -185,6 +185,14 @@ impl Ledger {
         }
     }
 
+    /// A repair said that aborted records can return.
+    pub(super) fn report_lost_aborts(&mut self, partition: Partition) {
+        let entries = self.entries.iter_mut().filter(|it| it.partition == partition);
+        for entry in entries.filter(|it| it.outcome == Outcome::Absent) {
+            entry.outcome = Outcome::Unknown;
+        }
+    }
+
     fn report(&mut self, is_lost: impl Fn(&Entry) -> bool) {
         self.disrupt_producers();
         self.entries.iter_mut().filter(|it| is_lost(it)).for_each(|it| it.is_reported_lost = true);
