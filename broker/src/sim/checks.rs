@@ -45,7 +45,9 @@ pub(super) async fn within(
 /// An injected fault must explain each error and each damage report that a node logs.
 pub(super) fn log_line(process: &Process, level: Level, line: &str) {
     let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
-    let is_explained = if line.starts_with("rejected invalid batch from the leader") {
+    let is_explained = if process.machine.conditions.may_refuse.is_held() {
+        true
+    } else if line.starts_with("rejected invalid batch from the leader") {
         // The damage is on the leader.
         true
     } else if line.contains("damaged") || line.contains("corrupt") {
@@ -67,6 +69,10 @@ pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), Serv
     let could_not_start = process.exposure.shortage.get() && process.cores.borrow().is_empty();
     let is_explained = match result {
         Ok(()) => got_sigterm,
+        Err(_) if process.machine.conditions.may_refuse.is_held() => {
+            process.machine.has_refused.set(true);
+            true
+        }
         Err(_) => process.exposure.io_errors.get() || could_not_start,
     };
     assert!(is_explained, "unexplained exit of node {}: {result:?}", process.machine.id);
@@ -174,7 +180,7 @@ pub(super) async fn replicas_are_equal(workload: &Workload) -> Outcome {
             }
             // Replicas compact independently, so only the last record of each key must match.
             let is_compacted = log.is_none_or(|log| log.is_compacted);
-            let records = copy.records.into_iter();
+            let records = copy.records.into_iter().filter(|it| !(is_compacted && it.is_aborted));
             let records =
                 records.map(|it| ((it.key.clone(), (!is_compacted).then_some(it.offset)), it));
             copies.push((copy.end, records.collect::<BTreeMap<_, _>>()));

@@ -26,7 +26,7 @@ use crate::runtime::host::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
 /// The timeout that requests ask the broker for.
 pub(super) const TIMEOUT_MS: i32 = 1000;
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of something that may be retried.

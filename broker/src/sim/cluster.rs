@@ -19,6 +19,7 @@ pub(super) const MIN_ISR: usize = 2;
 /// Timeouts keep their defaults. Background work runs often enough to happen within a run.
 const SETTINGS: &[&str] = &[
     "kelda.admin.listener=",
+    "kelda.cluster.id=MkU3OEVBNTcwNTJENDM2Qg",
     "kelda.scrub.interval.ms=5000",
     "kelda.pool.threads=3",
     "auto.create.topics.enable=false",

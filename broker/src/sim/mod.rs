@@ -3,6 +3,7 @@
 //! ```text
 //! runner     one child process for each seed
 //! scenario   rounds of faults (faults, damage), each followed by checks
+//! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
 //! os         threads, sockets, disks, clocks and randomness behind crate::runtime::host
@@ -15,6 +16,7 @@ mod damage;
 mod faults;
 mod model;
 mod node;
+mod operator;
 pub(crate) mod os;
 mod random;
 mod runner;

@@ -14,6 +14,8 @@ use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord, ProducerStam
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::client::{Outcome, ensure};
+use super::os::machine::Condition;
+use super::workload::{BULK, CHURN};
 use super::{checks, random};
 
 /// The committed metadata, as published by any node.
@@ -23,6 +25,8 @@ pub(super) struct MetadataModel {
     epochs: RefCell<BTreeMap<Offset, LeaderEpoch>>,
     /// Whether a topic must exist or must not. Its entry is absent while a deletion is in doubt.
     pub topics: RefCell<BTreeMap<TopicId, bool>>,
+    /// Held while nodes may publish the images of another quorum.
+    pub is_forked: Condition,
 }
 
 impl MetadataModel {
@@ -30,9 +34,17 @@ impl MetadataModel {
         Arc::clone(&self.newest.borrow())
     }
 
+    /// Goes back to the image of a backup.
+    pub(super) fn rewind(&self, image: Arc<MetadataImage>) {
+        self.epochs.borrow_mut().retain(|offset, _| *offset <= image.offset());
+        let mut topics = self.topics.borrow_mut();
+        topics.retain(|id, _| image.topics().by_id(*id).is_some_and(|it| &**it.name() != CHURN));
+        self.newest.replace(image);
+    }
+
     pub(super) fn published(&self, image: &Arc<MetadataImage>) {
         let (offset, epoch) = (image.offset(), image.provenance().epoch);
-        if offset < Offset(0) {
+        if offset < Offset(0) || self.is_forked.is_held() {
             return;
         }
         let mut epochs = self.epochs.borrow_mut();
@@ -123,6 +135,22 @@ struct SentRecord {
     transaction: Option<Rc<Transaction>>,
 }
 
+impl SentRecord {
+    /// Compaction removes the records of aborted transactions.
+    fn may_be_aborted(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|it| it.0.get() != TransactionState::Committed)
+    }
+}
+
+/// What one partition had promised at the time of a backup.
+pub(super) struct LogPromises {
+    deleted_below: i64,
+    kept_from: i64,
+    committed: BTreeMap<i64, usize>,
+    /// The number of the first record whose transaction may not have been committed.
+    undecided_from: usize,
+}
+
 pub(super) struct Batch {
     pub bytes: Bytes,
     numbers: std::ops::Range<usize>,
@@ -160,6 +188,36 @@ impl LogModel {
         self.committed.borrow().len()
     }
 
+    pub(super) fn promises(&self) -> LogPromises {
+        let sent = self.sent.borrow();
+        let is_undecided = |record: &SentRecord| {
+            use TransactionState::{CommitRequested, Open};
+            record
+                .transaction
+                .as_ref()
+                .is_some_and(|it| matches!(it.0.get(), Open | CommitRequested))
+        };
+        LogPromises {
+            deleted_below: self.deleted_below.get(),
+            kept_from: self.kept_from.get(),
+            committed: self.committed.borrow().clone(),
+            undecided_from: sent.iter().position(is_undecided).unwrap_or(sent.len()),
+        }
+    }
+
+    /// Gives up what was promised after a backup.
+    pub(super) fn rewind(&self, promises: LogPromises) {
+        self.deleted_below.set(promises.deleted_below);
+        self.kept_from.set(promises.kept_from);
+        self.committed.replace(promises.committed);
+        let sent = self.sent.borrow();
+        for transaction in sent[promises.undecided_from..].iter().flat_map(|it| &it.transaction) {
+            if transaction.0.get() == TransactionState::Committed {
+                transaction.0.set(TransactionState::CommitRequested);
+            }
+        }
+    }
+
     pub(super) fn last_offset(&self) -> Option<i64> {
         self.committed.borrow().last_key_value().map(|(offset, _)| *offset)
     }
@@ -180,7 +238,8 @@ impl LogModel {
         for number in numbers.clone() {
             let key = random::within(0..8) as u8;
             let mut value = number.to_be_bytes().to_vec();
-            value.extend(random::next().to_be_bytes().repeat(random::pick(&[1, 2, 12])));
+            let words = if &*self.topic == BULK { 2000 } else { random::pick(&[1, 2, 12]) };
+            value.extend(random::next().to_be_bytes().repeat(words));
             let record = NewRecord {
                 timestamp: wall_clock(),
                 key: Some(&[key]),
@@ -228,7 +287,7 @@ impl LogModel {
             let is_replaced = || sent[number + 1..].iter().any(|it| it.key == sent[*number].key);
             assert!(
                 fetched.records.iter().any(|it| it.offset == *offset)
-                    || self.is_compacted && is_replaced(),
+                    || self.is_compacted && (is_replaced() || sent[*number].may_be_aborted()),
                 "a committed record is lost: {self} on node {node} skips offset {offset}"
             );
         }
@@ -238,6 +297,7 @@ impl LogModel {
     pub(super) fn check_replica(&self, node: BrokerId, copy: &Fetched) -> Outcome {
         let (sent, committed) = (self.sent.borrow(), self.committed.borrow());
         let kept = committed.range(self.kept_from.get()..);
+        let kept = kept.filter(|(_, it)| !(self.is_compacted && sent[**it].may_be_aborted()));
         let newest: BTreeMap<_, _> = kept.map(|(at, number)| (sent[*number].key, *at)).collect();
         for offset in newest.into_values() {
             ensure!(

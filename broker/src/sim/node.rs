@@ -193,7 +193,7 @@ impl Node {
         let (disk, exposure) = (&process.disk, &process.exposure);
         exposure.stall.update(|before| before || self.is_stalled());
         disk.heal();
-        disk.set_capacity(None);
+        disk.set_capacity(self.machine.capacity.get());
         for fault in self.disk_faults.borrow().values() {
             match fault {
                 DiskFault::Errors(fault) => disk.inject(fault.clone()),

@@ -3,14 +3,16 @@
 //! The child is the test binary itself, running only the calling test.
 
 use std::env;
+use std::fmt;
 use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use storage::mutation::Safeguard;
+use storage::mutation::{Protection, Safeguard};
 
+use super::operator::Procedure;
 use super::os::{interpose, process};
 use super::trace;
 
@@ -19,24 +21,56 @@ const DISABLE: &str = "KELDA_SIM_DISABLE";
 /// Only a deadlock or an endless loop takes this much real time.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
 
-const SAFEGUARDS: [Safeguard; 7] = [
-    Safeguard::TopicIdentity,
-    Safeguard::CrashElection,
-    Safeguard::EmptyVoter,
-    Safeguard::DamageDetection,
-    Safeguard::CheckpointOrder,
-    Safeguard::StallDetection,
-    Safeguard::JournalAcknowledgement,
+/// A switch of [`storage::mutation`].
+#[derive(Clone, Copy)]
+pub(super) enum Mutation {
+    Safeguard(Safeguard),
+    Protection(Protection),
+}
+
+impl fmt::Debug for Mutation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Safeguard(safeguard) => fmt::Debug::fmt(safeguard, f),
+            Self::Protection(protection) => fmt::Debug::fmt(protection, f),
+        }
+    }
+}
+
+impl Mutation {
+    fn apply(self) {
+        match self {
+            Self::Safeguard(safeguard) => safeguard.disable(),
+            Self::Protection(protection) => protection.disable(),
+        }
+    }
+}
+
+pub(super) const MUTATIONS: [Mutation; 14] = [
+    Mutation::Safeguard(Safeguard::TopicIdentity),
+    Mutation::Safeguard(Safeguard::CrashElection),
+    Mutation::Safeguard(Safeguard::EmptyVoter),
+    Mutation::Safeguard(Safeguard::DamageDetection),
+    Mutation::Safeguard(Safeguard::CheckpointOrder),
+    Mutation::Safeguard(Safeguard::StallDetection),
+    Mutation::Safeguard(Safeguard::JournalAcknowledgement),
+    Mutation::Protection(Protection::UniqueIds),
+    Mutation::Protection(Protection::ProofOfDeletion),
+    Mutation::Protection(Protection::FileProvenance),
+    Mutation::Protection(Protection::RepairBudget),
+    Mutation::Protection(Protection::CompactionAgreement),
+    Mutation::Protection(Protection::ClockAgreement),
+    Mutation::Protection(Protection::QuorumIdentity),
 ];
 
-/// The safeguards that an environment variable names, with commas between them, or `all`.
-pub(super) fn safeguards(variable: &str) -> Option<Vec<Safeguard>> {
+/// The choices that an environment variable names, with commas between them, or `all`.
+pub(super) fn selection<T: Copy + fmt::Debug>(variable: &str, choices: &[T]) -> Option<Vec<T>> {
     let names = env::var(variable).ok()?;
     let find = |name| {
-        let found = SAFEGUARDS.into_iter().find(|it| format!("{it:?}") == name);
-        found.unwrap_or_else(|| panic!("{variable} takes {SAFEGUARDS:?}"))
+        let found = choices.iter().find(|it| format!("{it:?}") == name);
+        *found.unwrap_or_else(|| panic!("{variable} takes {choices:?}"))
     };
-    Some(if names == "all" { SAFEGUARDS.to_vec() } else { names.split(',').map(find).collect() })
+    Some(if names == "all" { choices.to_vec() } else { names.split(',').map(find).collect() })
 }
 
 pub(super) struct Runner {
@@ -53,7 +87,7 @@ impl Runner {
     }
 
     /// Returns the summary of a run that passed, or the violation.
-    pub(super) fn run(&self, seed: u64, disabled: Option<Safeguard>) -> Result<String, String> {
+    pub(super) fn run(&self, seed: u64, disabled: Option<Mutation>) -> Result<String, String> {
         let logs =
             if env::var_os("KELDA_LOG").is_some() { Stdio::inherit() } else { Stdio::null() };
         let output = Command::new(env::current_exe().expect("the test binary"))
@@ -104,7 +138,7 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
     let (running, ended) = mpsc::channel::<()>();
     let simulate = move || {
         let _running = running;
-        safeguards(DISABLE).into_iter().flatten().for_each(Safeguard::disable);
+        selection(DISABLE, &MUTATIONS).into_iter().flatten().for_each(Mutation::apply);
         process::simulate(seed, async move { report(0, &format!("{} records", scenario().await)) });
     };
     std::thread::Builder::new().stack_size(16 << 20).spawn(simulate).expect("a thread");
@@ -114,6 +148,7 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
 
 fn report(code: i32, text: &str) -> ! {
     let seconds = interpose::elapsed().as_secs_f64();
-    eprintln!("at {seconds:.3} s, trace {:016x}: {text}", trace::hash());
+    let procedure = Procedure::started().map(|it| format!(" with {it:?}")).unwrap_or_default();
+    eprintln!("at {seconds:.3} s{procedure}, trace {:016x}: {text}", trace::hash());
     interpose::exit(code)
 }

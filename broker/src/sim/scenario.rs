@@ -10,13 +10,13 @@ use super::checks::{self, eventually, within};
 use super::cluster::{Cluster, Durability};
 use super::faults::{Absence, Faults};
 use super::node::Stop;
+use super::operator::{Operator, Procedure};
 use super::random;
 use super::workload::Workload;
 
-const ROUNDS: usize = 2;
 const HUNG_DISK_FAILOVER: Duration = Duration::from_secs(10);
 
-/// Runs rounds of random faults and returns the number of committed records.
+/// Runs a procedure or a round of faults, then another round. Returns the number of committed records.
 pub(super) async fn random_faults() -> usize {
     let durability = if random::one_in(5) { Durability::PageCache } else { Durability::Fsync };
     let cluster = Cluster::start(durability);
@@ -24,17 +24,20 @@ pub(super) async fn random_faults() -> usize {
         let node = random::pick(&cluster.nodes);
         Faults::new(&cluster).interrupt_start(&node).await;
     }
-    let workload = start_workload(&cluster).await;
-    for _ in 0..ROUNDS {
-        round(&cluster, &workload).await;
+    let procedure = random::one_in(2).then(Procedure::pick);
+    let workload = start_workload(&cluster, procedure == Some(Procedure::LongAbsence)).await;
+    match procedure {
+        Some(procedure) => Operator::new(&workload).perform(procedure).await,
+        None => round(&cluster, &workload).await,
     }
+    round(&cluster, &workload).await;
     finish(&cluster, &workload).await
 }
 
 /// Cuts the power of all nodes at once, which only `fsync` promises to survive.
 pub(super) async fn power_failure(durability: Durability) -> usize {
     let cluster = Cluster::start(durability);
-    let workload = start_workload(&cluster).await;
+    let workload = start_workload(&cluster, false).await;
     sleep(Duration::from_secs(3)).await;
     for node in &cluster.nodes {
         node.machine.was_damaged.set(durability == Durability::PageCache);
@@ -43,10 +46,10 @@ pub(super) async fn power_failure(durability: Durability) -> usize {
     finish(&cluster, &workload).await
 }
 
-async fn start_workload(cluster: &Rc<Cluster>) -> Rc<Workload> {
+async fn start_workload(cluster: &Rc<Cluster>, compacts_transactions: bool) -> Rc<Workload> {
     await_health(cluster).await;
     let start = Instant::now();
-    let workload = Workload::start(cluster).await;
+    let workload = Workload::start(cluster, compacts_transactions).await;
     eventually("no service at first", async || workload.served_since(start, None)).await;
     await_health(cluster).await;
     workload
@@ -101,7 +104,7 @@ async fn await_service_without_victim(faults: &Faults, workload: &Workload, abse
     .await;
 }
 
-/// The operator's only task: a failed log directory stays offline until its node restarts.
+/// A failed log directory stays offline until its node restarts.
 async fn restart_failed_directories(cluster: &Cluster) {
     for node in &cluster.nodes {
         if node.process().is_some_and(|process| checks::log_directories(&process)) {
@@ -110,7 +113,7 @@ async fn restart_failed_directories(cluster: &Cluster) {
     }
 }
 
-async fn await_health(cluster: &Cluster) {
+pub(super) async fn await_health(cluster: &Cluster) {
     eventually("the cluster does not heal", async || {
         restart_failed_directories(cluster).await;
         checks::nodes_run(cluster, None)?;

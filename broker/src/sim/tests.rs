@@ -25,7 +25,32 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// Disabling a safeguard also changes the schedule, so only a violation of its own class counts.
 #[cfg(debug_assertions)]
-fn is_symptom(safeguard: storage::mutation::Safeguard, violation: &str) -> bool {
+fn is_symptom(mutation: super::runner::Mutation, violation: &str) -> bool {
+    use super::runner::Mutation;
+    match mutation {
+        Mutation::Safeguard(safeguard) => is_safeguard_symptom(safeguard, violation),
+        Mutation::Protection(protection) => is_protection_symptom(protection, violation),
+    }
+}
+
+#[cfg(debug_assertions)]
+fn is_protection_symptom(protection: storage::mutation::Protection, violation: &str) -> bool {
+    use storage::mutation::Protection::*;
+    let (procedure, symptoms): (_, &[_]) = match protection {
+        UniqueIds => ("Restore", &["issued twice"]),
+        ProofOfDeletion => ("ForeignDirectory", &["deleted without proof"]),
+        FileProvenance => ("MoveWithoutDotFiles", &["is lost"]),
+        RepairBudget => ("SmallDisk", &["unexplained", "is not repaired"]),
+        CompactionAgreement => ("LongAbsence", &["a transaction that was", "replicas are wrong"]),
+        ClockAgreement => ("ClockAhead", &["is lost", "replicas are wrong"]),
+        QuorumIdentity => ("LateDisks", &["spliced", "was overwritten"]),
+        _ => panic!("{protection:?} has no symptom"),
+    };
+    violation.contains(procedure) && symptoms.iter().any(|symptom| violation.contains(symptom))
+}
+
+#[cfg(debug_assertions)]
+fn is_safeguard_symptom(safeguard: storage::mutation::Safeguard, violation: &str) -> bool {
     use storage::mutation::Safeguard::*;
     let symptoms: &[_] = match safeguard {
         TopicIdentity => &["/churn-"],
@@ -44,8 +69,9 @@ fn is_symptom(safeguard: storage::mutation::Safeguard, violation: &str) -> bool 
 #[test]
 fn a_disabled_safeguard_is_detected() {
     let runner = Runner::new(random_faults);
-    let mut undetected = super::runner::safeguards("KELDA_SIM_MUTATIONS")
-        .unwrap_or_else(|| vec![storage::mutation::Safeguard::TopicIdentity]);
+    let all = super::runner::MUTATIONS;
+    let mut undetected =
+        super::runner::selection("KELDA_SIM_MUTATIONS", &all).unwrap_or_else(|| vec![all[0]]);
     undetected.retain(|&safeguard| {
         let found = seeds(0..2000).find_map(|seed| {
             let violation = runner.run(seed, Some(safeguard)).err()?;

@@ -27,7 +27,7 @@ pub(crate) fn file_system() -> Arc<dyn FileSystem> {
 pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
     let Some(process) = Process::try_current() else { return system::disk_space(path) };
     Some(DiskSpace {
-        total: DISK_BYTES,
+        total: process.machine.capacity.get().unwrap_or(DISK_BYTES),
         usable: process.disk.free_bytes(path).ok()?.min(DISK_BYTES),
     })
 }

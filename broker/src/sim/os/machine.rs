@@ -66,6 +66,8 @@ pub(in crate::sim) struct Conditions {
     pub no_descriptors: Condition,
     /// Packets are delayed and connections break.
     pub flaky_network: Condition,
+    /// A slip of the operator allows a node to log errors and to exit.
+    pub may_refuse: Condition,
 }
 
 pub(in crate::sim) struct Machine {
@@ -78,6 +80,10 @@ pub(in crate::sim) struct Machine {
     pub was_damaged: Cell<bool>,
     /// File operations have failed here at some time in the run.
     pub had_disk_errors: Cell<bool>,
+    /// The size of a small disk.
+    pub capacity: Cell<Option<u64>>,
+    /// A process exited with an error because of a slip.
+    pub has_refused: Cell<bool>,
 }
 
 impl Machine {
@@ -89,6 +95,8 @@ impl Machine {
             wall_clock_skew_ms: Cell::new(0),
             was_damaged: Cell::new(false),
             had_disk_errors: Cell::new(false),
+            capacity: Cell::new(None),
+            has_refused: Cell::new(false),
         })
     }
 

@@ -36,11 +36,10 @@ pub(super) struct Member {
     /// delayed commits.
     session: Option<(BrokerId, i32)>,
     sent: i64,
-    committed: Option<i64>,
 }
 
 impl Member {
-    async fn join(&mut self, client: &mut Client) -> Outcome<(BrokerId, i32)> {
+    async fn join(&mut self, workload: &Workload, client: &mut Client) -> Outcome<(BrokerId, i32)> {
         let coordinator = client.coordinator(KEY_TYPE, GROUP).await?;
         let request = JoinGroupRequest::default()
             .with_group_id(GroupId(text(GROUP)))
@@ -61,11 +60,16 @@ impl Member {
             .with_member_id(self.id.clone())
             .with_generation_id(joined.generation_id);
         check(client.call(coordinator, 4, &request).await?.error_code, REJOIN)?;
-        self.check_offset(client, coordinator).await?;
+        self.check_offset(workload, client, coordinator).await?;
         Ok((coordinator, joined.generation_id))
     }
 
-    async fn check_offset(&self, client: &mut Client, coordinator: BrokerId) -> Outcome {
+    async fn check_offset(
+        &self,
+        workload: &Workload,
+        client: &mut Client,
+        coordinator: BrokerId,
+    ) -> Outcome {
         let topic = OffsetFetchRequestTopics::default()
             .with_name(TopicName(text(PLAIN)))
             .with_partition_indexes(vec![0]);
@@ -77,7 +81,8 @@ impl Member {
         check(response.groups[0].error_code, &[])?;
         let partition = &response.groups[0].topics[0].partitions[0];
         check(partition.error_code, &[])?;
-        let (found, valid) = (partition.committed_offset, self.committed.unwrap_or(-1)..=self.sent);
+        let (found, valid) =
+            (partition.committed_offset, workload.committed_offset.get().unwrap_or(-1)..=self.sent);
         assert!(
             valid.contains(&found),
             "a committed offset is lost: node {coordinator} has {found}, not {valid:?}"
@@ -90,10 +95,10 @@ impl Actor for Member {
     const NAME: &str = "group member";
     const PAUSE_MS: u64 = 1200;
 
-    async fn step(&mut self, _: &Workload, client: &mut Client) -> Outcome {
+    async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome {
         let (coordinator, generation) = match self.session.take().filter(|_| !random::one_in(10)) {
             Some(session) => session,
-            None => self.join(client).await?,
+            None => self.join(workload, client).await?,
         };
         self.sent += 1;
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(self.sent);
@@ -107,7 +112,7 @@ impl Actor for Member {
             .with_topics(vec![topic]);
         let response = client.call(coordinator, 8, &request).await?;
         check(response.topics[0].partitions[0].error_code, REJOIN)?;
-        self.committed = Some(self.sent);
+        workload.committed_offset.set(Some(self.sent));
         self.session = Some((coordinator, generation));
         Ok(())
     }

@@ -7,6 +7,7 @@ mod topics;
 mod transactions;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use protocol_compat::ids::BrokerId;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use super::checks::eventually;
 use super::client::{Client, Outcome, ensure};
 use super::cluster::{Cluster, MIN_ISR};
-use super::model::LogModel;
+use super::model::{LogModel, LogPromises};
 use super::random;
 
 const PLAIN: &str = "plain";
@@ -24,6 +25,10 @@ const COMPACTED: &str = "compacted";
 const TRANSACTIONAL: &str = "txn";
 /// Deleted and created again throughout the run.
 pub(super) const CHURN: &str = "churn";
+
+/// Larger than all other topics together.
+pub(super) const BULK: &str = "bulk";
+const BULK_RECORDS: usize = 40;
 
 trait Actor: 'static {
     const NAME: &str;
@@ -47,17 +52,36 @@ struct Progress {
     is_between_steps: Cell<bool>,
 }
 
+/// What the clients had been promised at the time of a backup.
+pub(super) struct Promises {
+    logs: Vec<(Rc<LogModel>, LogPromises)>,
+    committed_offset: Option<i64>,
+}
+
 pub(super) struct Workload {
     pub cluster: Rc<Cluster>,
     logs: RefCell<Vec<Rc<LogModel>>>,
     actors: RefCell<Vec<Rc<Progress>>>,
     is_stopping: Cell<bool>,
+    compacts_transactions: bool,
+    /// The group's last acknowledged offset.
+    committed_offset: Cell<Option<i64>>,
+    /// Every producer id and epoch that InitProducerId or EndTxn has returned.
+    issued: RefCell<BTreeSet<(i64, i16)>>,
 }
 
 impl Workload {
-    pub(super) async fn start(cluster: &Rc<Cluster>) -> Rc<Self> {
-        let (logs, actors, is_stopping) = Default::default();
-        let workload = Rc::new(Self { cluster: Rc::clone(cluster), logs, actors, is_stopping });
+    pub(super) async fn start(cluster: &Rc<Cluster>, compacts_transactions: bool) -> Rc<Self> {
+        let (logs, actors, is_stopping, committed_offset, issued) = Default::default();
+        let workload = Rc::new(Self {
+            cluster: Rc::clone(cluster),
+            logs,
+            actors,
+            is_stopping,
+            compacts_transactions,
+            committed_offset,
+            issued,
+        });
         let mut client = Client::new(cluster);
         for (name, partitions) in [(PLAIN, 2), (COMPACTED, 1), (TRANSACTIONAL, 2)] {
             let create = async || topics::create(&workload, &mut client, name, partitions).await;
@@ -98,6 +122,35 @@ impl Workload {
                 }
             }
         });
+    }
+
+    pub(super) async fn create_bulk_topic(&self) {
+        let mut client = Client::new(&self.cluster);
+        let create = async || topics::create(self, &mut client, BULK, 1).await;
+        eventually("a topic is not created", create).await;
+        let log = self.logs_of(&[BULK]).remove(0);
+        let mut producer = records::Producer::new(Rc::clone(&log));
+        while log.committed_count() < BULK_RECORDS {
+            let mut client = Client::new(&self.cluster);
+            eventually("no service", async || producer.step(self, &mut client).await).await;
+        }
+    }
+
+    fn note_issued(&self, id: i64, epoch: i16) {
+        let is_new = self.issued.borrow_mut().insert((id, epoch));
+        assert!(is_new, "producer id {id} with epoch {epoch} was issued twice");
+    }
+
+    pub(super) fn promises(&self) -> Promises {
+        let logs = self.logs().into_iter().map(|log| (Rc::clone(&log), log.promises())).collect();
+        Promises { logs, committed_offset: self.committed_offset.get() }
+    }
+
+    /// Gives up what was promised after a backup.
+    pub(super) fn rewind(&self, promises: Promises) {
+        self.logs.replace(promises.logs.iter().map(|(log, _)| Rc::clone(log)).collect());
+        promises.logs.into_iter().for_each(|(log, promises)| log.rewind(promises));
+        self.committed_offset.set(promises.committed_offset);
     }
 
     pub(super) fn logs(&self) -> Vec<Rc<LogModel>> {

@@ -48,13 +48,14 @@ impl Actor for Producer {
     const NAME: &str = "producer";
     const PAUSE_MS: u64 = 900;
 
-    async fn step(&mut self, _: &Workload, client: &mut Client) -> Outcome {
+    async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome {
         let stamp = match &mut self.stamp {
             Some(stamp) => stamp,
             none => {
                 let request = InitProducerIdRequest::default().with_transactional_id(None);
                 let response = client.call_any(4, &request).await?;
                 check(response.error_code, &[])?;
+                workload.note_issued(response.producer_id.0, response.producer_epoch);
                 none.insert(stamp(response.producer_id.0, response.producer_epoch))
             }
         };

@@ -10,7 +10,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
 use super::records::Producer;
-use super::{Actor, CHURN, COMPACTED, Workload};
+use super::{Actor, BULK, CHURN, COMPACTED, TRANSACTIONAL, Workload};
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
 use crate::sim::model::LogModel;
 use crate::sim::random;
@@ -22,10 +22,21 @@ pub(super) async fn create(
     name: &str,
     partitions: i32,
 ) -> Outcome {
-    let is_compacted = name == COMPACTED;
+    let is_compacted = name == COMPACTED || name == TRANSACTIONAL && workload.compacts_transactions;
+    let sizes: &[_] = if name == BULK { &["1048576"] } else { &["1024", "2048", "8192"] };
     let configs = [
         ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
-        ("internal.segment.bytes", random::pick(&["1024", "2048", "8192"])),
+        ("internal.segment.bytes", random::pick(sizes)),
+        ("delete.retention.ms", "500"),
+        ("min.cleanable.dirty.ratio", if name == TRANSACTIONAL { "0.01" } else { "0.5" }),
+        (
+            "segment.ms",
+            match name {
+                TRANSACTIONAL if is_compacted => "1000",
+                BULK => "3600000",
+                _ => "8000",
+            },
+        ),
     ];
     let configs = configs.map(|(name, value)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))

@@ -32,13 +32,17 @@ pub(super) struct TransactionalProducer {
     session: Option<(BrokerId, ProducerStamp)>,
 }
 
-async fn initialise(client: &mut Client) -> Outcome<(BrokerId, ProducerStamp)> {
+async fn initialise(
+    workload: &Workload,
+    client: &mut Client,
+) -> Outcome<(BrokerId, ProducerStamp)> {
     let coordinator = client.coordinator(KEY_TYPE, ID).await?;
     let request = InitProducerIdRequest::default()
         .with_transactional_id(Some(TransactionalId(text(ID))))
         .with_transaction_timeout_ms(10_000);
     let response = client.call(coordinator, 5, &request).await?;
     check(response.error_code, FENCED)?;
+    workload.note_issued(response.producer_id.0, response.producer_epoch);
     Ok((coordinator, stamp(response.producer_id.0, response.producer_epoch)))
 }
 
@@ -49,7 +53,7 @@ impl Actor for TransactionalProducer {
     async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome {
         let (coordinator, producer) = match self.session.take() {
             Some(session) => session,
-            None => initialise(client).await?,
+            None => initialise(workload, client).await?,
         };
         let transaction = Rc::new(Transaction::default());
         for log in workload.logs_of(&[TRANSACTIONAL]) {
@@ -77,6 +81,7 @@ impl Actor for TransactionalProducer {
         check(response.error_code, FENCED)?;
         tracing::debug!(commits, epoch = producer.epoch.0, "SIM transaction ended");
         transaction.observe(commits, format_args!("EndTxn on node {coordinator}"));
+        workload.note_issued(response.producer_id.0, response.producer_epoch);
         self.session = Some((coordinator, stamp(response.producer_id.0, response.producer_epoch)));
         Ok(())
     }
