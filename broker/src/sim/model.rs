@@ -236,7 +236,8 @@ impl LogModel {
         let mut sent = self.sent.borrow_mut();
         let numbers = sent.len()..sent.len() + random::pick(&[1, 2, 3]);
         for number in numbers.clone() {
-            let key = random::within(0..8) as u8;
+            // A later record of the same key would hide an aborted record that a replica kept.
+            let key = if transaction.is_some() { number as u8 } else { random::within(0..8) as u8 };
             let mut value = number.to_be_bytes().to_vec();
             let words = if &*self.topic == BULK { 2000 } else { random::pick(&[1, 2, 12]) };
             value.extend(random::next().to_be_bytes().repeat(words));
