@@ -70,6 +70,8 @@ pub struct Checkpoints {
     /// The highest positions that the files may hold, counting a running or failed write.
     on_disk: Mutex<BTreeMap<TopicPartition, LogPositions>>,
     durable: DurableOffsets,
+    /// The journals that this process has listed. The lock is held while the list is written.
+    pub(crate) journals: Mutex<Vec<String>>,
 }
 
 impl Checkpoints {
@@ -113,11 +115,24 @@ impl Checkpoints {
         }
         let durable = DurableOffsets::read(fs.clone(), &dir)?;
         let (on_disk, positions) = (Mutex::new(positions.clone()), Mutex::new(positions));
-        Ok(Self { fs, dir, positions, files: Mutex::default(), on_disk, durable })
+        let (files, journals) = Default::default();
+        Ok(Self { fs, dir, positions, files, on_disk, durable, journals })
     }
 
     pub(crate) fn durable(&self) -> &DurableOffsets {
         &self.durable
+    }
+
+    /// Durably names the current run in the checksummed record.
+    pub(crate) fn begin_run(&self, name: &str) -> Result<(), DirectoryFailed> {
+        let _files = lock(&self.files);
+        self.durable.set_run(name);
+        self.durable.write_synced()
+    }
+
+    /// Whether any checkpoint has an entry for a partition.
+    pub(crate) fn lists(&self, partition: &TopicPartition) -> bool {
+        self.get(partition).is_some() || self.durable.get(partition).is_some()
     }
 
     /// The partitions that the checksummed record names, or that two of Kafka's files agree on.

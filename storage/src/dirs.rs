@@ -9,6 +9,8 @@
 //!
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
+mod removal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,17 +21,19 @@ use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid,
 };
 
+pub use self::removal::Provenance;
 use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
 use crate::format::{clean_shutdown, partition_metadata};
-use crate::journal::replay;
+use crate::journal::{self, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
 use crate::log::truncate::Prefix;
 use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::mutation::Safeguard;
+use crate::set_aside::Reason;
 use crate::small_files;
 
 /// The topic of the metadata log, which the controller opens and recovers itself.
@@ -218,6 +222,20 @@ impl LogDir {
         path: PathBuf,
         new_id: DirectoryId,
     ) -> Result<Self, DirError> {
+        Self::open_beside(fs, path, new_id, &[])
+    }
+
+    /// As [`LogDir::open`], for a node with the log directories `others`. The journal is also
+    /// replayed into partitions that an operator has moved there.
+    ///
+    /// # Errors
+    /// As for [`LogDir::open`].
+    pub fn open_beside(
+        fs: Arc<dyn FileSystem>,
+        path: PathBuf,
+        new_id: DirectoryId,
+        others: &[&Path],
+    ) -> Result<Self, DirError> {
         let Some(mut identity) = Self::read_identity(&*fs, &path)? else {
             return Err(DirError::NotFormatted { path });
         };
@@ -230,6 +248,8 @@ impl LogDir {
                 new_id
             }
         };
+        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
+        journal::list::require(&*fs, &path, &checkpoints)?;
         let mark_path = path.join(names::CLEAN_SHUTDOWN);
         let mark = small_files::read_if_present(&*fs, &mark_path)
             .map_err(|cause| failed("reading of", &mark_path, cause))?;
@@ -254,8 +274,7 @@ impl LogDir {
             remove().map_err(|cause| failed("removal of", &mark_path, cause))?;
         }
         let in_cache = kept_page_cache(&*fs, &path)?;
-        let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
-        was_clean &= !replay::run(&*fs, &path, &checkpoints)?;
+        was_clean &= !replay::run(&*fs, &path, others, &checkpoints)?;
         let mut unrecovered = BTreeSet::new();
         if !was_clean {
             // A process that was killed may have made partitions whose names are not durable yet.
@@ -390,6 +409,10 @@ impl LogDir {
         self.failure.get()
     }
 
+    pub(crate) fn shared_checkpoints(&self) -> Arc<Checkpoints> {
+        Arc::clone(&self.checkpoints)
+    }
+
     pub(crate) fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.fs
     }
@@ -411,7 +434,12 @@ impl LogDir {
             let path = self.path.join(&entry.name);
             let partition =
                 TopicPartition { topic: name.topic.as_str().into(), partition: name.partition };
-            let topic_id = self.topic_id(&path)?;
+            let is_own =
+                name.kind == PartitionDirKind::Current && self.checkpoints.lists(&partition);
+            let topic_id = match self.topic_id(&path) {
+                Err(it) if !is_own && it.cause.kind() == io::ErrorKind::PermissionDenied => None,
+                topic_id => topic_id?,
+            };
             found.push(FoundPartition { partition, kind: name.kind, topic_id, path });
         }
         Ok(found)
@@ -517,10 +545,14 @@ impl LogDir {
     ) -> Result<Evidence, DirectoryFailed> {
         self.detach(partition);
         let dir = self.partition_path(&partition.topic, partition.partition);
-        let found = self.topic_id(&dir)?;
-        if let Some(earlier) = found.filter(|earlier| *earlier != topic_id) {
-            tracing::warn!(dir = %dir.display(), %earlier, "topic id mismatch: renamed the log of an earlier topic to *-stray; it can be removed");
-            self.mark_stray(std::slice::from_ref(partition), || unique)?;
+        let mut found = self.topic_id(&dir)?;
+        if found.is_some_and(|id| id != topic_id) || self.is_copy(&dir)? {
+            let stray =
+                self.set_aside(std::slice::from_ref(partition), Reason::Misplaced, || unique)?;
+            tracing::warn!(
+                dir = %dir.display(), set_aside = ?stray, topic_id = ?found.take(),
+                "set aside the log of an earlier topic or of another partition"
+            );
         }
         let durable = self.checkpoints.durable();
         if durable.get(partition).is_some_and(|recorded| recorded.topic_id != topic_id) {
@@ -631,77 +663,6 @@ impl LogDir {
         state.open.remove(partition);
         state.closed.insert(partition.clone());
         Ok(())
-    }
-
-    /// Renames the directories of partitions whose logs are dropped so that they are deleted, now by [`LogDir::remove`] or at
-    /// the next start. Gives the new paths of those that were there. Durable on return.
-    ///
-    /// # Errors
-    /// A failing disk.
-    pub fn mark_deleted(
-        &self,
-        partitions: &[TopicPartition],
-        unique: impl FnMut() -> Uuid,
-    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        self.rename_partitions(partitions, names::deleted_partition_dir, unique)
-    }
-
-    /// As [`LogDir::mark_deleted`], for partitions that the metadata does not place here: they are kept.
-    ///
-    /// # Errors
-    /// A failing disk.
-    pub fn mark_stray(
-        &self,
-        partitions: &[TopicPartition],
-        unique: impl FnMut() -> Uuid,
-    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        self.rename_partitions(partitions, names::stray_partition_dir, unique)
-    }
-
-    fn rename_partitions(
-        &self,
-        partitions: &[TopicPartition],
-        name: fn(&str, PartitionIndex, Uuid) -> String,
-        mut unique: impl FnMut() -> Uuid,
-    ) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        if partitions.is_empty() {
-            return Ok(Vec::new());
-        }
-        for partition in partitions {
-            self.detach(partition);
-            self.checkpoints.forget(partition);
-            let mut state = self.state();
-            state.open.remove(partition);
-            state.closed.remove(partition);
-        }
-        // On the disk too, and first: a new topic may get the name, and must not begin where the old one did.
-        self.checkpoints.write()?;
-        let mut renamed = Vec::with_capacity(partitions.len());
-        for partition in partitions {
-            let from = self.partition_path(&partition.topic, partition.partition);
-            let to = self.path.join(name(&partition.topic, partition.partition, unique()));
-            match self.fs.rename(&from, &to) {
-                Ok(()) => renamed.push(to),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(cause) => return Err(failed("renaming of", &from, cause)),
-            }
-        }
-        self.fs.sync_dir(&self.path).map_err(|cause| failed("sync of", &self.path, cause))?;
-        partitions.iter().for_each(|partition| self.needs_no_recovery(partition));
-        Ok(renamed)
-    }
-
-    /// Removes a directory that was marked deleted.
-    ///
-    /// # Errors
-    /// A failing disk.
-    pub fn remove(&self, path: &Path) -> Result<(), DirectoryFailed> {
-        match self.fs.remove_dir_all(path) {
-            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                Err(failed("removal of", path, cause))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// The clean stop, once all logs are closed: checkpoints, the mark with the broker's epoch, and the lock.

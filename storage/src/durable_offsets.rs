@@ -17,7 +17,7 @@ use protocol_compat::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use crate::dirs::failed;
 use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::format::checked_line::{self, Fields};
-use crate::format::manifest::Offsets;
+use crate::format::manifest::{Offsets, is_later_generation};
 use crate::format::names::{DURABLE_OFFSETS, OFFSETS_CHECKPOINT};
 use crate::log::DirectoryFailed;
 use crate::small_files;
@@ -96,8 +96,21 @@ impl SharedOffsets {
     }
 }
 
+/// Which run of the broker wrote the synced file.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Run {
+    /// There is no such file.
+    #[default]
+    Missing,
+    /// An earlier release wrote it.
+    Unnamed,
+    /// The name of the last journal that was the first of its run, or `-`.
+    Named(String),
+}
+
 #[derive(Debug, Default)]
 struct State {
+    run: Run,
     /// Numbers the writes of both files. The line with the highest number wins.
     sequence: u64,
     logs: BTreeMap<TopicPartition, Arc<SharedOffsets>>,
@@ -118,11 +131,14 @@ pub(crate) struct DurableOffsets {
 impl DurableOffsets {
     pub(crate) fn read(fs: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, DirectoryFailed> {
         let mut newest: BTreeMap<TopicPartition, (u64, Recorded)> = BTreeMap::new();
-        let mut highest = 0;
+        let (mut highest, mut run) = (0, Run::Missing);
         for name in [OFFSETS_CHECKPOINT, DURABLE_OFFSETS] {
             let path = dir.join(name);
             let bytes = small_files::read_if_present(&*fs, &path)
                 .map_err(|cause| failed("reading of", &path, cause))?;
+            if let Some(bytes) = bytes.as_ref().filter(|_| name == OFFSETS_CHECKPOINT) {
+                run = parse_run(bytes).map_or(Run::Unnamed, Run::Named);
+            }
             // Lines older than the synced file may describe a partition that was deleted since.
             let superseded = highest;
             for mut fields in checked_line::parse(&bytes.unwrap_or_default()) {
@@ -135,7 +151,7 @@ impl DurableOffsets {
                 }
             }
         }
-        let state = Mutex::new(State { sequence: highest, ..State::default() });
+        let state = Mutex::new(State { run, sequence: highest, ..State::default() });
         let (changed, unsynced) = Default::default();
         let this = Self { fs, dir: dir.to_owned(), state, changed, unsynced };
         for (partition, (_, recorded)) in newest {
@@ -161,6 +177,11 @@ impl DurableOffsets {
 
     /// Adds what a journal says about the current generation of a log.
     pub(crate) fn merge(&self, partition: TopicPartition, mut recorded: Recorded) {
+        let known = self.get(&partition).filter(|it| it.topic_id == recorded.topic_id);
+        if known.is_some_and(|it| is_later_generation(it.generation, recorded.generation)) {
+            // The record is the evidence that the directory is outdated.
+            return;
+        }
         if let Some(known) = self.get(&partition).filter(|it| it.generation == recorded.generation)
         {
             recorded = Recorded { journaled: known.journaled.max(recorded.journaled), ..known };
@@ -187,6 +208,25 @@ impl DurableOffsets {
         lock(&self.state).logs.remove(partition);
     }
 
+    /// Takes over what another log directory recorded about a log that was moved here by hand.
+    pub(crate) fn adopt(&self, partition: &TopicPartition, recorded: Recorded) {
+        // The high watermark counts only with the page cache marker of its own directory.
+        let offsets = Offsets { high_watermark: Offset(0), ..recorded.offsets };
+        let known = self.get(partition).filter(|it| it.generation == recorded.generation);
+        let offsets = known.map_or(offsets, |known| known.offsets.merged(offsets));
+        self.register(partition.clone(), self.share(Recorded { offsets, ..recorded }));
+    }
+
+    pub(crate) fn run(&self) -> Run {
+        lock(&self.state).run.clone()
+    }
+
+    /// Makes the next write of the synced file name this run. The caller serializes the writes.
+    pub(crate) fn set_run(&self, name: &str) {
+        let mut state = lock(&self.state);
+        (state.run, state.synced) = (Run::Named(name.to_owned()), None);
+    }
+
     pub(crate) fn has_changed(&self) -> bool {
         self.changed.load(SeqCst)
     }
@@ -200,8 +240,9 @@ impl DurableOffsets {
         }
         state.sequence = state.sequence.saturating_add(1);
         let sequence = state.sequence;
+        let run = if let Run::Named(name) = &state.run { name } else { "-" };
+        let mut text = checked_line::encode(&format!("{sequence} {run}"));
         drop(state);
-        let mut text = checked_line::encode(&sequence.to_string());
         text.extend(all.iter().map(|(partition, it)| encode_line(sequence, partition, it)));
         let path = self.dir.join(OFFSETS_CHECKPOINT);
         small_files::replace(&*self.fs, &path, text.into_bytes())
@@ -251,6 +292,13 @@ fn encode_line(sequence: u64, partition: &TopicPartition, recorded: &Recorded) -
     checked_line::encode(&format!(
         "{sequence} {topic} {partition} {topic_id} {generation} {offsets} {journaled}"
     ))
+}
+
+/// The first line has the sequence and the run. The lines of logs have more fields.
+fn parse_run(bytes: &[u8]) -> Option<String> {
+    let mut fields = checked_line::parse(bytes).next()?;
+    let (_, run) = (fields.take::<u64>()?, fields.take()?);
+    fields.take::<String>().is_none().then_some(run)
 }
 
 fn parse_line(mut fields: Fields<'_>) -> Option<(TopicPartition, Recorded)> {

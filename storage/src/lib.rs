@@ -10,5 +10,6 @@ pub mod journal;
 pub mod log;
 #[doc(hidden)]
 pub mod mutation;
+pub mod set_aside;
 mod small_files;
 pub mod unsynced_topics;

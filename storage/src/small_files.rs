@@ -69,6 +69,18 @@ pub(crate) fn copy_tail(
     sync_parent(fs, to)
 }
 
+/// Moves a file, also out of a partition directory that is a link to another file system. The new
+/// name is durable on return.
+pub(crate) fn move_file(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+    match fs.rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            copy_tail(fs, from, 0, to)?;
+            fs.remove_file(from)
+        }
+        renamed => renamed.and_then(|()| sync_parent(fs, to)),
+    }
+}
+
 /// Appends a range of one file to another.
 pub(crate) fn append_range(
     source: &dyn File,

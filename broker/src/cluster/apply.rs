@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controller::image::TopicImage;
 use controller::image::configs::{ConfigResource, ConfigResourceKind};
+use controller::image::{PartitionImage, TopicImage};
 use controller::{MetadataDelta, MetadataImage};
 use kelda_config::dynamic;
 use kelda_config::topic::TopicConfig;
-use protocol_compat::ids::{DirectoryId, TopicId, TopicPartition};
+use protocol_compat::ids::{TopicId, TopicPartition};
 use storage::log::Log;
-use storage::mutation::Safeguard;
+use storage::mutation::{Protection, Safeguard};
+use storage::set_aside::Reason;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinSet;
 
@@ -97,6 +98,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     if !delta.changed_brokers.is_empty() {
         core.departed.note(&core.image(), &image, core.now());
     }
+    let before = core.image();
     core.set_image(Arc::clone(&image));
     core.each_coordinator(|coordinators| coordinators.metadata_changed(core, &image, delta));
     if !delta.deleted_topics.is_empty() {
@@ -167,6 +169,16 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
             }
         };
         for (index, partition) in topic_image.partitions() {
+            let is_held =
+                matches!(topic.place(index), Place::Offline) || topic.place(index).here().is_some();
+            if is_held
+                && !partition.replicas.contains(&core.shared.node_id())
+                && !before.topics().partition(id, index).is_some_and(|old| follows(old, partition))
+                && let Some((directory, files)) =
+                    release(core, &topic, index, Place::NotLeader).await
+            {
+                log_dirs::set_aside::keep(core, directory, vec![files], Reason::Reassigned).await;
+            }
             place(core, &topic, index, partition, &mut opening);
         }
     }
@@ -175,6 +187,14 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
             tracing::error!(%error, "failed to open partition");
         }
     }
+}
+
+/// Whether a partition's state continues the one before. If the metadata was restored or repaired,
+/// the partition epoch falls or jumps, and a missing replica is no proof of a reassignment.
+fn follows(old: &PartitionImage, new: &PartitionImage) -> bool {
+    const STEP_MAX: i32 = 64;
+    (1..=STEP_MAX).contains(&new.partition_epoch.saturating_sub(old.partition_epoch))
+        || Protection::ProofOfDeletion.is_disabled()
 }
 
 /// Waits until every core has renamed the directories of the topics deleted so far. A new topic
@@ -234,7 +254,11 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
     let mut closing = JoinSet::new();
     let mut removed = Vec::new();
 
+    // A topic that is merely absent from a snapshot may have been lost with the metadata.
+    let proven: BTreeSet<_> =
+        core.image().topics().deleted().filter(|id| deleted.contains_key(id)).collect();
     for (id, image) in deleted {
+        let is_proven = proven.contains(id) || Protection::ProofOfDeletion.is_disabled();
         let Some(topic) = core.partitions.remove_topic(*id) else { continue };
         for partition in topic.here() {
             if partition.replica.borrow().leads() {
@@ -247,15 +271,22 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
                 continue;
             }
             let (core, topic) = (Rc::clone(core), Rc::clone(&topic));
-            closing.spawn_local(async move { release(&core, &topic, index, Place::Absent).await });
+            closing.spawn_local(async move {
+                let (directory, files) = release(&core, &topic, index, Place::Absent).await?;
+                Some(((directory, is_proven), files))
+            });
         }
     }
     host::tell_removed(core, removed);
-    let mut closed: BTreeMap<DirectoryId, Vec<(TopicPartition, Option<Log>)>> = BTreeMap::new();
+    let mut closed: BTreeMap<_, Vec<(TopicPartition, Option<Log>)>> = BTreeMap::new();
     for (directory, partition) in closing.join_all().await.into_iter().flatten() {
         closed.entry(directory).or_default().push(partition);
     }
-    for (directory, partitions) in closed {
-        log_dirs::discard(core, directory, partitions).await;
+    for ((directory, is_proven), partitions) in closed {
+        if is_proven {
+            log_dirs::discard(core, directory, partitions).await;
+        } else {
+            log_dirs::set_aside::keep(core, directory, partitions, Reason::UnknownTopic).await;
+        }
     }
 }

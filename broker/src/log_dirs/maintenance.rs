@@ -21,6 +21,7 @@ const LOGS_PER_INTERVAL: usize = 500;
 pub async fn checkpoint_regularly(core: Rc<Core>) {
     tokio::task::spawn_local(record_durable_offsets(Rc::clone(&core)));
     tokio::task::spawn_local(retry_deletions(Rc::clone(&core)));
+    tokio::task::spawn_local(super::set_aside::run(Rc::clone(&core)));
     let config = core.config();
     let every = config
         .replica_high_watermark_checkpoint_interval_ms

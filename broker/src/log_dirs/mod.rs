@@ -6,6 +6,7 @@ pub mod cleaner;
 mod cordon;
 mod maintenance;
 pub(crate) mod replicas;
+pub(crate) mod set_aside;
 pub mod space;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use storage::disk::FileSystem;
 use storage::format::names::{PartitionDirKind, future_partition_dir};
 use storage::journal::Journal;
 use storage::log::{DirectoryFailed, Log, LogConfig, LogError};
+use storage::set_aside::Reason;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -50,6 +52,7 @@ pub struct Directories {
     failed: Notify,
     reconciled_offset: i64,
     holders: BTreeMap<(TopicId, PartitionIndex), DirectoryId>,
+    set_aside: Mutex<BTreeMap<PathBuf, set_aside::Usage>>,
 }
 
 /// A log directory.
@@ -157,7 +160,9 @@ impl Directories {
         let mut found = Vec::new();
         let mut unreadable = identity.unreadable.clone();
         for (path, id) in &identity.directories {
-            let opened = LogDir::open(Arc::clone(fs), path.clone(), *id)
+            let others = identity.directories.iter().map(|(other, _)| other.as_path());
+            let others: Vec<_> = others.filter(|other| other != path).collect();
+            let opened = LogDir::open_beside(Arc::clone(fs), path.clone(), *id, &others)
                 .and_then(|log_dir| Ok((log_dir.partitions()?, log_dir)));
             let (partitions, log_dir) = match opened {
                 Ok(opened) => opened,
@@ -197,7 +202,10 @@ impl Directories {
             tracing::error!(path = %path.display(), %error, "a log directory cannot be read and is offline until the broker is restarted");
         }
         let unreadable = unreadable.into_iter().map(|(path, _)| path).collect();
+        let paths = list.iter().map(Directory::path).chain([identity.metadata.0.as_path()]);
+        let usage = paths.map(|path| (path.to_owned(), set_aside::Usage::default())).collect();
         Ok(Self {
+            set_aside: Mutex::new(usage),
             list,
             unreadable,
             found,
@@ -433,10 +441,10 @@ impl Directories {
         let Some(directory) = self.get(id) else { return Ok(()) };
         directory.partitions.fetch_add(1, Ordering::Relaxed);
         // An interrupted move may have left an outdated copy under this name.
-        directory.delete_later(std::slice::from_ref(partition));
         let path = copy.path();
         directory
             .finish_deletions()
+            .and_then(|()| directory.retire_duplicate(partition, &path))
             .and_then(|()| directory.log_dir.finish_copy(partition, copy))
             .inspect_err(|_| directory.remove_later(path))
     }
@@ -476,18 +484,18 @@ impl Directories {
             right.is_some_and(|right| is_at(right, &found.partition))
         };
         let needless: Vec<_> = self.found.iter().filter(needless).cloned().collect();
-        for (id, mut found) in needless {
-            self.found.retain(|(at, it)| *at != id || it.path != found.path);
-            let Some(directory) = self.get(id) else { continue };
-            match directory
-                .log_dir
-                .mark_deleted(std::slice::from_ref(&found.partition), Uuid::new_v4)
-            {
-                Ok(marked) => {
-                    tracing::info!(partition = %found.partition, directory = %id, "deleting duplicate replica: the partition is in another log directory");
-                    found.kind = PartitionDirKind::Deleted;
-                    found.path = marked.into_iter().next().unwrap_or(found.path);
-                    self.found.push((id, found));
+        for (id, found) in needless {
+            let right = assigned(&found).and_then(|right| self.get(right));
+            let Some((directory, right)) = self.get(id).zip(right) else { continue };
+            let kept =
+                right.log_dir.partition_path(&found.partition.topic, found.partition.partition);
+            if directory.log_dir.is_linked(&found.partition, &kept) {
+                continue;
+            }
+            match directory.retire_duplicate(&found.partition, &kept) {
+                Ok(()) => {
+                    tracing::info!(partition = %found.partition, directory = %id, "retired duplicate replica: the partition is in another log directory");
+                    self.found.retain(|(at, it)| *at != id || it.path != found.path);
                 }
                 Err(error) => {
                     tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
@@ -510,6 +518,10 @@ impl Directories {
     /// Renames partitions that the metadata does not know. Before any log is opened: a new topic may have the name of one that
     /// was deleted when the last process ended, and must neither get its records nor lose its own place.
     pub fn set_strays_aside(&mut self, is_known: impl Fn(&FoundPartition) -> bool) {
+        self.set_found_aside(Reason::UnknownTopic, is_known);
+    }
+
+    fn set_found_aside(&mut self, reason: Reason, is_known: impl Fn(&FoundPartition) -> bool) {
         let is_stray =
             |found: &FoundPartition| found.kind == PartitionDirKind::Current && !is_known(found);
         for directory in &self.list {
@@ -521,15 +533,16 @@ impl Directories {
             if strays.is_empty() {
                 continue;
             }
-            if let Err(error) = directory.log_dir.mark_stray(&strays, Uuid::new_v4) {
+            if let Err(error) = directory.log_dir.set_aside(&strays, reason, Uuid::new_v4) {
                 tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
                 directory.log_dir.fail(&error);
                 continue;
             }
             tracing::warn!(
                 path = %directory.path().display(), count = strays.len(), first = %strays[0],
-                "renamed partitions that are not in the metadata to *-stray; remove them only if \
-                 their topics were deleted"
+                reason = reason.describe(),
+                "renamed partitions that the metadata does not place here to *-stray: \
+                 see `kelda log set-aside`"
             );
         }
         self.found.retain(|(_, found)| !is_stray(found));

@@ -1,7 +1,7 @@
 //! Ownership and repair of partition directories: which topic id a directory name stands for.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
@@ -10,10 +10,12 @@ use controller::image::PartitionImage;
 use controller::image::topics::is_directory;
 use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
 use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId, TopicPartition};
-use storage::dirs::FoundPartition;
+use storage::dirs::{FoundPartition, Provenance};
 use storage::disk::FileSystem;
 use storage::format::names::{LOG_SUFFIX, PartitionDirKind};
 use storage::log::{Damage, DirectoryFailed};
+use storage::mutation::Protection;
+use storage::set_aside::Reason;
 use uuid::Uuid;
 
 use super::{Directories, Directory};
@@ -43,6 +45,22 @@ impl Directory {
         Ok(())
     }
 
+    /// Frees a partition's name. Its directory is deleted only if the log in `kept` has its records.
+    pub(super) fn retire_duplicate(
+        &self,
+        name: &TopicPartition,
+        kept: &Path,
+    ) -> Result<(), DirectoryFailed> {
+        let names = std::slice::from_ref(name);
+        if self.log_dir.is_redundant(name, kept) {
+            self.delete_later(names);
+            return self.finish_deletions();
+        }
+        let set_aside = self.log_dir.set_aside(names, Reason::Duplicate, Uuid::new_v4)?;
+        tracing::warn!(partition = %name, ?set_aside, "set aside a duplicate replica: the copy in use may lack its records");
+        Ok(())
+    }
+
     /// Retries every deletion that failed.
     pub(super) fn sweep(&self) -> Result<(), DirectoryFailed> {
         self.finish_deletions()?;
@@ -68,15 +86,14 @@ impl Directories {
         self.reconciled_offset = image.offset().0;
         // An unknown topic id alone is no proof of deletion: the metadata may be incomplete.
         let deleted: BTreeSet<TopicId> = image.topics().deleted().collect();
-        self.delete_found(|found| match found.topic_id {
-            Some(id) => {
-                let partition = image.topics().partition(id, found.partition.partition);
-                deleted.contains(&id) || partition.is_some_and(|it| !it.replicas.contains(&node))
-            }
-            // A partition gets its topic id with its first record.
-            None => !is_known(image, node, found) && has_no_records(fs, found),
-        });
+        self.sort_out(image, node, &deleted);
+        self.set_found_aside(Reason::Reassigned, |found| !is_reassigned(image, node, found));
         self.set_strays_aside(|found| is_known(image, node, found));
+        self.keep_futures_without_source(fs, |found| match found.topic_id {
+            Some(id) if deleted.contains(&id) => None,
+            _ if is_reassigned(image, node, found) => Some(Reason::Reassigned),
+            _ => Some(Reason::UnfinishedMove),
+        });
         self.keep_only_copies_with_records(fs);
         self.set_copies_aside(|found| directory_of(image, node, found));
         self.tell_missing(assigned(image, node));
@@ -94,6 +111,68 @@ impl Directories {
         });
     }
 
+    /// Leaves directories alone that are no replicas, and deletes the provably obsolete ones.
+    fn sort_out(&mut self, image: &MetadataImage, node: BrokerId, deleted: &BTreeSet<TopicId>) {
+        let (mut foreign, mut obsolete) = (BTreeSet::new(), BTreeSet::new());
+        for (id, found) in &self.found {
+            let is_unknown =
+                found.kind == PartitionDirKind::Current && !is_known(image, node, found);
+            let Some(Directory { log_dir, .. }) = self.get(*id).filter(|_| is_unknown) else {
+                continue;
+            };
+            let topic = found.topic_id.and_then(|id| image.topics().by_id(id));
+            let is_copy = topic.is_some_and(|topic| *topic.name() != found.partition.topic);
+            let provenance = log_dir.provenance(&found.partition);
+            let is_deleted = found.topic_id.is_some_and(|id| deleted.contains(&id));
+            if Protection::ProofOfDeletion.is_disabled() {
+                if is_deleted || found.topic_id.is_none() || is_reassigned(image, node, found) {
+                    obsolete.insert(found.path.clone());
+                }
+            } else if is_copy || provenance == Provenance::Foreign {
+                tracing::info!(path = %found.path.display(), "ignoring a directory that is no replica");
+                log_dir.ignore(&found.partition);
+                foreign.insert(found.path.clone());
+            } else if provenance == Provenance::Unused
+                || (provenance == Provenance::Own && is_deleted)
+            {
+                obsolete.insert(found.path.clone());
+            }
+        }
+        self.found.retain(|(_, found)| !foreign.contains(&found.path));
+        self.delete_found(|found| obsolete.contains(&found.path));
+    }
+
+    /// An unfinished move starts again from its source. Without one, its copy may be the only one.
+    fn keep_futures_without_source(
+        &mut self,
+        fs: &dyn FileSystem,
+        reason: impl Fn(&FoundPartition) -> Option<Reason>,
+    ) {
+        let mut kept = BTreeSet::new();
+        for (id, future) in self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Future)
+        {
+            let has_source = self.found.iter().any(|(_, it)| {
+                it.kind == PartitionDirKind::Current
+                    && (it.topic_id, it.partition.partition)
+                        == (future.topic_id, future.partition.partition)
+                    && !has_no_records(fs, it)
+            });
+            if has_source || has_no_records(fs, future) || Protection::ProofOfDeletion.is_disabled()
+            {
+                continue;
+            }
+            let Some((directory, reason)) = self.get(*id).zip(reason(future)) else { continue };
+            kept.insert(future.path.clone());
+            match directory.log_dir.set_future_aside(future, reason, Uuid::new_v4()) {
+                Ok(path) => {
+                    tracing::warn!(path = %path.display(), "set aside an unfinished move whose source is missing")
+                }
+                Err(error) => tracing::warn!(%error, "failed to set aside an unfinished move"),
+            }
+        }
+        self.found.retain(|(_, found)| !kept.contains(&found.path));
+    }
+
     /// Forgets partitions that an operator, Kafka or an earlier release moved or deleted. Their
     /// entries would make the next replica of the same name look damaged.
     fn prune_checkpoints(&self, is_replica: impl Fn(&TopicPartition) -> bool) {
@@ -104,7 +183,11 @@ impl Directories {
         }
         for directory in self.all().filter(|directory| !directory.is_offline()) {
             let pruned = directory.log_dir.checkpoints().prune(|name| match holders.get(name) {
-                Some(holders) => !holders.contains(&directory.id()),
+                Some(holders) => {
+                    let mut moved_to = holders.iter().filter_map(|id| self.get(*id));
+                    !holders.contains(&directory.id())
+                        && moved_to.all(|to| to.log_dir.inherit(name, &directory.log_dir).is_ok())
+                }
                 // The entry of a replica that is in no directory is the evidence of its loss.
                 None => !is_replica(name),
             });
@@ -212,6 +295,13 @@ impl Directories {
     pub(crate) fn set_aside_count(&self) -> u64 {
         self.all().map(|directory| directory.log_dir.set_aside_count()).sum()
     }
+}
+
+/// Whether the metadata has this partition on other brokers only. The metadata may be stale.
+fn is_reassigned(image: &MetadataImage, node: BrokerId, found: &FoundPartition) -> bool {
+    let partition =
+        found.topic_id.and_then(|id| image.topics().partition(id, found.partition.partition));
+    partition.is_some_and(|it| !it.replicas.contains(&node))
 }
 
 /// Whether a partition that was found in a log directory belongs there.

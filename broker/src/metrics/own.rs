@@ -64,6 +64,22 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape) {
         &directories,
         |space| u8::from(space.is_low()),
     );
+    let set_aside = shared.directories.set_aside_usage().into_iter().map(|(path, usage)| {
+        (Labels::new(&[("logDirectory", &path.display().to_string())]), usage)
+    });
+    let set_aside: Vec<_> = set_aside.collect();
+    text.each(
+        "kelda_log_dir_set_aside_bytes",
+        "Size of the data that is set aside in the log directory.",
+        &set_aside,
+        |usage| usage.bytes,
+    );
+    text.each(
+        "kelda_log_dir_set_aside_entries",
+        "Directories and files that are set aside in the log directory.",
+        &set_aside,
+        |usage| usage.entries,
+    );
     let mut family =
         text.family("kelda_core_idle_ratio", Kind::Gauge, "Recent idle ratio of the core.");
     for (core, idle) in view.idle.iter().enumerate() {

@@ -17,6 +17,7 @@ mod migrate;
 mod new_node;
 pub mod node_config;
 pub mod output;
+mod owner;
 mod produce;
 mod releases;
 mod scram;

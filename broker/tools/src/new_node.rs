@@ -171,6 +171,9 @@ impl NewNode {
             ));
         }
         let is_formatted = |dir: &PathBuf| dir.join(META_PROPERTIES).exists();
+        if let Some(dir) = config.log_dirs.iter().find(|dir| is_formatted(dir)) {
+            crate::owner::switch_to(dir)?;
+        }
         let mut new_dirs = config.log_dirs.clone();
         new_dirs.retain(|dir| !is_formatted(dir));
         let formatted = format(&config, voters, chosen, self.users)

@@ -22,7 +22,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -114,7 +114,7 @@ pub enum OpenMode {
 pub struct DirEntry {
     /// File name, without its directory.
     pub name: String,
-    /// Whether it is a directory.
+    /// Whether it is a directory, or a symbolic link to one.
     pub is_dir: bool,
     /// Size in bytes (0 for directories).
     pub size: u64,
@@ -156,6 +156,11 @@ pub trait FileSystem: Send + Sync + Debug {
     /// # Errors
     /// What the disk reports.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+
+    /// The path without symbolic links. A path that cannot be resolved is returned unchanged.
+    fn resolve(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
 
     /// Makes a directory and its missing parents; present is fine.
     ///

@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
@@ -97,7 +97,7 @@ impl FileSystem for PlainFs {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
-            let is_dir = metadata.is_dir();
+            let is_dir = metadata.is_dir() || (metadata.is_symlink() && entry.path().is_dir());
             entries.push(DirEntry { name, is_dir, size: if is_dir { 0 } else { metadata.len() } });
         }
         entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -106,6 +106,10 @@ impl FileSystem for PlainFs {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         path.try_exists()
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        path.canonicalize().unwrap_or_else(|_| path.to_owned())
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {

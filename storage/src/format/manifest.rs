@@ -128,16 +128,28 @@ pub(crate) struct Manifest {
     pub(crate) rules: HeaderRules,
     /// By base offset. A segment without an entry is scanned when the log is opened.
     pub(crate) segments: BTreeMap<Offset, SegmentEntry>,
+    /// The CRC-32C of the partition directory's name, which tells a log from a copy of it under
+    /// another name. Earlier releases ignore this field, and drop it when they write.
+    pub(crate) name_crc: Option<u32>,
+}
+
+/// Generations of one log rise in steps below this.
+pub(crate) const GENERATION_STEP_END: u64 = 1 << 32;
+
+/// Whether a log had generation `later` after `earlier`. Unrelated generations are random, and so
+/// are the steps of earlier releases; one pair in a million of those is this close.
+pub(crate) fn is_later_generation(later: u64, earlier: u64) -> bool {
+    later != 0 && (1..GENERATION_STEP_END << 12).contains(&later.wrapping_sub(earlier))
 }
 
 impl Manifest {
     pub(crate) fn new(topic_id: TopicId) -> Self {
         let (offsets, rules, segments) = Default::default();
-        Self { topic_id, generation: 0, offsets, rules, segments }
+        Self { topic_id, generation: 0, offsets, rules, segments, name_crc: None }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Self { topic_id, generation, offsets, rules, segments } = self;
+        let Self { topic_id, generation, offsets, rules, segments, name_crc } = self;
         let HeaderRules { contiguous_from, epochs_from, epochs } = rules;
         let mut text = format!("{VERSION} {topic_id} {generation} {}", offsets.encode());
         text += &format!(" {contiguous_from} {epochs_from} {}", epochs.len());
@@ -152,6 +164,7 @@ impl Manifest {
                 text += &format!(" {len} {}", crc.map_or(-1, i64::from));
             }
         }
+        text.extend(name_crc.map(|crc| format!(" {crc}")));
         checked_line::encode(&text).into_bytes()
     }
 
@@ -178,6 +191,7 @@ impl Manifest {
             let max_timestamp = (timestamp.0 >= 0).then_some((timestamp, offset));
             manifest.segments.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
         }
+        manifest.name_crc = fields.take();
         Some(manifest)
     }
 }

@@ -37,6 +37,10 @@ pub const PAGE_CACHE: &str = ".kelda_page_cache";
 pub(crate) const MANIFEST: &str = ".kelda_manifest.deleted";
 /// Where a partition was found damaged. It has its suffix for the same reason as the manifest.
 pub(crate) const DAMAGE_MARKER: &str = ".kelda_damage.deleted";
+/// Why a directory was set aside. A log that is put back into service drops it as a leftover.
+pub(crate) const SET_ASIDE_NOTE: &str = ".kelda_set_aside.deleted";
+/// Lists the journals of a log directory while it has any.
+pub(crate) const JOURNAL_LIST: &str = "kelda-journals";
 /// The checksummed offsets of all logs of a log directory.
 pub(crate) const OFFSETS_CHECKPOINT: &str = ".kelda_checkpoint";
 /// The offsets that changed since [`OFFSETS_CHECKPOINT`] was written.
@@ -66,6 +70,17 @@ pub fn parse_file_name(name: &str, suffix: &str) -> Option<Offset> {
         return None;
     }
     digits.parse().ok().map(Offset)
+}
+
+/// Whether a name begins like those that [`file_name`] makes.
+pub(crate) fn starts_with_offset(name: &str) -> bool {
+    name.split_once('.').is_some_and(|(digits, _)| parse_file_name(digits, "").is_some())
+}
+
+/// Whether a broker writes files with such a name into a partition directory.
+pub(crate) fn is_partition_file(name: &str) -> bool {
+    starts_with_offset(name)
+        || [".kelda_", EPOCH_CHECKPOINT, PARTITION_METADATA].iter().any(|it| name.starts_with(it))
 }
 
 /// What a directory in a log directory is.
@@ -140,15 +155,20 @@ pub fn is_allowed_in_empty_dir(name: &str) -> bool {
         "lost+found",
         "meta.properties.tmp",
     ];
+    if name.starts_with(super::journal::PREFIX) {
+        return true;
+    }
     // A topic name may begin with a dot.
     let is_data = is_hidden_state(name) || PartitionDirName::parse(name).is_some();
     (name.starts_with('.') && !is_data) || VISIBLE.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// Whether this is one of the broker's state files that `rm -r DIR/*` leaves behind.
+/// Whether this is one of the broker's state files that `rm -r DIR/*` leaves behind, and that a
+/// format removes. A journal is not: its partitions may have been moved with `mv DIR/* NEW`.
 #[must_use]
 pub fn is_hidden_state(name: &str) -> bool {
-    name == CLEAN_SHUTDOWN || name.starts_with(".kelda_")
+    name == CLEAN_SHUTDOWN
+        || (name.starts_with(".kelda_") && !name.starts_with(super::journal::PREFIX))
 }
 
 /// `TOPIC-PARTITION`.

@@ -5,6 +5,7 @@
 //! its shell performs what [`Journal::next_io`] returns, and reports the results.
 
 mod backlog;
+pub(crate) mod list;
 mod regions;
 pub(crate) mod replay;
 mod restore;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
+use crate::checkpointer::Checkpoints;
 use crate::dirs::{LogDir, failed};
 use crate::disk::{FileRef, FileSystem};
 use crate::format::journal::{BLOCK, Layout, REGION_BYTES_MAX, aligned_start};
@@ -35,6 +36,7 @@ enum Growth {
 #[derive(Debug)]
 pub(super) struct Regions {
     fs: Arc<dyn FileSystem>,
+    checkpoints: Arc<Checkpoints>,
     path: PathBuf,
     layout: Layout,
     file: Option<FileRef>,
@@ -57,6 +59,7 @@ impl Regions {
         let layout = Layout { region_bytes, salt: high ^ low };
         Self {
             fs: Arc::clone(dir.fs()),
+            checkpoints: dir.shared_checkpoints(),
             path: dir.path().join(layout.file_name()),
             layout,
             file: None,
@@ -140,7 +143,15 @@ impl Regions {
         let end = self.layout.region_position(self.count() + 1);
         let start = if self.count() == 0 { 0 } else { end - region_bytes };
         let (fs, path, file) = (Arc::clone(&self.fs), self.path.clone(), self.file());
-        Some(GrowJob { fs, path, file, start, end, zeroes })
+        Some(GrowJob {
+            fs,
+            checkpoints: Arc::clone(&self.checkpoints),
+            path,
+            file,
+            start,
+            end,
+            zeroes,
+        })
     }
 
     /// Returns the number of bytes that were added.
@@ -179,6 +190,7 @@ fn is_full(error: &io::Error) -> bool {
 /// Adds a region to a journal's file.
 #[derive(Debug)]
 pub struct GrowJob {
+    checkpoints: Arc<Checkpoints>,
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
     file: Option<FileRef>,
@@ -199,7 +211,7 @@ impl GrowJob {
     }
 
     fn grow(self) -> io::Result<Option<FileRef>> {
-        let Self { fs, path, file, start, end, zeroes } = self;
+        let Self { fs, checkpoints, path, file, start, end, zeroes } = self;
         if fs.free_bytes(path.parent().unwrap_or(&path))? / FREE_SPACE_FACTOR < end {
             return Ok(None);
         }
@@ -217,6 +229,7 @@ impl GrowJob {
         file.sync_data()?;
         if start == 0 {
             small_files::sync_parent(&*fs, &path)?;
+            super::list::add(&*fs, &checkpoints, &path)?;
         }
         Ok(Some(file))
     }

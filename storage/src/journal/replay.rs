@@ -1,19 +1,23 @@
 //! Restores segments from the journals of a log directory, before any log is opened.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::io;
 use std::path::Path;
 
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
 
-use super::restore::{Target, read};
+use super::list;
+use super::restore::{self, Target, read};
 use crate::checkpointer::Checkpoints;
 use crate::dirs::{current_partitions, failed};
 use crate::disk::{FileRef, FileSystem};
+use crate::durable_offsets::Run;
 use crate::format::journal::{self, BLOCK, Entry, FrameHeader, Layout, MARKS};
+use crate::format::manifest::is_later_generation;
 use crate::format::names;
 use crate::log::{DirectoryFailed, evidence};
+use crate::mutation::Protection;
+use crate::set_aside::JOURNAL_SUFFIX;
 
 type Result<T> = std::result::Result<T, DirectoryFailed>;
 type Key = (TopicId, PartitionIndex);
@@ -29,6 +33,7 @@ pub(crate) fn find(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>> {
 
 /// Durably removes the journals. Their entries must be in synced segments.
 pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
+    list::remove(fs, dir)?;
     find(fs, dir)?.into_iter().try_for_each(|name| {
         let path = dir.join(name);
         let removed = fs.remove_file(&path).and_then(|()| fs.sync_dir(dir));
@@ -37,10 +42,17 @@ pub(crate) fn remove(fs: &dyn FileSystem, dir: &Path) -> Result<()> {
 }
 
 /// Replays and removes every journal. Returns whether a segment was changed. The call can be
-/// repeated after a crash or an error.
-pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> Result<bool> {
-    let mut replay = Replay::new(fs, dir, checkpoints, Target::apply);
-    let (journals, mut is_damaged) = (find(fs, dir)?, false);
+/// repeated after a crash or an error. `others` are the node's other log directories, to which an
+/// operator may have moved a partition.
+pub(crate) fn run(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    others: &[&Path],
+    checkpoints: &Checkpoints,
+) -> Result<bool> {
+    let mut restored_bytes = restore::resume(fs, dir, &[&[dir], others].concat())?;
+    let mut replay = Replay { others, ..Replay::new(fs, dir, checkpoints, Target::apply) };
+    let (journals, mut is_damaged, mut orphans) = (find(fs, dir)?, false, Vec::new());
     if !journals.is_empty() && current_partitions(fs, dir)?.len() >= WRITE_BACK_FROM_LOGS {
         fs.write_back(dir);
     }
@@ -53,18 +65,31 @@ pub(crate) fn run(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) ->
                 "the journal is damaged: this replica may lack its last records"
             );
         }
+        orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then_some(name));
     }
+    let has_set_aside = replay.logs.values().flatten().any(Target::has_set_aside);
     if replay.logs.values().flatten().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
         fs.write_back(dir);
     }
-    let mut restored_bytes = 0;
     for (key, log) in replay.logs {
         restored_bytes += log.map_or(Ok(0), |log| log.finish(key.0, checkpoints))?;
     }
     checkpoints.durable().journals_replayed();
-    if is_damaged {
+    if is_damaged || has_set_aside {
         // Only these offsets will show which logs have lost records.
         checkpoints.write()?;
+    }
+    list::remove(fs, dir)?;
+    for name in orphans {
+        let from = dir.join(name);
+        let to = dir.join(format!("{}{JOURNAL_SUFFIX}", name.trim_start_matches('.')));
+        let renamed = fs.rename(&from, &to).and_then(|()| fs.sync_dir(dir));
+        renamed.map_err(|cause| failed("renaming of", &from, cause))?;
+        tracing::warn!(
+            journal = %from.display(), set_aside = %to.display(),
+            "set aside a journal whose partitions are not in this log directory: if they were \
+             moved, move the journal to them under its old name"
+        );
     }
     if !journals.is_empty() {
         remove(fs, dir)?;
@@ -119,10 +144,15 @@ struct Replay<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a Path,
     checkpoints: &'a Checkpoints,
-    /// The partitions of the directory, once an entry needs them.
-    names: Option<BTreeMap<Key, TopicPartition>>,
-    /// `None` for a log that was deleted or moved.
+    others: &'a [&'a Path],
+    /// The partitions of each log directory, once an entry needs them.
+    names: BTreeMap<&'a Path, BTreeMap<Key, TopicPartition>>,
+    /// The partitions that the checkpoints name, once an entry needs them.
+    recorded: Option<BTreeMap<Key, (TopicPartition, u64)>>,
+    /// `None` for a log that the broker deleted or moved.
     logs: BTreeMap<Key, Option<Target>>,
+    /// A log is missing, and no checkpoint exists that could show its deletion.
+    has_unknown_entries: bool,
 }
 
 impl<'a> Replay<'a> {
@@ -132,7 +162,8 @@ impl<'a> Replay<'a> {
         checkpoints: &'a Checkpoints,
         visit: Visit,
     ) -> Self {
-        Self { visit, fs, dir, checkpoints, names: None, logs: BTreeMap::new() }
+        let (others, names, recorded, logs, has_unknown_entries) = Default::default();
+        Self { visit, fs, dir, checkpoints, others, names, recorded, logs, has_unknown_entries }
     }
 
     /// Returns whether frames are missing that were durable and needed.
@@ -167,27 +198,88 @@ impl<'a> Replay<'a> {
     }
 
     fn entry(&mut self, entry: &Entry, batches: &[u8]) -> Result<()> {
-        let Self { visit, fs, dir, checkpoints, .. } = *self;
         let key = (entry.topic_id, entry.partition);
-        let log = match self.logs.entry(key) {
-            Occupied(known) => known.into_mut(),
-            Vacant(new) => {
-                let names = self.names.take().map_or_else(|| partitions_by_id(fs, dir), Ok)?;
-                let name = self.names.insert(names).remove(&key);
-                new.insert(name.map(|name| Target::new(fs, dir, checkpoints, name)).transpose()?)
-            }
+        if !self.logs.contains_key(&key) {
+            let target = self.target(key)?;
+            self.logs.insert(key, target);
+        }
+        let Some(Some(log)) = self.logs.get_mut(&key) else {
+            self.has_unknown_entries |= self.checkpoints.durable().run() == Run::Missing
+                && !Protection::ProofOfDeletion.is_disabled();
+            return Ok(());
         };
-        let Some(log) = log else { return Ok(()) };
-        visit(log, fs, entry, batches)
+        (self.visit)(log, self.fs, entry, batches)
             .map_err(|cause| failed("journal replay to", &log.path, cause))
+    }
+
+    /// The broker removes a log from the checkpoints before it renames the log's directory. A
+    /// missing log that they still name was therefore moved or lost.
+    fn target(&mut self, key: Key) -> Result<Option<Target>> {
+        let Self { fs, dir, checkpoints, others, .. } = *self;
+        let target = |holder, name| Target::new(fs, [holder, dir], checkpoints, name).map(Some);
+        if let Some(name) = self.name_in(dir, key)? {
+            return target(dir, name);
+        }
+        let durable = checkpoints.durable();
+        if durable.run() == Run::Missing || Protection::ProofOfDeletion.is_disabled() {
+            return Ok(None);
+        }
+        let recorded = self.recorded.get_or_insert_with(|| {
+            let all = durable.partitions().into_iter();
+            all.filter_map(|name| {
+                let recorded = durable.get(&name)?;
+                Some(((recorded.topic_id, name.partition), (name, recorded.generation)))
+            })
+            .collect()
+        });
+        let recorded = recorded.remove(&key);
+        // The failure of another disk is no reason to fail this one.
+        for &other in others {
+            let Ok(Some(name)) = self.name_in(other, key) else { continue };
+            let path = other.join(names::partition_dir(&name.topic, name.partition));
+            let Ok(Some(manifest)) = evidence::read_manifest(fs, &path) else { continue };
+            let found = manifest.generation;
+            if recorded
+                .as_ref()
+                .is_none_or(|(_, it)| *it == found || is_later_generation(found, *it))
+                && let Ok(moved) = target(other, name)
+            {
+                return Ok(moved);
+            }
+        }
+        recorded.map_or(Ok(None), |(name, _)| target(dir, name))
+    }
+
+    fn name_in(&mut self, dir: &'a Path, key: Key) -> Result<Option<TopicPartition>> {
+        if !self.names.contains_key(dir) {
+            self.names.insert(dir, partitions_by_id(self.fs, dir, self.checkpoints)?);
+        }
+        Ok(self.names.get_mut(dir).and_then(|names| names.remove(&key)))
     }
 }
 
-fn partitions_by_id(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeMap<Key, TopicPartition>> {
+fn partitions_by_id(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    checkpoints: &Checkpoints,
+) -> Result<BTreeMap<Key, TopicPartition>> {
     let mut by_id = BTreeMap::new();
     for name in current_partitions(fs, dir)? {
         let path = dir.join(names::partition_dir(&name.topic, name.partition));
-        by_id.extend(evidence::topic_id(fs, &path)?.map(|id| ((id, name.partition), name)));
+        let is_listed = checkpoints.lists(&name);
+        let id = match evidence::topic_id(fs, &path) {
+            Err(error) if !is_listed && error.cause.kind() == io::ErrorKind::PermissionDenied => {
+                None
+            }
+            id => id?,
+        };
+        let Some(key) = id.map(|id| (id, name.partition)) else { continue };
+        // A copy under another name has the same topic id.
+        if evidence::has_own_name(fs, &path)?
+            .unwrap_or_else(|| is_listed || !by_id.contains_key(&key))
+        {
+            by_id.insert(key, name);
+        }
     }
     Ok(by_id)
 }

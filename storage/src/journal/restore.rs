@@ -16,11 +16,13 @@ use crate::disk::{File, FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::Recorded;
 use crate::format::epoch_checkpoint;
 use crate::format::journal::Entry;
-use crate::format::manifest::{HeaderRules, Offsets};
-use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX};
-use crate::log::DirectoryFailed;
+use crate::format::manifest::{HeaderRules, Offsets, is_later_generation};
+use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, PartitionDirName};
 use crate::log::evidence::{self, Evidence};
 use crate::log::scan::intact_end;
+use crate::log::{DirectoryFailed, tail};
+use crate::mutation::Protection;
+use crate::set_aside::{self, Reason};
 use crate::small_files;
 
 pub(super) fn read(file: &dyn File, position: u64, size: usize) -> io::Result<Vec<u8>> {
@@ -55,21 +57,29 @@ pub(super) struct Target {
     file: Option<FileRef>,
     pub(super) needs_sync: bool,
     restored_bytes: u64,
-    /// Holds the batches that conflict with the log.
-    stray: Option<(PathBuf, FileRef)>,
+    /// Holds the batches that cannot be applied to the log.
+    stray: Option<(PathBuf, FileRef, Reason)>,
 }
 
+/// The base offset of a log without segments.
+const NO_SEGMENT: Offset = Offset(i64::MAX);
+
 impl Target {
+    /// `holder` is the log directory that has the partition now, and `log_dir` that of the journal.
     pub(super) fn new(
         fs: &dyn FileSystem,
-        log_dir: &Path,
+        [holder, log_dir]: [&Path; 2],
         checkpoints: &Checkpoints,
         name: TopicPartition,
     ) -> Result<Self, DirectoryFailed> {
-        let dir = log_dir.join(names::partition_dir(&name.topic, name.partition));
+        let dir = holder.join(names::partition_dir(&name.topic, name.partition));
         let evidence = Evidence::gather(fs, &dir, checkpoints, &name, false)?;
+        let segments = evidence::segment_sizes(&evidence::list(fs, &dir)?);
+        let recorded = checkpoints.durable().get(&name);
         let history = if let Some(manifest) = &evidence.manifest {
             History::Generation(manifest.generation)
+        } else if let Some(recorded) = recorded.filter(|_| segments.is_empty()) {
+            History::Generation(recorded.generation)
         } else {
             let file = evidence::read(fs, &dir.join(EPOCH_CHECKPOINT))?.unwrap_or_default();
             let epochs = epoch_checkpoint::parse(&file).unwrap_or_default();
@@ -78,8 +88,7 @@ impl Target {
                 end: (0, Offset(0)),
             }
         };
-        let segments = evidence::segment_sizes(&evidence::list(fs, &dir)?);
-        let base = segments.last().map_or(Offset(i64::MAX), |(base, _)| *base);
+        let base = segments.last().map_or(NO_SEGMENT, |(base, _)| *base);
         Ok(Self {
             name,
             log_dir: log_dir.to_owned(),
@@ -102,10 +111,30 @@ impl Target {
         batches: &[u8],
     ) -> io::Result<()> {
         match &self.history {
+            History::Generation(it) if is_later_generation(entry.generation, *it) => {
+                // The directory was replaced by an older copy, or the checkpoint is older.
+                let reason = if self.base == NO_SEGMENT {
+                    Reason::Unreplayed
+                } else {
+                    Reason::JournalConflict
+                };
+                return self.set_aside(fs, entry, batches, reason);
+            }
             History::Generation(generation) if *generation != entry.generation => return Ok(()),
             History::Generation(_) => self.durable = self.durable.max(entry.durable),
             History::Unknown { rules, .. } if matches_epochs(rules, batches) => {}
-            History::Unknown { .. } => return self.set_aside(fs, entry, batches),
+            History::Unknown { .. } => {
+                return self.set_aside(fs, entry, batches, Reason::JournalConflict);
+            }
+        }
+        if (self.base == NO_SEGMENT || entry.segment > self.base)
+            && let Some(last) = BatchIter::new(batches).map_while(Result::ok).last()
+            && last.header.next_offset() > self.synced
+            && !Protection::ProofOfDeletion.is_disabled()
+        {
+            // If the missing files return, the log must not open without these batches.
+            self.durable = self.durable.max(last.header.next_offset());
+            return self.set_aside(fs, entry, batches, Reason::Unreplayed);
         }
         if self.is_synced(entry, batches) {
             return Ok(());
@@ -126,7 +155,7 @@ impl Target {
                     && batch.header.base_offset >= next_offset
             });
             if !extends || rules.epochs.is_empty() {
-                return self.set_aside(fs, entry, batches);
+                return self.set_aside(fs, entry, batches, Reason::JournalConflict);
             }
         }
         (self.needs_sync, self.restored_bytes) = (true, self.restored_bytes + batches.len() as u64);
@@ -166,8 +195,14 @@ impl Target {
     }
 
     /// The batches may have been acknowledged, and the journal has their only copy.
-    fn set_aside(&mut self, fs: &dyn FileSystem, entry: &Entry, batches: &[u8]) -> io::Result<()> {
-        let (_, file) = match &self.stray {
+    fn set_aside(
+        &mut self,
+        fs: &dyn FileSystem,
+        entry: &Entry,
+        batches: &[u8],
+        reason: Reason,
+    ) -> io::Result<()> {
+        let (_, file, _) = match &self.stray {
             Some(stray) => stray,
             None => {
                 let TopicPartition { topic, partition } = &self.name;
@@ -176,11 +211,16 @@ impl Target {
                 small_files::create_dir(fs, &dir)?;
                 let path = dir.join(names::file_name(entry.segment, LOG_SUFFIX));
                 let file = fs.open(&path, OpenMode::Truncate)?;
+                set_aside::note(fs, &dir, reason);
                 fs.sync_dir(&dir)?;
-                self.stray.insert((path, file))
+                self.stray.insert((path, file, reason))
             }
         };
         file.write_all_at(&[Bytes::copy_from_slice(batches)], file.size()?)
+    }
+
+    pub(super) fn has_set_aside(&self) -> bool {
+        self.stray.is_some()
     }
 
     /// Makes the changes durable. Returns the number of restored bytes.
@@ -192,13 +232,22 @@ impl Target {
         if let Some(file) = self.file.filter(|_| self.needs_sync) {
             file.sync_data().map_err(|cause| failed("sync of", &self.path, cause))?;
         }
-        if let Some((path, file)) = self.stray {
+        if let Some((path, file, reason)) = self.stray {
             file.sync_data().map_err(|cause| failed("sync of", &path, cause))?;
-            tracing::warn!(
-                partition = %self.name, set_aside = %path.display(),
-                "journaled records conflict with the log and were set aside: \
-                 they are lost to consumers if they were acknowledged"
-            );
+            let (partition, set_aside) = (&self.name, path.display());
+            if reason == Reason::Unreplayed {
+                tracing::warn!(
+                    %partition, %set_aside,
+                    "journaled records of a missing partition or segment were set aside: \
+                     put the missing files back and restart the broker to restore them"
+                );
+            } else {
+                tracing::warn!(
+                    %partition, %set_aside,
+                    "journaled records conflict with the log and were set aside: \
+                     they are lost to consumers if they were acknowledged"
+                );
+            }
         }
         if let History::Generation(generation) = self.history {
             let (offsets, journaled) = (Offsets::default(), self.durable);
@@ -208,6 +257,47 @@ impl Target {
         }
         Ok(self.restored_bytes)
     }
+}
+
+/// Appends journaled records that an earlier replay set aside to their logs, where these have
+/// returned to one of `holders`. Returns the number of restored bytes.
+pub(super) fn resume(
+    fs: &dyn FileSystem,
+    log_dir: &Path,
+    holders: &[&Path],
+) -> Result<u64, DirectoryFailed> {
+    let mut restored_bytes = 0;
+    for entry in evidence::list(fs, log_dir)? {
+        let stray = log_dir.join(&entry.name);
+        let is_waiting = entry.is_dir
+            && set_aside::is_stray(&entry.name)
+            && set_aside::reason(fs, &stray).is_ok_and(|it| it == Reason::Unreplayed);
+        let Some(name) = PartitionDirName::parse(&entry.name).filter(|_| is_waiting) else {
+            continue;
+        };
+        // The id in the name begins with the generation.
+        let id = entry.name.rsplit('.').next().and_then(|id| id.get(..16));
+        let Some(generation) = id.and_then(|id| u64::from_str_radix(id, 16).ok()) else { continue };
+        let name = names::partition_dir(&name.topic, name.partition);
+        let returned = holders.iter().map(|holder| holder.join(&name)).find(|dir| {
+            matches!(evidence::read_manifest(fs, dir), Ok(Some(it)) if it.generation == generation)
+        });
+        let Some(dir) = returned else { continue };
+        let newest = evidence::segment_sizes(&evidence::list(fs, &dir)?).pop();
+        let Some(((base, _), (_, source))) = newest.zip(tail::segments(fs, &stray)?.pop()) else {
+            continue;
+        };
+        let path = dir.join(names::file_name(base, LOG_SUFFIX));
+        restored_bytes += tail::extend(fs, (base, &path), &source)
+            .map_err(|cause| failed("journal replay to", &path, cause))?;
+        if let tail::End::Batch(last) = tail::end(fs, &stray)?
+            && tail::holds(fs, &dir, &last)?
+        {
+            tracing::info!(dir = %dir.display(), "restored journaled records that were set aside");
+            fs.remove_dir_all(&stray).map_err(|cause| failed("removal of", &stray, cause))?;
+        }
+    }
+    Ok(restored_bytes)
 }
 
 /// An offset and a leader epoch identify a batch. Epochs below the log start are unknown.

@@ -3,16 +3,17 @@
 use std::io;
 use std::path::Path;
 
+use protocol_compat::batch::crc32c;
 use protocol_compat::ids::{Offset, TopicId, TopicPartition};
 
 use super::jobs::failed;
 use super::{Damage, DirectoryFailed};
 use crate::checkpointer::Checkpoints;
 use crate::disk::{DirEntry, FileSystem};
-use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry};
+use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation};
 use crate::format::names::{self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST};
 use crate::format::{checked_line, partition_metadata};
-use crate::mutation::Safeguard;
+use crate::mutation::{Protection, Safeguard};
 use crate::small_files;
 
 /// What a log must contain.
@@ -25,6 +26,29 @@ pub(crate) struct Evidence {
     pub(crate) expected_end: Offset,
     /// The segment and position at which damage was reported earlier.
     pub(crate) suspect: Option<(Offset, u64)>,
+    /// Why the log is not complete even if all its files are intact.
+    pub(crate) doubt: Option<Doubt>,
+}
+
+/// A reason to distrust a log that only a repair or the leader can remove.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Doubt {
+    /// The log may have reached any offset.
+    JournalLost,
+    /// The log was truncated after this copy of its directory was made.
+    Outdated,
+}
+
+impl Doubt {
+    /// The damage at the end of a log that has these segments.
+    pub(crate) fn damage(self, dir: &Path, segments: &[(Offset, u64)]) -> Damage {
+        let (base, size) = segments.last().copied().unwrap_or_default();
+        let reason = match self {
+            Self::JournalLost => "the journal was lost, so later records may be missing",
+            Self::Outdated => "the directory is from another time: it predates a truncation",
+        };
+        Damage::new(dir.join(names::file_name(base, LOG_SUFFIX)), size, reason)
+    }
 }
 
 impl Evidence {
@@ -36,7 +60,7 @@ impl Evidence {
     pub(crate) fn of_manifest(mut manifest: Manifest, newer: Offsets) -> Self {
         let offsets = manifest.offsets.merged(newer);
         manifest.segments.retain(|_, entry| entry.end <= offsets.flushed);
-        Self { manifest: Some(manifest), offsets, expected_end: offsets.flushed, suspect: None }
+        Self { manifest: Some(manifest), offsets, expected_end: offsets.flushed, ..Self::default() }
     }
 
     /// `in_cache` says that no write was lost to a power failure since the log was last opened.
@@ -52,17 +76,27 @@ impl Evidence {
         let mut evidence = match read_manifest(fs, dir)?.filter(|_| !is_disabled) {
             Some(manifest) => {
                 let recorded = checkpoints.durable().get(partition);
+                let later = recorded.filter(|it| {
+                    it.topic_id == manifest.topic_id
+                        && is_later_generation(it.generation, manifest.generation)
+                        && !Protection::FileProvenance.is_disabled()
+                });
                 let recorded = recorded.filter(|it| it.generation == manifest.generation);
                 let newer = recorded.map(|it| it.offsets).unwrap_or_default();
                 let mut evidence = Self::of_manifest(manifest, newer);
                 if in_cache {
                     evidence.expected_end = evidence.expected_end.max(newer.high_watermark);
                 }
+                if let Some(later) = later {
+                    evidence.doubt = Some(Doubt::Outdated);
+                    evidence.expected_end = evidence.expected_end.max(later.offsets.flushed);
+                }
                 evidence
             }
             None => Self::without_manifest(fs, dir, checkpoints, partition, in_cache)?,
         };
-        if let Some((base, position, end)) = read_marker(fs, dir)? {
+        if let Some(Marker { base, position, end, is_journal_lost }) = read_marker(fs, dir)? {
+            evidence.doubt = is_journal_lost.then_some(Doubt::JournalLost).or(evidence.doubt);
             evidence.suspect = Some((base, position));
             evidence.expected_end = evidence.expected_end.max(end);
         }
@@ -170,7 +204,10 @@ pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, 
     small_files::read_if_present(fs, path).map_err(|cause| failed("reading of", path, cause))
 }
 
-fn read_manifest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Manifest>, DirectoryFailed> {
+pub(crate) fn read_manifest(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<Option<Manifest>, DirectoryFailed> {
     let path = dir.join(MANIFEST);
     let Some(bytes) = read(fs, &path)? else { return Ok(None) };
     let manifest = Manifest::parse(&bytes);
@@ -198,13 +235,36 @@ pub(crate) fn topic_id(
     }))
 }
 
-fn read_marker(
+pub(crate) fn name_crc(dir_name: &str) -> u32 {
+    crc32c(dir_name.as_bytes())
+}
+
+/// Whether the manifest was written in a directory of this name. `None` if no manifest tells.
+pub(crate) fn has_own_name(
     fs: &dyn FileSystem,
     dir: &Path,
-) -> Result<Option<(Offset, u64, Offset)>, DirectoryFailed> {
+) -> Result<Option<bool>, DirectoryFailed> {
+    let manifest = read(fs, &dir.join(MANIFEST))?.and_then(|it| Manifest::parse(&it));
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    Ok(manifest.and_then(|it| it.name_crc).map(|crc| crc == name_crc(&name)))
+}
+
+/// The contents of a damage marker.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Marker {
+    base: Offset,
+    position: u64,
+    end: Offset,
+    is_journal_lost: bool,
+}
+
+fn read_marker(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Marker>, DirectoryFailed> {
     let bytes = read(fs, &dir.join(DAMAGE_MARKER))?.unwrap_or_default();
     let fields = checked_line::parse(&bytes).next();
-    Ok(fields.and_then(|mut it| Some((it.offset()?, it.take()?, it.offset()?))))
+    Ok(fields.and_then(|mut it| {
+        let (base, position, end) = (it.offset()?, it.take()?, it.offset()?);
+        Some(Marker { base, position, end, is_journal_lost: it.take() == Some(true) })
+    }))
 }
 
 /// Records damage, so that every later open verifies its segment and expects the log to reach `end`.
@@ -216,13 +276,30 @@ pub(crate) fn write_marker(
 ) -> Result<(), DirectoryFailed> {
     let base = damage.path.file_stem().and_then(|stem| names::parse_file_name(stem.to_str()?, ""));
     let (base, position) = (base.unwrap_or_default(), damage.position);
-    let earlier = read_marker(fs, dir)?;
-    let end = earlier.map_or(end, |(_, _, earlier)| earlier.max(end));
-    if earlier == Some((base, position, end)) {
-        return Ok(());
+    merge_marker(fs, dir, Marker { base, position, end, is_journal_lost: false })
+}
+
+/// Records that a log reached at least `end`, and may lack records whatever its files hold.
+pub(crate) fn mark_journal_lost(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    end: Offset,
+) -> Result<(), DirectoryFailed> {
+    let (base, position) =
+        read_marker(fs, dir)?.map_or((Offset(0), 0), |it| (it.base, it.position));
+    merge_marker(fs, dir, Marker { base, position, end, is_journal_lost: true })
+}
+
+fn merge_marker(fs: &dyn FileSystem, dir: &Path, mut new: Marker) -> Result<(), DirectoryFailed> {
+    if let Some(earlier) = read_marker(fs, dir)? {
+        new.end = new.end.max(earlier.end);
+        new.is_journal_lost |= earlier.is_journal_lost;
+        if new == earlier {
+            return Ok(());
+        }
     }
-    let path = dir.join(DAMAGE_MARKER);
-    let line = checked_line::encode(&format!("{base} {position} {end}"));
+    let (path, Marker { base, position, end, is_journal_lost }) = (dir.join(DAMAGE_MARKER), new);
+    let line = checked_line::encode(&format!("{base} {position} {end} {is_journal_lost}"));
     match small_files::replace(fs, &path, line.into_bytes()) {
         // The log directory's own record shows that the partition directory is missing.
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),

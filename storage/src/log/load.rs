@@ -14,9 +14,10 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::clean;
 use super::epochs::Epochs;
-use super::evidence::{self, Evidence};
+use super::evidence::{self, Doubt, Evidence};
 use super::jobs::{self, Unsynced, failed};
 use super::producers::Producers;
+use super::provenance;
 use super::reindex::{IndexKind, Reindexer};
 use super::scan::{Scanner, Step};
 use super::segment::{Index, IndexPoint, MemoryIndex, SavedEntries, Segment, SegmentFiles};
@@ -106,6 +107,8 @@ pub(super) fn load(
     (args.recovery_point, args.log_start) = (evidence.recovery_point(), evidence.offsets.log_start);
     args.clean_shutdown &= evidence.suspect.is_none();
     let expected_end = Some(evidence.expected_end).filter(|end| end.0 > 0);
+    // An end that is too low would let the controller elect a replica that lacks records.
+    let known_end = expected_end.filter(|_| evidence.doubt != Some(Doubt::JournalLost));
     let loader = Loader {
         rules: evidence.rules(),
         must_be_whole: args.clean_shutdown && expected_end.is_none() && evidence.manifest.is_none(),
@@ -128,7 +131,7 @@ pub(super) fn load(
     loader.run().map_err(|error| {
         let LogError::Directory(failure) = &error else { return error };
         let Some(damage) = failure.damage().cloned() else { return error };
-        damaged(Damage { expected_end, ..damage })
+        damaged(Damage { expected_end: known_end, ..damage })
     })
 }
 
@@ -140,7 +143,8 @@ pub(super) fn damaged(damage: Damage) -> LogError {
 /// threads replace their own files in its directory, so their temporary files must stay.
 fn is_leftover(name: &str) -> bool {
     let Some(target) = name.strip_suffix(TMP_SUFFIX) else {
-        return name.ends_with(DELETED_SUFFIX) || name.ends_with(CLEANED_SUFFIX);
+        return names::is_partition_file(name)
+            && (name.ends_with(DELETED_SUFFIX) || name.ends_with(CLEANED_SUFFIX));
     };
     [EPOCH_CHECKPOINT, names::PARTITION_METADATA, names::MANIFEST].contains(&target)
         || jobs::SEGMENT_SUFFIXES.iter().any(|it| names::parse_file_name(target, it).is_some())
@@ -172,6 +176,10 @@ impl Loader<'_> {
             // DeleteRecords was noted for data that a crash then took.
             tracing::warn!(dir = %self.dir.display(), %log_start, %end, "log start offset is past the log end offset: truncating fully and restarting there");
             let bases: Vec<Offset> = segments.iter().map(|segment| segment.base).collect();
+            if self.evidence.manifest.is_none() && segments.iter().any(|it| it.size > 0) {
+                // Only a checkpoint without a checksum says that these records are deleted.
+                self.set_aside(None, &bases)?;
+            }
             jobs::mark_deleted(&*self.fs, &self.dir, &bases)?;
             jobs::remove_deleted(&*self.fs, &self.dir, &bases)?;
             segments = vec![self.first_segment(log_start)?];
@@ -297,7 +305,14 @@ impl Loader<'_> {
                 listing.snapshots.insert(offset);
             }
         }
+        if let Some(doubt) = self.evidence.doubt {
+            return Err(damaged(doubt.damage(&self.dir, &listing.logs)));
+        }
         self.evidence.check_files(&self.dir, &listing.logs).map_err(damaged)?;
+        let outdated = provenance::outdated(&*self.fs, &self.dir, &self.evidence, &listing.logs)?;
+        if let Some(first) = outdated.into_iter().next() {
+            return Err(damaged(first.damage));
+        }
         for (list, suffix) in [
             (&listing.indexes, INDEX_SUFFIX),
             (&listing.time_indexes, TIME_INDEX_SUFFIX),

@@ -23,6 +23,7 @@ mod log;
 mod lookup;
 mod offline;
 mod producers;
+pub(crate) mod provenance;
 mod read;
 mod recover;
 mod reindex;
@@ -31,6 +32,7 @@ pub(crate) mod scan;
 mod scrub;
 mod segment;
 mod staging;
+pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tracker;

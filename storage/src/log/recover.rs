@@ -15,7 +15,7 @@ use super::verify::{self, Extent, Verifier};
 use super::{Damage, Durability, LogError};
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::{marker, offset_index, producer_snapshot};
-use crate::mutation::Safeguard;
+use crate::mutation::{Protection, Safeguard};
 use crate::small_files;
 
 /// Data before a snapshot that is looked through for older batches of its producers.
@@ -170,6 +170,62 @@ impl Loader<'_> {
         uncache().map_err(|cause| self.failed("reading of", &path, cause))
     }
 
+    /// Whether a crash explains everything after the verified batches of `segment`. Damage looks
+    /// the same where the checkpoints are missing, and so does a restored segment after the log end.
+    fn is_unfinished_write(&self, segment: &Segment, behind_bytes: u64) -> Result<bool, LogError> {
+        if self.evidence.manifest.is_some() {
+            // Under fsync durability, a segment is synced before the next one is written.
+            let lost_cache = self.config.durability == Durability::PageCache && !self.args.in_cache;
+            return Ok(behind_bytes == 0 || lost_cache);
+        }
+        let file = segment.files.open_log();
+        let is_complete =
+            file.and_then(|file| verify::was_written_completely(&*file, segment.size.into()));
+        let is_complete =
+            is_complete.map_err(|cause| self.failed("reading of", &self.dir, cause))?;
+        Ok(behind_bytes == 0 && !is_complete)
+    }
+
+    /// Moves the segments at `bases` to a `-stray` directory, with a copy of the bytes after the
+    /// verified batches of `partial`.
+    pub(super) fn set_aside(
+        &self,
+        partial: Option<&Segment>,
+        bases: &[Offset],
+    ) -> Result<(), LogError> {
+        let tracker = self.tracker.as_ref().filter(|_| !Protection::ProofOfDeletion.is_disabled());
+        let Some(tracker) = tracker else { return Ok(()) };
+        let partial = partial.filter(|segment| segment.size < segment.written);
+        if let Some(segment) = partial
+            && self.fs.free_bytes(&self.dir).is_ok_and(|free| free < segment.written.into())
+        {
+            let reason =
+                "the rest of the segment is invalid, and there is no space to set it aside";
+            let path = segment.files.path(LOG_SUFFIX);
+            return Err(damaged(Damage::new(path, segment.size.into(), reason)));
+        }
+        let (fs, stray) = (&*self.fs, tracker.home.create_stray_dir()?);
+        let paths =
+            |base| [&*self.dir, &*stray].map(|it| it.join(names::file_name(base, LOG_SUFFIX)));
+        let keep = || -> io::Result<()> {
+            if let Some(segment) = partial {
+                let [from, to] = paths(segment.base);
+                small_files::copy_tail(fs, &from, segment.size.into(), &to)?;
+            }
+            for [from, to] in bases.iter().copied().map(paths) {
+                small_files::move_file(fs, &from, &to)?;
+                fs.sync_dir(&self.dir)?;
+            }
+            Ok(())
+        };
+        keep().map_err(|cause| self.failed("writing of", &stray, cause))?;
+        tracing::warn!(
+            dir = %self.dir.display(), set_aside = %stray.display(),
+            "recovery set aside records that do not continue the log"
+        );
+        Ok(())
+    }
+
     /// Cuts the data of segment `at` to what was verified, and drops the segments behind it.
     fn cut(
         &mut self,
@@ -179,6 +235,9 @@ impl Loader<'_> {
     ) -> Result<(), LogError> {
         let behind: Vec<Offset> = segments[at + 1..].iter().rev().map(|s| s.base).collect();
         let behind_bytes: u64 = segments[at + 1..].iter().map(|s| u64::from(s.size)).sum();
+        if !self.is_unfinished_write(&segments[at], behind_bytes)? {
+            self.set_aside(Some(&segments[at]), &behind)?;
+        }
         jobs::mark_deleted(&*self.fs, &self.dir, &behind)?;
         jobs::remove_deleted(&*self.fs, &self.dir, &behind)?;
         segments.truncate(at + 1);

@@ -11,14 +11,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
 
 use super::DirectoryFailed;
-use super::evidence::Evidence;
+use super::evidence::{self, Evidence};
 use super::jobs::failed;
 use crate::checkpointer::Checkpoints;
 use crate::disk::FileSystem;
 use crate::durable_offsets::{Recorded, SharedOffsets, lock};
-use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry};
+use crate::format::manifest::{
+    GENERATION_STEP_END, HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation,
+};
 use crate::format::names::{self, MANIFEST};
 use crate::mutation::Safeguard;
+use crate::set_aside::{self, Reason};
 use crate::small_files;
 
 /// A log's place in its log directory.
@@ -50,7 +53,9 @@ impl Home {
             }
             id = id.wrapping_add(1);
         };
-        create().map_err(|cause| failed("creation of a directory in", parent, cause))
+        let path = create().map_err(|cause| failed("creation of a directory in", parent, cause))?;
+        set_aside::note(&**fs, &path, Reason::Truncated);
+        Ok(path)
     }
 }
 
@@ -82,12 +87,16 @@ impl Tracker {
         let recorded =
             Recorded { topic_id, generation, offsets: evidence.offsets, journaled: Offset(0) };
         let offsets = home.checkpoints.durable().share(recorded);
-        let manifest = evidence.manifest.clone().unwrap_or_else(|| {
-            let earlier = home.checkpoints.durable().get(&home.partition);
-            let generation = next_generation(earlier.map_or(0, |it| it.generation), home.unique);
-            Manifest { generation, ..Manifest::new(topic_id) }
-        });
-        let state = State { manifest, is_dirty: evidence.manifest.is_none(), is_detached: false };
+        let earlier = home.checkpoints.durable().get(&home.partition).map_or(0, |it| it.generation);
+        let mut manifest = evidence.manifest.clone().unwrap_or_else(|| Manifest::new(topic_id));
+        // A repair of an outdated directory must overtake the recorded generation.
+        if evidence.manifest.is_none() || is_later_generation(earlier, generation) {
+            manifest.generation = next_generation(earlier, home.unique);
+        }
+        let name = names::partition_dir(&home.partition.topic, home.partition.partition);
+        manifest.name_crc.get_or_insert_with(|| evidence::name_crc(&name));
+        let is_dirty = evidence.manifest.as_ref() != Some(&manifest);
+        let state = State { manifest, is_dirty, is_detached: false };
         Arc::new(Self { home, offsets, state: Mutex::new(state) })
     }
 
@@ -243,5 +252,6 @@ impl Locked<'_> {
 /// A step that differs between processes, so that none repeats a generation that a crash undid.
 fn next_generation(generation: u64, unique: Uuid) -> u64 {
     let (high, low) = unique.as_u64_pair();
-    generation.wrapping_add((high ^ low) | 1)
+    let step = if generation == 0 { high ^ low } else { (high ^ low) % GENERATION_STEP_END };
+    generation.wrapping_add(step | 1)
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod dump;
 mod restored;
+mod set_aside;
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use storage::log::{Inspection, OfflineDir};
 use uuid::Uuid;
 
 use self::dump::DumpOptions;
-use crate::{counted, say};
+use crate::{counted, owner, say};
 
 const METADATA_DIR: &str = "__cluster_metadata-0";
 const REPLICA_ADVICE: &str = "If the partition has another intact replica, do not apply a repair: \
@@ -62,7 +63,13 @@ enum Command {
         /// metadata: use it only when a majority of the voters lost theirs.
         #[arg(long)]
         force_vote: bool,
+        /// Let a log directory open although its journal is gone for good. All its replicas then
+        /// count as damaged.
+        #[arg(long, conflicts_with = "force_vote")]
+        without_journal: bool,
     },
+    /// List or purge the data that is set aside in a log directory. The broker may be running.
+    SetAside(set_aside::SetAside),
 }
 
 const REPLAY_ADVICE: &str = "acknowledged records may exist only in the journal: start and stop \
@@ -78,7 +85,11 @@ impl Log {
             Command::Dump { path, options } => dump(&path, &options),
             Command::MarkRestored { path } => restored::mark(&path),
             Command::Verify { path } => verify(&Target::open(&path, false)?),
-            Command::Repair { path, apply, force_vote } => {
+            Command::SetAside(command) => command.run(),
+            Command::Repair { path, apply, without_journal: true, .. } => {
+                abandon_journal(&path, apply)
+            }
+            Command::Repair { path, apply, force_vote, .. } => {
                 let target = Target::open(&path, apply)?;
                 if force_vote { allow_vote(&target, apply) } else { repair(&target, apply) }
             }
@@ -98,9 +109,14 @@ struct Target {
 
 impl Target {
     fn open(given: &Path, locks: bool) -> Result<Self, CliError> {
-        let path = given.canonicalize().or_else(|_| std::path::absolute(given)).map_err(failed)?;
+        let mut path = std::path::absolute(given).map_err(failed)?;
+        // A partition directory may be a link that leads out of its log directory.
+        let holder = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
+        if !(holder.is_symlink() && holder.parent().is_some_and(is_log_dir)) {
+            path = PlainFs.resolve(&path);
+        }
         let dir = path.parent().filter(|_| path.is_file()).unwrap_or(&path);
-        let is_log_dir = dir.join(META_PROPERTIES).exists() || dir.join(METADATA_DIR).exists();
+        let is_log_dir = is_log_dir(dir);
         let root = dir.parent().filter(|_| !is_log_dir).unwrap_or(dir);
         let mut log_dir = OfflineDir::read(Arc::new(PlainFs), root).map_err(failed)?;
         let mut partitions = log_dir.partitions().map_err(failed)?;
@@ -115,6 +131,7 @@ impl Target {
         }
         let needed_replay = log_dir.needs_replay().map_err(failed)?;
         if locks {
+            owner::switch_to(root)?;
             log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(|error| match error {
                 DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
                 error => failed(error),
@@ -134,6 +151,37 @@ impl Target {
         }
         if errors.is_empty() { Ok(count) } else { Err(failed(errors.join("\n"))) }
     }
+}
+
+fn is_log_dir(dir: &Path) -> bool {
+    dir.join(META_PROPERTIES).exists() || dir.join(METADATA_DIR).exists()
+}
+
+fn require_journal(target: &Target) -> Result<(), CliError> {
+    target.log_dir.missing_journal().map_err(failed)?.map_or(Ok(()), |text| Err(failed(text)))
+}
+
+fn abandon_journal(path: &Path, apply: bool) -> Result<(), CliError> {
+    let target = Target::open(path, false)?;
+    if !target.is_log_dir {
+        return Err(CliError::Usage("--without-journal needs the path of a log directory".into()));
+    }
+    if require_journal(&target).is_ok() {
+        say!("no journal is missing");
+        return Ok(());
+    }
+    say!(
+        "Every replica in this directory will count as damaged. The broker fetches those that have \
+         another intact replica. The others stay offline until `kelda log repair --apply` gives up \
+         the records that only the journal had."
+    );
+    if !apply {
+        return Err(failed("dry run, nothing was changed: add --apply"));
+    }
+    owner::switch_to(path)?;
+    let marked = OfflineDir::abandon_journal(Arc::new(PlainFs), path).map_err(failed)?;
+    say!("marked {} as damaged", counted(marked, "log"));
+    Ok(())
 }
 
 fn segments(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
@@ -165,6 +213,7 @@ fn dump(path: &Path, options: &DumpOptions) -> Result<(), CliError> {
 }
 
 fn verify(target: &Target) -> Result<(), CliError> {
+    require_journal(target)?;
     let damaged = target.count(|dir| {
         if dir.ends_with(METADATA_DIR) {
             return Ok(print_lines(
@@ -185,6 +234,7 @@ fn verify(target: &Target) -> Result<(), CliError> {
 }
 
 fn repair(target: &Target, apply: bool) -> Result<(), CliError> {
+    require_journal(target)?;
     let damaged = target.count(|dir| {
         if dir.ends_with(METADATA_DIR) {
             let steps = controller::repair::repair(&PlainFs, dir, apply).map_err(failed)?;

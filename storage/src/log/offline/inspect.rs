@@ -18,8 +18,9 @@ use crate::format::{
     epoch_checkpoint, offset_index, partition_metadata, producer_snapshot, time_index, txn_index,
 };
 use crate::log::epochs::Epochs;
-use crate::log::evidence::{self, Evidence};
+use crate::log::evidence::{self, Doubt, Evidence};
 use crate::log::jobs::failed;
+use crate::log::provenance::{self, Outdated};
 use crate::log::reindex::IndexKind;
 use crate::log::{Damage, DirectoryFailed, verify};
 
@@ -40,6 +41,8 @@ pub struct Inspection {
     pub end: Offset,
     /// The new contents of the segments that a repair rewrites, by base offset.
     pub(super) rewrites: BTreeMap<Offset, Vec<Piece>>,
+    /// Segments that compaction had replaced. A repair sets them aside.
+    pub(super) superseded: Vec<Offset>,
 }
 
 /// A part of a rewritten segment.
@@ -60,6 +63,7 @@ pub(super) struct Inspector<'a> {
     filler: Filler,
     /// An unfinished write was found. Recovery discards it and everything after it.
     is_torn: bool,
+    outdated: Vec<Outdated>,
     found: Inspection,
 }
 
@@ -71,10 +75,16 @@ impl<'a> Inspector<'a> {
         kept_writes: bool,
     ) -> Result<Inspection, DirectoryFailed> {
         let (rules, filler, found) = (evidence.rules(), Filler::default(), Inspection::default());
-        let mut this =
-            Self { fs, dir, evidence, kept_writes, rules, filler, is_torn: false, found };
         let entries = evidence::list(fs, dir)?;
-        let segments = this.segments(&entries);
+        let sizes = evidence::segment_sizes(&entries);
+        let (superseded, outdated): (Vec<_>, _) = provenance::outdated(fs, dir, evidence, &sizes)?
+            .into_iter()
+            .partition(|it| it.is_superseded);
+        let mut this =
+            Self { fs, dir, evidence, kept_writes, rules, filler, is_torn: false, outdated, found };
+        this.found.superseded = superseded.iter().map(|it| it.base).collect();
+        let mut segments = this.segments(&entries);
+        segments.retain(|(base, _)| !this.found.superseded.contains(base));
         this.check_segment_files(&segments, &entries)?;
         for (at, (base, size)) in segments.iter().enumerate() {
             let next = segments.get(at + 1).map(|(next, _)| *next);
@@ -85,6 +95,18 @@ impl<'a> Inspector<'a> {
             }
         }
         this.check_log_files()?;
+        this.found.damage.extend(superseded.into_iter().map(|it| it.damage));
+        this.found.damage.extend(evidence.doubt.map(|doubt| doubt.damage(dir, &sizes)));
+        let note = match evidence.doubt {
+            Some(Doubt::JournalLost) => {
+                "a repair gives up all records after the log end, and their offsets are reused"
+            }
+            Some(Doubt::Outdated) => {
+                "a repair keeps this copy, with any records that the truncation removed"
+            }
+            None => return Ok(this.found),
+        };
+        this.found.notes.push(note.to_owned());
         Ok(this.found)
     }
 
@@ -118,6 +140,14 @@ impl<'a> Inspector<'a> {
     ) -> io::Result<()> {
         let (path, rules) = (self.path(base, LOG_SUFFIX), self.rules.clone());
         let earlier_damage = self.found.damage.len();
+        if let Some(outdated) = self.outdated.iter().find(|it| it.base == base) {
+            self.found.damage.push(outdated.damage.clone());
+            self.found.notes.push(format!(
+                "a repair keeps the records of {}: keys can revert to older values, and deleted \
+                 or aborted records can return",
+                path.display()
+            ));
+        }
         let mut pieces = Vec::new();
         // Set if the file ends in damage, with the header if that is a single batch.
         let mut lost_tail = None;

@@ -14,15 +14,15 @@ use self::inspect::{Inspector, Piece};
 use super::evidence::{self, Evidence};
 use super::jobs::failed;
 use super::tracker::{Home, Tracker};
-use super::{CleanupPolicy, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean};
+use super::{CleanupPolicy, Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean};
 use crate::checkpointer::Checkpoints;
-use crate::dirs::{self, DirError, Lock};
+use crate::dirs::{self, DirError, Lock, Provenance};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::names::{
     self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, TMP_SUFFIX,
 };
 use crate::format::partition_metadata;
-use crate::journal::replay;
+use crate::journal::{list, replay};
 use crate::small_files;
 
 pub use self::inspect::Inspection;
@@ -64,16 +64,61 @@ impl OfflineDir {
     pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let lock = Some(Lock::take(&*fs, path)?);
         let this = Self { lock, ..Self::open(fs, path)? };
-        replay::run(&*this.fs, path, &this.checkpoints)?;
+        list::require(&*this.fs, path, &this.checkpoints)?;
+        replay::run(&*this.fs, path, &[], &this.checkpoints)?;
         Ok(this)
     }
 
-    /// The partition directories that exist or that a checkpoint names, except the metadata log.
+    /// Describes the problem and its remedies, if a crashed broker's dot files are missing.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn missing_journal(&self) -> Result<Option<String>, DirectoryFailed> {
+        list::left_behind(&*self.fs, &self.path, &self.checkpoints)
+    }
+
+    /// Lets a log directory open without its missing journal. Every log in it then counts as
+    /// damaged, until it is replicated again or repaired. Returns the number of those logs, and
+    /// changes nothing if no journal is missing.
+    ///
+    /// # Errors
+    /// A broker uses the directory, or the disk fails.
+    pub fn abandon_journal(fs: Arc<dyn FileSystem>, path: &Path) -> Result<usize, DirError> {
+        let lock = Some(Lock::take(&*fs, path)?);
+        let this = Self { lock, ..Self::open(fs, path)? };
+        if this.missing_journal()?.is_none() {
+            return Ok(0);
+        }
+        let (fs, partitions) = (&*this.fs, this.partitions()?);
+        for dir in &partitions {
+            let committed = this.checkpoints.get(&partition_of(dir)).unwrap_or_default();
+            evidence::mark_journal_lost(fs, dir, committed.high_watermark)?;
+        }
+        // Dot files of another run say nothing about this one.
+        for name in [names::CLEAN_SHUTDOWN, names::PAGE_CACHE] {
+            let path = path.join(name);
+            small_files::remove_if_present(fs, &path)
+                .map_err(|cause| failed("removal of", &path, cause))?;
+        }
+        fs.sync_dir(path).map_err(|cause| failed("sync of", path, cause))?;
+        list::remove(fs, path)?;
+        Ok(partitions.len())
+    }
+
+    /// The partition directories that exist or that a checkpoint names, except the metadata log
+    /// and directories that are no replicas.
     ///
     /// # Errors
     /// A failing disk.
     pub fn partitions(&self) -> Result<Vec<PathBuf>, DirectoryFailed> {
         let mut all = dirs::current_partitions(&*self.fs, &self.path)?;
+        all.retain(|it| {
+            let dir = self.path.join(names::partition_dir(&it.topic, it.partition));
+            match Provenance::of(&*self.fs, &dir, &self.checkpoints, it) {
+                Ok(provenance) => provenance != Provenance::Foreign,
+                Err(error) => error.cause.kind() != io::ErrorKind::PermissionDenied,
+            }
+        });
         all.extend(self.checkpoints.partitions());
         let names = all.iter().map(|it| names::partition_dir(&it.topic, it.partition));
         Ok(names.filter(|name| !name.contains('/')).map(|name| self.path.join(name)).collect())
@@ -91,11 +136,23 @@ impl OfflineDir {
         Evidence::gather(&*self.fs, dir, &self.checkpoints, &partition_of(dir), self.in_cache)
     }
 
+    /// The damage, if a copy of another partition stands in the place of a checkpointed log.
+    fn misplaced(&self, dir: &Path) -> Result<Option<Damage>, DirectoryFailed> {
+        let is_recorded = self.checkpoints.durable().get(&partition_of(dir)).is_some();
+        let is_misplaced = is_recorded && evidence::has_own_name(&*self.fs, dir)? == Some(false);
+        let reason =
+            "the directory is a copy of another partition: move it out of the log directory";
+        Ok(is_misplaced.then(|| Damage::new(dir.join(names::MANIFEST), 0, reason)))
+    }
+
     /// Reads every file of a partition directory, and changes nothing.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn inspect(&self, dir: &Path) -> Result<Inspection, DirectoryFailed> {
+        if let Some(damage) = self.misplaced(dir)? {
+            return Ok(Inspection { damage: vec![damage], ..Inspection::default() });
+        }
         let evidence = self.evidence(dir)?;
         // Nothing says what was durable in files that were copied out of their log directory.
         let is_unknown = evidence.manifest.is_none() && evidence.expected_end == Offset(0);
@@ -121,6 +178,9 @@ impl OfflineDir {
             )
             .into());
         }
+        if let Some(damage) = self.misplaced(dir)? {
+            return Err(failed("repair of", dir, io::Error::other(damage.reason)).into());
+        }
         let fs = &*self.fs;
         clean::recover(fs, dir, &evidence::list(fs, dir)?)?;
         let found = self.inspect(dir)?;
@@ -144,13 +204,21 @@ impl OfflineDir {
         if let Some(first) = found.damage.first() {
             // If the repair is interrupted, the next one must reach the same end offset.
             evidence::write_marker(fs, dir, first, found.end)?;
+        }
+        if !found.rewrites.is_empty() || !found.superseded.is_empty() {
             let originals = stray.insert(home.create_stray_dir()?);
+            for name in found.superseded.iter().map(|base| names::file_name(*base, LOG_SUFFIX)) {
+                small_files::move_file(fs, &dir.join(&name), &originals.join(&name))
+                    .and_then(|()| fs.sync_dir(dir))
+                    .map_err(|cause| failed("repair of", dir, cause))?;
+            }
             for (base, pieces) in found.rewrites.iter().rev() {
                 rewrite(fs, dir, originals, *base, pieces)
                     .map_err(|cause| failed("repair of", dir, cause))?;
             }
             evidence.suspect = found.rewrites.keys().next().map(|base| (*base, u64::MAX));
         }
+        evidence.doubt = None;
         for path in &found.rebuildable {
             // Without a manifest, only a missing offset index makes recovery rebuild the others.
             let is_index =
@@ -166,6 +234,7 @@ impl OfflineDir {
             }
         }
         reopen(home, topic_id, evidence)?;
+        evidence::remove_marker(fs, dir)?;
         Ok((found, stray))
     }
 }
@@ -222,10 +291,15 @@ fn reopen(home: Home, topic_id: Option<TopicId>, evidence: Evidence) -> Result<(
     };
     let (fs, dir) = (home.fs.clone(), home.dir.clone());
     let tracker = topic_id.map(|topic_id| Tracker::new(home, topic_id, &evidence));
-    let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, tracker)?;
+    let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, tracker.clone())?;
     if let Some(topic_id) = topic_id {
         log.set_identity(partition_metadata::encode(topic_id).into_bytes());
     }
     log.run_blocking()?;
-    Ok(log.close().run().into_result()?)
+    log.close().run().into_result()?;
+    if let Some(tracker) = tracker {
+        // Closing a log without records does not write its manifest.
+        tracker.lock()?.update(|_| {})?;
+    }
+    Ok(())
 }

@@ -34,7 +34,7 @@ fn a_repair_loses_only_the_offsets_that_it_reports_and_keeps_transaction_outcome
                 assert_eq!(found.lost, planned.lost, "{case}");
                 if let Some(stray) = stray {
                     assert_eq!(
-                        files_in(&disk, &stray, "").values().next(),
+                        files_in(&disk, &stray, ".log").values().next(),
                         before.get(&path),
                         "{case}"
                     );

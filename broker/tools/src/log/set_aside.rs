@@ -1,0 +1,76 @@
+//! `kelda log set-aside`: lists and purges the data that a broker or a repair has set aside.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use indicatif::{HumanBytes, HumanDuration};
+use kelda_client::error::CliError;
+use protocol_compat::ids::Timestamp;
+use storage::disk::plain::PlainFs;
+use storage::set_aside::{self, Entry};
+
+use super::{failed, is_log_dir};
+use crate::group::print::table;
+use crate::{owner, say};
+
+#[derive(Debug, Args)]
+pub(super) struct SetAside {
+    /// A log directory.
+    path: PathBuf,
+    /// Select only the entry with this name. Can be repeated.
+    #[arg(long)]
+    name: Vec<String>,
+    /// Delete the selected entries. They may hold the only copy of their records.
+    #[arg(long)]
+    purge: bool,
+    /// Change the files. Without this flag, --purge is a dry run.
+    #[arg(long, requires = "purge")]
+    apply: bool,
+}
+
+impl SetAside {
+    pub(super) fn run(self) -> Result<(), CliError> {
+        let path = self.path.display();
+        if !is_log_dir(&self.path) {
+            return Err(CliError::NotFound(format!("{path} is not a log directory")));
+        }
+        if self.apply {
+            owner::switch_to(&self.path)?;
+        }
+        let mut entries = set_aside::list(&PlainFs, &self.path).map_err(failed)?;
+        if let Some(name) = self.name.iter().find(|it| entries.iter().all(|e| e.name != **it)) {
+            return Err(CliError::NotFound(format!("{name} is not set aside in {path}")));
+        }
+        entries.retain(|entry| self.name.is_empty() || self.name.contains(&entry.name));
+        if entries.is_empty() {
+            say!("nothing is set aside in {path}");
+            return Ok(());
+        }
+        let now = Timestamp(jiff::Timestamp::now().as_millisecond());
+        let rows: Vec<_> = entries.iter().map(|entry| row(entry, now)).collect();
+        table(&["NAME", "SIZE", "OFFSETS", "AGE", "REASON"], &rows);
+        if self.purge && !self.apply {
+            say!("dry run, nothing was deleted: add --apply");
+        }
+        let mut errors = Vec::new();
+        for entry in entries.iter().filter(|_| self.apply) {
+            match set_aside::purge(&PlainFs, entry, now) {
+                Ok(()) => say!("deleted {}", entry.name),
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        if errors.is_empty() { Ok(()) } else { Err(failed(errors.join("\n"))) }
+    }
+}
+
+fn row(entry: &Entry, now: Timestamp) -> Vec<String> {
+    let offsets = entry.offsets(&PlainFs).map(|it| format!("{}-{}", it.start, it.end.0 - 1));
+    let age_ms = u64::try_from(now.0.saturating_sub(entry.since.0)).unwrap_or(0);
+    vec![
+        entry.name.clone(),
+        HumanBytes(entry.size_bytes).to_string(),
+        offsets.unwrap_or_else(|| "-".to_owned()),
+        HumanDuration(std::time::Duration::from_millis(age_ms)).to_string(),
+        entry.reason.describe().to_owned(),
+    ]
+}
