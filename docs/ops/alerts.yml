@@ -75,6 +75,13 @@ groups:
         annotations:
           summary: "{{ $labels.logDirectory }} on {{ $labels.instance }} is nearly full and rejects writes"
           description: "Free disk space or reduce retention. The broker then accepts writes again without a restart."
+      - alert: KeldaSetAsideData
+        expr: kelda_log_dir_set_aside_entries > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.logDirectory }} on {{ $labels.instance }} holds data that is set aside"
+          description: "It may be the only copy of some records. List it with kelda log set-aside, then restore or purge it."
       - alert: KeldaSpaceForecast
         expr: predict_linear(kelda_log_dir_usable_bytes[6h], 86400) < 0
         for: 30m

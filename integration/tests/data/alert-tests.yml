@@ -177,6 +177,22 @@ tests:
     input_series: [{series: 'kelda_log_dir_low_space{instance="a",logDirectory="/data"}', values: 0x5}]
     alert_rule_test: [{alertname: KeldaLowSpace, eval_time: 5m, exp_alerts: []}]
 
+  - name: KeldaSetAsideData fires
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_set_aside_entries{instance="a",logDirectory="/data"}', values: 1x20}]
+    alert_rule_test:
+      - alertname: KeldaSetAsideData
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, logDirectory: /data, severity: warning}
+            exp_annotations:
+              summary: "/data on a holds data that is set aside"
+              description: "It may be the only copy of some records. List it with kelda log set-aside, then restore or purge it."
+  - name: KeldaSetAsideData is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_log_dir_set_aside_entries{instance="a",logDirectory="/data"}', values: 1x5 0x15}]
+    alert_rule_test: [{alertname: KeldaSetAsideData, eval_time: 20m, exp_alerts: []}]
+
   - name: KeldaCertificateExpiry fires
     interval: 1m
     input_series: [{series: 'kelda_tls_certificate_expiry_timestamp_seconds{instance="a",listener="SSL",store="keystore",subject="CN=a"}', values: 86400x5}]

@@ -12,6 +12,7 @@ mod identity;
 mod kill_loop;
 mod lost_disks;
 mod matrix;
+mod misplaced_files;
 mod state;
 mod stock_clients;
 mod support;
