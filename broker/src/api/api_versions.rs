@@ -13,6 +13,7 @@ use protocol_compat::api_table::{self, API_VERSIONS, ApiRow, ListenerKind};
 use protocol_compat::codec::{self, CodecError, ExpectedNode};
 use protocol_compat::frame::{self, RequestHeader};
 
+use crate::cluster::clocks;
 use crate::core::Core;
 use crate::net::Connection;
 
@@ -79,6 +80,10 @@ pub fn handle(
         && let Some(error) = meant_for_another(core, &body)
     {
         return fail(version, error);
+    }
+    if clocks::is_poll(&request) {
+        let out = encode(version, &clocks::with_clock(ApiVersionsResponse::default()))?;
+        return Ok((ErrorCode::None, out.freeze()));
     }
     if version >= 3 {
         let (name, release) = (&request.client_software_name, &request.client_software_version);

@@ -1,6 +1,7 @@
 //! This broker's membership in the cluster: registration, heartbeats and applying metadata.
 
 pub mod apply;
+pub(crate) mod clocks;
 pub mod departed;
 pub mod register;
 pub mod suspects;

@@ -249,7 +249,7 @@ impl Core {
         self.clock.get()
     }
 
-    /// The wall clock, read together with [`Core::now`].
+    /// The wall clock that the brokers agree on, read together with [`Core::now`].
     #[must_use]
     pub fn wall_clock(&self) -> Timestamp {
         self.wall.get()
@@ -258,7 +258,7 @@ impl Core {
     /// Reads the clocks again.
     pub fn read_clocks(&self) {
         self.clock.set(monotonic());
-        self.wall.set(wall_clock());
+        self.wall.set(self.shared.clock.time(self.clock.get(), wall_clock()));
     }
 
     /// A number for a new connection.

@@ -29,6 +29,7 @@ use crate::partition::refused::RefusedBatches;
 use crate::quota::Quotas;
 use crate::quota::replication::Throttles;
 use crate::runtime::clock::monotonic;
+use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
 use crate::runtime::stats::registry::Metrics;
@@ -173,6 +174,7 @@ pub struct Shared {
     pub(crate) replicas: Replicas,
     pub(crate) progress: Progress,
     pub(crate) history: History,
+    pub(crate) clock: ClusterClock,
 }
 
 /// What a broker is made of.
@@ -225,6 +227,7 @@ impl Shared {
             security,
             replicas: Replicas::default(),
             history: History::default(),
+            clock: ClusterClock::default(),
             progress: Progress::new(cores, &parts.directories),
             applied: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
             mailboxes,

@@ -7,7 +7,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::hot::fetch_response::{AbortedTransaction, EpochAndOffset};
-use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use storage::disk::File;
 use storage::log::{Cold, Log, LogSlice, ReadError};
 
@@ -108,6 +108,14 @@ impl Read {
             log_start_offset: log.log_start_offset().0,
             ..Self::failed(ErrorCode::None)
         }
+    }
+
+    /// Makes a follower empty its log. Any follower truncates to this diverging offset, and the
+    /// missing high watermark tells a Kelda follower that it loses no committed record.
+    fn compacted_past(log: &Log, epoch: LeaderEpoch) -> Self {
+        let end_offset = Offset((log.log_start_offset().0 - 1).max(0));
+        let diverging_epoch = Some(EpochAndOffset { epoch, end_offset });
+        Self { high_watermark: -1, diverging_epoch, ..Self::nothing_of(log) }
     }
 
     /// Bytes of records.
@@ -393,6 +401,12 @@ fn read_once(
         Some(epoch) => replica.parts_from(epoch, asked.fetch_offset),
         None => Ok(None),
     };
+    if let (Ok(None), Some((id, _)), Some(epoch)) =
+        (parted, rules.follower, asked.last_fetched_epoch)
+        && replica.has_compacted_past(id, Offset(asked.log_start_offset)..asked.fetch_offset)
+    {
+        return Ok(Read::compacted_past(replica.log(), epoch));
+    }
     let log = replica.log_mut();
     let mut read = Read::nothing_of(log);
     read.has_commits = rules.tells_commits

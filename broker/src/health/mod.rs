@@ -5,9 +5,11 @@ pub(crate) mod replicas;
 pub(crate) mod stall;
 pub(crate) mod watchdog;
 
+use kelda_client::clock::wall_clock;
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use crate::core::shared::Shared;
+use crate::runtime::clock::monotonic;
 
 /// The number of partitions that a health response names for each kind of problem.
 const LISTED_MAX: usize = 20;
@@ -53,6 +55,11 @@ pub(crate) fn write_metrics(text: &mut Text, shared: &Shared) {
         u8::from(shared.progress.stall().is_some()),
     );
     text.gauge(
+        "kelda_clock_error_seconds",
+        "How far the wall clock is ahead of the time that the brokers agree on; 0 within 2 s.",
+        shared.clock.error_ms(monotonic(), wall_clock()) as f64 / 1000.0,
+    );
+    text.gauge(
         "kelda_damaged_replicas",
         "Replicas that are offline because their log is damaged.",
         shared.replicas.damaged_count(),
@@ -60,7 +67,7 @@ pub(crate) fn write_metrics(text: &mut Text, shared: &Shared) {
     for (name, help, count) in [
         (
             "kelda_replica_repairs_total",
-            "Damaged logs that were truncated and replicated again from the leader.",
+            "Damaged logs that were repaired from the leader.",
             shared.replicas.repair_count(),
         ),
         (

@@ -15,6 +15,7 @@ use storage::log::{CleaningOrder, CleaningOutcome, CleaningReport, Pace};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::space::Space;
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
@@ -63,7 +64,7 @@ impl CleanerConfig {
         }
     }
 
-    fn order(&self, core: &Core) -> CleaningOrder {
+    fn order(&self, core: &Core, space: &Arc<Space>) -> CleaningOrder {
         CleaningOrder {
             now: core.wall_clock(),
             map_bytes: self.dedupe_buffer_bytes / self.threads,
@@ -71,7 +72,10 @@ impl CleanerConfig {
             // One half for what is read, one for what is written.
             buffer_bytes: (self.io_buffer_bytes / self.threads / 2).max(BUFFER_BYTES_MIN),
             secret: uuid::Uuid::new_v4().as_u128(),
-            pace: Arc::clone(&core.shared.cleaner) as Arc<dyn Pace>,
+            pace: Arc::new(Budget {
+                cleaner: Arc::clone(&core.shared.cleaner),
+                space: Arc::clone(space),
+            }),
         }
     }
 }
@@ -135,6 +139,23 @@ impl Pace for Cleaner {
             }
             std::thread::sleep(wait.min(PACE_STEP));
         }
+    }
+}
+
+/// The rate and the disk space that one cleaning may use.
+#[derive(Debug)]
+struct Budget {
+    cleaner: Arc<Cleaner>,
+    space: Arc<Space>,
+}
+
+impl Pace for Budget {
+    fn took(&self, bytes: u64, stop: &AtomicBool) {
+        self.cleaner.took(bytes, stop);
+    }
+
+    fn reserve(&self, bytes: u64) -> bool {
+        self.space.take_reserve(bytes)
     }
 }
 
@@ -294,7 +315,15 @@ async fn clean_here(
     let topic = core.partitions.topic_by_id(topic)?;
     let partition = topic.place(index).here().filter(|it| !it.is_being_copied()).map(Rc::clone)?;
     let begin = monotonic();
-    let order = config.order(core);
+    let order = config.order(core, &partition.space);
+    partition.check_clock(core);
+    {
+        // A follower would have to start its copy again each time that a tombstone is removed.
+        let (mut replica, within) =
+            (partition.replica.borrow_mut(), core.config().replica_lag_time_max);
+        let is_copied = replica.isr().is_some_and(|isr| isr.is_follower_catching_up(within));
+        replica.log_mut().keep_deletes(is_copied);
+    }
     if !partition.replica.borrow_mut().log_mut().start_cleaning(order) {
         return None;
     }

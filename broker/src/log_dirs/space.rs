@@ -15,6 +15,7 @@ const BUFFERING_MIN: u64 = 256 << 20;
 pub struct Space {
     /// Bytes that may be appended before the mark is reached, by the last look at the disk and what was taken since.
     left: AtomicI64,
+    mark: AtomicI64,
     usable: AtomicU64,
     /// The largest append that was refused since the last look; smaller ones may still fit.
     refused: AtomicI64,
@@ -26,6 +27,7 @@ impl Default for Space {
     fn default() -> Self {
         Self {
             left: AtomicI64::new(i64::MAX),
+            mark: AtomicI64::new(0),
             usable: AtomicU64::new(u64::MAX),
             refused: AtomicI64::new(0),
             is_low: AtomicBool::new(false),
@@ -46,6 +48,35 @@ impl Space {
         true
     }
 
+    /// Whether background work can add these bytes and still leave producers as much as the mark.
+    pub(crate) fn has_spare(&self, bytes: u64) -> bool {
+        self.leaves(bytes, self.mark.load(Ordering::Relaxed))
+    }
+
+    /// Reserves space for background work that adds data, if [`Self::has_spare`].
+    pub(crate) fn take_spare(&self, bytes: u64) -> bool {
+        self.take_leaving(bytes, self.mark.load(Ordering::Relaxed))
+    }
+
+    /// Reserves space for work that frees space or restores a replica. It may use half of the
+    /// space below the mark; the rest is for metadata, coordinators and markers.
+    pub(crate) fn take_reserve(&self, bytes: u64) -> bool {
+        self.take_leaving(bytes, -self.mark.load(Ordering::Relaxed) / 2)
+    }
+
+    fn leaves(&self, bytes: u64, least: i64) -> bool {
+        let left = self.left.load(Ordering::Relaxed).saturating_sub_unsigned(bytes);
+        left >= least && bytes <= self.usable_bytes()
+    }
+
+    fn take_leaving(&self, bytes: u64, least: i64) -> bool {
+        let has_room = self.leaves(bytes, least);
+        if has_room {
+            self.left.fetch_sub(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
+        }
+        has_room
+    }
+
     /// Takes a look's result; `Some` when the directory is low from now on (true), or no longer (false).
     pub fn refresh(&self, space: DiskSpace, mark: Option<u64>) -> Option<bool> {
         let mark = mark.unwrap_or_else(|| low_space_mark(space.total));
@@ -53,6 +84,7 @@ impl Space {
         let left = i64::try_from(left).unwrap_or(i64::MAX);
         // Without a mark, the disk itself decides.
         self.left.store(if mark == 0 { i64::MAX } else { left }, Ordering::Relaxed);
+        self.mark.store(i64::try_from(mark).unwrap_or(i64::MAX), Ordering::Relaxed);
         self.usable.store(space.usable, Ordering::Relaxed);
         let refused = self.refused.swap(0, Ordering::Relaxed);
         let is_low = mark > 0 && left < refused.max(1);
@@ -104,6 +136,17 @@ mod tests {
         assert!(space.is_low() && !space.take(1));
         assert_eq!(space.refresh(disk(100 * GIB, 20_000), Some(10_000)), Some(false));
         assert!(!space.is_low() && space.take(10_000));
+    }
+
+    #[test]
+    fn background_work_leaves_room_for_producers_and_never_fills_the_disk() {
+        let space = Space::default();
+        space.refresh(disk(GIB, 3_000), Some(1_000));
+        assert!(!space.take_spare(1_001) && space.take_spare(1_000) && !space.has_spare(1));
+        assert!(space.take(1_000) && !space.take(1));
+        assert!(space.take_reserve(500) && !space.take_reserve(1));
+        space.refresh(disk(GIB, 3_000), Some(0));
+        assert!(!space.take_spare(3_001) && space.take_spare(3_000), "without a mark");
     }
 
     #[test]

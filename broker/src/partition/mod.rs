@@ -158,6 +158,12 @@ impl Partition {
         self.topic.config().min_insync_replicas.min(self.replica_count.get())
     }
 
+    /// Keeps the log from deleting by a time that its other replicas may not have reached.
+    pub(crate) fn check_clock(&self, core: &Core) {
+        let is_trusted = self.replica_count.get() == 1 || core.shared.clock.is_confirmed();
+        self.replica.borrow_mut().log_mut().set_clock_trusted(is_trusted);
+    }
+
     /// Whether producers wait for records that they have sent it.
     pub fn is_waited_for(&self) -> bool {
         !self.queue.borrow().is_empty() || self.replica.borrow().is_waited_for()

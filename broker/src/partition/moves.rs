@@ -77,6 +77,8 @@ enum Ended {
     /// It follows another leader, who lacks some of what was copied.
     #[error("source log was truncated during the move")]
     Cut,
+    #[error("the target log directory has too little free space")]
+    NoSpace,
     #[error("the broker is stopping")]
     Stopping,
     #[error("the controller rejected the directory assignment")]
@@ -187,8 +189,12 @@ async fn copy(
     let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
     let (directories, now, to) =
         (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
+    let space = directories.space(to);
     let begin = {
         let partition = partition.upgrade().ok_or(Ended::Gone)?;
+        if !space.has_spare(partition.replica.borrow().log().size_bytes()) {
+            return Err(Ended::NoSpace);
+        }
         let (id, config) = (partition.topic.id, partition.topic.config().log.clone());
         let partition = partition.topic.partition_name(partition.index);
         move || directories.begin_copy(to, &partition, id, config, now)
@@ -210,6 +216,7 @@ async fn copy(
                 Ok(())
             }
             Ok(Ok(None)) => return Ok(copy),
+            Ok(Ok(Some(slice))) if !space.take_spare(slice.len.into()) => Err(Ended::NoSpace),
             Ok(Ok(Some(slice))) => {
                 let now = core.wall_clock();
                 rate.charge(monotonic(), slice.len.into());

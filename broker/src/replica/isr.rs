@@ -190,6 +190,13 @@ impl Isr {
         members.all(|follower| follower.asked.is_some_and(|(at, _)| at >= then))
     }
 
+    /// Whether a replica outside the ISR has fetched within this time.
+    pub(crate) fn is_follower_catching_up(&self, within: Duration) -> bool {
+        let is_recent = |at: Instant| self.now.saturating_duration_since(at) <= within;
+        let mut others = self.followers.iter().filter(|it| !self.members.contains(&it.id));
+        others.any(|follower| follower.asked.is_some_and(|(at, _)| is_recent(at)))
+    }
+
     /// Time passes.
     pub fn tick(&mut self, now: Instant) {
         self.now = self.now.max(now);

@@ -5,6 +5,7 @@
 //! by its fetches, its leader's ([`isr`]).
 
 pub mod controlled;
+mod copies;
 pub(crate) mod eligibility;
 pub mod isr;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod sim;
 pub(crate) mod testkit;
 pub mod waiters;
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use protocol_compat::ErrorCode;
@@ -22,6 +24,7 @@ use protocol_compat::hot::fetch_response::EpochAndOffset;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, Timestamp};
 use storage::log::{AppendError, Appended, Durability, LeaderAppend, Log, LogConfig, StageOutcome};
 
+use crate::replica::copies::Copies;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};
 use crate::replica::waiters::{AppendWaiters, Watchers};
 
@@ -91,6 +94,7 @@ pub struct Replica<T> {
     cuts: u64,
     /// How this broker led the partition when it last closed the log.
     former: Option<Leadership>,
+    copies: Copies,
 }
 
 impl<T> Replica<T> {
@@ -112,6 +116,7 @@ impl<T> Replica<T> {
             offline: false,
             cuts: 0,
             former: None,
+            copies: Copies::default(),
             log,
         };
         // What a restart finds must be durable before it counts.
@@ -136,6 +141,9 @@ impl<T> Replica<T> {
         now: Instant,
     ) -> bool {
         let is_later = epoch > self.leader_epoch;
+        if !self.leads() || epoch.0 > self.leader_epoch.0.saturating_add(1) {
+            self.copies.clear();
+        }
         self.leader_epoch = self.leader_epoch.max(epoch);
         self.log.start_leader_epoch(self.leader_epoch);
         match &mut self.role {
@@ -432,6 +440,19 @@ impl<T> Replica<T> {
         Ok(is_other.then_some(parted))
     }
 
+    /// Whether a follower that has not diverged must discard its log, because compaction has
+    /// removed tombstones or markers that it never fetched. `follower_log` is its offset range.
+    pub(crate) fn has_compacted_past(&mut self, id: BrokerId, follower_log: Range<Offset>) -> bool {
+        let Role::Leader { isr, .. } = &self.role else { return false };
+        let log_start = follower_log.start.max(self.log.log_start_offset());
+        let removed = self.log.removed_deletes();
+        let may_continue = self.copies.may_continue(id, follower_log.end, log_start, removed);
+        // The removed range is an estimate after a restart. It must not empty an eligible replica.
+        !may_continue
+            && !isr.members().contains(&id)
+            && follower_log.end < self.log.high_watermark()
+    }
+
     /// A follower asks for what is at `end`; false where it may not, or this is no leader.
     pub fn fetched(
         &mut self,
@@ -615,6 +636,17 @@ impl<T> Replica<T> {
     pub fn start_at(&mut self, offset: Offset) {
         self.cuts += 1;
         self.log.truncate_fully_and_start_at(offset);
+        self.restart_following(offset);
+    }
+
+    /// As [`Self::start_at`], for a log that the leader has compacted past.
+    pub(crate) fn discard_and_start_at(&mut self, offset: Offset) {
+        self.cuts += 1;
+        self.log.discard_and_start_at(offset);
+        self.restart_following(offset);
+    }
+
+    fn restart_following(&mut self, offset: Offset) {
         if let Role::Follower { high_watermark, log_start } = &mut self.role {
             (*high_watermark, *log_start) = (offset, offset);
         }

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod bind;
 pub(crate) mod clock;
+pub(crate) mod cluster_clock;
 pub(crate) mod disks;
 pub(crate) mod host;
 pub mod log_limiter;

@@ -256,6 +256,16 @@ impl Pool {
         self.start_job(job, Kind::Heavy).await.map_err(|_| PoolStopped)
     }
 
+    /// As [`Pool::call`], for a job of [`Pool::spawn_slow`].
+    pub(crate) async fn call_slow<R: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, PoolStopped> {
+        let (run, receiver) = with_receiver(job);
+        self.spawn_slow(run);
+        receiver.await.map_err(|_| PoolStopped)
+    }
+
     fn start_job<R: Send + 'static>(
         &self,
         job: impl FnOnce() -> R + Send + 'static,

@@ -384,6 +384,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     core.shared.pool.spawn_long(move || {
         shared.directories.remove_leftovers(|| shared.is_stopping());
     });
+    tokio::task::spawn_local(crate::cluster::clocks::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::log_dirs::cleaner::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));

@@ -79,6 +79,7 @@ pub async fn run(core: Rc<Core>) {
         if now.duration_since(retention) >= every {
             retention = now;
             for partition in core.partitions.all() {
+                partition.check_clock(&core);
                 partition.replica.borrow_mut().log_mut().start_retention(core.wall_clock());
                 core.partitions.mark_dirty(&core, &partition);
             }
@@ -109,6 +110,7 @@ fn expire_produces(core: &Rc<Core>) {
 fn tick_logs(core: &Rc<Core>) {
     let mut removed = Vec::new();
     for partition in core.partitions.all() {
+        partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
         core.partitions.mark_dirty(core, &partition);
         removed.extend(partition.removed());

@@ -216,8 +216,15 @@ impl Log {
     /// A batch after a gap or from an older epoch would look damaged, so the manifest must allow
     /// it before it is written.
     fn relax_rules(&mut self, header: &BatchHeader) {
-        if header.base_offset > self.staged {
-            self.contiguous_from = header.base_offset;
+        // A copy of a compacted log lacks whatever its source has removed.
+        let is_sparse = header.records_count <= header.last_offset_delta;
+        let compacted_end = match self.config.cleanup_policy.compact && is_sparse {
+            true => header.next_offset(),
+            false => header.base_offset,
+        };
+        if compacted_end > self.staged {
+            self.contiguous_from = compacted_end;
+            self.compaction.note_removed(compacted_end);
             self.manifest_dirty = self.tracker.is_some();
         }
         if self.epochs.latest().is_some_and(|latest| latest != header.partition_leader_epoch) {

@@ -240,7 +240,7 @@ impl Log {
             saves: VecDeque::new(),
             checkpoint_wanted: false,
             graveyard: Graveyard::default(),
-            compaction: Compaction::default(),
+            compaction: Compaction::loaded(loaded.contiguous_from),
             cut: None,
             high_watermark_before_cut: Offset(0),
             rewrites: 0,
@@ -499,6 +499,9 @@ impl Log {
     /// Timed work: `flush.ms`, producer expiry, removal of deleted files, closing of idle files. Call about once a second.
     pub fn tick(&mut self, now: Timestamp) {
         self.now = now;
+        // A wall clock that was set back must not postpone a flush or an expiry.
+        self.unflushed_since = self.unflushed_since.map(|since| since.min(now));
+        self.expired_at = self.expired_at.min(now);
         self.buffer.tick();
         if let (Some(flush_ms), Some(since)) = (self.config.flush_ms, self.unflushed_since)
             && now.0.saturating_sub(since.0) >= flush_ms
@@ -506,7 +509,9 @@ impl Log {
             self.request_durability();
         }
         let expiration_ms = self.config.producer_id_expiration_ms;
-        if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX) {
+        if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX)
+            && self.is_clock_trusted()
+        {
             self.expired_at = now;
             self.producers.expire(now, expiration_ms);
         }
@@ -559,6 +564,20 @@ impl Log {
     /// Drops everything and starts anew at `offset`, as [`Log::truncate_to`].
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset) {
         self.start_cut(Cut::StartAt(offset));
+    }
+
+    /// As [`Log::truncate_fully_and_start_at`], for a log that is known to be an outdated prefix
+    /// of its leader's. Its committed records are not set aside.
+    pub fn discard_and_start_at(&mut self, offset: Offset) {
+        self.start_cut(Cut::StartAt(offset));
+        self.high_watermark_before_cut = Offset(0);
+    }
+
+    /// At most how many bytes a truncation to `offset` copies in order to set records aside.
+    #[must_use]
+    pub fn bytes_copied_by_truncation(&self, offset: Offset) -> u64 {
+        let split = self.segments.iter().rfind(|segment| segment.base < offset);
+        split.filter(|_| offset < self.high_watermark).map_or(0, |it| u64::from(it.written))
     }
 
     fn start_cut(&mut self, cut: Cut) {

@@ -44,7 +44,7 @@ mod write_buffer;
 mod zeros;
 
 pub use beginnings::Beginning;
-pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace};
+pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes};
 pub use config::{CleanupPolicy, Durability, LogConfig};
 pub use error::{AppendError, Damage, DirectoryFailed, LogError, ReadError};
 pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};

@@ -23,6 +23,8 @@ pub(super) struct Graveyard {
     renamed: Vec<(Timestamp, Offset)>,
     /// Whether the active segment was rolled so that it can be deleted.
     rolling: bool,
+    /// No other replica's clock has confirmed the time.
+    distrusts_clock: bool,
     delay_ms: i64,
     now: Timestamp,
 }
@@ -53,6 +55,15 @@ impl Graveyard {
 }
 
 impl Log {
+    /// While the clock is not trusted, no segment, tombstone, marker or producer expires.
+    pub fn set_clock_trusted(&mut self, is_trusted: bool) {
+        self.graveyard.distrusts_clock = !is_trusted;
+    }
+
+    pub(super) fn is_clock_trusted(&self) -> bool {
+        !self.graveyard.distrusts_clock
+    }
+
     /// Starts a retention pass (time, size, log start), to be done by the next jobs. Call every `log.retention.check.interval.ms`.
     pub fn start_retention(&mut self, now: Timestamp) {
         self.now = now;
@@ -124,7 +135,7 @@ impl Log {
 
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
         let Some(retention_ms) = self.config.retention_ms else { return false };
-        now.0.saturating_sub(segment.newest().0) > retention_ms
+        self.is_clock_trusted() && now.0.saturating_sub(segment.newest().0) > retention_ms
     }
 
     fn drop_first(&mut self, count: usize) {

@@ -210,6 +210,8 @@ struct Known {
     again: Option<(Instant, Markers)>,
     /// Requests that wait for the end of the transaction, and until when.
     waiting: Vec<(Instant, Token, TxnRequest)>,
+    /// The ongoing transaction's timeout on both clocks. A step of the wall clock does not move it.
+    deadline: Option<(Timestamp, Instant)>,
     /// When something is due.
     alarm: Option<Instant>,
 }
@@ -466,10 +468,12 @@ impl TxnShard {
     /// When something is due for an id next.
     fn settle(&mut self, now: Now, id: &Arc<str>) {
         let Some(known) = self.known.get_mut(id) else { return };
-        let times_out = known.transaction.times_out().map(|at| {
-            let left = u64::try_from(at.0.saturating_sub(now.wall.0)).unwrap_or(0);
-            now.clock + Duration::from_millis(left)
+        known.deadline = known.transaction.times_out().map(|at| {
+            let left = at.0.saturating_sub(now.wall.0).min(known.transaction.timeout_ms.into());
+            let deadline = now.clock + Duration::from_millis(u64::try_from(left).unwrap_or(0));
+            known.deadline.filter(|(same, _)| *same == at).unwrap_or((at, deadline))
         });
+        let times_out = known.deadline.map(|(_, at)| at);
         let again = known.again.as_ref().map(|(at, _)| *at);
         let waiting = known.waiting.first().map(|(until, _, _)| *until);
         let alarm = [times_out, again, waiting].into_iter().flatten().min();
@@ -503,7 +507,8 @@ impl TxnShard {
             fx.replies.push((token, Self::refuse(request, ErrorCode::ConcurrentTransactions)));
         }
         let again = known.again.take_if(|(at, _)| *at <= now.clock);
-        if known.transaction.times_out().is_some_and(|at| at <= now.wall) {
+        let deadline = known.deadline.filter(|(at, _)| Some(*at) == known.transaction.times_out());
+        if deadline.is_some_and(|(_, at)| at <= now.clock) {
             let timeout_ms = known.transaction.timeout_ms;
             tracing::info!(transactional_id = %id, timeout_ms, "transaction timed out: aborting");
             let fenced = known.transaction.fenced(now.wall);
@@ -554,8 +559,14 @@ impl TxnShard {
         if let Some(known) = self.known.get_mut(id) {
             return Some(std::mem::replace(&mut known.transaction, transaction));
         }
-        let known =
-            Known { transaction, last_epoch: None, again: None, waiting: Vec::new(), alarm: None };
+        let known = Known {
+            transaction,
+            last_epoch: None,
+            again: None,
+            waiting: Vec::new(),
+            deadline: None,
+            alarm: None,
+        };
         self.known.insert(Arc::clone(id), known);
         None
     }

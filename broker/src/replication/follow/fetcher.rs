@@ -20,7 +20,7 @@ use protocol_compat::{ErrorCode, codec};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Feed;
-use super::round::{Rounds, Taken, are_markers};
+use super::round::{Rounds, Taken, are_markers, is_compacted_past};
 use crate::core::Core;
 use crate::net::addresses;
 use crate::net::link::{frame, open_answer, request_header};
@@ -253,7 +253,11 @@ impl<'a> Fetcher<'a> {
             let place = fetched.place;
             let Some(partition) = self.following(place) else { continue };
             count(self.core, &partition, &fetched);
-            let has_room = take_room(&partition, &fetched.records);
+            if !take_room_to_truncate(self.core, &partition, &fetched) {
+                self.pause(place, sleep(TROUBLE_RETRY));
+                continue;
+            }
+            let has_room = take_room(self.core, &partition, &fetched.records);
             if !has_room {
                 // The leader's log start still counts: it may free space.
                 fetched.records.clear();
@@ -411,11 +415,36 @@ impl<'a> Fetcher<'a> {
 }
 
 /// Applies the low-space mark. As on a leader, coordinators and transaction markers are exempt.
-fn take_room(partition: &Partition, records: &[u8]) -> bool {
-    records.is_empty()
-        || partition.space.take(records.len())
+fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
+    if records.is_empty() {
+        return true;
+    }
+    // A reassignment must not fill the disk until the broker's other partitions reject producers.
+    let is_being_added = || {
+        let metadata = core.image();
+        let image = metadata.topics().partition(partition.topic.id, partition.index);
+        let me = core.shared.node_id();
+        image.is_some_and(|it| it.adding_replicas.contains(&me) && !it.isr.contains(&me))
+    };
+    let bytes = records.len();
+    let is_refused = !partition.space.has_spare(bytes as u64) && is_being_added();
+    (!is_refused && partition.space.take(bytes))
         || is_internal(&partition.topic.name)
         || are_markers(records)
+}
+
+/// Reserves the space with which a truncation sets committed records aside.
+fn take_room_to_truncate(core: &Core, partition: &Partition, fetched: &Fetched) -> bool {
+    let Some(parted) = fetched.diverging_epoch.filter(|_| !is_compacted_past(fetched)) else {
+        return true;
+    };
+    let replica = partition.replica.borrow();
+    let bytes = replica.log().bytes_copied_by_truncation(replica.common_end(parted));
+    let has_room = bytes == 0 || partition.space.take_reserve(bytes);
+    if !has_room && core.following.full_lines.line(core.now()).is_some() {
+        tracing::error!(partition = %partition.name(), bytes, "too little disk space to set aside committed records that the leader lacks: replication waits for free space");
+    }
+    has_room
 }
 
 /// How long a replica must wait before it asks for more: those that are behind may be filled slowly only.

@@ -16,18 +16,27 @@ pub mod session;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use protocol_compat::hot::replication::Place;
 use protocol_compat::ids::BrokerId;
 use tokio::sync::Notify;
 
 use crate::core::Core;
+use crate::runtime::log_limiter::Quiet;
 use session::Session;
 
 /// Partitions of a core that follow, by their leaders.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Following {
     leaders: RefCell<BTreeMap<BrokerId, Rc<Feed>>>,
+    full_lines: Quiet,
+}
+
+impl Default for Following {
+    fn default() -> Self {
+        Self { leaders: RefCell::default(), full_lines: Quiet::new(1, Duration::from_secs(60)) }
+    }
 }
 
 /// What comes from one leader.

@@ -137,6 +137,11 @@ impl Rounds {
 }
 
 fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken {
+    if is_compacted_past(&fetched) {
+        tracing::warn!(dir = %replica.log().dir().display(), end = %replica.log().staged(), "the leader has removed tombstones or markers that this replica lacks: replicating from the start");
+        replica.discard_and_start_at(fetched.log_start_offset.max(Offset(0)));
+        return Taken::Changed;
+    }
     if let Some(parted) = fetched.diverging_epoch {
         let (end, high_watermark) = (replica.log().staged(), replica.log().high_watermark());
         if parted.end_offset < end {
@@ -190,6 +195,11 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
         }
     }
     taken
+}
+
+/// Whether the leader's compaction has made this replica obsolete: see `Read::compacted_past`.
+pub(super) fn is_compacted_past(fetched: &Fetched) -> bool {
+    fetched.diverging_epoch.is_some() && fetched.high_watermark < Offset(0)
 }
 
 /// Whether all batches are control batches.

@@ -72,6 +72,10 @@ pub(in crate::log) struct Filter {
     pub(super) transactions: Transactions,
     pub(super) now: Timestamp,
     pub(super) delete_retention_ms: i64,
+    /// Whether tombstones and markers are removed at their delete horizon.
+    pub(super) removes_deletes: bool,
+    /// The offset after the last one that was removed from this group.
+    pub(super) removed_deletes_end: Option<Offset>,
     pub(super) report: CleaningReport,
     pub(super) scratch: Scratch,
 }
@@ -119,7 +123,11 @@ impl Filter {
             let marker = self.transactions.marker(header, batch).map_err(|e| e.to_string())?;
             self.scratch.aborted.extend(marker.aborted);
             ends_nothing = marker.is_needless;
-            marker.is_needless && horizon.is_some_and(|horizon| horizon <= self.now)
+            let expires = marker.is_needless && self.has_expired(horizon);
+            if expires && header.records_count > 0 {
+                self.removed_deletes_end = Some(header.next_offset());
+            }
+            expires
         } else {
             self.transactions.data(header)
         };
@@ -162,6 +170,10 @@ impl Filter {
         Ok(Verdict::New)
     }
 
+    fn has_expired(&self, horizon: Option<Timestamp>) -> bool {
+        self.removes_deletes && horizon.is_some_and(|horizon| horizon <= self.now)
+    }
+
     /// Lists the records with their hashes; how many there are.
     fn read(
         &mut self,
@@ -193,14 +205,18 @@ impl Filter {
     ///
     /// After all hashes are known, as the map is larger than any cache: so its answers are waited for together.
     fn choose(&mut self, horizon: Option<Timestamp>) -> bool {
-        let tombstones_stay = horizon.is_none_or(|horizon| self.now < horizon);
+        let tombstones_stay = !self.has_expired(horizon);
         let mut has_tombstones = false;
         for candidate in &self.scratch.candidates {
             let stays = match candidate.hash {
                 None => true,
                 Some(hash) => {
-                    self.keys.get(hash).is_none_or(|newest| candidate.offset >= newest)
-                        && (tombstones_stay || !candidate.is_tombstone)
+                    let is_newest = self.keys.get(hash).is_none_or(|it| candidate.offset >= it);
+                    let expires = is_newest && candidate.is_tombstone && !tombstones_stay;
+                    if expires {
+                        self.removed_deletes_end = Some(Offset(candidate.offset.0 + 1));
+                    }
+                    is_newest && !expires
                 }
             };
             if stays {

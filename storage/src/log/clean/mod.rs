@@ -80,6 +80,16 @@ pub struct CleaningReport {
     pub keyless: u64,
 }
 
+/// The tombstones and transaction markers that compaction has removed from a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct RemovedDeletes {
+    /// None was removed at or above this offset.
+    pub end: Offset,
+    /// Rises whenever more are removed while the log is open.
+    pub count: u64,
+}
+
 /// How a cleaning ended.
 #[derive(Clone, PartialEq, Debug)]
 pub enum CleaningOutcome {
@@ -146,12 +156,28 @@ pub(super) struct Compaction {
     is_uncleanable: bool,
     /// A retention pass waits for the end of the cleaning.
     retention_waits: bool,
+    removed: RemovedDeletes,
+    /// Expired tombstones and markers stay for now.
+    keeps_deletes: bool,
 }
 
 impl Compaction {
+    /// Anything may have been removed from the compacted part of a log that was just opened.
+    pub(super) fn loaded(compacted_end: Offset) -> Self {
+        Self { removed: RemovedDeletes { end: compacted_end, count: 0 }, ..Self::default() }
+    }
+
+    /// Notes that a tombstone or a marker below `end` is, or may be, missing.
+    pub(super) fn note_removed(&mut self, end: Offset) {
+        let RemovedDeletes { end: before, count } = self.removed;
+        self.removed = RemovedDeletes { end: before.max(end), count: count + 1 };
+    }
+
     /// What is left to know after everything from `end` on was cut off.
     pub(super) fn cut(self, end: Offset) -> Self {
-        Self { first_dirty: self.first_dirty.map(|offset| offset.min(end)), ..Self::default() }
+        let removed = RemovedDeletes { end: self.removed.end.min(end), ..self.removed };
+        let first_dirty = self.first_dirty.map(|offset| offset.min(end));
+        Self { first_dirty, removed, ..Self::default() }
     }
 }
 
@@ -165,6 +191,20 @@ impl Log {
     /// Goes on where an earlier process had come to.
     pub fn set_first_dirty_offset(&mut self, offset: Offset) {
         self.compaction.first_dirty = Some(offset);
+    }
+
+    /// What a follower that is behind [`RemovedDeletes::end`] can no longer fetch.
+    #[must_use]
+    pub fn removed_deletes(&self) -> RemovedDeletes {
+        // The log of another topic may have gaps for other reasons, or an unknown history.
+        let is_compacted =
+            self.config.cleanup_policy.compact || self.first_dirty_offset().is_some();
+        if is_compacted { self.compaction.removed } else { RemovedDeletes::default() }
+    }
+
+    /// Makes the next cleanings keep expired tombstones and markers, or remove them again.
+    pub fn keep_deletes(&mut self, keeps: bool) {
+        self.compaction.keeps_deletes = keeps;
     }
 
     fn dirty(&self, now: Timestamp) -> Dirty {
@@ -302,6 +342,7 @@ impl Log {
             from,
             upto,
             delete_retention_ms: self.config.delete_retention_ms,
+            removes_deletes: !self.compaction.keeps_deletes && self.is_clock_trusted(),
             epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
         };
         LogJob::slow("map keys", Slot::Clean, move || work::outcome(work.run()))
@@ -419,6 +460,9 @@ impl Log {
 
     /// Takes over the segment whose files stand in the place of the group's.
     fn put_in_place(&mut self, cleaned: Box<Cleaned>) {
+        if let Some(end) = cleaned.removed_deletes_end {
+            self.compaction.note_removed(end);
+        }
         let Some(running) = &mut self.compaction.running else { return };
         let bases = running.groups.front().map(Vec::as_slice).unwrap_or_default();
         let Some(first) = bases

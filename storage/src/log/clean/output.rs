@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use protocol_compat::batch::BatchHeader;
-use protocol_compat::ids::Timestamp;
+use protocol_compat::ids::{Offset, Timestamp};
 
 use super::work::{Halt, Meter};
 use crate::disk::{FileRef, FileSystem, OpenMode};
@@ -41,6 +41,8 @@ pub(in crate::log) struct Cleaned {
     pub(in crate::log) segment: Segment,
     pub(in crate::log) entries: SavedEntries,
     pub(in crate::log) checksums: [Checksum; 3],
+    /// The offset after the last tombstone or marker that expired in it.
+    pub(in crate::log) removed_deletes_end: Option<Offset>,
 }
 
 fn path(files: &SegmentFiles, suffix: &str) -> PathBuf {
@@ -119,6 +121,7 @@ impl Output {
 
     fn write(&mut self, file: &FileRef, bytes: Vec<u8>, meter: &mut Meter) -> Result<(), Halt> {
         let size = bytes.len() as u64;
+        meter.reserve(size)?;
         file.write_all_at(&[Bytes::from(bytes)], self.written).map_err(|cause| {
             Halt::of("writing of", &path(&self.segment.files, LOG_SUFFIX), cause)
         })?;
@@ -216,6 +219,6 @@ impl Output {
         files.set_log(log);
         self.segment.written = self.segment.size;
         self.segment.created = true;
-        Ok(Some(Cleaned { segment: self.segment, entries, checksums }))
+        Ok(Some(Cleaned { segment: self.segment, entries, checksums, removed_deletes_end: None }))
     }
 }

@@ -29,6 +29,11 @@ use crate::log::{Damage, DirectoryFailed};
 pub trait Pace: std::fmt::Debug + Send + Sync {
     /// So many bytes were read or written. May wait, but not on once `stop` is set.
     fn took(&self, bytes: u64, stop: &AtomicBool);
+
+    /// Reserves disk space for a write. Without it, the cleaning ends and is retried later.
+    fn reserve(&self, _bytes: u64) -> bool {
+        true
+    }
 }
 
 /// How a log is to be cleaned.
@@ -125,6 +130,13 @@ impl Meter {
         self.count(bytes)
     }
 
+    pub(super) fn reserve(&self, bytes: u64) -> Result<(), Halt> {
+        if self.pace.reserve(bytes) {
+            return Ok(());
+        }
+        Err(Halt::Later("the output would use the space that other partitions need".to_owned()))
+    }
+
     pub(super) fn wrote(&mut self, bytes: u64) -> Result<(), Halt> {
         self.written_bytes += bytes;
         self.count(bytes)
@@ -215,6 +227,7 @@ pub(in crate::log) struct Mapping {
     pub(in crate::log) from: Offset,
     pub(in crate::log) upto: Offset,
     pub(in crate::log) delete_retention_ms: i64,
+    pub(in crate::log) removes_deletes: bool,
     pub(in crate::log) epoch_changes: Vec<Offset>,
 }
 
@@ -294,6 +307,8 @@ impl Mapping {
             transactions: Transactions::new(aborted),
             now: order.now,
             delete_retention_ms: self.delete_retention_ms,
+            removes_deletes: self.removes_deletes,
+            removed_deletes_end: None,
             report,
             scratch: Scratch::default(),
         })))
@@ -341,7 +356,8 @@ impl Cleaning {
             // Before anything else is put in place: a start takes what is left over for undecided.
             output::remove(&first.files)?;
         }
-        let cleaned = result?;
+        let removed_deletes_end = filter.removed_deletes_end.take();
+        let cleaned = result?.map(|cleaned| Cleaned { removed_deletes_end, ..cleaned });
         filter.report.read_bytes += meter.read_bytes;
         filter.report.written_bytes += meter.written_bytes;
         // Here, and not on a core: the memory of the map takes a while to be given back.

@@ -186,14 +186,16 @@ impl GroupShard {
         }
         let known = group.protocol.regexes.values().filter_map(|regex| regex.resolved.as_ref());
         let oldest = known.clone().map(|resolved| resolved.timestamp).min().unwrap_or(i64::MIN);
-        if now.wall.0 <= oldest.saturating_add(REFRESH_MS_MIN) {
+        // The clock may have been set back since.
+        let age_ms = now.wall.0.saturating_sub(oldest).saturating_abs();
+        if age_ms <= REFRESH_MS_MIN {
             return;
         }
         let interval = self.config.consumer.regex_refresh_interval.as_millis();
         let interval = i64::try_from(interval).unwrap_or(i64::MAX);
         let is_due = known.clone().count() < group.protocol.regexes.len()
             || known.clone().any(|resolved| resolved.version < self.topics_created)
-            || now.wall.0 > oldest.saturating_add(interval);
+            || age_ms > interval;
         if !is_due {
             return;
         }

@@ -121,8 +121,8 @@ impl<P: Protocol> ModernGroup<P> {
     /// Whether the target assignment is stale and the assignment interval has passed.
     pub(crate) fn may_assign(&self, now: Now, interval_ms: i64) -> bool {
         let last = self.target_epoch.map_or(0, |target| target.timestamp);
-        // An interval of 0 never delays, even after the clock was set back.
-        let waits = last != 0 && interval_ms != 0 && now.wall.0 < last.saturating_add(interval_ms);
+        // A time in the future means that the clock was set back, which must not delay anything.
+        let waits = last != 0 && (last..last.saturating_add(interval_ms)).contains(&now.wall.0);
         self.target_epoch() < self.epoch() && !waits
     }
 

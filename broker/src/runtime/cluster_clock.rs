@@ -1,0 +1,144 @@
+//! The wall clock that the brokers agree on, so that one wrong clock deletes and stamps nothing.
+//!
+//! Each clock is kept as its offset from this process's monotonic clock. A step of the own wall
+//! clock therefore has no effect until [`ClusterClock::update`] has compared it with other clocks.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Instant;
+
+use protocol_compat::ids::Timestamp;
+use storage::mutation::Protection;
+
+use super::clock::monotonic;
+
+/// Clocks that differ by no more than this agree.
+const TOLERANCE_MS: u64 = 2_000;
+/// Stands for an agreed offset while there is no other clock to compare with.
+const OWN: i64 = i64::MIN;
+
+/// The result of asking other brokers for their clocks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Poll {
+    /// No other broker is registered, or none that responded reports its clock.
+    Alone,
+    /// The offsets of the brokers that responded. There may be none.
+    Offsets(Vec<i64>),
+}
+
+#[derive(Debug)]
+pub(crate) struct ClusterClock {
+    start: Instant,
+    agreed_offset_ms: AtomicI64,
+    is_confirmed: AtomicBool,
+}
+
+impl Default for ClusterClock {
+    fn default() -> Self {
+        let agreed_offset_ms = AtomicI64::new(OWN);
+        Self { start: monotonic(), agreed_offset_ms, is_confirmed: AtomicBool::new(false) }
+    }
+}
+
+impl ClusterClock {
+    /// The offset of a clock that read `wall` at the instant `at`.
+    pub(crate) fn offset(&self, at: Instant, wall: Timestamp) -> i64 {
+        let elapsed = at.saturating_duration_since(self.start).as_millis();
+        wall.0.saturating_sub(i64::try_from(elapsed).unwrap_or(i64::MAX))
+    }
+
+    /// How far this node's wall clock is ahead of the agreed time; 0 within the tolerance.
+    pub(crate) fn error_ms(&self, now: Instant, wall: Timestamp) -> i64 {
+        let agreed = self.agreed_offset_ms.load(Ordering::Relaxed);
+        if agreed == OWN || Protection::ClockAgreement.is_disabled() {
+            return 0;
+        }
+        let error = self.offset(now, wall).saturating_sub(agreed);
+        if error.unsigned_abs() <= TOLERANCE_MS { 0 } else { error }
+    }
+
+    /// The agreed time, given this node's clocks.
+    pub(crate) fn time(&self, now: Instant, wall: Timestamp) -> Timestamp {
+        Timestamp(wall.0.saturating_sub(self.error_ms(now, wall)))
+    }
+
+    /// Whether a second clock has reached the agreed time, or there is no second clock.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Relaxed) || Protection::ClockAgreement.is_disabled()
+    }
+
+    /// Adopts the median of all clocks. With an even number, the time so far breaks the tie.
+    pub(crate) fn update(&self, own: i64, poll: Poll) {
+        let (agreed, is_confirmed) = match poll {
+            Poll::Alone => (OWN, true),
+            Poll::Offsets(others) if others.is_empty() => return,
+            Poll::Offsets(mut clocks) => {
+                clocks.push(own);
+                let stored = self.agreed_offset_ms.load(Ordering::Relaxed);
+                let previous = if stored == OWN { own } else { stored };
+                let mut votes = clocks.clone();
+                votes.extend(clocks.len().is_multiple_of(2).then_some(previous));
+                votes.sort_unstable();
+                let median = votes[votes.len() / 2];
+                let agreed = if own.abs_diff(median) <= TOLERANCE_MS { own } else { median };
+                let reaches = |clock: i64| clock.saturating_add_unsigned(TOLERANCE_MS) >= agreed;
+                let continues = stored != OWN && self.is_confirmed() && reaches(previous);
+                (agreed, continues || clocks.into_iter().filter(|it| reaches(*it)).count() >= 2)
+            }
+        };
+        // Other threads must not see a new time as confirmed before it is.
+        self.is_confirmed.fetch_and(is_confirmed, Ordering::SeqCst);
+        self.agreed_offset_ms.store(agreed, Ordering::SeqCst);
+        self.is_confirmed.store(is_confirmed, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RIGHT: i64 = 1_800_000_000_000;
+    const HOUR: i64 = 3_600_000;
+
+    /// The time that a node whose clock reads `own` uses after a poll, and whether it is confirmed.
+    fn poll(clock: &ClusterClock, own: i64, others: &[i64]) -> (i64, bool) {
+        clock.update(own, Poll::Offsets(others.to_vec()));
+        (clock.time(clock.start, Timestamp(own)).0, clock.is_confirmed())
+    }
+
+    #[test]
+    fn one_wrong_clock_of_three_changes_nothing() {
+        for wrong in [RIGHT + HOUR, RIGHT - HOUR, i64::MAX / 2, 0] {
+            assert_eq!(poll(&ClusterClock::default(), wrong, &[RIGHT, RIGHT]), (RIGHT, true));
+            assert_eq!(poll(&ClusterClock::default(), RIGHT, &[wrong, RIGHT]), (RIGHT, true));
+        }
+    }
+
+    #[test]
+    fn a_step_counts_only_once_other_clocks_have_made_it() {
+        let clock = ClusterClock::default();
+        poll(&clock, RIGHT, &[RIGHT, RIGHT]);
+        let later = RIGHT + HOUR;
+        assert_eq!(clock.time(clock.start, Timestamp(later)).0, RIGHT, "before any poll");
+        assert_eq!(poll(&clock, later, &[]), (RIGHT, true));
+        assert_eq!(poll(&clock, later, &[RIGHT]), (RIGHT, true));
+        assert_eq!(poll(&clock, RIGHT, &[RIGHT - HOUR]), (RIGHT, true));
+        assert_eq!(poll(&clock, later, &[later, RIGHT]), (later, true));
+    }
+
+    #[test]
+    fn a_starting_node_needs_a_second_clock() {
+        let clock = ClusterClock::default();
+        assert_eq!(poll(&clock, RIGHT + HOUR, &[]), (RIGHT + HOUR, false));
+        assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT]), (RIGHT + HOUR, false));
+        assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT, RIGHT]), (RIGHT, true));
+    }
+
+    #[test]
+    fn a_node_alone_and_a_small_skew_use_the_own_clock() {
+        let clock = ClusterClock::default();
+        assert_eq!(poll(&clock, RIGHT + 900, &[RIGHT, RIGHT]), (RIGHT + 900, true));
+        clock.update(RIGHT, Poll::Alone);
+        assert_eq!(clock.time(clock.start, Timestamp(5)), Timestamp(5));
+        assert!(clock.is_confirmed());
+    }
+}
