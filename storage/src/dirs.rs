@@ -10,6 +10,7 @@
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
 mod removal;
+mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,11 +31,12 @@ use crate::format::{clean_shutdown, partition_metadata};
 use crate::journal::{self, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
-use crate::log::truncate::Prefix;
 use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::mutation::Safeguard;
 use crate::set_aside::Reason;
 use crate::small_files;
+
+pub use self::repair::DamagedLog;
 
 /// The topic of the metadata log, which the controller opens and recovers itself.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -621,32 +623,6 @@ impl LogDir {
         self.state().open.remove(partition);
         self.needs_no_recovery(partition);
         Ok(())
-    }
-
-    /// Truncates a damaged log, which must not be open, to a verified prefix, so that it opens and
-    /// can fetch the rest from its leader. The prefix may be empty. Returns the `-stray` directory
-    /// that holds the rest, if anything was set aside. After a crash the call can be repeated.
-    ///
-    /// # Errors
-    /// A failing disk.
-    pub fn repair_for_replication(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        unique: Uuid,
-    ) -> Result<Option<PathBuf>, DirectoryFailed> {
-        let dir = self.partition_path(&partition.topic, partition.partition);
-        let evidence = self.evidence(partition, topic_id, unique)?;
-        let home = self.home(partition, &dir, &LogConfig::default(), unique);
-        let tracker = Tracker::new(home, topic_id, &evidence);
-        let Some(prefix) = Prefix::find(&tracker, &evidence)? else {
-            return Ok(self.mark_stray(std::slice::from_ref(partition), || unique)?.pop());
-        };
-        // The log needs recovery, like one that was left open.
-        self.state().open.insert(partition.clone());
-        let stray = prefix.keep(&tracker)?;
-        tracker.register();
-        Ok(stray)
     }
 
     /// Closes an idle log cleanly.

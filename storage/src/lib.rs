@@ -12,4 +12,5 @@ pub mod log;
 pub mod mutation;
 pub mod set_aside;
 mod small_files;
+pub mod unreadable;
 pub mod unsynced_topics;

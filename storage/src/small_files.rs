@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::disk::{File, FileSystem, OpenMode};
 use crate::format::names::TMP_SUFFIX;
+use crate::unreadable;
 
 /// Largest file that is taken into memory as a whole.
 const SMALL_FILE_BYTES_MAX: u64 = 1 << 30;
@@ -20,7 +21,7 @@ pub(crate) fn read(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{size} bytes")));
     }
     let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
-    let count = file.read_at(&mut bytes, 0)?;
+    let count = unreadable::read_around(fs, path, &*file, &mut bytes, 0)?;
     bytes.truncate(count);
     Ok(bytes)
 }
@@ -63,7 +64,7 @@ pub(crate) fn copy_tail(
     position: u64,
     to: &Path,
 ) -> io::Result<()> {
-    let (source, target) = (fs.open(from, OpenMode::Read)?, fs.open(to, OpenMode::Truncate)?);
+    let (source, target) = (unreadable::open(fs, from)?, fs.open(to, OpenMode::Truncate)?);
     append_range(&*source, position..source.size()?, &*target)?;
     target.sync_data()?;
     sync_parent(fs, to)

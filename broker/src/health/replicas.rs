@@ -6,7 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use controller::log_report::{LogEpochs, LogReport, LogReports};
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, LeaderEpoch, Offset, TopicPartition};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+
+/// Repairs that read and write at the same time.
+const REPAIRS_MAX: usize = 2;
 
 /// Why a replica is offline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,11 +31,19 @@ pub(crate) struct Offline {
     pub(crate) reason: String,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Replicas {
     state: Mutex<State>,
     /// Requests an early heartbeat.
     pub(crate) reported: Notify,
+    pub(crate) repair_turns: Semaphore,
+}
+
+impl Default for Replicas {
+    fn default() -> Self {
+        let repair_turns = Semaphore::new(REPAIRS_MAX);
+        Self { state: Mutex::default(), reported: Notify::new(), repair_turns }
+    }
 }
 
 #[derive(Debug, Default)]

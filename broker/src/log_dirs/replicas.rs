@@ -10,7 +10,7 @@ use controller::image::PartitionImage;
 use controller::image::topics::is_directory;
 use protocol_compat::batch::BATCH_OVERHEAD_BYTES;
 use protocol_compat::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId, TopicPartition};
-use storage::dirs::{FoundPartition, Provenance};
+use storage::dirs::{FoundPartition, LogDir, Provenance};
 use storage::disk::FileSystem;
 use storage::format::names::{LOG_SUFFIX, PartitionDirKind};
 use storage::log::{Damage, DirectoryFailed};
@@ -275,21 +275,9 @@ impl Directories {
         self.get(id).map_or(Ok(()), |directory| directory.log_dir.mark_damaged(name, damage))
     }
 
-    /// Sets the damaged part of a log aside, so that the leader can replace it.
-    pub(crate) fn repair(
-        &self,
-        id: DirectoryId,
-        name: &TopicPartition,
-        topic: TopicId,
-    ) -> Result<(), DirectoryFailed> {
-        let Some(Directory { log_dir, .. }) = self.get(id) else { return Ok(()) };
-        if let Some(failure) = log_dir.failure() {
-            return Err(failure.clone());
-        }
-        let set_aside = log_dir.repair_for_replication(name, topic, Uuid::new_v4())?;
-        let set_aside = set_aside.as_ref().map(|path| tracing::field::display(path.display()));
-        tracing::warn!(partition = %name, set_aside, "truncated a damaged log: replicating from the leader");
-        Ok(())
+    /// A log directory, unless it has failed.
+    pub(crate) fn online(&self, id: DirectoryId) -> Option<&LogDir> {
+        self.get(id).filter(|it| !it.is_offline()).map(|it| &it.log_dir)
     }
 
     pub(crate) fn set_aside_count(&self) -> u64 {

@@ -16,7 +16,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
-use protocol_compat::ids::{BrokerId, DirectoryId, TopicPartition};
+use protocol_compat::ids::{
+    BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition,
+};
 use storage::disk::FileSystem;
 use storage::log::Log;
 use storage::set_aside::{self, Entry, Reason, ReplicaEnd};
@@ -155,15 +157,25 @@ async fn leader_has(
     end: ReplicaEnd,
     silent: &mut BTreeSet<BrokerId>,
 ) -> Option<bool> {
-    let Some((epoch, offset)) = end.last else { return Some(true) };
+    let Some(last) = end.last else { return Some(true) };
+    leader_has_records(core, (end.topic_id, end.partition), last, silent).await
+}
+
+/// Whether the leader's log agrees with one that ends at this offset in this leader epoch.
+pub(crate) async fn leader_has_records(
+    core: &Rc<Core>,
+    (topic_id, index): (TopicId, PartitionIndex),
+    (epoch, offset): (LeaderEpoch, Offset),
+    silent: &mut BTreeSet<BrokerId>,
+) -> Option<bool> {
     let image = core.image();
-    let Some(topic) = image.topics().by_id(end.topic_id) else {
-        return Some(image.topics().deleted().any(|id| id == end.topic_id));
+    let Some(topic) = image.topics().by_id(topic_id) else {
+        return Some(image.topics().deleted().any(|id| id == topic_id));
     };
-    let partition = topic.partition(end.partition)?;
+    let partition = topic.partition(index)?;
     let leader = partition.leader.filter(|leader| !silent.contains(leader))?;
     let asked = OffsetForLeaderPartition::default()
-        .with_partition(end.partition.0)
+        .with_partition(index.0)
         .with_current_leader_epoch(partition.leader_epoch.0)
         .with_leader_epoch(epoch.0);
     let asked = OffsetForLeaderTopic::default()
@@ -178,6 +190,6 @@ async fn leader_has(
     silent.extend(response.is_none().then_some(leader));
     let found = response?.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
     // The request names the topic, and another topic may have taken the name meanwhile.
-    core.image().topics().by_id(end.topic_id)?;
+    core.image().topics().by_id(topic_id)?;
     Some(found.leader_epoch == epoch.0 && found.end_offset >= offset.0)
 }

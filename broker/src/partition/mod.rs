@@ -14,6 +14,8 @@ pub(crate) mod outcome;
 pub mod place;
 pub(crate) mod read_error;
 pub(crate) mod refused;
+mod reopen;
+mod repair;
 pub(crate) mod scrubber;
 pub mod topic;
 
@@ -294,6 +296,7 @@ pub struct Partitions {
     dirty: RefCell<Vec<Rc<Partition>>>,
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
+    pub(crate) attempts: reopen::Attempts,
 }
 
 impl Partitions {

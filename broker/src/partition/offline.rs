@@ -1,7 +1,7 @@
-//! Replicas that are offline: reports them to the controller, and reopens or repairs them.
+//! Replicas that are offline: reports them to the controller, and schedules their reopening.
 //!
 //! ```text
-//!   damaged ─► assigned to LOST ─► another replica leads ─► damage set aside ─► first Fetch
+//!   damaged ─► assigned to LOST ─► another replica leads ─► repair ─► first Fetch
 //!           ─► assigned to its directory again ─► catches up ─► joins the ISR
 //! ```
 //!
@@ -144,32 +144,14 @@ pub(super) fn report(core: &Core, key: Key, image: &PartitionImage) {
     core.shared.replicas.report(key, report);
 }
 
-/// Readies an offline replica for opening, and returns false if it must wait. The caller holds
-/// the metadata updates.
-pub(super) async fn prepare(core: &Rc<Core>, key: Key, image: &PartitionImage) -> bool {
+/// Whether an offline replica may be repaired, if it is damaged, and opened now.
+pub(super) fn may_reopen(core: &Core, key: Key, image: &PartitionImage) -> bool {
     if !core.partitions.release_failed(key) {
         return false;
     }
-    let offline = core.shared.replicas.offline(key);
-    let Some(Offline { name, directory: Some(directory), cause: Cause::Damaged(_), .. }) = offline
-    else {
-        return true;
-    };
     let me = core.shared.node_id();
+    let offline = core.shared.replicas.offline(key);
     let is_lost = eligibility::is_lost(me, image) && !core.shared.assignments.is_pending(key);
-    if !is_lost || !eligibility::may_replicate_again(me, image) {
-        return false;
-    }
-    let directories = Arc::clone(&core.shared.directories);
-    match core.shared.pool.call(move || directories.repair(directory, &name, key.0)).await {
-        Ok(Ok(())) => {
-            core.shared.replicas.count_repair();
-            true
-        }
-        Ok(Err(error)) => {
-            core.shared.directory_failed(directory, &error);
-            false
-        }
-        Err(_) => false,
-    }
+    !matches!(offline, Some(Offline { directory: Some(_), cause: Cause::Damaged(_), .. }))
+        || (is_lost && eligibility::may_replicate_again(me, image))
 }

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use controller::image::PartitionImage;
 use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
@@ -12,7 +11,7 @@ use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::task::JoinSet;
 
-use super::{Partition, Place, Topic, offline};
+use super::{Partition, Place, Topic, offline, reopen};
 use crate::core::Core;
 use crate::core::shared::BrokerState;
 use crate::health::replicas::Cause;
@@ -22,8 +21,8 @@ use crate::replica::controlled::leads;
 use crate::replica::isr::Assignment;
 use crate::replica::{Replica, eligibility};
 
-/// The time between two attempts to open an offline replica.
-const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
+/// A log with its log directory, or why it did not open.
+pub(super) type Opened = Result<(DirectoryId, Log), OpenError>;
 
 /// Sees to it that a partition is here what the metadata says.
 pub fn place(
@@ -231,6 +230,7 @@ pub(crate) async fn release(
     index: PartitionIndex,
     after: Place,
 ) -> Option<(DirectoryId, (TopicPartition, Option<Log>))> {
+    core.partitions.attempts.cancel((topic.id, index)).await;
     let (mut directory, mut log) = (None, None);
     let open = topic.place(index).here().map(Rc::clone);
     if let Some(partition) = open {
@@ -265,18 +265,45 @@ async fn open_at(
     image: &PartitionImage,
     assigned: Option<DirectoryId>,
 ) {
-    let request = OpenLog {
+    let request = open_request(core, topic, index, assigned);
+    let directories = Arc::clone(&core.shared.directories);
+    match core.shared.pool.call(move || directories.open_partition(&request)).await {
+        Ok(result) => opened(core, topic, index, image, result),
+        Err(stopped) => {
+            topic.set_place(index, Place::NotLeader);
+            tracing::debug!(topic = %topic.name, partition = %index, %stopped, "partition not opened");
+        }
+    }
+}
+
+pub(super) fn open_request(
+    core: &Core,
+    topic: &Topic,
+    index: PartitionIndex,
+    assigned: Option<DirectoryId>,
+) -> OpenLog {
+    OpenLog {
         topic: Arc::clone(&topic.name),
         topic_id: topic.id,
         index,
         assigned,
         config: topic.config().log.clone(),
         now: core.wall_clock(),
-    };
-    let directories = Arc::clone(&core.shared.directories);
-    let opened = core.shared.pool.call(move || directories.open_partition(&request)).await;
-    match opened {
-        Ok(Ok((directory, mut log))) => {
+    }
+}
+
+/// Puts a log into service, or its replica offline. The caller holds the metadata updates.
+pub(super) fn opened(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    image: &PartitionImage,
+    result: Opened,
+) {
+    match result {
+        Ok((directory, mut log)) => {
+            // The topic's settings may have changed during a long recovery.
+            log.set_config(topic.config().log.clone());
             core.journals.attach(&mut log);
             let place = (directory, core.shared.directories.space(directory));
             let replica = Replica::new(log).inheriting(topic.take_leadership(index));
@@ -298,7 +325,7 @@ async fn open_at(
                 partition::fail(core, &partition, error);
             }
         }
-        Ok(Err(error)) => {
+        Err(error) => {
             if let Some(failure) = error.failed_directory() {
                 return offline::open_failed(core, topic, index, failure);
             }
@@ -308,10 +335,6 @@ async fn open_at(
                 OpenError::AllOffline => None,
             };
             offline::set(core, topic, index, (directory, Cause::Unavailable), error.to_string());
-        }
-        Err(stopped) => {
-            topic.set_place(index, Place::NotLeader);
-            tracing::debug!(topic = %topic.name, partition = %index, %stopped, "partition not opened");
         }
     }
 }
@@ -323,22 +346,5 @@ pub fn open_later(
     index: PartitionIndex,
     directory: Option<DirectoryId>,
 ) {
-    let (core, topic) = (Rc::clone(core), Rc::clone(topic));
-    tokio::task::spawn_local(async move {
-        let key = (topic.id, index);
-        loop {
-            tokio::time::sleep(REOPEN_BACKOFF).await;
-            let _still = core.updates.hold().await;
-            if core.shared.is_stopping() || !matches!(topic.place(index), Place::Offline) {
-                return;
-            }
-            let metadata = core.image();
-            let Some(image) = metadata.topics().partition(topic.id, index) else { return };
-            if offline::prepare(&core, key, image).await {
-                let directory =
-                    core.shared.replicas.offline(key).and_then(|it| it.directory).or(directory);
-                return open_at(&core, &topic, index, image, directory).await;
-            }
-        }
-    });
+    tokio::task::spawn_local(reopen::run(Rc::clone(core), Rc::clone(topic), index, directory));
 }

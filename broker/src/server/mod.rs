@@ -416,6 +416,7 @@ async fn close_core(core: Rc<Core>) {
     core.accepting.take().iter().for_each(AbortHandle::abort);
     // Logs that are being opened are closed, too.
     let _still = core.updates.hold().await;
+    core.partitions.attempts.cancel_all().await;
     for connection in core.connections.borrow().values() {
         connection.close();
     }

@@ -32,7 +32,7 @@ use crate::format::names::{
 };
 use crate::format::{epoch_checkpoint, offset_index, time_index, txn_index};
 use crate::mutation::Safeguard;
-use crate::small_files;
+use crate::{small_files, unreadable};
 
 /// A log as it was found.
 #[derive(Debug)]
@@ -259,7 +259,7 @@ impl Loader<'_> {
     }
 
     pub(super) fn failed(&self, what: &str, path: &Path, cause: io::Error) -> LogError {
-        LogError::Directory(failed(what, path, cause))
+        LogError::Directory(failed(what, path, unreadable::classify(&*self.fs, path, cause)))
     }
 
     /// Makes the directory where there is none; its name is durable once something was appended.
@@ -484,7 +484,10 @@ impl Loader<'_> {
         let Some(at) = size.checked_sub(time_index::ENTRY_BYTES as u64) else { return Ok(None) };
         let path = segment.files.path(TIME_INDEX_SUFFIX);
         let mut bytes = [0; time_index::ENTRY_BYTES];
-        let mut read = || self.fs.open(&path, OpenMode::Read)?.read_at(&mut bytes, at);
+        let mut read = || {
+            let file = self.fs.open(&path, OpenMode::Read)?;
+            unreadable::read_around(&*self.fs, &path, &*file, &mut bytes, at)
+        };
         read().map_err(|cause| self.failed("reading of", &path, cause))?;
         Ok(time_index::TimeIndexEntry::parse(&bytes, 0))
     }

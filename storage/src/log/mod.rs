@@ -22,6 +22,7 @@ mod load;
 mod log;
 mod lookup;
 mod offline;
+mod patch;
 mod producers;
 pub(crate) mod provenance;
 mod read;
@@ -51,6 +52,7 @@ pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::{Log, RecentBatches};
 pub use lookup::LookupJob;
 pub use offline::{Inspection, OfflineDir};
+pub use patch::{Patch, PatchStep};
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,

@@ -14,6 +14,7 @@ use crate::disk::{FileSystem, OpenMode};
 use crate::format::manifest::SegmentEntry;
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::mutation::Protection;
+use crate::unreadable;
 
 /// A segment whose contents are not those that the log had.
 pub(crate) struct Outdated {
@@ -45,8 +46,9 @@ pub(crate) fn outdated(
         let path = dir.join(names::file_name(base, LOG_SUFFIX));
         let difference = if owner == base {
             let is_compacted = entry.end <= manifest.rules.contiguous_from;
-            compare(fs, &path, size, entry, is_compacted)
-                .map_err(|cause| failed("reading of", &path, cause))?
+            compare(fs, &path, size, entry, is_compacted).map_err(|cause| {
+                failed("reading of", &path, unreadable::classify(fs, &path, cause))
+            })?
         } else {
             Some(format!("segment {owner} has replaced it"))
         };

@@ -20,6 +20,7 @@ use super::{AbortedTransaction, Cold, Damage, DirectoryFailed, LogSlice, ReadErr
 use crate::disk::FileRef;
 use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
+use crate::unreadable;
 
 /// Ends of slices that are remembered: so many readers may follow one log.
 const HINTS: usize = 8;
@@ -495,13 +496,24 @@ fn read_nowait(
     bytes: &mut [u8],
     position: u64,
 ) -> Result<(), ReadError> {
+    let end = position + bytes.len() as u64;
+    let cold =
+        || ReadError::Cold(Cold::Range { file: file.clone(), pos: position, len: COLD_BYTES });
     match file.read_at_nowait(bytes, position) {
         Ok(count) if count == bytes.len() => Ok(()),
+        // Some kernels and file systems return too few bytes where they would have to block.
+        Ok(_) if file.size().is_ok_and(|size| size >= end) => Err(cold()),
         Ok(count) => {
             Err(corrupt(segment, suffix, position + count as u64, "unexpected end of file".into()))
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(ReadError::Cold(Cold::Range { file: file.clone(), pos: position, len: COLD_BYTES }))
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(cold()),
+        // A blocking read tells an unreadable block from a failed disk.
+        Err(error)
+            if unreadable::is_media_error(&error)
+                && segment.files.tracker.is_some()
+                && (suffix == LOG_SUFFIX || !segment.files.has_unchecked_index()) =>
+        {
+            Err(cold())
         }
         Err(cause) => {
             Err(ReadError::Directory(failed("reading of", &segment.files.path(suffix), cause)))

@@ -15,7 +15,7 @@ use crate::format::names::{
 };
 use crate::format::txn_index::AbortedTxn;
 use crate::format::{marker, offset_index, producer_snapshot, time_index, txn_index};
-use crate::small_files;
+use crate::{small_files, unreadable};
 
 /// An index file of a segment, in the order of [`SegmentEntry::indexes`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -154,7 +154,8 @@ impl Reindexer {
         let file = files.fs.open_uncached(&files.path(LOG_SUFFIX))?;
         let mut verifier = Verifier::new(&*file, files, extent, 0);
         let mut aborted = Vec::new();
-        while let Some(header) = verifier.next_batch()? {
+        let classify = |error| unreadable::classify(&*files.fs, &files.path(LOG_SUFFIX), error);
+        while let Some(header) = verifier.next_batch().map_err(classify)? {
             visit(&header);
             if header.producer().is_none() {
                 continue;
@@ -263,6 +264,7 @@ impl SegmentFiles {
     /// Classifies the error of a read that ran beside the log. `NotFound` then means that the log
     /// no longer has the segment; a file that is missing for another reason is damage.
     pub(super) fn explain(&self, error: io::Error) -> io::Error {
+        let error = unreadable::classify(&*self.fs, &self.path(LOG_SUFFIX), error);
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         if self.is_obsolete() && (is_missing || error.kind() == io::ErrorKind::InvalidData) {
             io::ErrorKind::NotFound.into()

@@ -9,6 +9,7 @@ use protocol_compat::ids::Offset;
 
 use super::{staging, zeros};
 use crate::disk::File;
+use crate::unreadable;
 
 /// Bytes read at a time when whole batches are wanted.
 const WHOLE_WINDOW_BYTES: usize = 512 * 1024;
@@ -182,7 +183,7 @@ impl<'a> Scanner<'a> {
     /// The bytes of the batch given last, at most `limit` of them.
     pub(super) fn last_batch(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.last_size.min(limit)];
-        let count = self.file.read_at(&mut bytes, self.last_position)?;
+        let count = unreadable::read(self.file, &mut bytes, self.last_position)?;
         bytes.truncate(count);
         Ok(bytes)
     }
@@ -195,9 +196,15 @@ impl<'a> Scanner<'a> {
             // Bounded by what the file holds: a wild length has been refused before.
             let left = usize::try_from(self.end - self.position).unwrap_or(usize::MAX);
             self.window.resize(need.max(ahead).min(left), 0);
-            let count = self.file.read_at(&mut self.window, self.position)?;
-            self.window.truncate(count);
             self.window_start = self.position;
+            let mut read = self.file.read_at(&mut self.window, self.position);
+            if read.as_ref().is_err_and(unreadable::is_media_error) {
+                // The unreadable block may lie beyond this batch.
+                self.window.truncate(need);
+                read = unreadable::read(self.file, &mut self.window, self.position);
+            }
+            let count = read.inspect_err(|_| self.window.clear())?;
+            self.window.truncate(count);
         }
         let at = usize::try_from(self.position - self.window_start).unwrap_or(usize::MAX);
         let bytes = self.window.get(at..).unwrap_or(&[]);
@@ -210,8 +217,11 @@ impl<'a> Scanner<'a> {
         let mut position = self.position;
         while position < self.end {
             let left = usize::try_from(self.end - position).unwrap_or(usize::MAX);
-            let count =
-                self.file.read_at(&mut window[..left.min(HEADER_WINDOW_BYTES)], position)?;
+            let count = unreadable::read(
+                self.file,
+                &mut window[..left.min(HEADER_WINDOW_BYTES)],
+                position,
+            )?;
             if window[..count].iter().any(|byte| *byte != 0) {
                 return Ok(false);
             }
@@ -277,7 +287,7 @@ pub(super) fn read_pieces(
     for position in range.clone().step_by(WHOLE_WINDOW_BYTES) {
         let left = usize::try_from(range.end - position).unwrap_or(usize::MAX);
         piece.resize(left.min(WHOLE_WINDOW_BYTES), 0);
-        if file.read_at(&mut piece, position)? < piece.len() {
+        if unreadable::read(file, &mut piece, position)? < piece.len() {
             return Ok(false);
         }
         visit(&piece);

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use protocol_compat::ids::Offset;
 
@@ -18,7 +19,7 @@ use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::manifest::Offsets;
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
-use crate::small_files;
+use crate::{small_files, unreadable};
 
 /// What a truncation does to the files; the log is then read anew.
 #[derive(Clone, Copy, Debug)]
@@ -140,9 +141,8 @@ fn discard(
     for base in &gone {
         if let Some(stray) = stray {
             let from = segment(dir, *base);
-            fs.rename(&from, &segment(stray, *base))
+            small_files::move_file(fs, &from, &segment(stray, *base))
                 .map_err(|cause| failed("renaming of", &from, cause))?;
-            sync(stray)?;
         }
         jobs::mark_deleted(fs, dir, &[*base])?;
     }
@@ -168,8 +168,10 @@ fn discard(
 }
 
 /// The verified start of a damaged log, from which a follower can resume fetching.
+#[derive(Debug)]
 pub(crate) struct Prefix {
     kept: Extent,
+    size_bytes: u64,
     /// No bytes follow the prefix.
     is_everything: bool,
 }
@@ -179,6 +181,7 @@ impl Prefix {
     pub(crate) fn find(
         tracker: &Arc<Tracker>,
         evidence: &Evidence,
+        stop: &AtomicBool,
     ) -> Result<Option<Self>, DirectoryFailed> {
         let (fs, dir): (_, Arc<Path>) = (&tracker.home.fs, tracker.home.dir.as_path().into());
         let entries = evidence::list(&**fs, &dir)?;
@@ -204,10 +207,13 @@ impl Prefix {
                     let size = u32::try_from(verifier.position()).unwrap_or(u32::MAX);
                     kept = Some(Extent { base, end: header.next_offset(), size });
                     kept_bytes += header.batch_size() as u64;
+                    if stop.load(Ordering::Relaxed) {
+                        return Err(io::ErrorKind::Interrupted.into());
+                    }
                 }
                 Ok(())
             };
-            match verify() {
+            match verify().map_err(|cause| unreadable::classify(&**fs, &path, cause)) {
                 Ok(()) => {}
                 Err(error) if Damage::of(&error).is_some() => break,
                 Err(cause) => return Err(failed("reading of", &path, cause)),
@@ -216,13 +222,23 @@ impl Prefix {
         let is_everything = kept_bytes == segments.iter().map(|(_, size)| size).sum::<u64>();
         // Within the compacted part, the leader may have dropped tombstones for keys in the prefix.
         let kept = kept.filter(|kept| kept.end > log_start.max(rules.contiguous_from));
-        Ok(kept.map(|kept| Self { kept, is_everything }))
+        Ok(kept.map(|kept| Self { kept, size_bytes: kept_bytes, is_everything }))
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     /// Truncates the log to the prefix. Returns the directory that holds the rest, if there is any.
-    pub(crate) fn keep(self, tracker: &Tracker) -> Result<Option<PathBuf>, DirectoryFailed> {
+    pub(crate) fn keep(
+        self,
+        tracker: &Tracker,
+        sets_aside: bool,
+    ) -> Result<Option<PathBuf>, DirectoryFailed> {
         let (fs, dir) = (&*tracker.home.fs, &tracker.home.dir);
-        let stray = (!self.is_everything).then(|| tracker.home.create_stray_dir()).transpose()?;
+        let stray = (sets_aside && !self.is_everything)
+            .then(|| tracker.home.create_stray_dir())
+            .transpose()?;
         discard(fs, dir, Some(tracker), Some(self.kept), stray.as_deref())?;
         evidence::remove_marker(fs, dir)?;
         Ok(stray)

@@ -154,7 +154,7 @@ impl<'a> Inspector<'a> {
         let mut position = 0;
         self.found.end = base;
         if let Some(size) = size {
-            let file = self.fs.open_uncached(&path)?;
+            let file = crate::unreadable::open(self.fs, &path)?;
             let span = base..next.unwrap_or(Offset(i64::MAX));
             let mut salvager = Salvager::new(&*file, size, &rules, span);
             while let Some(found) = salvager.step()? {

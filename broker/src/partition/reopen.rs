@@ -1,0 +1,134 @@
+//! Opens offline replicas again, after a repair if they are damaged.
+//!
+//! An attempt can take minutes, so it does not hold the core's metadata updates. Whoever removes
+//! the replica meanwhile cancels the attempt, and waits only for its current job.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use protocol_compat::hot::replication::Place as Key;
+use protocol_compat::ids::{DirectoryId, PartitionIndex};
+use storage::mutation::Protection;
+use tokio::sync::Mutex;
+
+use super::place::{self, Opened};
+use super::repair::{History, Repair};
+use super::{Place, Topic, offline};
+use crate::core::Core;
+use crate::health::replicas::Cause;
+
+/// The time between two attempts.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+/// The attempts in progress on one core.
+#[derive(Debug, Default)]
+pub(crate) struct Attempts(RefCell<BTreeMap<Key, Rc<Attempt>>>);
+
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    is_cancelled: Arc<AtomicBool>,
+    /// Held while a job works on the replica's files.
+    job: Mutex<()>,
+}
+
+impl Attempt {
+    /// Runs a job on the replica's files, on a thread of its own if it may take long. Returns
+    /// `None` if the attempt was cancelled, which the job can see in its argument.
+    pub(super) async fn run<R: Send + 'static>(
+        &self,
+        core: &Core,
+        is_slow: bool,
+        job: impl FnOnce(&AtomicBool) -> R + Send + 'static,
+    ) -> Option<R> {
+        let _running = self.job.lock().await;
+        let stop = Some(Arc::clone(&self.is_cancelled)).filter(|_| !self.is_cancelled())?;
+        let (pool, job) = (&core.shared.pool, move || job(&stop));
+        let result = if is_slow { pool.call_slow(job).await } else { pool.call(job).await };
+        result.ok().filter(|_| !self.is_cancelled())
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Relaxed)
+    }
+}
+
+impl Attempts {
+    /// On return, no attempt touches the replica's files.
+    pub(crate) async fn cancel(&self, key: Key) {
+        let Some(attempt) = self.0.borrow_mut().remove(&key) else { return };
+        attempt.is_cancelled.store(true, Ordering::Relaxed);
+        drop(attempt.job.lock().await);
+    }
+
+    pub(crate) async fn cancel_all(&self) {
+        let keys: Vec<Key> = self.0.borrow().keys().copied().collect();
+        for key in keys {
+            self.cancel(key).await;
+        }
+    }
+}
+
+/// Makes attempts until one has tried to open the log, or the replica is no longer offline.
+pub(super) async fn run(
+    core: Rc<Core>,
+    topic: Rc<Topic>,
+    index: PartitionIndex,
+    directory: Option<DirectoryId>,
+) {
+    let (key, attempts) = ((topic.id, index), &core.partitions.attempts);
+    let mut history = History::default();
+    loop {
+        tokio::time::sleep(BACKOFF).await;
+        let still = core.updates.hold().await;
+        let is_offline = matches!(topic.place(index), Place::Offline);
+        if core.shared.is_stopping() || !is_offline || attempts.0.borrow().contains_key(&key) {
+            return;
+        }
+        let metadata = core.image();
+        let Some(image) = metadata.topics().partition(topic.id, index) else { return };
+        if !offline::may_reopen(&core, key, image) {
+            continue;
+        }
+        let attempt = Rc::new(Attempt::default());
+        attempts.0.borrow_mut().insert(key, Rc::clone(&attempt));
+        let still = Some(still).filter(|_| Protection::RepairBudget.is_disabled());
+        let opened = open(&core, &topic, index, directory, &attempt, &mut history).await;
+        drop(still);
+        let _still = core.updates.hold().await;
+        if attempt.is_cancelled() {
+            return;
+        }
+        attempts.0.borrow_mut().remove(&key);
+        let metadata = core.image();
+        let Some(image) = metadata.topics().partition(topic.id, index) else { return };
+        if let Some(opened) = opened {
+            return place::opened(&core, &topic, index, image, opened);
+        }
+    }
+}
+
+/// Returns `None` if the repair has to be tried again.
+async fn open(
+    core: &Rc<Core>,
+    topic: &Rc<Topic>,
+    index: PartitionIndex,
+    directory: Option<DirectoryId>,
+    attempt: &Attempt,
+    history: &mut History,
+) -> Option<Opened> {
+    let offline = core.shared.replicas.offline((topic.id, index));
+    let directory = offline.as_ref().and_then(|it| it.directory).or(directory);
+    let is_damaged = offline.is_some_and(|it| matches!(it.cause, Cause::Damaged(_)));
+    let mut _turn = None;
+    if let Some(directory) = directory.filter(|_| is_damaged) {
+        _turn = Some(core.shared.replicas.repair_turns.acquire().await.ok()?);
+        Repair { core, topic, index, directory, attempt }.run(history).await?;
+    }
+    let request = place::open_request(core, topic, index, directory);
+    let directories = Arc::clone(&core.shared.directories);
+    attempt.run(core, is_damaged, move |_| directories.open_partition(&request)).await
+}

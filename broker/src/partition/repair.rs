@@ -1,0 +1,175 @@
+//! Repairs a damaged replica that nothing relies on, within the free space of its log directory.
+//!
+//! | Step | Used when | Fetches | Needs space for |
+//! | --- | --- | --- | --- |
+//! | patch the segment in place | the leader has the same batches | the damaged range | nothing |
+//! | truncate, and set the rest aside | the disk has room for both copies | the rest | the rest |
+//! | truncate, and delete the rest | the leader confirms that it has the records | the rest | nothing |
+//!
+//! Otherwise the replica stays offline until there is room.
+
+use std::io::ErrorKind;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use kafka_protocol::protocol::Request;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
+use storage::dirs::{DamagedLog, LogDir};
+use storage::log::{DirectoryFailed, Patch, PatchStep};
+use storage::mutation::Protection;
+use uuid::Uuid;
+
+use super::Topic;
+use super::reopen::Attempt;
+use crate::core::Core;
+use crate::log_dirs::set_aside::leader_has_records;
+use crate::net::nodes;
+
+/// The first version with topic ids.
+const FETCH_VERSION: i16 = 13;
+const FETCH_BYTES: i32 = 1 << 20;
+/// Attempts in which the leader did not serve a patch, before the log is truncated instead.
+const FAILED_PATCHES_MAX: u32 = 5;
+
+/// What earlier attempts to repair a replica have left.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    failed_patches: u32,
+    /// The survey of a log that waits for space, so that the log is read only once.
+    waiting: Option<DamagedLog>,
+}
+
+pub(super) struct Repair<'a> {
+    pub(super) core: &'a Rc<Core>,
+    pub(super) topic: &'a Topic,
+    pub(super) index: PartitionIndex,
+    pub(super) directory: DirectoryId,
+    pub(super) attempt: &'a Attempt,
+}
+
+impl Repair<'_> {
+    /// Returns `None` if the log is still damaged.
+    pub(super) async fn run(&self, history: &mut History) -> Option<()> {
+        let may_patch = history.failed_patches < FAILED_PATCHES_MAX
+            && history.waiting.is_none()
+            && !Protection::RepairBudget.is_disabled();
+        history.failed_patches += u32::from(may_patch);
+        if !(may_patch && self.patch().await?) {
+            self.truncate(history).await?;
+        }
+        self.core.shared.replicas.count_repair();
+        Some(())
+    }
+
+    /// Returns false if the log must be truncated instead.
+    async fn patch(&self) -> Option<bool> {
+        let (name, id) = (self.topic.partition_name(self.index), self.topic.id);
+        let config = self.topic.config().log.clone();
+        let begun = self.job(move |dir, _| dir.begin_patch(&name, id, &config, Uuid::new_v4()));
+        let Some(mut patch) = begun.await? else { return Some(false) };
+        let space = self.core.shared.directories.space(self.directory);
+        let (mut records, mut fetched_bytes) = (Bytes::new(), 0);
+        loop {
+            let advanced = self.job(move |_, stop| Ok((patch.advance(&records, stop), patch)));
+            let step;
+            (step, patch) = advanced.await?;
+            let PatchStep::Fetch(offset) = step else {
+                return Some(self.finish_patch(&patch, step, fetched_bytes));
+            };
+            records = self.fetch(offset).await?;
+            fetched_bytes += records.len();
+            if records.is_empty() || !space.take_reserve(records.len() as u64) {
+                return Some(false);
+            }
+        }
+    }
+
+    fn finish_patch(&self, patch: &Patch, step: PatchStep, fetched_bytes: usize) -> bool {
+        let (partition, segment) = (self.topic.partition_name(self.index), patch.path().display());
+        if step == PatchStep::Done {
+            tracing::warn!(%partition, %segment, fetched_bytes, "repaired a damaged segment from the leader");
+        }
+        step == PatchStep::Done
+    }
+
+    /// Fetches as a consumer, because a follower's request would vouch for this log. The records
+    /// are empty if the leader will not serve the offset, and `None` after a retriable error.
+    async fn fetch(&self, offset: Offset) -> Option<Bytes> {
+        let metadata = self.core.image();
+        let image = metadata.topics().partition(self.topic.id, self.index)?;
+        let partition = FetchPartition::default()
+            .with_partition(self.index.0)
+            .with_current_leader_epoch(image.leader_epoch.0)
+            .with_fetch_offset(offset.0)
+            .with_partition_max_bytes(FETCH_BYTES);
+        let topic =
+            FetchTopic::default().with_topic_id(self.topic.id.0).with_partitions(vec![partition]);
+        let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
+        let api = (FetchRequest::KEY, FETCH_VERSION);
+        let mut response: FetchResponse =
+            nodes::ask(self.core, image.leader?, api, &request).await?;
+        let found = response.responses.pop()?.partitions.pop()?;
+        match ErrorCode::from_code(found.error_code)? {
+            ErrorCode::None => Some(found.records.unwrap_or_default()),
+            ErrorCode::OffsetOutOfRange | ErrorCode::TopicAuthorizationFailed => Some(Bytes::new()),
+            _ => None,
+        }
+    }
+
+    async fn truncate(&self, history: &mut History) -> Option<()> {
+        let (partition, id) = (self.topic.partition_name(self.index), self.topic.id);
+        let is_repeated = history.waiting.is_some();
+        let log = match history.waiting.take() {
+            Some(log) => log,
+            None => {
+                let name = partition.clone();
+                self.job(move |dir, stop| dir.survey_damage(&name, id, Uuid::new_v4(), stop))
+                    .await?
+            }
+        };
+        let bytes = log.truncated_bytes();
+        let sets_aside = bytes == 0
+            || self.core.shared.directories.space(self.directory).take_spare(bytes)
+            || Protection::RepairBudget.is_disabled();
+        if !sets_aside && !self.is_on_leader(&log).await {
+            if !is_repeated {
+                tracing::error!(%partition, bytes, "too little disk space to set a damaged log aside, and the leader may lack its records: the repair waits for free space");
+            }
+            history.waiting = Some(log);
+            return None;
+        }
+        let path = self.job(move |dir, _| dir.truncate_damaged(log, sets_aside)).await?;
+        let set_aside = path.as_ref().map(|path| tracing::field::display(path.display()));
+        let deleted_bytes = (!sets_aside).then_some(bytes);
+        tracing::warn!(%partition, set_aside, deleted_bytes, "truncated a damaged log: replicating from the leader");
+        Some(())
+    }
+
+    async fn is_on_leader(&self, log: &DamagedLog) -> bool {
+        let Some(end) = log.committed_end() else { return false };
+        let (key, silent) = ((self.topic.id, self.index), &mut Default::default());
+        leader_has_records(self.core, key, end, silent).await == Some(true)
+    }
+
+    async fn job<R: Send + 'static>(
+        &self,
+        job: impl FnOnce(&LogDir, &AtomicBool) -> Result<R, DirectoryFailed> + Send + 'static,
+    ) -> Option<R> {
+        let (directories, id) = (Arc::clone(&self.core.shared.directories), self.directory);
+        let run = move |stop: &AtomicBool| Some(job(directories.online(id)?, stop));
+        match self.attempt.run(self.core, true, run).await?? {
+            Ok(result) => return Some(result),
+            // The log is offline and still marked as damaged, so nothing depends on this write.
+            Err(error) if error.cause.kind() == ErrorKind::StorageFull => {
+                tracing::debug!(%error, "no disk space for a repair: retrying");
+            }
+            Err(error) => self.core.shared.directory_failed(id, &error),
+        }
+        None
+    }
+}
