@@ -202,7 +202,7 @@ pub(crate) fn read_file(
         return Err(ControllerError::Corrupt(format!("{} has {size} bytes", path.display())));
     }
     let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
-    let read = file.read_at(&mut bytes, 0).map_err(failed)?;
+    let read = storage::unreadable::read_around(fs, path, &*file, &mut bytes, 0).map_err(failed)?;
     bytes.truncate(read);
     Ok(Some(bytes))
 }

@@ -4,7 +4,7 @@
 //! offsets are contiguous, and only a control batch starts an epoch.
 
 use std::io::{self, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use protocol_compat::batch::{
     BATCH_OVERHEAD_BYTES, BatchHeader, BatchIter, BatchRef, MAGIC_OFFSET,
@@ -113,7 +113,7 @@ impl Scan {
         // Verify the disk, not the page cache. Reading shows what a failed sync has lost.
         let _ = file.sync_data();
         file.drop_cached(0)?;
-        let cursor = Cursor { file, position: self.stop.position };
+        let cursor = Cursor { fs, path: &segment.path, file, position: self.stop.position };
         let (mut reader, mut bytes) = (BufReader::with_capacity(1 << 16, cursor), Vec::new());
         while self.stop.position < segment.size {
             bytes.clear();
@@ -187,14 +187,23 @@ impl Scan {
     }
 }
 
-struct Cursor {
+/// Reads an unreadable block as damaged bytes.
+struct Cursor<'a> {
+    fs: &'a dyn FileSystem,
+    path: &'a Path,
     file: FileRef,
     position: u64,
 }
 
-impl Read for Cursor {
+impl Read for Cursor<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(buffer, self.position)?;
+        let count = storage::unreadable::read_around(
+            self.fs,
+            self.path,
+            &*self.file,
+            buffer,
+            self.position,
+        )?;
         self.position += count as u64;
         Ok(count)
     }
