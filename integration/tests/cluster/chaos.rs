@@ -1,6 +1,6 @@
 //! A cluster under load is broken in each way once; `make cluster-loop` goes on with it.
 
-use integration::chaos::killcluster::{compound, run};
+use integration::chaos::killcluster::{compound, operator, run};
 
 #[test]
 fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {
@@ -12,5 +12,18 @@ fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {
 #[test]
 fn nothing_acknowledged_is_lost_under_several_faults_at_once() {
     let summary = compound::run(5, 1).expect("no anomaly");
+    assert!(summary.records > 0, "{summary:?}");
+}
+
+#[test]
+fn the_operator_makes_nothing_worse() {
+    let summary = operator::run(8, 1, None).expect("no anomaly");
+    assert!(summary.records > 0, "{summary:?}");
+}
+
+#[test]
+fn no_replica_deletes_by_one_wrong_clock() {
+    // Without libfaketime the episode cannot run, which is an error.
+    let summary = operator::run(1, 1, Some("clock-jump")).expect("no anomaly");
     assert!(summary.records > 0, "{summary:?}");
 }

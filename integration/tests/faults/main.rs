@@ -13,6 +13,7 @@ mod kill_loop;
 mod lost_disks;
 mod matrix;
 mod misplaced_files;
+mod repairs;
 mod state;
 mod stock_clients;
 mod support;

@@ -147,6 +147,20 @@ fn the_epoch_that_a_timeout_has_reserved_is_given_to_no_producer() {
 }
 
 #[test]
+fn a_step_of_the_wall_clock_does_not_move_a_timeout() {
+    for step_ms in [-3_600_000, 3_600_000] {
+        let mut story = Story::of(producer(101, 0));
+        story.add(producer(101, 0), 0);
+        story.now.wall.0 += step_ms;
+        story.add(producer(101, 0), 1);
+        story.sleep(59_000);
+        assert_eq!(story.describe().state, State::Ongoing, "{step_ms}");
+        story.sleep(2_000);
+        assert_eq!(story.describe().state, State::PrepareAbort, "{step_ms}");
+    }
+}
+
+#[test]
 fn a_decided_transaction_ends_after_a_restart() {
     let mut story = Story::new();
     story.begin(None);
