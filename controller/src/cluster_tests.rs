@@ -14,7 +14,6 @@ use storage::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 
 use super::*;
 use crate::bootstrap::{BootstrapConfig, InitialController, METADATA_DIR, prepare};
-use crate::decide::producer_ids;
 use crate::decide::sessions::broker_features;
 use crate::driver::DiskJob;
 use crate::peers::wire::{self, Speaker};
@@ -346,7 +345,7 @@ impl Cluster {
         let request = AllocateProducerIdsRequest::default()
             .with_broker_id(messages::BrokerId(1))
             .with_broker_epoch(broker.epoch.0);
-        let answer = core.decide(|c, _, _| producer_ids::allocate(c, &request)).expect("decided");
+        let answer = core.allocate_producer_ids(&request).expect("decided");
         assert_eq!(answer.error_code, 0);
         let first = answer.producer_id_start.0;
         let tell: Answer = Box::new(move || given.lock().expect("not poisoned").push(first));

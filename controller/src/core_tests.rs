@@ -19,7 +19,7 @@ use super::*;
 use crate::bootstrap::{BootstrapConfig, METADATA_DIR, prepare};
 use crate::controller::QuorumConfig;
 use crate::decide::sessions::broker_features;
-use crate::decide::{producer_ids, topics};
+use crate::decide::topics;
 
 const DIR: &str = "/srv/kelda";
 
@@ -111,7 +111,7 @@ fn live(disk: &SimDisk, told: &mut Told, round: usize) -> Result<(), ControllerE
         let request = AllocateProducerIdsRequest::default()
             .with_broker_id(messages::BrokerId(1))
             .with_broker_epoch(registered.broker_epoch);
-        let ids = core.decide(|c, _, _| producer_ids::allocate(c, &request))?;
+        let ids = core.allocate_producer_ids(&request)?;
         let first = ids.producer_id_start.0;
         assert!(first >= told.next_producer_id, "ids from {first} were handed out before");
         core.node.flush(0)?;

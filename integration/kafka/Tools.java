@@ -114,6 +114,14 @@ public class Tools {
         }).sorted().collect(Collectors.joining("\n"));
     }
 
+    /** Replaces the ProducerId column of a table: Kafka's ids start at 0, and Kelda's at a random number. */
+    static String withoutProducerIds(String table) {
+        String[] rows = table.split("\n");
+        int column = Arrays.asList(rows[0].split(" ")).indexOf("ProducerId");
+        for (int at = 1; column >= 0 && at < rows.length; at++) rows[at] = rows[at].replaceFirst("^((?:\\S+ ){" + column + "})\\d+", "$1N");
+        return String.join("\n", rows);
+    }
+
     static List<String> words(String line) {
         List<String> words = new ArrayList<>();
         Matcher word = Pattern.compile("'([^']*)'|(\\S+)").matcher(line);
@@ -200,7 +208,7 @@ public class Tools {
             for (String[] name : NAMES) text = text.replaceAll(name[0], name[1]);
             if (line.contains("-perf-test") || line.contains("-latency")) text = text.replaceAll(MEASURED, "N");
             // The heading comes first in this order, too.
-            if (line.startsWith("$ kafka-transactions")) text = text.lines().sorted().collect(Collectors.joining("\n"));
+            if (line.startsWith("$ kafka-transactions")) text = withoutProducerIds(text).lines().sorted().collect(Collectors.joining("\n"));
             // It writes fields, and what its threads say, in any order.
             if (line.contains("-verifiable-producer")) text = inOrder(text);
             if (line.startsWith("$ kafka-groups") || line.contains("-groups --bootstrap-server ADDRESS --list")) text = sorted(text);
