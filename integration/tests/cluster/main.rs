@@ -2,8 +2,11 @@
 
 mod admin;
 mod chaos;
+mod histories;
 mod pipeline;
+mod recovery;
 mod replicas;
 mod replication;
+mod restore;
 mod settings;
 mod voters;

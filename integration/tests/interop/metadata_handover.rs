@@ -280,3 +280,14 @@ fn directory_that_kelda_formatted_changes_hands() -> Result<()> {
     assert_eq!(node.kelda_runs("and-back")?, [AND_BACK, FROM_KAFKA, FROM_KELDA]);
     Ok(())
 }
+
+/// A restore adds PartitionRecords for existing partitions, and a gap in the Raft epochs.
+#[test]
+fn directory_that_kelda_restored_changes_hands() -> Result<()> {
+    let node = Node::new(false)?;
+    node.kelda_runs("from-kelda")?;
+    controller::repair::mark_restored(&PlainFs::new(), &node.data().join(METADATA_DIR), true)?;
+    node.kelda_runs("and-back")?;
+    assert_eq!(node.kafka_runs(Some("from-kafka"))?, [AND_BACK, FROM_KAFKA, FROM_KELDA]);
+    Ok(())
+}

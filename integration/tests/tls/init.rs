@@ -90,6 +90,25 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
 }
 
 #[test]
+fn each_generated_cluster_has_its_own_id() -> Result<()> {
+    let generate = || {
+        let temporary = tempfile::tempdir()?;
+        init(temporary.path(), "--node a.example.com,b.example.com")?;
+        init(temporary.path(), "--add-broker c.example.com")?;
+        let id = |node| {
+            let file = temporary.path().join(format!("out/node-{node}/server.properties"));
+            let text = fs::read_to_string(file)?;
+            let id = text.lines().find_map(|line| line.strip_prefix("kelda.cluster.id="));
+            id.map(str::to_owned).context("no cluster id")
+        };
+        ensure!(id(1)? == id(2)? && id(1)? == id(3)?, "the nodes have different ids");
+        id(1)
+    };
+    assert_ne!(generate()?, generate()?);
+    Ok(())
+}
+
+#[test]
 fn a_broker_is_added_only_to_a_generated_cluster() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let directory = temporary.path();
