@@ -401,9 +401,10 @@ fn read_once(
         Some(epoch) => replica.parts_from(epoch, asked.fetch_offset),
         None => Ok(None),
     };
-    if let (Ok(None), Some((id, _)), Some(epoch)) =
-        (parted, rules.follower, asked.last_fetched_epoch)
+    // An empty log has no last epoch, and its request is the one that begins a copy.
+    if let (Ok(None), Some((id, _))) = (parted, rules.follower)
         && replica.has_compacted_past(id, Offset(asked.log_start_offset)..asked.fetch_offset)
+        && let Some(epoch) = asked.last_fetched_epoch
     {
         return Ok(Read::compacted_past(replica.log(), epoch));
     }
