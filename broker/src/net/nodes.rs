@@ -7,12 +7,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::ids::BrokerId;
 
 use super::{addresses, transport};
 use crate::core::Core;
-use crate::net::link::Link;
+use crate::net::link::{Call, Link};
 
 /// How long a broker may be silent while it is asked something.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -45,4 +46,17 @@ pub async fn ask<Q: Encodable, R: Decodable>(
     request: &Q,
 ) -> Option<R> {
     link(core, to, api.0).ask(api, request).await
+}
+
+/// As [`ask`], for an encoded request of one version. Returns the body of the response.
+pub(crate) async fn send(
+    core: &Core,
+    to: BrokerId,
+    (key, version): (i16, i16),
+    body: Bytes,
+) -> Option<Bytes> {
+    let (sender, response) = tokio::sync::oneshot::channel();
+    let then = Box::new(move |response| drop(sender.send(response)));
+    link(core, to, key).send(Call { key, version, body, then });
+    response.await.ok().flatten()
 }

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::protocol::Request;
-use protocol_compat::ErrorCode;
+use protocol_compat::hot::replication::{FollowerAnswer, VERSION};
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
+use protocol_compat::{ErrorCode, codec};
 use storage::dirs::{DamagedLog, LogDir};
 use storage::log::{DirectoryFailed, Patch, PatchStep};
 use storage::mutation::Protection;
@@ -30,8 +31,6 @@ use crate::core::Core;
 use crate::log_dirs::set_aside::leader_has_records;
 use crate::net::nodes;
 
-/// The first version with topic ids.
-const FETCH_VERSION: i16 = 13;
 const FETCH_BYTES: i32 = 1 << 20;
 /// Attempts in which the leader did not serve a patch, before the log is truncated instead.
 const FAILED_PATCHES_MAX: u32 = 5;
@@ -110,12 +109,12 @@ impl Repair<'_> {
         let topic =
             FetchTopic::default().with_topic_id(self.topic.id.0).with_partitions(vec![partition]);
         let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
-        let api = (FetchRequest::KEY, FETCH_VERSION);
-        let mut response: FetchResponse =
-            nodes::ask(self.core, image.leader?, api, &request).await?;
-        let found = response.responses.pop()?.partitions.pop()?;
-        match ErrorCode::from_code(found.error_code)? {
-            ErrorCode::None => Some(found.records.unwrap_or_default()),
+        let body = codec::encode_request(VERSION, &request).ok()?;
+        let body =
+            nodes::send(self.core, image.leader?, (FetchRequest::KEY, VERSION), body).await?;
+        let found = FollowerAnswer::parse(body).ok()?.partitions.pop()?;
+        match found.error_code {
+            ErrorCode::None => Some(found.records),
             ErrorCode::OffsetOutOfRange | ErrorCode::TopicAuthorizationFailed => Some(Bytes::new()),
             _ => None,
         }

@@ -15,7 +15,7 @@ use super::scan::{Scanner, Step};
 use super::segment::SegmentFiles;
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
-use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs};
+use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::manifest::Offsets;
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
@@ -187,7 +187,15 @@ impl Prefix {
         let entries = evidence::list(&**fs, &dir)?;
         let segments = evidence::segment_sizes(&entries);
         let (rules, log_start) = (evidence.rules(), evidence.offsets.log_start);
-        if evidence.manifest.is_none() || entries.iter().any(|it| it.name.ends_with(SWAP_SUFFIX)) {
+        // An outdated segment has valid checksums, so the scan below would keep it.
+        let outdated = match provenance::outdated(&**fs, &dir, evidence, &segments) {
+            Err(error) if error.damage().is_some() => return Ok(None),
+            outdated => outdated?,
+        };
+        if evidence.manifest.is_none()
+            || !outdated.is_empty()
+            || entries.iter().any(|it| it.name.ends_with(SWAP_SUFFIX))
+        {
             return Ok(None);
         }
         let missing = evidence.check_files(&dir, &segments).err().map(|damage| damage.path);
