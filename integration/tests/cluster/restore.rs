@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::flip_bit;
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Broker, Cluster, eventually};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
@@ -193,6 +193,78 @@ fn a_voter_that_is_restored_late_joins_the_restored_quorum() -> Result<()> {
     cluster.await_in_sync(TOPIC);
     cluster.node(1).kill();
     cluster.write(TOPIC, "new");
+    await_values(&cluster, TOPIC, &["kept", "new"])
+}
+
+/// The metadata logs begin after a snapshot, and the brokers are observers.
+#[test]
+fn a_cluster_with_a_separate_controller_is_restored() -> Result<()> {
+    let (mut cluster, mut controllers) = Cluster::start_apart(
+        2,
+        1,
+        &[
+            ("metadata.log.max.record.bytes.between.snapshots", "1"),
+            ("metadata.log.segment.ms", "100"),
+            ("metadata.max.retention.bytes", "1"),
+        ],
+    );
+    let controller = &mut controllers[0];
+    cluster.create(TOPIC, 1, &[]);
+    let client = &mut lead(&mut cluster, 1)?;
+    let mut producer = Idempotent::new(client)?;
+    producer.write(client, "kept");
+    eventually(|| {
+        cluster.create_topic("filler", 1, &[]);
+        let first = controller.data().join(METADATA).join("00000000000000000000.log");
+        ensure!(!first.exists(), "the metadata log still has its first segment");
+        Ok(())
+    })?;
+    stop_all(&mut cluster);
+    controller.stop();
+    copy(&controller.data(), &beside(controller, "backup"))?;
+    controller.spawn();
+    back_up(&mut cluster)?;
+    let client = &mut lead(&mut cluster, 2)?;
+    producer.write(client, "lost");
+    let lost_epoch = leader_epoch(client);
+
+    controller.kill();
+    put_backup_back(&mut cluster)?;
+    fs::remove_dir_all(controller.data())?;
+    copy(&beside(controller, "backup"), &controller.data())?;
+    for data in cluster.nodes.iter().map(Broker::data).chain([controller.data()]) {
+        kelda_log("mark-restored", &data)?;
+    }
+    controller.spawn();
+    cluster.start_all();
+    let client = &mut lead(&mut cluster, 1)?;
+    assert!(leader_epoch(client) > lost_epoch);
+    producer.write(client, "new");
+    await_values(&cluster, TOPIC, &["kept", "new"])
+}
+
+#[test]
+fn a_node_that_was_not_restored_adds_no_lost_metadata() -> Result<()> {
+    let mut cluster = start(3)?;
+    cluster.write(TOPIC, "kept");
+    cluster.await_healthy()?;
+    cluster.crash();
+    back_up(&mut cluster)?;
+    lead(&mut cluster, 3)?;
+    cluster.write(TOPIC, "lost");
+    cluster.create("lost", 1, &[]);
+    cluster.await_healthy()?;
+    stop_all(&mut cluster);
+    for node in &cluster.nodes[..2] {
+        fs::remove_dir_all(node.data())?;
+        copy(&beside(node, "backup"), &node.data())?;
+        kelda_log("mark-restored", &node.data())?;
+    }
+    cluster.start_nodes(&[1, 2]);
+    cluster.write(TOPIC, "new");
+    cluster.start_nodes(&[3]);
+    let client = &mut lead(&mut cluster, 3)?;
+    assert_ne!(client.metadata(12, &["lost"], false).topics[0].error_code, 0);
     await_values(&cluster, TOPIC, &["kept", "new"])
 }
 
