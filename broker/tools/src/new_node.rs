@@ -171,7 +171,9 @@ impl NewNode {
             ));
         }
         let is_formatted = |dir: &PathBuf| dir.join(META_PROPERTIES).exists();
-        if let Some(dir) = config.log_dirs.iter().find(|dir| is_formatted(dir)) {
+        if let Some(dir) = config.log_dirs.iter().find(|dir| is_formatted(dir))
+            && crate::owner::is_shared_by(&config.log_dirs)
+        {
             crate::owner::switch_to(dir)?;
         }
         let mut new_dirs = config.log_dirs.clone();

@@ -1,18 +1,20 @@
 //! Keeps commands that run as root from leaving files that the broker's user cannot open.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kelda_client::error::CliError;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
-use storage::format::names::META_PROPERTIES;
+use storage::format::names::{META_PROPERTIES, RECOVERY_POINT_CHECKPOINT};
 
 /// If this thread is root, makes it the user that owns a log directory's data, for good.
 pub(crate) fn switch_to(log_dir: &Path) -> Result<(), CliError> {
-    let paths = [log_dir.join(META_PROPERTIES), log_dir.to_owned()];
+    // Each run of a broker replaces the checkpoint. A broker that runs as root may use a directory
+    // of another user, as in a container with a bind mount.
+    let paths = [RECOVERY_POINT_CHECKPOINT, META_PROPERTIES, ""].map(|name| log_dir.join(name));
     let found: Vec<_> = paths.iter().filter_map(|path| path.metadata().ok()).collect();
-    let owner = found.iter().find(|it| it.uid() != 0).filter(|_| geteuid().is_root());
+    let owner = found.first().filter(|it| it.uid() != 0 && geteuid().is_root());
     let Some(owner) = owner else { return Ok(()) };
     let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
     let groups: Vec<_> = found.iter().map(|it| Gid::from_raw(it.gid())).collect();
@@ -23,4 +25,11 @@ pub(crate) fn switch_to(log_dir: &Path) -> Result<(), CliError> {
             let (dir, uid) = (log_dir.display(), owner.uid());
             CliError::Failed(format!("run this command as user {uid}, who owns {dir}: {error}"))
         })
+}
+
+/// Whether all these directories exist and have one owner. Only root can format a new mount point
+/// that still belongs to root.
+pub(crate) fn is_shared_by(dirs: &[PathBuf]) -> bool {
+    let owner = |dir: &PathBuf| dir.metadata().ok().map(|it| it.uid());
+    dirs.iter().all(|dir| owner(dir).is_some() && owner(dir) == dirs.first().and_then(owner))
 }

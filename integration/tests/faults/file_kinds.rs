@@ -43,6 +43,7 @@ const ROLES: &[(&str, Role)] = &[
     (JOURNAL, Role::Derived),
     (".kelda_manifest.deleted", Role::Derived),
     (".kelda_probe", Role::Derived),
+    (".kelda_set_aside.deleted", Role::Derived),
     ("kelda-journals", Role::Derived),
     ("kelda-identity", Role::Derived),
     ("kelda-durable-end", Role::Derived),

@@ -1,17 +1,19 @@
 //! Files that an operator moved, copied, left behind or restored, and data that is set aside.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use integration::harness::{Cluster, build_kelda, eventually};
+use integration::harness::damage::files_in;
+use integration::harness::{Cluster, build_kelda, eventually, skip};
+use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
 use crate::support::{
-    ALL, await_removal, execute, find, lead, name, start, two_directories, unstarted, until,
-    values, write,
+    ALL, await_removal, corrupt, execute, find, lead, name, produce, start, two_directories,
+    unstarted, until, values, write,
 };
 
 fn kelda_log(arguments: &[&str], path: &Path) -> Result<(bool, String)> {
@@ -26,6 +28,10 @@ fn entries(dir: &Path, selects: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
 
 fn strays(dir: &Path) -> Result<Vec<PathBuf>> {
     entries(dir, |name| name.ends_with("-stray"))
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    execute(Command::new("cp").arg("-a").arg(from).arg(to)).map(drop)
 }
 
 fn move_dot_files(from: &Path, to: &Path) -> Result<()> {
@@ -137,7 +143,7 @@ fn foreign_directories_stay_and_set_aside_data_can_be_restored_or_purged() -> Re
     for (from, to) in
         [("t-0", "backup-2026/t-0"), ("t-0", "copy-0"), ("t-0", "../t-0"), ("t-1", "../t-1")]
     {
-        execute(Command::new("cp").arg("-a").arg(data.join(from)).arg(data.join(to)))?;
+        copy(&data.join(from), &data.join(to))?;
     }
     cluster.node(1).start_again();
     router.delete("t")?;
@@ -184,4 +190,176 @@ fn a_replica_that_was_reassigned_during_downtime_goes_once_the_leader_has_its_re
     eventually(|| router.reassign("t", 0, &[1, 2]))?;
     cluster.node(3).start_again();
     await_removal(&[cluster.node(3).data()], "t-")
+}
+
+#[test]
+fn a_set_aside_replica_replaces_the_log_of_an_existing_partition() -> Result<()> {
+    let (mut cluster, router) = start(1, &[]);
+    let data = cluster.node(1).data();
+    router.create("t", &[&[1]], &[])?;
+    let written = write(&router, "t", 0, "old", 5)?;
+    cluster.node(1).stop();
+    let stray = data.join(format!("t-0.{:032x}-stray", 1));
+    copy(&data.join("t-0"), &stray)?;
+    cluster.node(1).start_again();
+    router.delete("t")?;
+    eventually(|| router.create("t", &[&[1]], &[]))?;
+    write(&router, "t", 0, "new", 8)?;
+    cluster.node(1).stop();
+    fs::rename(data.join("t-0"), data.with_file_name("replaced"))?;
+    fs::rename(&stray, data.join("t-0"))?;
+    for file in ["partition.metadata", ".kelda_manifest.deleted"] {
+        fs::remove_file(data.join("t-0").join(file))?;
+    }
+    let (is_repaired, report) = kelda_log(&["repair", "--apply"], &data.join("t-0"))?;
+    assert!(is_repaired, "{report}");
+    cluster.node(1).start_again();
+    assert_eq!(values(&router, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn a_segment_from_before_a_compaction_is_damage() -> Result<()> {
+    let (mut cluster, router) = start(1, &[("log.cleaner.backoff.ms", "3600000")]);
+    let dir = cluster.node(1).data().join("t-0");
+    let (first, old) = (dir.join(format!("{:020}.log", 0)), dir.with_file_name("old.bak"));
+    let settings = [("internal.segment.bytes", "1024"), ("cleanup.policy", "compact")];
+    router.create("t", &[&[1]], &settings)?;
+    let put = |key: &str, value: &str| {
+        produce(&router, "t", 0, &Batch::of(vec![Record::keyed(key, value).at(now_ms())]).bytes())
+    };
+    for round in 0..40 {
+        put(if round == 20 { "once" } else { "key" }, &format!("value-{round}"))?;
+    }
+    cluster.node(1).stop();
+    fs::copy(&first, &old)?;
+    cluster.node(1).set("log.cleaner.backoff.ms", "100");
+    cluster.node(1).start_again();
+    until("a compaction merged the first segments", || {
+        put("key", "later")?;
+        Ok(find(&dir, "value-20").is_some_and(|(segment, _)| segment == first))
+    })?;
+    cluster.node(1).stop();
+    let current = fs::read(&first)?;
+    fs::copy(&old, &first)?;
+    let (is_intact, report) = kelda_log(&["verify"], &dir)?;
+    assert!(!is_intact && report.contains("from another time"), "{report}");
+    let (_, plan) = kelda_log(&["repair"], &dir)?;
+    assert!(plan.contains("lost offsets") && plan.contains("keys can revert"), "{plan}");
+    cluster.node(1).start_again();
+    until("the replica is offline", || Ok(cluster.node(1).has_logged("replica went offline")))?;
+    cluster.node(1).stop();
+
+    fs::write(&first, current)?;
+    cluster.node(1).start_again();
+    assert!(values(&router, "t", 0)?.contains(&"value-20".to_owned()));
+    cluster.node(1).stop();
+
+    fs::copy(&old, &first)?;
+    let (is_repaired, report) = kelda_log(&["repair", "--apply"], &dir)?;
+    assert!(is_repaired && kelda_log(&["verify"], &dir)?.0, "{report}");
+    cluster.node(1).start_again();
+    assert_eq!(values(&router, "t", 0)?.last().map(String::as_str), Some("later"));
+    Ok(())
+}
+
+#[test]
+fn an_old_copy_of_a_partition_directory_is_damage() -> Result<()> {
+    let (mut cluster, router) = start(1, &[]);
+    let (dir, old) =
+        (cluster.node(1).data().join("t-0"), cluster.node(1).data().with_file_name("old"));
+    router.create("t", &[&[1]], &[])?;
+    let mut written = write(&router, "t", 0, "early", 2)?;
+    cluster.node(1).stop();
+    copy(&dir, &old)?;
+    cluster.node(1).start_again();
+    write(&router, "t", 0, "late", 3)?;
+    cluster.node(1).stop();
+    fs::remove_dir_all(&dir)?;
+    fs::rename(&old, &dir)?;
+    assert!(!kelda_log(&["verify"], &dir)?.0);
+    cluster.node(1).start_again();
+    until("the replica is offline", || Ok(cluster.node(1).has_logged("replica went offline")))?;
+    cluster.node(1).stop();
+    let (is_repaired, report) = kelda_log(&["repair", "--apply"], &dir)?;
+    assert!(is_repaired && report.contains("lost offsets"), "{report}");
+    cluster.node(1).start_again();
+    let after = Batch::of(vec![Record::value("after").at(now_ms())]);
+    assert_eq!(produce(&router, "t", 0, &after.bytes())?, 5, "no offset is reused");
+    written.push("after".to_owned());
+    assert_eq!(values(&router, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn a_second_copy_is_deleted_only_if_the_replica_has_its_records() -> Result<()> {
+    let mut cluster = unstarted(1, &[]);
+    let [first, second] = two_directories(cluster.node(1));
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1]], &[])?;
+    let written = write(&router, "t", 0, "early", 2)?;
+    let (home, other) = if first.join("t-0").exists() { (first, second) } else { (second, first) };
+    let restart = |cluster: &mut Cluster, slip: &dyn Fn() -> Result<()>| -> Result<()> {
+        cluster.node(1).stop();
+        slip()?;
+        cluster.node(1).start_again();
+        Ok(())
+    };
+    let future = other.join(format!("t-0.{:032x}-future", 1));
+    restart(&mut cluster, &|| copy(&home.join("t-0"), &other.join("t-0")))?;
+    await_removal(std::slice::from_ref(&other), "t-")?;
+    assert_eq!(values(&router, "t", 0)?, written);
+
+    // The replica ends before the second copy.
+    let old = home.with_file_name("old");
+    restart(&mut cluster, &|| copy(&home.join("t-0"), &old))?;
+    write(&router, "t", 0, "late", 2)?;
+    restart(&mut cluster, &|| {
+        fs::rename(home.join("t-0"), other.join("t-0"))?;
+        Ok(fs::rename(&old, home.join("t-0"))?)
+    })?;
+    let (_, list) = kelda_log(&["set-aside"], &other)?;
+    assert!(list.contains(" 0-3 ") && list.contains("second copy"), "{list}");
+
+    // An unfinished move has the only copy.
+    restart(&mut cluster, &|| {
+        fs::rename(&strays(&other)?[0], &future)?;
+        Ok(fs::remove_dir_all(home.join("t-0"))?)
+    })?;
+    let (_, list) = kelda_log(&["set-aside"], &other)?;
+    assert!(list.contains(" 0-3 ") && list.contains("source is missing"), "{list}");
+    Ok(())
+}
+
+#[test]
+fn commands_that_run_as_root_keep_the_owner_of_the_files() -> Result<()> {
+    const NOBODY: u32 = 65534;
+    let (mut cluster, router) = start(1, &[]);
+    let data = cluster.node(1).data();
+    if data.metadata()?.uid() != 0 {
+        skip("changing the owner of files needs root");
+        return Ok(());
+    }
+    router.create("t", &[&[1]], &[])?;
+    write(&router, "t", 0, "record", 5)?;
+    cluster.node(1).stop();
+    let chown = |options: &[&str], path: &Path| {
+        execute(Command::new("chown").args(options).arg(format!("{NOBODY}:{NOBODY}")).arg(path))
+    };
+    // First the broker runs as root in another user's directory, then as that user.
+    for (record, owner, options) in [("record-1", 0, &[][..]), ("record-3", NOBODY, &["-R"])] {
+        corrupt(&data.join("t-0"), record)?;
+        chown(&[], data.parent().context("no parent")?)?;
+        chown(options, &data)?;
+        for command in [&["repair", "--apply"][..], &["mark-restored"]] {
+            let (is_done, report) = kelda_log(command, &data)?;
+            assert!(is_done, "{report}");
+        }
+        for path in files_in(&data).into_iter().chain(strays(&data)?) {
+            assert_eq!(path.metadata()?.uid(), owner, "{}", path.display());
+        }
+    }
+    assert_eq!(strays(&data)?.len(), 2);
+    Ok(())
 }

@@ -140,7 +140,9 @@ impl<'a> Inspector<'a> {
     ) -> io::Result<()> {
         let (path, rules) = (self.path(base, LOG_SUFFIX), self.rules.clone());
         let earlier_damage = self.found.damage.len();
-        if let Some(outdated) = self.outdated.iter().find(|it| it.base == base) {
+        let outdated = self.outdated.iter().find(|it| it.base == base);
+        let is_outdated = outdated.is_some();
+        if let Some(outdated) = outdated {
             self.found.damage.push(outdated.damage.clone());
             self.found.notes.push(format!(
                 "a repair keeps the records of {}: keys can revert to older values, and deleted \
@@ -201,6 +203,10 @@ impl<'a> Inspector<'a> {
                 return Ok(());
             }
             lost_tail = Some(None);
+        }
+        if is_outdated && next.is_some_and(|next| end < next) {
+            // Compaction had merged these offsets into the file that was overwritten.
+            lost_tail.get_or_insert(None);
         }
         if let Some(only) = lost_tail {
             let upto = next.unwrap_or_else(|| self.highest_end(only));
