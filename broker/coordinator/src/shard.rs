@@ -193,6 +193,9 @@ pub trait Shard {
     /// When `tick` has something to do next.
     fn next_deadline(&self) -> Option<Instant>;
 
+    /// Makes stored state expire this much later, because the wall clock may be ahead by as much.
+    fn set_clock_doubt(&mut self, _doubt_ms: i64) {}
+
     /// The answer to a request that the runtime cannot give to the shard.
     fn refuse(request: Self::Request, code: ErrorCode) -> Self::Response;
 

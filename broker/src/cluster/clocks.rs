@@ -69,7 +69,7 @@ pub(crate) async fn run(core: Rc<Core>) {
         } else if now - confirmed_at >= UNCONFIRMED_WARNING_AFTER && lines.line(now).is_some() {
             tracing::warn!(
                 "no other broker has confirmed the wall clock: time-based retention of \
-                 replicated partitions is paused"
+                 replicated partitions waits for a second clock"
             );
         }
         sleep(RETRY).await;

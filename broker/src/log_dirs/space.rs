@@ -3,6 +3,7 @@
 
 #[doc(hidden)]
 pub use crate::runtime::disks::{DiskSpace, disk_space};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use kelda_client::admin::low_space_mark;
@@ -16,10 +17,25 @@ pub struct Space {
     /// Bytes that may be appended before the mark is reached, by the last look at the disk and what was taken since.
     left: AtomicI64,
     mark: AtomicI64,
+    /// Bytes that repaired replicas are still going to fetch.
+    promised: AtomicU64,
     usable: AtomicU64,
     /// The largest append that was refused since the last look; smaller ones may still fit.
     refused: AtomicI64,
     is_low: AtomicBool,
+}
+
+/// Space that other background work must not count on, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Promise {
+    space: Arc<Space>,
+    bytes: u64,
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.space.promised.fetch_sub(self.bytes, Ordering::SeqCst);
+    }
 }
 
 impl Default for Space {
@@ -28,6 +44,7 @@ impl Default for Space {
         Self {
             left: AtomicI64::new(i64::MAX),
             mark: AtomicI64::new(0),
+            promised: AtomicU64::new(0),
             usable: AtomicU64::new(u64::MAX),
             refused: AtomicI64::new(0),
             is_low: AtomicBool::new(false),
@@ -50,12 +67,19 @@ impl Space {
 
     /// Whether background work can add these bytes and still leave producers as much as the mark.
     pub(crate) fn has_spare(&self, bytes: u64) -> bool {
+        let bytes = bytes.saturating_add(self.promised.load(Ordering::Relaxed));
         self.leaves(bytes, self.mark.load(Ordering::Relaxed))
     }
 
     /// Reserves space for background work that adds data, if [`Self::has_spare`].
     pub(crate) fn take_spare(&self, bytes: u64) -> bool {
-        self.take_leaving(bytes, self.mark.load(Ordering::Relaxed))
+        self.has_spare(bytes) && self.take_leaving(bytes, 0)
+    }
+
+    /// As [`Self::take_spare`], for bytes that are written much later.
+    pub(crate) fn promise(self: &Arc<Self>, bytes: u64) -> Option<Promise> {
+        self.promised.fetch_add(bytes, Ordering::SeqCst);
+        Some(Promise { space: Arc::clone(self), bytes }).filter(|_| self.has_spare(0))
     }
 
     /// Reserves space for work that frees space or restores a replica. It may use half of the
@@ -147,6 +171,17 @@ mod tests {
         assert!(space.take_reserve(500) && !space.take_reserve(1));
         space.refresh(disk(GIB, 3_000), Some(0));
         assert!(!space.take_spare(3_001) && space.take_spare(3_000), "without a mark");
+    }
+
+    #[test]
+    fn a_promise_outlasts_a_refresh() {
+        let space = Arc::new(Space::default());
+        space.refresh(disk(GIB, 3_000), Some(1_000));
+        let promise = space.promise(600).expect("room");
+        space.refresh(disk(GIB, 3_000), Some(1_000));
+        assert!(space.promise(600).is_none() && space.has_spare(400));
+        drop(promise);
+        assert!(space.promise(600).is_some());
     }
 
     #[test]

@@ -162,8 +162,8 @@ impl Partition {
 
     /// Keeps the log from deleting by a time that its other replicas may not have reached.
     pub(crate) fn check_clock(&self, core: &Core) {
-        let is_trusted = self.replica_count.get() == 1 || core.shared.clock.is_confirmed();
-        self.replica.borrow_mut().log_mut().set_clock_trusted(is_trusted);
+        let doubt_ms = if self.replica_count.get() == 1 { 0 } else { core.shared.clock.doubt_ms() };
+        self.replica.borrow_mut().log_mut().set_clock_doubt(doubt_ms);
     }
 
     /// Whether producers wait for records that they have sent it.

@@ -12,12 +12,13 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::protocol::Request;
-use protocol_compat::hot::replication::{FollowerAnswer, VERSION};
+use protocol_compat::hot::replication::{FollowerAnswer, Place as Key, VERSION};
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
 use protocol_compat::{ErrorCode, codec};
 use storage::dirs::{DamagedLog, LogDir};
@@ -25,10 +26,11 @@ use storage::log::{DirectoryFailed, Patch, PatchStep};
 use storage::mutation::Protection;
 use uuid::Uuid;
 
-use super::Topic;
 use super::reopen::Attempt;
+use super::{Topic, offline};
 use crate::core::Core;
 use crate::log_dirs::set_aside::leader_has_records;
+use crate::log_dirs::space::Promise;
 use crate::net::nodes;
 
 const FETCH_BYTES: i32 = 1 << 20;
@@ -39,8 +41,9 @@ const FAILED_PATCHES_MAX: u32 = 5;
 #[derive(Debug, Default)]
 pub(super) struct History {
     failed_patches: u32,
-    /// The survey of a log that waits for space, so that the log is read only once.
+    /// The survey of a log that waits for space or a leader, so that the log is read only once.
     waiting: Option<DamagedLog>,
+    has_warned: bool,
 }
 
 pub(super) struct Repair<'a> {
@@ -122,7 +125,6 @@ impl Repair<'_> {
 
     async fn truncate(&self, history: &mut History) -> Option<()> {
         let (partition, id) = (self.topic.partition_name(self.index), self.topic.id);
-        let is_repeated = history.waiting.is_some();
         let log = match history.waiting.take() {
             Some(log) => log,
             None => {
@@ -132,17 +134,25 @@ impl Repair<'_> {
             }
         };
         let bytes = log.truncated_bytes();
-        let sets_aside = bytes == 0
-            || self.core.shared.directories.space(self.directory).take_spare(bytes)
-            || Protection::RepairBudget.is_disabled();
+        let promise = self.core.shared.directories.space(self.directory).promise(bytes);
+        let sets_aside = bytes == 0 || promise.is_some() || Protection::RepairBudget.is_disabled();
         if !sets_aside && !self.is_on_leader(&log).await {
-            if !is_repeated {
+            if !std::mem::replace(&mut history.has_warned, true) {
                 tracing::error!(%partition, bytes, "too little disk space to set a damaged log aside, and the leader may lack its records: the repair waits for free space");
             }
             history.waiting = Some(log);
             return None;
         }
+        // The partition may have lost its leader while this repair waited or read the log.
+        let (key, metadata) = ((id, self.index), self.core.image());
+        if !offline::may_reopen(self.core, key, metadata.topics().partition(id, self.index)?) {
+            history.waiting = Some(log);
+            return None;
+        }
         let path = self.job(move |dir, _| dir.truncate_damaged(log, sets_aside)).await?;
+        if let Some(promise) = promise {
+            tokio::task::spawn_local(keep_until_in_sync(Rc::clone(self.core), key, promise));
+        }
         let set_aside = path.as_ref().map(|path| tracing::field::display(path.display()));
         let deleted_bytes = (!sets_aside).then_some(bytes);
         tracing::warn!(%partition, set_aside, deleted_bytes, "truncated a damaged log: replicating from the leader");
@@ -170,5 +180,18 @@ impl Repair<'_> {
             Err(error) => self.core.shared.directory_failed(id, &error),
         }
         None
+    }
+}
+
+/// Keeps other repairs from counting on the space that a truncated replica is going to fill.
+async fn keep_until_in_sync(core: Rc<Core>, (topic, index): Key, _promise: Promise) {
+    let me = core.shared.node_id();
+    let is_catching_up = || {
+        let metadata = core.image();
+        let image = metadata.topics().partition(topic, index);
+        image.is_some_and(|it| it.replicas.contains(&me) && !it.isr.contains(&me))
+    };
+    while is_catching_up() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -44,6 +44,8 @@ struct Follower {
     caught_up: Instant,
     /// Its last fetch, and where the leader's log ended then.
     asked: Option<(Instant, Offset)>,
+    /// When its fetch offset last changed.
+    advanced: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -151,6 +153,7 @@ impl Isr {
                     end: None,
                     caught_up: now,
                     asked: None,
+                    advanced: None,
                 };
                 match new(id) {
                     // A replica that was removed may have lost records, and must fetch again.
@@ -190,11 +193,11 @@ impl Isr {
         members.all(|follower| follower.asked.is_some_and(|(at, _)| at >= then))
     }
 
-    /// Whether a replica outside the ISR has fetched within this time.
+    /// Whether a replica outside the ISR has made progress within this time.
     pub(crate) fn is_follower_catching_up(&self, within: Duration) -> bool {
         let is_recent = |at: Instant| self.now.saturating_duration_since(at) <= within;
         let mut others = self.followers.iter().filter(|it| !self.members.contains(&it.id));
-        others.any(|follower| follower.asked.is_some_and(|(at, _)| is_recent(at)))
+        others.any(|follower| follower.advanced.is_some_and(is_recent))
     }
 
     /// Time passes.
@@ -233,7 +236,9 @@ impl Isr {
         } else if let Some((at, _)) = follower.asked.filter(|(_, then)| end >= *then) {
             follower.caught_up = follower.caught_up.max(at);
         }
-        follower.end = Some(end);
+        if follower.end.replace(end) != Some(end) {
+            follower.advanced = Some(now);
+        }
         follower.asked = Some((now, log_end));
         true
     }

@@ -3,7 +3,7 @@
 //! Each clock is kept as its offset from this process's monotonic clock. A step of the own wall
 //! clock therefore has no effect until [`ClusterClock::update`] has compared it with other clocks.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 use protocol_compat::ids::Timestamp;
@@ -29,13 +29,13 @@ pub(crate) enum Poll {
 pub(crate) struct ClusterClock {
     start: Instant,
     agreed_offset_ms: AtomicI64,
-    is_confirmed: AtomicBool,
+    doubt_ms: AtomicI64,
 }
 
 impl Default for ClusterClock {
     fn default() -> Self {
         let agreed_offset_ms = AtomicI64::new(OWN);
-        Self { start: monotonic(), agreed_offset_ms, is_confirmed: AtomicBool::new(false) }
+        Self { start: monotonic(), agreed_offset_ms, doubt_ms: AtomicI64::new(i64::MAX) }
     }
 }
 
@@ -61,15 +61,24 @@ impl ClusterClock {
         Timestamp(wall.0.saturating_sub(self.error_ms(now, wall)))
     }
 
-    /// Whether a second clock has reached the agreed time, or there is no second clock.
+    /// How far the agreed time is ahead of the time that two clocks have reached. Whatever expires
+    /// must wait that much longer. `i64::MAX` until a second clock is known, if there is one.
+    pub(crate) fn doubt_ms(&self) -> i64 {
+        if Protection::ClockAgreement.is_disabled() {
+            0
+        } else {
+            self.doubt_ms.load(Ordering::SeqCst)
+        }
+    }
+
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.is_confirmed.load(Ordering::Relaxed) || Protection::ClockAgreement.is_disabled()
+        self.doubt_ms() == 0
     }
 
     /// Adopts the median of all clocks. With an even number, the time so far breaks the tie.
     pub(crate) fn update(&self, own: i64, poll: Poll) {
-        let (agreed, is_confirmed) = match poll {
-            Poll::Alone => (OWN, true),
+        let (agreed, doubt_ms) = match poll {
+            Poll::Alone => (OWN, 0),
             Poll::Offsets(others) if others.is_empty() => return,
             Poll::Offsets(mut clocks) => {
                 clocks.push(own);
@@ -82,13 +91,18 @@ impl ClusterClock {
                 let agreed = if own.abs_diff(median) <= TOLERANCE_MS { own } else { median };
                 let reaches = |clock: i64| clock.saturating_add_unsigned(TOLERANCE_MS) >= agreed;
                 let continues = stored != OWN && self.is_confirmed() && reaches(previous);
-                (agreed, continues || clocks.into_iter().filter(|it| reaches(*it)).count() >= 2)
+                clocks.sort_unstable();
+                let second = clocks[clocks.len() - 2];
+                (
+                    agreed,
+                    if continues || reaches(second) { 0 } else { agreed.saturating_sub(second) },
+                )
             }
         };
-        // Other threads must not see a new time as confirmed before it is.
-        self.is_confirmed.fetch_and(is_confirmed, Ordering::SeqCst);
+        // Other threads must not see a new time with the doubt of the old one.
+        self.doubt_ms.fetch_max(doubt_ms, Ordering::SeqCst);
         self.agreed_offset_ms.store(agreed, Ordering::SeqCst);
-        self.is_confirmed.store(is_confirmed, Ordering::SeqCst);
+        self.doubt_ms.store(doubt_ms, Ordering::SeqCst);
     }
 }
 
@@ -129,7 +143,9 @@ mod tests {
     fn a_starting_node_needs_a_second_clock() {
         let clock = ClusterClock::default();
         assert_eq!(poll(&clock, RIGHT + HOUR, &[]), (RIGHT + HOUR, false));
+        assert_eq!(clock.doubt_ms(), i64::MAX);
         assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT]), (RIGHT + HOUR, false));
+        assert_eq!(clock.doubt_ms(), HOUR, "expiry follows the earlier of two clocks");
         assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT, RIGHT]), (RIGHT, true));
     }
 

@@ -30,12 +30,13 @@ impl DamagedLog {
         self.size_bytes.saturating_sub(self.prefix.as_ref().map_or(0, Prefix::size_bytes))
     }
 
-    /// The leader epoch of the last committed record and the offset after it, if they are known.
+    /// The leader epoch of the last durable record and the offset after it, if they are known.
     /// A leader whose log agrees with them has every committed record of this log.
     #[must_use]
     pub fn committed_end(&self) -> Option<(LeaderEpoch, Offset)> {
         let manifest = self.evidence.manifest.as_ref().filter(|_| self.evidence.doubt.is_none())?;
-        let end = self.evidence.offsets.high_watermark;
+        // The recorded high watermark lags behind what was acknowledged.
+        let end = self.evidence.offsets.high_watermark.max(self.evidence.expected_end);
         Some((manifest.rules.epoch_at(Offset((end.0 - 1).max(0)))?, end))
     }
 }

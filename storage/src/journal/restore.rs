@@ -23,7 +23,7 @@ use crate::log::scan::intact_end;
 use crate::log::{DirectoryFailed, tail};
 use crate::mutation::Protection;
 use crate::set_aside::{self, Reason};
-use crate::small_files;
+use crate::{small_files, unreadable};
 
 pub(super) fn read(file: &dyn File, position: u64, size: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; size];
@@ -141,7 +141,9 @@ impl Target {
         }
         let position = u64::from(entry.position);
         let file = self.open(fs, position)?;
-        let found = read(&*file, position, batches.len())?;
+        let mut found = vec![0; batches.len()];
+        let count = unreadable::read_around(fs, &self.path, &*file, &mut found, position)?;
+        found.truncate(count);
         if found == batches {
             return Ok(());
         }
@@ -159,7 +161,19 @@ impl Target {
             }
         }
         (self.needs_sync, self.restored_bytes) = (true, self.restored_bytes + batches.len() as u64);
-        file.write_all_at(&[Bytes::copy_from_slice(batches)], position)
+        match file.write_all_at(&[Bytes::copy_from_slice(batches)], position) {
+            // A write of part of an unreadable block fails too. The log then opens as damaged.
+            Err(error)
+                if unreadable::is_media_error(&error)
+                    && read(&*file, position, batches.len()).is_err() =>
+            {
+                let last = BatchIter::new(batches).map_while(Result::ok).last();
+                self.durable =
+                    last.map_or(self.durable, |it| self.durable.max(it.header.next_offset()));
+                self.set_aside(fs, entry, batches, Reason::Unreplayed)
+            }
+            written => written,
+        }
     }
 
     /// Fails if the segment lacks the entry.

@@ -509,11 +509,9 @@ impl Log {
             self.request_durability();
         }
         let expiration_ms = self.config.producer_id_expiration_ms;
-        if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX)
-            && self.is_clock_trusted()
-        {
+        if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX) {
             self.expired_at = now;
-            self.producers.expire(now, expiration_ms);
+            self.producers.expire(self.expiry_time(now), expiration_ms);
         }
         self.ticks += 1;
         if self.ticks >= IDLE_TICKS {

@@ -42,6 +42,7 @@ pub struct Patch {
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
     rules: HeaderRules,
+    log_start: Offset,
     /// The offset after the segment's last batch.
     end: Offset,
     size_max: u64,
@@ -71,7 +72,8 @@ impl Patch {
         let short = evidence.check_files(dir, &segments).err().and_then(|damage| {
             names::parse_file_name(damage.path.file_name()?.to_str()?, LOG_SUFFIX)
         });
-        let Some(base) = short.or(evidence.suspect.map(|(base, _)| base)) else { return Ok(None) };
+        let suspect = evidence.suspect.map(|(base, _)| base);
+        let Some(base) = short.or(suspect) else { return Ok(None) };
         let is_compacted = is_compacted || evidence.offsets.first_dirty > Offset(0);
         if (is_compacted && base < manifest.rules.contiguous_from)
             || entries.iter().any(|entry| entry.name.ends_with(SWAP_SUFFIX))
@@ -87,6 +89,7 @@ impl Patch {
             fs,
             path: dir.join(names::file_name(base, LOG_SUFFIX)),
             rules: manifest.rules.clone(),
+            log_start: evidence.offsets.log_start,
             end: end.unwrap_or(evidence.expected_end),
             size_max,
             position: 0,
@@ -137,7 +140,9 @@ impl Patch {
     fn is_original(&self, header: &BatchHeader, offset: Offset) -> bool {
         header.base_offset == offset
             && header.next_offset() <= self.end
-            && self.rules.epoch_at(offset) == Some(header.partition_leader_epoch)
+            // The epochs of deleted records are forgotten.
+            && (header.next_offset() <= self.log_start
+                || self.rules.epoch_at(header.last_offset()) == Some(header.partition_leader_epoch))
             && i64::from(header.records_count) == i64::from(header.last_offset_delta) + 1
             && header.delete_horizon().is_none()
     }

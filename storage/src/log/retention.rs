@@ -23,8 +23,7 @@ pub(super) struct Graveyard {
     renamed: Vec<(Timestamp, Offset)>,
     /// Whether the active segment was rolled so that it can be deleted.
     rolling: bool,
-    /// No other replica's clock has confirmed the time.
-    distrusts_clock: bool,
+    clock_doubt_ms: i64,
     delay_ms: i64,
     now: Timestamp,
 }
@@ -55,13 +54,15 @@ impl Graveyard {
 }
 
 impl Log {
-    /// While the clock is not trusted, no segment, tombstone, marker or producer expires.
-    pub fn set_clock_trusted(&mut self, is_trusted: bool) {
-        self.graveyard.distrusts_clock = !is_trusted;
+    /// Makes segments, tombstones, markers and producers expire this much later, because the wall
+    /// clock may be ahead by as much.
+    pub fn set_clock_doubt(&mut self, doubt_ms: i64) {
+        self.graveyard.clock_doubt_ms = doubt_ms;
     }
 
-    pub(super) fn is_clock_trusted(&self) -> bool {
-        !self.graveyard.distrusts_clock
+    /// The time that has certainly passed when the wall clock reads `now`.
+    pub(super) fn expiry_time(&self, now: Timestamp) -> Timestamp {
+        Timestamp(now.0.saturating_sub(self.graveyard.clock_doubt_ms))
     }
 
     /// Starts a retention pass (time, size, log start), to be done by the next jobs. Call every `log.retention.check.interval.ms`.
@@ -135,7 +136,7 @@ impl Log {
 
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
         let Some(retention_ms) = self.config.retention_ms else { return false };
-        self.is_clock_trusted() && now.0.saturating_sub(segment.newest().0) > retention_ms
+        self.expiry_time(now).0.saturating_sub(segment.newest().0) > retention_ms
     }
 
     fn drop_first(&mut self, count: usize) {

@@ -75,6 +75,7 @@ pub struct GroupShard {
     /// Each group's next deadline, so that a tick looks only at groups with something due.
     deadlines: BTreeMap<Arc<str>, Instant>,
     expiry_check: Option<Instant>,
+    clock_doubt_ms: i64,
     entropy: u128,
     ids: u64,
     members: usize,
@@ -218,6 +219,7 @@ impl GroupShard {
             is_loaded: false,
             deadlines: BTreeMap::new(),
             expiry_check: None,
+            clock_doubt_ms: 0,
             entropy,
             ids: 0,
             members: 0,
@@ -739,6 +741,10 @@ impl Shard for GroupShard {
             self.gone.clear();
             self.timelines.tidy(|id| self.groups.contains_key(id));
         }
+    }
+
+    fn set_clock_doubt(&mut self, doubt_ms: i64) {
+        self.clock_doubt_ms = doubt_ms;
     }
 
     fn next_deadline(&self) -> Option<Instant> {

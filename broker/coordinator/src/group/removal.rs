@@ -106,6 +106,7 @@ impl GroupShard {
         fx.is_divisible = true;
         let retention =
             i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+        let expiry_time = now.wall.0.saturating_sub(self.clock_doubt_ms);
         let mut cost = Cost::default();
         let first = begin.map_or(Bound::Unbounded, |(group, _, _)| Bound::Included(&**group));
         for (id, group) in self.groups.range::<str, _>((first, Bound::Unbounded)) {
@@ -134,7 +135,7 @@ impl GroupShard {
                     None => since.saturating_add(retention),
                 };
                 let is_pending = !self.pending.get(id, topic, partition).is_empty();
-                if now.wall.0 >= expires && !expiry.read.contains(topic) && !is_pending {
+                if expiry_time >= expires && !expiry.read.contains(topic) && !is_pending {
                     cost.remove((id, topic, partition), fx);
                 } else {
                     cost.look();

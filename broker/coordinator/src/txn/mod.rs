@@ -225,6 +225,7 @@ pub struct TxnShard {
     weight: usize,
     alarms: BTreeSet<(Instant, Arc<str>)>,
     expiry_check: Option<Instant>,
+    clock_doubt_ms: i64,
     /// Whether the cluster's `transaction.version` allows records with tagged fields.
     has_tagged_records: bool,
     /// Lower producer ids precede a restore. Their later epochs are unknown, so each may be a
@@ -259,6 +260,7 @@ impl TxnShard {
             weight: 0,
             alarms: BTreeSet::new(),
             expiry_check: None,
+            clock_doubt_ms: 0,
             has_tagged_records: true,
             restore_id: None,
         }
@@ -523,7 +525,8 @@ impl TxnShard {
     fn expire_ids(&mut self, now: Now, from: Option<&str>, fx: &mut Fx) {
         fx.is_divisible = true;
         let expiration = i64::try_from(self.config.id_expiration.as_millis()).unwrap_or(i64::MAX);
-        let oldest = Timestamp(now.wall.0.saturating_sub(expiration));
+        let oldest =
+            Timestamp(now.wall.0.saturating_sub(self.clock_doubt_ms).saturating_sub(expiration));
         let first = from.map_or(Bound::Unbounded, Bound::Included);
         let ids = self.known.range::<str, _>((first, Bound::Unbounded));
         for (at, (id, known)) in ids.enumerate() {
@@ -735,6 +738,10 @@ impl Shard for TxnShard {
             self.expiry_check = None;
             fx.later.push(Continuation::Expire(None));
         }
+    }
+
+    fn set_clock_doubt(&mut self, doubt_ms: i64) {
+        self.clock_doubt_ms = doubt_ms;
     }
 
     fn next_deadline(&self) -> Option<Instant> {

@@ -72,8 +72,8 @@ pub(in crate::log) struct Filter {
     pub(super) transactions: Transactions,
     pub(super) now: Timestamp,
     pub(super) delete_retention_ms: i64,
-    /// Whether tombstones and markers are removed at their delete horizon.
-    pub(super) removes_deletes: bool,
+    /// Tombstones and markers with a delete horizon up to this time are removed.
+    pub(super) expiry_time: Option<Timestamp>,
     /// The offset after the last one that was removed from this group.
     pub(super) removed_deletes_end: Option<Offset>,
     pub(super) report: CleaningReport,
@@ -171,7 +171,7 @@ impl Filter {
     }
 
     fn has_expired(&self, horizon: Option<Timestamp>) -> bool {
-        self.removes_deletes && horizon.is_some_and(|horizon| horizon <= self.now)
+        horizon.zip(self.expiry_time).is_some_and(|(horizon, time)| horizon <= time)
     }
 
     /// Lists the records with their hashes; how many there are.

@@ -342,7 +342,8 @@ impl Log {
             from,
             upto,
             delete_retention_ms: self.config.delete_retention_ms,
-            removes_deletes: !self.compaction.keeps_deletes && self.is_clock_trusted(),
+            expiry_time: (!self.compaction.keeps_deletes)
+                .then(|| self.expiry_time(running.order.now)),
             epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
         };
         LogJob::slow("map keys", Slot::Clean, move || work::outcome(work.run()))

@@ -227,7 +227,7 @@ pub(in crate::log) struct Mapping {
     pub(in crate::log) from: Offset,
     pub(in crate::log) upto: Offset,
     pub(in crate::log) delete_retention_ms: i64,
-    pub(in crate::log) removes_deletes: bool,
+    pub(in crate::log) expiry_time: Option<Timestamp>,
     pub(in crate::log) epoch_changes: Vec<Offset>,
 }
 
@@ -307,7 +307,7 @@ impl Mapping {
             transactions: Transactions::new(aborted),
             now: order.now,
             delete_retention_ms: self.delete_retention_ms,
-            removes_deletes: self.removes_deletes,
+            expiry_time: self.expiry_time,
             removed_deletes_end: None,
             report,
             scratch: Scratch::default(),

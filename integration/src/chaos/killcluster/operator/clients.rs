@@ -151,7 +151,8 @@ impl Clients {
 
     fn complete(&mut self) -> Result<()> {
         let completed = retry(|| self.advance().or_else(|error| self.stop_at_anomaly(error)));
-        self.ledger.ensure_no_anomaly().and(completed.context("the clients make no progress"))
+        self.ledger.ensure_no_anomaly()?;
+        completed.context("the clients make no progress")
     }
 
     fn stop_at_anomaly(&self, error: anyhow::Error) -> Result<()> {
@@ -163,10 +164,12 @@ impl Clients {
         let mut result = self.commit();
         let Self { brokers, ledger, .. } = self;
         for producer in &mut self.idempotent {
-            result = result.and(producer.advance(brokers, ledger));
+            let advanced = producer.advance(brokers, ledger);
+            result = result.and(advanced);
         }
         for producer in &mut self.transactional {
-            result = result.and(producer.advance(brokers, ledger));
+            let advanced = producer.advance(brokers, ledger);
+            result = result.and(advanced);
         }
         result
     }
