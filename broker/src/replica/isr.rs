@@ -158,7 +158,7 @@ impl Isr {
                 match new(id) {
                     // A replica that was removed may have lost records, and must fetch again.
                     Some(known) if self.members.contains(&id) && !isr.contains(&id) => {
-                        Follower { end: None, asked: None, ..known }
+                        Follower { end: None, asked: None, advanced: None, ..known }
                     }
                     known => known.unwrap_or(unknown),
                 }

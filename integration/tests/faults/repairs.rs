@@ -41,14 +41,12 @@ fn put(router: &Router, key: &str, value: Option<&str>) -> Result<()> {
     produce(router, "t", 0, &Batch::of(vec![record]).bytes()).map(drop)
 }
 
-/// Writes filler until compaction has removed `text` from a node's log.
+/// Writes filler until compaction has removed `text` from the first segment of a node's log.
 fn compact_away(cluster: &mut Cluster, router: &Router, id: i32, text: &str) -> Result<()> {
     let directory = cluster.node(id).data().join("t-0");
-    let is_there = || {
-        let segments = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let mut segments = segments.filter(|it| name(&it.path()).ends_with(".log"));
-        segments.any(|it| fs::read(it.path()).map_or(true, |it| utf8(Some(&it)).contains(text)))
-    };
+    // The first segment is absent for a moment while compaction replaces it.
+    let first = directory.join("00000000000000000000.log");
+    let is_there = || fs::read(&first).map_or(true, |bytes| utf8(Some(&bytes)).contains(text));
     until("compaction removes the record", || {
         put(router, "filler", Some(&"x".repeat(600)))?;
         Ok(!is_there())
