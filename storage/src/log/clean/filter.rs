@@ -65,6 +65,10 @@ pub(in crate::log) struct Filter {
     pub(super) keys: KeyMap,
     /// Offset after the last record that the map knows of.
     pub(super) mapped_to: Offset,
+    /// Where the dirty part begins.
+    pub(super) from: Offset,
+    /// The part before `from` has a tombstone that no cleaning has met.
+    pub(super) is_prefix_dirty: bool,
     /// The first offset that cannot be cleaned.
     pub(super) upto: Offset,
     /// The start offsets of all leader epochs but the first, in order.
@@ -155,7 +159,13 @@ impl Filter {
             }
             retain_nothing(header, out);
         } else {
-            let sets_horizon = horizon.is_none() && (has_tombstones || ends_nothing);
+            // The files may be older than the first dirty offset, as after a restore. The records
+            // that such a tombstone deletes are still there, so it must not start to expire.
+            let is_unmapped =
+                has_tombstones && horizon.is_none() && header.last_offset() < self.from;
+            self.is_prefix_dirty |= is_unmapped;
+            let sets_horizon =
+                horizon.is_none() && !is_unmapped && (has_tombstones || ends_nothing);
             if kept.len() == total && !sets_horizon {
                 return Ok(Verdict::Same);
             }

@@ -120,7 +120,7 @@ pub(super) enum Cleaner {
 #[derive(Debug)]
 pub(super) enum Rest {
     More(Box<Filter>),
-    Done(Box<CleaningReport>),
+    Done { report: Box<CleaningReport>, is_prefix_dirty: bool },
 }
 
 #[derive(Debug)]
@@ -441,9 +441,10 @@ impl Log {
         running.groups.pop_front();
         match rest {
             Rest::More(filter) => running.phase = Phase::Clean(filter),
-            Rest::Done(mut report) => {
+            Rest::Done { mut report, is_prefix_dirty } => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
-                self.compaction.first_dirty = Some(report.upto);
+                self.compaction.first_dirty =
+                    Some(if is_prefix_dirty { self.log_start } else { report.upto });
                 self.publish_offsets();
                 self.cleaning_ended(CleaningOutcome::Done(report));
             }

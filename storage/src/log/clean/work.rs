@@ -302,6 +302,8 @@ impl Mapping {
         Ok(Cleaner::Mapped(Box::new(Filter {
             keys,
             mapped_to,
+            from: *from,
+            is_prefix_dirty: false,
             upto: *upto,
             epoch_changes: self.epoch_changes.clone(),
             transactions: Transactions::new(aborted),
@@ -361,8 +363,11 @@ impl Cleaning {
         filter.report.read_bytes += meter.read_bytes;
         filter.report.written_bytes += meter.written_bytes;
         // Here, and not on a core: the memory of the map takes a while to be given back.
-        let rest =
-            if self.is_last { Rest::Done(Box::new(filter.report)) } else { Rest::More(filter) };
+        let rest = if self.is_last {
+            Rest::Done { report: Box::new(filter.report), is_prefix_dirty: filter.is_prefix_dirty }
+        } else {
+            Rest::More(filter)
+        };
         Ok(Cleaner::Group(cleaned.map(Box::new), rest))
     }
 

@@ -277,6 +277,24 @@ fn o113_a_tombstone_stays_for_its_time_after_the_first_cleaning() {
 }
 
 #[test]
+fn a_tombstone_below_a_wrong_first_dirty_offset_does_not_expire_before_its_key() {
+    let mut t = T::new(config());
+    t.put("a", Some("1"));
+    let deleted = t.put("a", None);
+    t.roll();
+    // The log directory's checkpoint is newer than the restored files.
+    t.log.set_first_dirty_offset(Offset(deleted + 1));
+    for round in 1..=3 {
+        t.put("b", Some("1"));
+        t.roll();
+        t.now = round * 50_000;
+        t.clean();
+    }
+    assert!(t.all().iter().all(|seen| seen.key != b"a"), "{:?}", t.text());
+    assert_eq!(t.log.removed_deletes().end, Offset(deleted + 1));
+}
+
+#[test]
 fn o89_the_last_batch_of_a_producer_stays_without_records() {
     let mut t = T::new(config());
     let by = |sequence| Pairs {
