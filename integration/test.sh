@@ -27,6 +27,8 @@ only_three_cores='^faults/kill_loop::kafkas_own_clients'
 
 work=$(mktemp -d -t kelda-tests.XXXXXX)
 mkdir "$work/tmp"
+# Some tests run commands as another user.
+chmod go+x "$work"
 touch "$work"/{failed,cargo.log,unit,busy,waiting,sensitive}
 # Failure messages name files in this directory.
 trap '[ -s "$work/failed" ] || rm -rf --one-file-system "$work"' EXIT

@@ -108,6 +108,8 @@ fn a_voter_follows_a_leader_that_has_moved_to_another_address() {
     // The leader has the longest log, so only it can win the next election.
     let leader = cluster.controller();
     cluster.node(leader % 3 + 1).kill();
+    // The other voter can have the fencing record before the leader has written it.
+    assert!(cluster.partition(&topic, 0, |it| it.isr_nodes.len() == 2).is_some());
     let moved = cluster.node(leader);
     moved.kill();
     let listeners =
