@@ -8,6 +8,9 @@ use serde_json::{Map, Value};
 use super::records;
 use super::schema::{Field, Type};
 
+/// The history of the quorum, which Kelda adds to Raft messages and Kafka ignores.
+const LINEAGE_TAG: u64 = 19_269;
+
 /// The encoding of one API version.
 #[derive(Clone, Copy)]
 pub(super) struct Format {
@@ -98,6 +101,10 @@ impl Format {
         }
         for _ in 0..if self.flexible { get_uvarint(input)? } else { 0 } {
             let (tag, size) = (get_uvarint(input)?, get_uvarint(input)?);
+            if tag == LINEAGE_TAG {
+                take(input, size.try_into()?)?;
+                continue;
+            }
             let field = present().find(|field| field.tag == Some(tag)).context("unknown tag")?;
             let value = get(field, &mut take(input, size.try_into()?)?)?;
             if value != field.default {

@@ -88,6 +88,14 @@ impl Normaliser {
         if let ("Fetch", Some(Value::Array(topics))) = (api, response.get_mut("Responses")) {
             merge_topics(topics);
         }
+        // The placeholder of a failed description is also the first id that Kafka issues.
+        let states = response.get_mut("TransactionStates").and_then(Value::as_array_mut);
+        for state in states.into_iter().flatten() {
+            if state["ErrorCode"].as_i64().is_some_and(|code| code != 0) && state["ProducerId"] == 0
+            {
+                state["ProducerId"] = Value::Null;
+            }
+        }
         self.sort("", response);
         let now = now_ms();
         visit("", response, &mut |field, value| {
