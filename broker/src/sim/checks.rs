@@ -183,7 +183,9 @@ pub(super) async fn replicas_are_equal(workload: &Workload) -> Outcome {
             let records = copy.records.into_iter().filter(|it| !(is_compacted && it.is_aborted));
             let records =
                 records.map(|it| ((it.key.clone(), (!is_compacted).then_some(it.offset)), it));
-            copies.push((copy.end, records.collect::<BTreeMap<_, _>>()));
+            let mut records: BTreeMap<_, _> = records.collect();
+            records.retain(|_, it| it.value.is_some());
+            copies.push((copy.end, records));
         }
         ensure!(copies.windows(2).all(|pair| pair[0] == pair[1]), "the replicas of {name} differ");
     }

@@ -207,9 +207,11 @@ fn decode(data: &PartitionData, from: i64) -> Outcome<Fetched> {
                     aborting.remove(&producer);
                 }
             } else if offset >= from {
+                let number = record.headers.first().and_then(|it| it.value.as_ref()?.first_chunk());
+                let number = number.map_or(usize::MAX, |it| usize::from_be_bytes(*it));
                 let is_aborted =
                     header.attributes.is_transactional() && aborting.contains(&producer);
-                fetched.records.push(FetchedRecord { offset, key, value, is_aborted });
+                fetched.records.push(FetchedRecord { offset, number, key, value, is_aborted });
             }
         }
         fetched.end = fetched.end.max(header.next_offset().0);

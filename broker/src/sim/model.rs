@@ -15,7 +15,7 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicI
 
 use super::client::{Outcome, ensure};
 use super::os::machine::Condition;
-use super::workload::{BULK, CHURN};
+use super::workload::{BULK, CHURN, COMPACTED};
 use super::{checks, random};
 
 /// The committed metadata, as published by any node.
@@ -113,6 +113,8 @@ impl Transaction {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct FetchedRecord {
     pub offset: i64,
+    /// The record's index in [`LogModel::sent`], from its header.
+    pub number: usize,
     pub key: Option<Bytes>,
     pub value: Option<Bytes>,
     pub is_aborted: bool,
@@ -130,8 +132,9 @@ pub(super) struct Fetched {
 
 struct SentRecord {
     key: u8,
-    /// Starts with the record's index in [`LogModel::sent`].
-    value: Vec<u8>,
+    value: Option<Vec<u8>>,
+    /// A repair reported its loss.
+    is_given_up: bool,
     transaction: Option<Rc<Transaction>>,
 }
 
@@ -218,6 +221,13 @@ impl LogModel {
         }
     }
 
+    /// Gives up offsets whose loss a repair has reported.
+    pub(super) fn give_up(&self, offsets: std::ops::Range<i64>) {
+        for (_, number) in self.committed.borrow_mut().extract_if(offsets, |_, _| true) {
+            self.sent.borrow_mut()[number].is_given_up = true;
+        }
+    }
+
     pub(super) fn last_offset(&self) -> Option<i64> {
         self.committed.borrow().last_key_value().map(|(offset, _)| *offset)
     }
@@ -236,19 +246,28 @@ impl LogModel {
         let mut sent = self.sent.borrow_mut();
         let numbers = sent.len()..sent.len() + random::pick(&[1, 2, 3]);
         for number in numbers.clone() {
-            // A later record of the same key would hide an aborted record that a replica kept.
-            let key = if transaction.is_some() { number as u8 } else { random::within(0..8) as u8 };
-            let mut value = number.to_be_bytes().to_vec();
+            // Most keys fall out of use, because a later record would hide a stale one.
+            let key = match transaction {
+                Some(_) => number as u8,
+                None if random::one_in(3) => random::pick(&[0, 1]),
+                None => (number / 4 + random::pick(&[2, 3, 4, 5])) as u8,
+            };
             let words = if &*self.topic == BULK { 2000 } else { random::pick(&[1, 2, 12]) };
-            value.extend(random::next().to_be_bytes().repeat(words));
+            let is_tombstone = &*self.topic == COMPACTED && random::one_in(4);
+            let value = (!is_tombstone).then(|| random::next().to_be_bytes().repeat(words));
             let record = NewRecord {
                 timestamp: wall_clock(),
                 key: Some(&[key]),
-                value: Some(&value),
-                headers: &[],
+                value: value.as_deref(),
+                headers: &[(b"number", Some(&number.to_be_bytes()))],
             };
             builder.push(record).expect("a small record");
-            sent.push(SentRecord { key, value, transaction: transaction.cloned() });
+            sent.push(SentRecord {
+                key,
+                value,
+                is_given_up: false,
+                transaction: transaction.cloned(),
+            });
             producer.base_sequence += 1;
         }
         Batch { bytes: builder.build().expect("a batch"), numbers }
@@ -271,15 +290,13 @@ impl LogModel {
     /// Checks the response to a Fetch from offset `from`.
     pub(super) fn check_fetch(&self, node: BrokerId, from: i64, fetched: &Fetched) {
         let sent = self.sent.borrow();
-        for FetchedRecord { offset, key, value, is_aborted } in &fetched.records {
+        for FetchedRecord { offset, number, key, value, is_aborted } in &fetched.records {
             let place = format_args!("{self} on node {node} at offset {offset}");
-            let value = value.as_deref().unwrap_or_default();
-            let number = value.first_chunk().map_or(usize::MAX, |it| usize::from_be_bytes(*it));
-            let record = sent
-                .get(number)
-                .filter(|it| it.value == value && key.as_deref() == Some(&[it.key]));
+            let record = sent.get(*number).filter(|it| {
+                it.value.as_deref() == value.as_deref() && key.as_deref() == Some(&[it.key])
+            });
             let record = record.unwrap_or_else(|| panic!("a record was never sent: {place}"));
-            self.commit(*offset, number);
+            self.commit(*offset, *number);
             if let Some(transaction) = &record.transaction {
                 transaction.observe(!is_aborted, place);
             }
@@ -288,7 +305,10 @@ impl LogModel {
             let is_replaced = || sent[number + 1..].iter().any(|it| it.key == sent[*number].key);
             assert!(
                 fetched.records.iter().any(|it| it.offset == *offset)
-                    || self.is_compacted && (is_replaced() || sent[*number].may_be_aborted()),
+                    || self.is_compacted
+                        && (is_replaced()
+                            || sent[*number].may_be_aborted()
+                            || sent[*number].value.is_none()),
                 "a committed record is lost: {self} on node {node} skips offset {offset}"
             );
         }
@@ -300,7 +320,20 @@ impl LogModel {
         let kept = committed.range(self.kept_from.get()..);
         let kept = kept.filter(|(_, it)| !(self.is_compacted && sent[**it].may_be_aborted()));
         let newest: BTreeMap<_, _> = kept.map(|(at, number)| (sent[*number].key, *at)).collect();
-        for offset in newest.into_values() {
+        for (key, offset) in newest {
+            let (record, later) = sent[committed[&offset]..].split_first().expect("a sent record");
+            if later.iter().any(|it| it.key == key && (it.is_given_up || it.value.is_none())) {
+                // Compaction may have applied a record that the model cannot rely on.
+                continue;
+            }
+            if record.value.is_none() {
+                let last = copy.records.iter().rfind(|it| it.key.as_deref() == Some(&[key]));
+                ensure!(
+                    last.is_none_or(|it| it.offset == offset),
+                    "a deleted key returned: {self} on node {node} lacks the tombstone at {offset}"
+                );
+                continue;
+            }
             ensure!(
                 copy.records.iter().any(|record| record.offset == offset),
                 "a committed record is lost: {self} on node {node} lacks offset {offset}"

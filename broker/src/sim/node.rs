@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol_compat::ids::BrokerId;
-use storage::disk::sim::{Fault, PowerLoss};
+use storage::disk::sim::{Fault, PowerLoss, SimDisk};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::timeout;
@@ -78,6 +78,10 @@ impl Node {
             started: Notify::new(),
             disk_faults: RefCell::default(),
         })
+    }
+
+    pub(super) fn disk(&self) -> SimDisk {
+        self.machine.disk.borrow().clone()
     }
 
     pub(super) fn process(&self) -> Option<Rc<Process>> {

@@ -24,7 +24,7 @@ pub(super) async fn random_faults() -> usize {
         let node = random::pick(&cluster.nodes);
         Faults::new(&cluster).interrupt_start(&node).await;
     }
-    let procedure = random::one_in(2).then(Procedure::pick);
+    let procedure = (!random::one_in(3)).then(Procedure::pick);
     let workload = start_workload(&cluster, procedure == Some(Procedure::LongAbsence)).await;
     match procedure {
         Some(procedure) => Operator::new(&workload).perform(procedure).await,

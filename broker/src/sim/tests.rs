@@ -36,17 +36,32 @@ fn is_symptom(mutation: super::runner::Mutation, violation: &str) -> bool {
 #[cfg(debug_assertions)]
 fn is_protection_symptom(protection: storage::mutation::Protection, violation: &str) -> bool {
     use storage::mutation::Protection::*;
-    let (procedure, symptoms): (_, &[_]) = match protection {
-        UniqueIds => ("Restore", &["issued twice"]),
-        ProofOfDeletion => ("ForeignDirectory", &["deleted without proof"]),
-        FileProvenance => ("MoveWithoutDotFiles", &["is lost"]),
-        RepairBudget => ("SmallDisk", &["unexplained", "is not repaired"]),
-        CompactionAgreement => ("LongAbsence", &["a transaction that was", "replicas are wrong"]),
-        ClockAgreement => ("ClockAhead", &["is lost", "replicas are wrong"]),
-        QuorumIdentity => ("LateDisks", &["spliced", "was overwritten"]),
+    // Each symptom counts only after the procedure beside it.
+    let symptoms: &[_] = match protection {
+        UniqueIds => &[("Restore", "issued twice"), ("LostMetadata", "issued twice")],
+        ProofOfDeletion => &[("ForeignDirectory", "deleted without proof")],
+        FileProvenance => {
+            &[("MoveWithoutDotFiles", "is lost"), ("StaleRestore", "passes verification")]
+        }
+        RepairBudget => &[
+            ("SmallDisk", "unexplained"),
+            ("BadSector", "unexplained"),
+            ("SlowRepair", "blocks failover"),
+        ],
+        CompactionAgreement => {
+            &[("LongAbsence", "a transaction that was"), ("LongAbsence", "a deleted key")]
+        }
+        ClockAgreement => &[
+            ("ClockAhead", "is lost"),
+            ("Retention", "expires early"),
+            ("ClockBack", "does not time out"),
+        ],
+        QuorumIdentity => &[("LateDisks", "spliced")],
         _ => panic!("{protection:?} has no symptom"),
     };
-    violation.contains(procedure) && symptoms.iter().any(|symptom| violation.contains(symptom))
+    symptoms.iter().any(|(procedure, symptom)| {
+        violation.contains(&format!("with {procedure},")) && violation.contains(symptom)
+    })
 }
 
 #[cfg(debug_assertions)]

@@ -1,28 +1,22 @@
 //! Procedures on whole disks.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use protocol_compat::batch::BatchIter;
+use storage::disk::FileSystem;
 use storage::disk::sim::SimDisk;
 use tokio::time::sleep;
 
-use super::{Operator, files};
-use crate::sim::checks::eventually;
-use crate::sim::client::{RESPONSE_TIMEOUT, ensure};
-use crate::sim::damage::METADATA_DIRECTORY;
+use super::Operator;
+use super::files::{self, WORKS, metadata_directory};
 use crate::sim::node::{Node, Stop};
 use crate::sim::os::network::Partition;
 use crate::sim::random;
-use crate::sim::workload::BULK;
 
 /// Long enough for an election and the fetches that follow it.
 const SETTLING_TIME: Duration = Duration::from_secs(4);
-
-fn metadata_directory(node: &Node) -> PathBuf {
-    node.log_dirs[0].join(METADATA_DIRECTORY)
-}
 
 impl Operator<'_> {
     /// The whole-cluster procedure of docs/backup.md. Only what followed the backup may be lost.
@@ -38,8 +32,7 @@ impl Operator<'_> {
         self.await_service().await;
 
         let _down = self.stop_all(Stop::Kill).await;
-        // No response from before the loss may reach a client after the model has gone back.
-        sleep(2 * RESPONSE_TIMEOUT).await;
+        self.outlast_responses().await;
         for (node, backup) in nodes.iter().zip(backups) {
             controller::repair::mark_restored(&backup, &metadata_directory(node), true)
                 .expect("mark-restored accepts a backup");
@@ -78,37 +71,31 @@ impl Operator<'_> {
         }
     }
 
-    /// One bit flips in a replica that is larger than the free space. The node is not exposed to
-    /// disk errors, so it must neither exit nor fail a log directory.
-    pub(super) async fn small_disk(&self) {
-        self.workload.create_bulk_topic().await;
-        self.await_service().await;
-        let (node, down) = (&self.node, self.node.stop(Stop::Terminate).await);
-        let disk = node.machine.disk.borrow().clone();
-        let segment = || {
-            let dirs = node.log_dirs.iter().map(|dir| dir.join(format!("{BULK}-0")));
-            dirs.flat_map(|dir| files::segments(&disk, &dir)).next()
-        };
-        let path = segment().expect("an in-sync replica has a segment");
-        let intact = files::read(&disk, &path);
-        let mut damaged = intact.clone();
-        damaged[random::within(100..2000) as usize] ^= 1;
-        files::write(&disk, &path, damaged);
-        node.note_data_loss();
-        node.machine.capacity.set(Some(disk.used_bytes() + intact.len() as u64 * 2 / 3));
-        drop(down);
-        eventually("a damaged replica is not repaired", async || {
-            let disk = node.machine.disk.borrow().clone();
-            let dirs = node.log_dirs.iter().map(|dir| dir.join(format!("{BULK}-0")));
-            let mut segments = dirs.flat_map(|dir| files::segments(&disk, &dir));
-            let is_intact = segments.any(|path| files::read(&disk, &path) == intact);
-            ensure!(is_intact, "{} on node {}", path.display(), node.id);
-            Ok(())
-        })
-        .await;
-        self.await_service().await;
-        node.machine.capacity.set(None);
-        node.apply_faults();
+    /// Two voters lose their metadata after the survivor has stopped: the
+    /// runbook's procedure with `--force-vote`. No record may be lost.
+    pub(super) async fn lost_metadata(&self) {
+        let (survivor, others) = (self.node.stop(Stop::Kill).await, self.others());
+        random::pause(0..2500).await;
+        let down = self.stop_all(Stop::Kill).await;
+        self.outlast_responses().await;
+        for node in &others {
+            node.note_data_loss();
+            node.disk().remove_dir_all(&metadata_directory(node)).expect(WORKS);
+            node.disk().sync_dir(&node.log_dirs[0]).expect(WORKS);
+        }
+        self.cluster.metadata.rewind(Arc::default());
+        self.workload.forget_churn();
+        let [first, second] = [&others[0], &others[1]];
+        let emptied = tokio::join!(first.stop(Stop::Kill), second.stop(Stop::Kill));
+        drop((survivor, down));
+        sleep(Duration::from_millis(500)).await;
+        drop(emptied);
+        sleep(SETTLING_TIME).await;
+        let emptied = tokio::join!(first.stop(Stop::Terminate), second.stop(Stop::Terminate));
+        controller::repair::force_vote(&first.disk(), &metadata_directory(first), true)
+            .expect("--force-vote succeeds");
+        drop(emptied);
+        self.elect_unclean_leaders().await;
     }
 }
 

@@ -2,18 +2,23 @@
 //!
 //! Each procedure starts on a healthy cluster. The clients keep their state throughout.
 
+mod clocks;
 mod disks;
 mod files;
+mod repairs;
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_protocol::messages::ElectLeadersRequest;
 use tokio::time::{Instant, sleep};
 
-use super::checks::eventually;
+use super::checks::{self, eventually};
+use super::client::{Client, RESPONSE_TIMEOUT, TIMEOUT_MS};
 use super::cluster::Cluster;
 use super::node::{Down, Node, Stop};
+use super::os::machine::Hold;
 use super::scenario::await_health;
 use super::workload::Workload;
 use super::{random, runner};
@@ -29,9 +34,17 @@ pub(super) enum Procedure {
     SmallDisk,
     LongAbsence,
     ClockAhead,
+    LostMetadata,
+    LogRepair,
+    MetadataRepair,
+    StaleRestore,
+    BadSector,
+    SlowRepair,
+    ClockBack,
+    Retention,
 }
 
-const PROCEDURES: [Procedure; 9] = [
+const PROCEDURES: [Procedure; 17] = [
     Procedure::RollingRestart,
     Procedure::Restore,
     Procedure::LateDisks,
@@ -41,10 +54,15 @@ const PROCEDURES: [Procedure; 9] = [
     Procedure::SmallDisk,
     Procedure::LongAbsence,
     Procedure::ClockAhead,
+    Procedure::LostMetadata,
+    Procedure::LogRepair,
+    Procedure::MetadataRepair,
+    Procedure::StaleRestore,
+    Procedure::BadSector,
+    Procedure::SlowRepair,
+    Procedure::ClockBack,
+    Procedure::Retention,
 ];
-
-/// More than the default `retention.ms`.
-const EIGHT_DAYS_MS: i64 = 8 * 24 * 3_600_000;
 
 thread_local! {
     static STARTED: Cell<Option<Procedure>> = const { Cell::new(None) };
@@ -79,6 +97,7 @@ impl<'a> Operator<'a> {
     pub(super) async fn perform(&self, procedure: Procedure) {
         tracing::info!(?procedure, node = %self.node.id, "SIM procedure");
         STARTED.set(Some(procedure));
+        let _replicas_stay = self.settle_replicas(procedure).await;
         match procedure {
             Procedure::RollingRestart => self.rolling_restart().await,
             Procedure::Restore => self.restore().await,
@@ -89,9 +108,33 @@ impl<'a> Operator<'a> {
             Procedure::SmallDisk => self.small_disk().await,
             Procedure::LongAbsence => self.long_absence().await,
             Procedure::ClockAhead => self.clock_ahead().await,
+            Procedure::LostMetadata => self.lost_metadata().await,
+            Procedure::LogRepair => self.log_repair().await,
+            Procedure::MetadataRepair => self.metadata_repair().await,
+            Procedure::StaleRestore => self.stale_restore().await,
+            Procedure::BadSector => self.bad_sector().await,
+            Procedure::SlowRepair => self.slow_repair().await,
+            Procedure::ClockBack => self.clock_back().await,
+            Procedure::Retention => self.retention().await,
         }
         await_health(self.cluster).await;
+        // Later damage to a file needs to read it.
+        if procedure == Procedure::BadSector || random::one_in(2) {
+            self.purge_set_aside_data().await;
+        }
         tracing::info!(?procedure, "SIM procedure ended");
+    }
+
+    /// Stops reassignments for a procedure that needs every node to have every partition.
+    async fn settle_replicas(&self, procedure: Procedure) -> Option<Hold> {
+        use Procedure::*;
+        if !matches!(procedure, LostMetadata | LogRepair | StaleRestore | BadSector | SlowRepair) {
+            return None;
+        }
+        let hold = self.workload.replicas_stay.hold();
+        sleep(Duration::from_millis(1500)).await;
+        await_health(self.cluster).await;
+        Some(hold)
     }
 
     async fn rolling_restart(&self) {
@@ -107,10 +150,27 @@ impl<'a> Operator<'a> {
         sleep(Duration::from_secs(12)).await;
     }
 
-    async fn clock_ahead(&self) {
-        self.node.machine.wall_clock_skew_ms.set(EIGHT_DAYS_MS);
-        random::pause(1500..3000).await;
-        self.node.machine.wall_clock_skew_ms.set(0);
+    fn others(&self) -> Vec<Rc<Node>> {
+        self.cluster.nodes.iter().filter(|node| node.id != self.node.id).cloned().collect()
+    }
+
+    /// No response from before a loss may reach a client after the model has gone back.
+    async fn outlast_responses(&self) {
+        sleep(2 * RESPONSE_TIMEOUT).await;
+    }
+
+    /// `kafka-leader-election --election-type unclean --all-topic-partitions`, once all nodes run.
+    async fn elect_unclean_leaders(&self) {
+        let request = ElectLeadersRequest::default()
+            .with_election_type(1)
+            .with_topic_partitions(None)
+            .with_timeout_ms(TIMEOUT_MS);
+        eventually("an unclean election does not help", async || {
+            checks::nodes_run(self.cluster, None)?;
+            Client::new(self.cluster).call_any(2, &request).await?;
+            checks::replicas_are_in_sync(self.cluster)
+        })
+        .await;
     }
 
     async fn stop_all(&self, how: Stop) -> [Down; 3] {

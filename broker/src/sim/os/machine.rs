@@ -62,6 +62,8 @@ pub(in crate::sim) struct Conditions {
     /// A thread that changes a file blocks.
     pub blocking_writes: Condition,
     pub slow_disk: Condition,
+    /// The IO that the disk counts takes time in proportion to its size.
+    pub large_replica: Condition,
     /// No socket can be opened or accepted.
     pub no_descriptors: Condition,
     /// Packets are delayed and connections break.

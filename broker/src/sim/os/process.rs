@@ -135,11 +135,15 @@ impl Process {
 
     /// Starts a thread for one blocking job.
     pub(super) fn spawn_job(self: &Rc<Self>, job: impl FnOnce() + 'static) {
-        let machine = Rc::clone(&self.machine);
-        self.spawn(async move {
-            machine.disk_latency().await;
-            job();
-        });
+        let process = Rc::clone(self);
+        self.spawn(async move { process.run_job(job).await });
+    }
+
+    pub(super) async fn run_job(&self, job: impl FnOnce()) {
+        self.machine.disk_latency().await;
+        // Only the job's own IO delays its result.
+        self.disk.take_transferred_bytes();
+        job();
     }
 }
 

@@ -23,6 +23,9 @@ use crate::runtime::pool::{Pool, PoolThreads};
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// A byte of a large replica stands for 5 kB at 100 MB/s.
+const MICROS_PER_BYTE: u64 = 50;
+
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task: Task = Box::pin(task);
     if is_simulated() { spawn_local(task) } else { system::spawn(task) }
@@ -38,16 +41,28 @@ pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     let Some(process) = Process::try_current() else { return system::start_pool(threads) };
     let (pool, no_threads) = Pool::without_threads(threads);
     for _ in 0..threads {
-        let (pool, machine) = (pool.clone(), Rc::clone(&process.machine));
+        let (pool, own) = (pool.clone(), Rc::clone(&process));
         process.spawn(async move {
             loop {
-                let job = pool.next_job().await;
-                machine.disk_latency().await;
-                job();
+                own.run_job(pool.next_job().await).await;
             }
         });
     }
     Ok((pool, no_threads))
+}
+
+/// A job runs in one step, so its result waits for as long as its IO would have taken.
+pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
+    let Some(process) = Process::try_current() else { return system::finish_job(deliver) };
+    let duration = Duration::from_micros(process.disk.take_transferred_bytes() * MICROS_PER_BYTE);
+    if duration.is_zero() {
+        return deliver();
+    }
+    let large_replica = process.machine.conditions.large_replica.clone();
+    process.spawn(async move {
+        let _ = timeout(duration, large_replica.released()).await;
+        deliver();
+    });
 }
 
 /// Lets the simulated disk wake the core, and the checks inspect it.

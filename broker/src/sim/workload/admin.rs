@@ -16,7 +16,7 @@ use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 
 use super::{Actor, COMPACTED, PLAIN, Workload};
-use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
+use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check, ensure};
 use crate::sim::model::LogModel;
 use crate::sim::random;
 
@@ -27,6 +27,9 @@ impl Actor for Admin {
     const PAUSE_MS: u64 = 1500;
 
     async fn step(&mut self, workload: &Workload, client: &mut Client) -> Outcome {
+        if workload.replicas_stay.is_held() {
+            return Ok(());
+        }
         match random::within(0..3) {
             0 => {
                 let log = random::pick(&workload.logs_of(&[PLAIN]));
@@ -82,7 +85,9 @@ async fn reassign(client: &mut Client, log: &LogModel, replicas: &[i32]) -> Outc
 
 async fn move_to_log_dir(workload: &Workload, client: &mut Client) -> Outcome {
     let image = workload.cluster.metadata.image();
-    let topic = random::pick(&image.topics().iter().collect::<Vec<_>>());
+    let topics: Vec<_> = image.topics().iter().collect();
+    ensure!(!topics.is_empty(), "no metadata");
+    let topic = random::pick(&topics);
     let node = workload.cluster.node(client.any_broker());
     let path = random::pick(&node.log_dirs).display().to_string();
     tracing::info!(node = %node.id, path, "SIM move {}", topic.name());

@@ -9,6 +9,7 @@ mod transactions;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use protocol_compat::ids::BrokerId;
 use tokio::task::spawn_local;
@@ -18,17 +19,23 @@ use super::checks::eventually;
 use super::client::{Client, Outcome, ensure};
 use super::cluster::{Cluster, MIN_ISR};
 use super::model::{LogModel, LogPromises};
+use super::os::machine::Condition;
 use super::random;
 
-const PLAIN: &str = "plain";
-const COMPACTED: &str = "compacted";
-const TRANSACTIONAL: &str = "txn";
+pub(super) const PLAIN: &str = "plain";
+pub(super) const COMPACTED: &str = "compacted";
+pub(super) const TRANSACTIONAL: &str = "txn";
 /// Deleted and created again throughout the run.
 pub(super) const CHURN: &str = "churn";
 
 /// Larger than all other topics together.
 pub(super) const BULK: &str = "bulk";
 const BULK_RECORDS: usize = 40;
+/// Topics that only the operator uses.
+pub(super) const EXPIRING: &str = "expiring";
+pub(super) const PROBE: &str = "probe";
+pub(super) const EXPIRING_RETENTION: Duration = Duration::from_secs(3);
+pub(super) const ABANDONED_TIMEOUT: Duration = Duration::from_secs(2);
 
 trait Actor: 'static {
     const NAME: &str;
@@ -63,6 +70,8 @@ pub(super) struct Workload {
     logs: RefCell<Vec<Rc<LogModel>>>,
     actors: RefCell<Vec<Rc<Progress>>>,
     is_stopping: Cell<bool>,
+    /// Held while the administrator must leave the replicas where they are.
+    pub replicas_stay: Condition,
     compacts_transactions: bool,
     /// The group's last acknowledged offset.
     committed_offset: Cell<Option<i64>>,
@@ -79,6 +88,7 @@ impl Workload {
             actors,
             is_stopping,
             compacts_transactions,
+            replicas_stay: Condition::default(),
             committed_offset,
             issued,
         });
@@ -124,16 +134,49 @@ impl Workload {
         });
     }
 
-    pub(super) async fn create_bulk_topic(&self) {
+    pub(super) async fn create_bulk_topic(&self) -> Rc<LogModel> {
+        let log = self.create_private_topic(BULK).await;
+        self.produce(&log, BULK_RECORDS).await;
+        self.logs.borrow_mut().push(Rc::clone(&log));
+        log
+    }
+
+    /// Creates a topic with one partition, which no other client uses.
+    pub(super) async fn create_private_topic(&self, name: &str) -> Rc<LogModel> {
         let mut client = Client::new(&self.cluster);
-        let create = async || topics::create(self, &mut client, BULK, 1).await;
+        let create = async || topics::create(self, &mut client, name, 1).await;
         eventually("a topic is not created", create).await;
-        let log = self.logs_of(&[BULK]).remove(0);
-        let mut producer = records::Producer::new(Rc::clone(&log));
-        while log.committed_count() < BULK_RECORDS {
-            let mut client = Client::new(&self.cluster);
-            eventually("no service", async || producer.step(self, &mut client).await).await;
+        self.logs.borrow_mut().pop().expect("the new partition")
+    }
+
+    pub(super) async fn delete_private_topic(&self, log: &LogModel) {
+        eventually("a topic is not deleted", async || topics::delete(self, &log.topic).await).await;
+    }
+
+    /// Produces at least `count` records with a new producer.
+    pub(super) async fn produce(&self, log: &Rc<LogModel>, count: usize) {
+        let mut producer = records::Producer::new(Rc::clone(log));
+        let end = log.committed_count() + count;
+        while log.committed_count() < end {
+            let step = async || producer.step(self, &mut Client::new(&self.cluster)).await;
+            eventually("no service", step).await;
         }
+    }
+
+    /// Leaves a transaction open, and returns its coordinator.
+    pub(super) async fn abandon_transaction(&self, log: &LogModel) -> BrokerId {
+        let mut coordinator = BrokerId(-1);
+        eventually("no service", async || {
+            coordinator = transactions::abandon(&mut Client::new(&self.cluster), log).await?;
+            Ok(())
+        })
+        .await;
+        coordinator
+    }
+
+    /// A loss of metadata can bring back any earlier topic of that name.
+    pub(super) fn forget_churn(&self) {
+        self.logs.borrow_mut().retain(|log| &*log.topic != CHURN);
     }
 
     fn note_issued(&self, id: i64, epoch: i16) {
@@ -157,7 +200,7 @@ impl Workload {
         self.logs.borrow().clone()
     }
 
-    fn logs_of(&self, topics: &[&str]) -> Vec<Rc<LogModel>> {
+    pub(super) fn logs_of(&self, topics: &[&str]) -> Vec<Rc<LogModel>> {
         self.logs.borrow().iter().filter(|log| topics.contains(&&*log.topic)).cloned().collect()
     }
 

@@ -10,7 +10,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
 use super::records::Producer;
-use super::{Actor, BULK, CHURN, COMPACTED, TRANSACTIONAL, Workload};
+use super::{Actor, BULK, CHURN, COMPACTED, EXPIRING, EXPIRING_RETENTION, TRANSACTIONAL, Workload};
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
 use crate::sim::model::LogModel;
 use crate::sim::random;
@@ -24,15 +24,19 @@ pub(super) async fn create(
 ) -> Outcome {
     let is_compacted = name == COMPACTED || name == TRANSACTIONAL && workload.compacts_transactions;
     let sizes: &[_] = if name == BULK { &["1048576"] } else { &["1024", "2048", "8192"] };
+    let retention_ms = if name == EXPIRING { EXPIRING_RETENTION.as_millis() } else { 604_800_000 };
+    let retention_ms = retention_ms.to_string();
     let configs = [
+        ("retention.ms", retention_ms.as_str()),
         ("cleanup.policy", if is_compacted { "compact" } else { "delete" }),
         ("internal.segment.bytes", random::pick(sizes)),
         ("delete.retention.ms", "500"),
-        ("min.cleanable.dirty.ratio", if name == TRANSACTIONAL { "0.01" } else { "0.5" }),
+        ("min.cleanable.dirty.ratio", random::pick(&["0.01", "0.01", "0.5"])),
         (
             "segment.ms",
             match name {
                 TRANSACTIONAL if is_compacted => "1000",
+                COMPACTED => random::pick(&["1500", "8000"]),
                 BULK => "3600000",
                 _ => "8000",
             },
@@ -61,7 +65,7 @@ pub(super) async fn create(
     Ok(())
 }
 
-async fn delete(workload: &Workload, name: &str) -> Outcome {
+pub(super) async fn delete(workload: &Workload, name: &str) -> Outcome {
     let metadata = &workload.cluster.metadata;
     let Some(id) = metadata.image().topics().by_name(name).map(|it| it.id()) else { return Ok(()) };
     metadata.topics.borrow_mut().remove(&id);
@@ -89,7 +93,9 @@ impl Actor for Churn {
         };
         let (_, created) = tokio::join!(delete(workload, CHURN), recreate);
         let image = workload.cluster.metadata.image();
-        workload.logs.borrow_mut().retain(|log| image.topics().by_id(log.topic_id).is_some());
+        let is_kept =
+            |log: &LogModel| &*log.topic != CHURN || image.topics().by_id(log.topic_id).is_some();
+        workload.logs.borrow_mut().retain(|log| is_kept(log));
         created?;
         random::pause(0..200).await;
         Producer::new(random::pick(&workload.logs_of(&[CHURN]))).step(workload, client).await

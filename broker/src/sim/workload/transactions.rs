@@ -9,9 +9,9 @@ use protocol_compat::batch::ProducerStamp;
 use protocol_compat::ids::BrokerId;
 
 use super::records::{PRODUCE_VERSION, produce_request, stamp};
-use super::{Actor, TRANSACTIONAL, Workload};
+use super::{ABANDONED_TIMEOUT, Actor, TRANSACTIONAL, Workload};
 use crate::sim::client::{Client, Outcome, check};
-use crate::sim::model::Transaction;
+use crate::sim::model::{LogModel, Transaction};
 use crate::sim::random;
 
 const ID: &str = "transactions";
@@ -44,6 +44,24 @@ async fn initialise(
     check(response.error_code, FENCED)?;
     workload.note_issued(response.producer_id.0, response.producer_epoch);
     Ok((coordinator, stamp(response.producer_id.0, response.producer_epoch)))
+}
+
+/// Writes one batch in a transaction that only its timeout can end. Returns the coordinator.
+pub(super) async fn abandon(client: &mut Client, log: &LogModel) -> Outcome<BrokerId> {
+    let id = TransactionalId(text("abandoned"));
+    let (coordinator, leader) =
+        (client.coordinator(KEY_TYPE, &id).await?, client.leader(log).await?);
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(Some(id.clone()))
+        .with_transaction_timeout_ms(ABANDONED_TIMEOUT.as_millis().try_into()?);
+    let response = client.call(coordinator, 5, &request).await?;
+    check(response.error_code, FENCED)?;
+    let mut producer = stamp(response.producer_id.0, response.producer_epoch);
+    let batch = log.next_batch(&mut producer, Some(&Rc::default()));
+    let request = produce_request(log, &batch).with_transactional_id(Some(id));
+    let response = client.call(leader, PRODUCE_VERSION, &request).await?;
+    check(response.responses[0].partition_responses[0].error_code, FENCED)?;
+    Ok(coordinator)
 }
 
 impl Actor for TransactionalProducer {

@@ -21,6 +21,8 @@ pub(super) struct FileImage {
     earlier: BTreeMap<usize, Vec<u8>>,
     /// Sectors of which a failed sync wrote nothing, with its number: later ones will not.
     stuck: BTreeMap<usize, u64>,
+    /// Sectors that cannot be read until they are rewritten or truncated.
+    pub(super) bad: BTreeSet<usize>,
     /// Syncs that began, and the last of them that ended.
     syncs: (u64, u64),
     /// First byte and length of the newest write.
@@ -53,6 +55,12 @@ impl FileImage {
         &data[start..end]
     }
 
+    pub(super) fn is_readable(&self, pos: u64, len: usize) -> bool {
+        let start = usize::try_from(pos).unwrap_or(usize::MAX);
+        let end = start.saturating_add(len).min(self.live.len());
+        start >= end || self.bad.range(start / SECTOR..end.div_ceil(SECTOR)).next().is_none()
+    }
+
     fn touch(&mut self, start: usize, end: usize, rng: &mut Rng) {
         for sector in start / SECTOR..end.div_ceil(SECTOR) {
             if !self.dirty.insert(sector) && rng.coin() {
@@ -72,6 +80,8 @@ impl FileImage {
             self.live.resize(end, 0);
         }
         self.live[pos..end].copy_from_slice(bytes);
+        let len = self.live.len();
+        self.bad.retain(|sector| sector * SECTOR < pos || ((sector + 1) * SECTOR).min(len) > end);
         self.last_write = (pos, bytes.len());
     }
 
@@ -81,6 +91,7 @@ impl FileImage {
         }
         // What is cut off has no blocks any more.
         self.stuck.split_off(&len.div_ceil(SECTOR));
+        self.bad.split_off(&len.div_ceil(SECTOR));
         if len <= self.live.len() {
             self.reserved = self.reserved.min(len as u64);
         }
@@ -158,7 +169,7 @@ impl FileImage {
     /// The file, with one name, after a power loss.
     pub(super) fn survivor(&self, style: PowerLoss, rng: &mut Rng) -> Self {
         let live = self.surviving_bytes(style, rng);
-        Self { durable: live.clone(), live, links: 1, ..Self::default() }
+        Self { durable: live.clone(), live, links: 1, bad: self.bad.clone(), ..Self::default() }
     }
 
     fn surviving_bytes(&self, style: PowerLoss, rng: &mut Rng) -> Vec<u8> {

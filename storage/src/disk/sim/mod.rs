@@ -48,7 +48,7 @@ use protocol_compat::ids::Timestamp;
 
 pub use engine::SimEngine;
 
-use self::image::SyncPoint;
+use self::image::{SECTOR, SyncPoint};
 use self::names::{Ino, Tree};
 use self::rng::Rng;
 use super::{DirEntry, File, FileRef, FileSystem, OpenMode};
@@ -157,6 +157,7 @@ impl SimDisk {
                 off_at: None,
                 off: false,
                 preemption: None,
+                transfers: None,
             })),
         }
     }
@@ -190,6 +191,36 @@ impl SimDisk {
     /// Plans an error. Planned errors are asked in the order of their planning; the first that matches decides.
     pub fn inject(&self, fault: Fault) {
         self.lock().faults.push(fault);
+    }
+
+    /// Makes the sector at `pos` of a file unreadable, also across restarts: reads fail with `EIO`
+    /// until one write covers the sector, or the file is truncated before it.
+    ///
+    /// # Errors
+    /// The file does not exist.
+    pub fn add_bad_sector(&self, path: &Path, pos: u64) -> io::Result<()> {
+        let tree = &mut self.lock().tree;
+        let ino = tree.find(path)?;
+        tree.file(ino)?.bad.insert(usize::try_from(pos).unwrap_or(usize::MAX) / SECTOR);
+        Ok(())
+    }
+
+    /// Whether a file exists at `path` and has an unreadable sector.
+    #[must_use]
+    pub fn has_bad_sector(&self, path: &Path) -> bool {
+        let tree = &mut self.lock().tree;
+        tree.find(path).and_then(|ino| tree.file(ino)).is_ok_and(|file| !file.bad.is_empty())
+    }
+
+    /// Counts the bytes read from and written to paths that contain `path_part`, until a power loss
+    /// or a kill.
+    pub fn count_transfers(&self, path_part: &str) {
+        self.lock().transfers = Some((path_part.to_owned(), 0));
+    }
+
+    /// The bytes that [`SimDisk::count_transfers`] has counted since the last call.
+    pub fn take_transferred_bytes(&self) -> u64 {
+        self.lock().transfers.as_mut().map_or(0, |(_, bytes)| std::mem::take(bytes))
     }
 
     /// Forgets all planned errors.
@@ -415,6 +446,8 @@ struct State {
     off_at: Option<u64>,
     off: bool,
     preemption: Option<Preemption>,
+    /// A part of the paths whose IO is counted, and the bytes so far.
+    transfers: Option<(String, u64)>,
 }
 
 /// How a change goes on.
@@ -463,6 +496,14 @@ impl State {
             return Err(io::Error::from_raw_os_error(fault.errno));
         }
         Ok(())
+    }
+
+    fn count_transfer(&mut self, path: &Path, len: usize) {
+        if let Some((part, bytes)) = &mut self.transfers
+            && path.to_string_lossy().contains(part.as_str())
+        {
+            *bytes += len as u64;
+        }
     }
 
     fn count(&mut self) -> Gate {
@@ -522,6 +563,10 @@ impl Drop for SimFile {
 }
 
 impl SimFile {
+    fn is_readable(&self, pos: u64, len: usize) -> bool {
+        self.disk.lock().tree.file(self.ino).ok().is_none_or(|file| file.is_readable(pos, len))
+    }
+
     fn check_writable(&self) -> io::Result<()> {
         if self.writable { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EBADF)) }
     }
@@ -532,15 +577,20 @@ impl File for SimFile {
         let mut state = self.disk.lock();
         state.live()?;
         state.fail(Call::Read, &self.path)?;
-        let data = &state.tree.file(self.ino)?.live;
+        let file = state.tree.file(self.ino)?;
+        if !file.is_readable(pos, buf.len()) {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
+        let data = &file.live;
         let start = usize::try_from(pos).map_or(data.len(), |pos| pos.min(data.len()));
         let count = buf.len().min(data.len() - start);
         buf[..count].copy_from_slice(&data[start..start + count]);
+        state.count_transfer(&self.path, count);
         Ok(count)
     }
 
-    fn is_cached(&self, _pos: u64, _len: u32) -> bool {
-        true
+    fn is_cached(&self, pos: u64, len: u32) -> bool {
+        self.is_readable(pos, len as usize)
     }
 
     fn drop_cached(&self, pos: u64) -> io::Result<()> {
@@ -550,8 +600,11 @@ impl File for SimFile {
         Ok(())
     }
 
-    /// As [`File::read_at`]: memory is never cold.
+    /// As [`File::read_at`]: only a bad sector is not in memory.
     fn read_at_nowait(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        if !self.is_readable(pos, buf.len()) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         self.read_at(buf, pos)
     }
 
@@ -569,6 +622,7 @@ impl File for SimFile {
             let part = state.rng.below(data.len() as u64 + 1);
             data.truncate(usize::try_from(part).expect("below a length"));
         }
+        state.count_transfer(&self.path, data.len());
         let mut full = false;
         if let Some(free) = state.free() {
             let file = state.tree.file(self.ino)?;
