@@ -174,8 +174,11 @@ impl Operator<'_> {
         let first = files::segments(&node.disk(), &dir).remove(0);
         let old = files::read(&node.disk(), &first);
         drop(down);
+        // A former leader truncates when it returns, which is no compaction.
+        random::pause(1000..1500).await;
+        let rejoined = files::read(&node.disk(), &first);
         eventually("compaction does not run", async || {
-            ensure!(!files::read(&node.disk(), &first).starts_with(&old), "{log}");
+            ensure!(!files::read(&node.disk(), &first).starts_with(&rejoined), "{log}");
             Ok(())
         })
         .await;
