@@ -52,7 +52,7 @@ pub(crate) async fn run(core: Rc<Core>) {
         if monotonic() >= due || !clock.is_confirmed() || error_ms() != 0 {
             let poll = poll(&core).await;
             // A second broker may register at any moment.
-            let is_alone = poll == Poll::Alone && core.image().brokers().count() <= 1;
+            let is_alone = poll == Poll::Alone;
             due = monotonic() + if is_alone { RETRY } else { POLL_INTERVAL };
             clock.update(clock.offset(monotonic(), wall_clock()), poll);
         }
@@ -90,7 +90,7 @@ async fn poll(core: &Rc<Core>) -> Poll {
     }
     let responses: Vec<_> = requests.join_all().await.into_iter().flatten().flatten().collect();
     if !responses.is_empty() && responses.iter().all(Option::is_none) {
-        return Poll::Alone;
+        return Poll::Unsupported;
     }
     Poll::Offsets(responses.into_iter().flatten().collect())
 }

@@ -370,7 +370,7 @@ impl<S: Kind> Host for Coordinators<S> {
         let due = self.runtime.borrow().next_deadline().is_some_and(|at| at <= core.now());
         if due {
             self.with_runtime(core, |runtime, out| {
-                let doubt_ms = core.shared.clock.doubt_ms();
+                let doubt_ms = core.clock_doubt_ms();
                 runtime.shards_mut().for_each(|shard| shard.set_clock_doubt(doubt_ms));
                 runtime.tick(now(core), out);
             });

@@ -233,6 +233,11 @@ impl Core {
         Arc::clone(&self.image.borrow())
     }
 
+    /// How much longer anything that expires by time must wait.
+    pub(crate) fn clock_doubt_ms(&self) -> i64 {
+        self.shared.clock.doubt_ms_given(self.image().brokers().nth(1).is_some())
+    }
+
     /// The versions of the newest and of the applied ACLs. A request needs the consent of both.
     pub(crate) fn acl_versions(&self) -> [u64; 2] {
         [self.acls.borrow().version(), self.image.borrow().acls().version()]

@@ -162,7 +162,7 @@ impl Partition {
 
     /// Keeps the log from deleting by a time that its other replicas may not have reached.
     pub(crate) fn check_clock(&self, core: &Core) {
-        let doubt_ms = if self.replica_count.get() == 1 { 0 } else { core.shared.clock.doubt_ms() };
+        let doubt_ms = if self.replica_count.get() == 1 { 0 } else { core.clock_doubt_ms() };
         self.replica.borrow_mut().log_mut().set_clock_doubt(doubt_ms);
     }
 

@@ -3,7 +3,7 @@
 //! Each clock is kept as its offset from this process's monotonic clock. A step of the own wall
 //! clock therefore has no effect until [`ClusterClock::update`] has compared it with other clocks.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Instant;
 
 use protocol_compat::ids::Timestamp;
@@ -19,8 +19,10 @@ const OWN: i64 = i64::MIN;
 /// The result of asking other brokers for their clocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Poll {
-    /// No other broker is registered, or none that responded reports its clock.
+    /// No other broker is registered.
     Alone,
+    /// No broker that responded reports its clock.
+    Unsupported,
     /// The offsets of the brokers that responded. There may be none.
     Offsets(Vec<i64>),
 }
@@ -30,12 +32,19 @@ pub(crate) struct ClusterClock {
     start: Instant,
     agreed_offset_ms: AtomicI64,
     doubt_ms: AtomicI64,
+    /// Whether the last poll was [`Poll::Alone`].
+    was_alone: AtomicBool,
 }
 
 impl Default for ClusterClock {
     fn default() -> Self {
         let agreed_offset_ms = AtomicI64::new(OWN);
-        Self { start: monotonic(), agreed_offset_ms, doubt_ms: AtomicI64::new(i64::MAX) }
+        Self {
+            start: monotonic(),
+            agreed_offset_ms,
+            doubt_ms: AtomicI64::new(i64::MAX),
+            was_alone: AtomicBool::new(true),
+        }
     }
 }
 
@@ -71,15 +80,32 @@ impl ClusterClock {
         }
     }
 
+    /// [`Self::doubt_ms`], given whether another broker is registered now. A poll that found no
+    /// other broker confirms nothing once there is one.
+    pub(crate) fn doubt_ms_given(&self, has_peers: bool) -> i64 {
+        let is_outdated = has_peers && self.was_alone.load(Ordering::SeqCst);
+        if is_outdated && !Protection::ClockAgreement.is_disabled() {
+            i64::MAX
+        } else {
+            self.doubt_ms()
+        }
+    }
+
     pub(crate) fn is_confirmed(&self) -> bool {
         self.doubt_ms() == 0
     }
 
     /// Adopts the median of all clocks. With an even number, the time so far breaks the tie.
     pub(crate) fn update(&self, own: i64, poll: Poll) {
+        let is_alone = poll == Poll::Alone;
         let (agreed, doubt_ms) = match poll {
-            Poll::Alone => (OWN, 0),
-            Poll::Offsets(others) if others.is_empty() => return,
+            Poll::Alone | Poll::Unsupported => (OWN, 0),
+            Poll::Offsets(others) if others.is_empty() => {
+                if !self.was_alone.load(Ordering::SeqCst) {
+                    return;
+                }
+                (OWN, i64::MAX)
+            }
             Poll::Offsets(mut clocks) => {
                 clocks.push(own);
                 let stored = self.agreed_offset_ms.load(Ordering::Relaxed);
@@ -103,6 +129,7 @@ impl ClusterClock {
         self.doubt_ms.fetch_max(doubt_ms, Ordering::SeqCst);
         self.agreed_offset_ms.store(agreed, Ordering::SeqCst);
         self.doubt_ms.store(doubt_ms, Ordering::SeqCst);
+        self.was_alone.store(is_alone, Ordering::SeqCst);
     }
 }
 
@@ -137,6 +164,16 @@ mod tests {
         assert_eq!(poll(&clock, later, &[RIGHT]), (RIGHT, true));
         assert_eq!(poll(&clock, RIGHT, &[RIGHT - HOUR]), (RIGHT, true));
         assert_eq!(poll(&clock, later, &[later, RIGHT]), (later, true));
+    }
+
+    #[test]
+    fn the_only_broker_needs_a_second_clock_once_another_registers() {
+        let clock = ClusterClock::default();
+        clock.update(RIGHT, Poll::Alone);
+        assert_eq!((clock.doubt_ms_given(false), clock.doubt_ms_given(true)), (0, i64::MAX));
+        assert_eq!(poll(&clock, RIGHT, &[]), (RIGHT, false), "the other broker is silent");
+        poll(&clock, RIGHT, &[RIGHT]);
+        assert_eq!(clock.doubt_ms_given(true), 0);
     }
 
     #[test]
