@@ -95,7 +95,8 @@ impl ClusterClock {
         self.doubt_ms() == 0
     }
 
-    /// Adopts the median of all clocks. With an even number, the time so far breaks the tie.
+    /// Adopts the median of all clocks. With an even number, the time so far breaks the tie, or
+    /// else the later clock: a timestamp that is too late deletes nothing early.
     pub(crate) fn update(&self, own: i64, poll: Poll) {
         let is_alone = poll == Poll::Alone;
         let (agreed, doubt_ms) = match poll {
@@ -109,7 +110,7 @@ impl ClusterClock {
             Poll::Offsets(mut clocks) => {
                 clocks.push(own);
                 let stored = self.agreed_offset_ms.load(Ordering::Relaxed);
-                let previous = if stored == OWN { own } else { stored };
+                let previous = if stored == OWN { i64::MAX } else { stored };
                 let mut votes = clocks.clone();
                 votes.extend(clocks.len().is_multiple_of(2).then_some(previous));
                 votes.sort_unstable();
@@ -184,6 +185,13 @@ mod tests {
         assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT]), (RIGHT + HOUR, false));
         assert_eq!(clock.doubt_ms(), HOUR, "expiry follows the earlier of two clocks");
         assert_eq!(poll(&clock, RIGHT + HOUR, &[RIGHT, RIGHT]), (RIGHT, true));
+    }
+
+    #[test]
+    fn a_starting_node_stamps_with_the_later_of_two_clocks() {
+        let clock = ClusterClock::default();
+        assert_eq!(poll(&clock, RIGHT - HOUR, &[RIGHT]), (RIGHT, false));
+        assert_eq!(clock.doubt_ms(), HOUR);
     }
 
     #[test]
