@@ -65,7 +65,9 @@ pub(crate) fn unflushed_topics(request: &BrokerRegistrationRequest) -> Option<BT
     rest.is_empty().then(|| ids.iter().map(|id| TopicId(Uuid::from_bytes(*id))).collect())
 }
 
-pub(crate) fn sends_reports(broker: &BrokerRegistration) -> bool {
+/// Whether a registration comes from a Kelda broker.
+#[must_use]
+pub fn sends_reports(broker: &BrokerRegistration) -> bool {
     broker.features.contains_key(FEATURE)
 }
 

@@ -129,6 +129,8 @@ pub struct ReplicaEnd {
     pub topic_id: TopicId,
     /// Its partition.
     pub partition: PartitionIndex,
+    /// Its log start offset.
+    pub start: Offset,
     /// The leader epoch of its last batch, and its log end offset. `None` if it has no records.
     pub last: Option<(LeaderEpoch, Offset)>,
 }
@@ -226,7 +228,8 @@ impl Entry {
             tail::End::Batch(last) => Some((last.partition_leader_epoch, last.next_offset())),
             tail::End::Unknown => return Ok(None),
         };
-        Ok(Some(ReplicaEnd { topic_id, partition, last }))
+        let start = tail::start(fs, &self.path)?;
+        Ok(Some(ReplicaEnd { topic_id, partition, start, last }))
     }
 
     fn is_settled(&self, fs: &dyn FileSystem, now: Timestamp) -> Result<bool, DirectoryFailed> {

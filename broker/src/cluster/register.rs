@@ -162,7 +162,7 @@ fn registration(shared: &Shared) -> BrokerRegistrationRequest {
         .with_features(features.collect())
         .with_rack(config.rack.as_deref().map(text))
         .with_log_dirs(log_dirs)
-        .with_previous_broker_epoch(shared.directories.previous_broker_epoch().unwrap_or(-1));
+        .with_previous_broker_epoch(shared.directories.epoch_to_register());
     if !Safeguard::CrashElection.is_disabled() {
         log_report::announce(&mut request, &unflushed_topics(shared));
     }

@@ -3,6 +3,7 @@
 //! Everything here that touches files blocks and is for the pool; the rules of one directory are in [`storage::dirs`].
 
 pub mod cleaner;
+pub(crate) mod confirm;
 mod cordon;
 mod maintenance;
 pub(crate) mod replicas;
@@ -51,6 +52,8 @@ pub struct Directories {
     /// Told when one fails.
     failed: Notify,
     reconciled_offset: i64,
+    /// The broker epoch of a log directory that is an old copy.
+    outdated_epoch: Option<i64>,
     holders: BTreeMap<(TopicId, PartitionIndex), DirectoryId>,
     set_aside: Mutex<BTreeMap<PathBuf, set_aside::Usage>>,
 }
@@ -211,6 +214,7 @@ impl Directories {
             found,
             failed: Notify::new(),
             reconciled_offset: -1,
+            outdated_epoch: None,
             holders: BTreeMap::new(),
         })
     }

@@ -96,6 +96,7 @@ impl Directories {
         });
         self.keep_only_copies_with_records(fs);
         self.set_copies_aside(|found| directory_of(image, node, found));
+        self.find_old_copies(image, node);
         self.tell_missing(assigned(image, node));
         let current = self.found.iter().filter(|(_, it)| it.kind == PartitionDirKind::Current);
         self.holders = current
@@ -109,6 +110,47 @@ impl Directories {
             let partition = topic.and_then(|topic| topic.partition(name.partition));
             partition.is_some_and(|it| it.replicas.contains(&node))
         });
+    }
+
+    /// A broker removes the clean shutdown file before it registers, so a file that precedes the
+    /// last registration comes from a backup. The controller no longer trusts this broker's logs;
+    /// a sole replica has no other log to be compared with, and stays offline.
+    fn find_old_copies(&mut self, image: &MetadataImage, node: BrokerId) {
+        let last = image.broker(node).filter(|it| controller::log_report::sends_reports(it));
+        let Some(last) = last.filter(|_| !Protection::FileProvenance.is_disabled()) else { return };
+        for Directory { log_dir, .. } in &self.list {
+            let epoch = log_dir.previous_broker_epoch().filter(|epoch| *epoch < last.epoch.0);
+            if epoch.is_none() || !last.log_dirs.contains(&log_dir.id()) {
+                continue;
+            }
+            self.outdated_epoch = epoch;
+            let here = self
+                .found
+                .iter()
+                .filter(|(id, it)| *id == log_dir.id() && it.kind == PartitionDirKind::Current);
+            let sole: Vec<_> = here
+                .map(|(_, found)| &found.partition)
+                .filter(|name| {
+                    let topic = image.topics().by_name(&name.topic);
+                    let partition = topic.and_then(|topic| topic.partition(name.partition));
+                    partition.is_some_and(|it| it.replicas == [node])
+                })
+                .collect();
+            tracing::error!(
+                path = %log_dir.path().display(),
+                sole_replicas = sole.len(),
+                "the log directory is a copy from before this broker's last start: its sole \
+                 replicas stay offline; see \"A log directory is an old copy\" in docs/runbook.md"
+            );
+            if let Err(error) = sole.iter().try_for_each(|name| log_dir.mark_outdated(name)) {
+                log_dir.fail(&error);
+            }
+        }
+    }
+
+    /// The PreviousBrokerEpoch of this broker's registration.
+    pub(crate) fn epoch_to_register(&self) -> i64 {
+        self.outdated_epoch.or_else(|| self.previous_broker_epoch()).unwrap_or(-1)
     }
 
     /// Leaves directories alone that are no replicas, and deletes the provably obsolete ones.

@@ -1,39 +1,30 @@
 //! Sets replicas aside, measures what is set aside, and deletes a reassigned replica once the
 //! partition's leader has confirmed that it holds the replica's records.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use kafka_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use kafka_protocol::messages::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
-};
-use kafka_protocol::protocol::Request;
-use kelda_client::client::text;
-use protocol_compat::ids::{
-    BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition,
-};
+use protocol_compat::ids::{DirectoryId, TopicPartition};
 use storage::disk::FileSystem;
 use storage::log::Log;
 use storage::set_aside::{self, Entry, Reason, ReplicaEnd};
 use uuid::Uuid;
 
 use super::Directories;
+use super::confirm::{Budget, Confirmation};
 use crate::core::Core;
-use crate::net::nodes;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A pass lists every partition directory, so each of these many adds one interval.
 const LOGS_PER_INTERVAL: usize = 1000;
 /// Entries of one log directory that a pass measures. The others keep their last size.
 const MEASURED_MAX: usize = 256;
-const REQUEST_VERSION: i16 = 4;
+/// The records that a pass reads from leaders.
+const CONFIRMED_BYTES_MAX: usize = 128 << 20;
 
 /// What is set aside in a log directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -110,6 +101,7 @@ pub(crate) async fn keep(
 /// Runs on the first core until the broker stops.
 pub(super) async fn run(core: Rc<Core>) {
     let mut known = BTreeMap::new();
+    let mut confirmations = BTreeMap::<PathBuf, Confirmation>::new();
     for pass in 1.. {
         if core.shared.is_stopping() {
             return;
@@ -118,9 +110,11 @@ pub(super) async fn run(core: Rc<Core>) {
         let measure = move || (directories.measure(&*fs, &mut known, pass), known);
         let Ok((reassigned, sizes)) = core.shared.pool.call_long(measure).await else { return };
         known = sizes;
-        let mut silent = BTreeSet::new();
+        confirmations.retain(|path, _| is_listed(&known, path));
+        let mut budget = Budget::of(CONFIRMED_BYTES_MAX);
         for entry in reassigned {
-            settle(&core, entry, &mut silent).await;
+            let confirmation = confirmations.entry(entry.path.clone()).or_default();
+            settle(&core, entry, confirmation, &mut budget).await;
         }
         let logs = core.shared.directories.all().map(|it| it.partitions.load(Ordering::Relaxed));
         let steps = u32::try_from(logs.sum::<usize>() / LOGS_PER_INTERVAL).unwrap_or(u32::MAX);
@@ -128,13 +122,27 @@ pub(super) async fn run(core: Rc<Core>) {
     }
 }
 
+fn is_listed(known: &BTreeMap<PathBuf, Sizes>, path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let sizes = path.parent().and_then(|dir| known.get(dir));
+    sizes.zip(name).is_some_and(|(sizes, name)| sizes.contains_key(name))
+}
+
 /// Deletes a reassigned replica, keeps it for good, or leaves it to a later pass.
-async fn settle(core: &Rc<Core>, entry: Entry, silent: &mut BTreeSet<BrokerId>) -> Option<()> {
+async fn settle(
+    core: &Rc<Core>,
+    entry: Entry,
+    confirmation: &mut Confirmation,
+    budget: &mut Budget,
+) -> Option<()> {
     let (fs, now) = (Arc::clone(&core.shared.fs), core.wall_clock());
     let read = move || (entry.replica_end(&*fs), entry, fs);
     let (end, entry, fs) = core.shared.pool.call_long(read).await.ok()?;
     let is_obsolete = match end.ok()? {
-        Some(end) => leader_has(core, end, silent).await?,
+        Some(ReplicaEnd { topic_id, partition, start, last: Some(last), .. }) => {
+            confirmation.advance(core, (topic_id, partition), (start, last), budget).await?
+        }
+        Some(_) => true,
         None => false,
     };
     let finish = move || {
@@ -149,47 +157,4 @@ async fn settle(core: &Rc<Core>, entry: Entry, silent: &mut BTreeSet<BrokerId>) 
         }
     };
     core.shared.pool.call_long(finish).await.ok()
-}
-
-/// Whether a replica's records are on the leader or were deleted. `None` if no leader responds.
-async fn leader_has(
-    core: &Rc<Core>,
-    end: ReplicaEnd,
-    silent: &mut BTreeSet<BrokerId>,
-) -> Option<bool> {
-    let Some(last) = end.last else { return Some(true) };
-    leader_has_records(core, (end.topic_id, end.partition), last, silent).await
-}
-
-/// Whether the leader's log agrees with one that ends at this offset in this leader epoch.
-pub(crate) async fn leader_has_records(
-    core: &Rc<Core>,
-    (topic_id, index): (TopicId, PartitionIndex),
-    (epoch, offset): (LeaderEpoch, Offset),
-    silent: &mut BTreeSet<BrokerId>,
-) -> Option<bool> {
-    let image = core.image();
-    let Some(topic) = image.topics().by_id(topic_id) else {
-        return Some(image.topics().deleted().any(|id| id == topic_id));
-    };
-    let partition = topic.partition(index)?;
-    let leader = partition.leader.filter(|leader| !silent.contains(leader))?;
-    let asked = OffsetForLeaderPartition::default()
-        .with_partition(index.0)
-        .with_current_leader_epoch(partition.leader_epoch.0)
-        .with_leader_epoch(epoch.0);
-    let asked = OffsetForLeaderTopic::default()
-        .with_topic(TopicName(text(topic.name())))
-        .with_partitions(vec![asked]);
-    let request = OffsetForLeaderEpochRequest::default()
-        .with_replica_id(core.shared.node_id().0.into())
-        .with_topics(vec![asked]);
-    let api = (OffsetForLeaderEpochRequest::KEY, REQUEST_VERSION);
-    let response: Option<OffsetForLeaderEpochResponse> =
-        nodes::ask(core, leader, api, &request).await;
-    silent.extend(response.is_none().then_some(leader));
-    let found = response?.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
-    // The request names the topic, and another topic may have taken the name meanwhile.
-    core.image().topics().by_id(topic_id)?;
-    Some(found.leader_epoch == epoch.0 && found.end_offset >= offset.0)
 }

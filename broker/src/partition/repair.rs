@@ -4,7 +4,7 @@
 //! | --- | --- | --- | --- |
 //! | patch the segment in place | the leader has the same batches | the damaged range | nothing |
 //! | truncate, and set the rest aside | the disk has room for both copies | the rest | the rest |
-//! | truncate, and delete the rest | the leader confirms that it has the records | the rest | nothing |
+//! | truncate, and delete the rest | the leader has served the rest intact | the rest, twice | nothing |
 //!
 //! Otherwise the replica stays offline until there is room.
 
@@ -15,12 +15,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::FetchRequest;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::protocol::Request;
-use protocol_compat::hot::replication::{FollowerAnswer, Place as Key, VERSION};
+use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, Offset, PartitionIndex};
-use protocol_compat::{ErrorCode, codec};
 use storage::dirs::{DamagedLog, LogDir};
 use storage::log::{DirectoryFailed, Patch, PatchStep};
 use storage::mutation::Protection;
@@ -29,11 +25,9 @@ use uuid::Uuid;
 use super::reopen::Attempt;
 use super::{Topic, offline};
 use crate::core::Core;
-use crate::log_dirs::set_aside::leader_has_records;
+use crate::log_dirs::confirm::{self, Budget, Confirmation, Fetched};
 use crate::log_dirs::space::Promise;
-use crate::net::nodes;
 
-const FETCH_BYTES: i32 = 1 << 20;
 /// Attempts in which the leader did not serve a patch, before the log is truncated instead.
 const FAILED_PATCHES_MAX: u32 = 5;
 
@@ -43,6 +37,7 @@ pub(super) struct History {
     failed_patches: u32,
     /// The survey of a log that waits for space or a leader, so that the log is read only once.
     waiting: Option<DamagedLog>,
+    confirmation: Confirmation,
     has_warned: bool,
 }
 
@@ -99,28 +94,12 @@ impl Repair<'_> {
         step == PatchStep::Done
     }
 
-    /// Fetches as a consumer, because a follower's request would vouch for this log. The records
-    /// are empty if the leader will not serve the offset, and `None` after a retriable error.
+    /// The records are empty if the leader will not serve the offset. `None` after a retriable error.
     async fn fetch(&self, offset: Offset) -> Option<Bytes> {
-        let metadata = self.core.image();
-        let image = metadata.topics().partition(self.topic.id, self.index)?;
-        let partition = FetchPartition::default()
-            .with_partition(self.index.0)
-            .with_current_leader_epoch(image.leader_epoch.0)
-            .with_fetch_offset(offset.0)
-            .with_partition_max_bytes(FETCH_BYTES);
-        let topic =
-            FetchTopic::default().with_topic_id(self.topic.id.0).with_partitions(vec![partition]);
-        let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
-        let body = codec::encode_request(VERSION, &request).ok()?;
-        let body =
-            nodes::send(self.core, image.leader?, (FetchRequest::KEY, VERSION), body).await?;
-        let found = FollowerAnswer::parse(body).ok()?.partitions.pop()?;
-        match found.error_code {
-            ErrorCode::None => Some(found.records),
-            ErrorCode::OffsetOutOfRange | ErrorCode::TopicAuthorizationFailed => Some(Bytes::new()),
-            _ => None,
-        }
+        Some(match confirm::fetch(self.core, (self.topic.id, self.index), offset).await? {
+            Fetched::Records(records) => records,
+            Fetched::OutOfRange | Fetched::Denied => Bytes::new(),
+        })
     }
 
     async fn truncate(&self, history: &mut History) -> Option<()> {
@@ -136,7 +115,7 @@ impl Repair<'_> {
         let bytes = log.truncated_bytes();
         let promise = self.core.shared.directories.space(self.directory).promise(bytes);
         let sets_aside = bytes == 0 || promise.is_some() || Protection::RepairBudget.is_disabled();
-        if !sets_aside && !self.is_on_leader(&log).await {
+        if !sets_aside && !self.is_on_leader(&log, &mut history.confirmation).await {
             if !std::mem::replace(&mut history.has_warned, true) {
                 tracing::error!(%partition, bytes, "too little disk space to set a damaged log aside, and the leader may lack its records: the repair waits for free space");
             }
@@ -149,6 +128,7 @@ impl Repair<'_> {
             history.waiting = Some(log);
             return None;
         }
+        history.confirmation = Confirmation::default();
         let path = self.job(move |dir, _| dir.truncate_damaged(log, sets_aside)).await?;
         if let Some(promise) = promise {
             tokio::task::spawn_local(keep_until_in_sync(Rc::clone(self.core), key, promise));
@@ -159,10 +139,12 @@ impl Repair<'_> {
         Some(())
     }
 
-    async fn is_on_leader(&self, log: &DamagedLog) -> bool {
+    async fn is_on_leader(&self, log: &DamagedLog, confirmation: &mut Confirmation) -> bool {
         let Some(end) = log.committed_end() else { return false };
-        let (key, silent) = ((self.topic.id, self.index), &mut Default::default());
-        leader_has_records(self.core, key, end, silent).await == Some(true)
+        let (key, range) = ((self.topic.id, self.index), (log.truncated_from(), end));
+        // The replica fetches these records again anyway, so its size limits the cost.
+        let budget = &mut Budget::of(usize::MAX);
+        confirmation.advance(self.core, key, range, budget).await == Some(true)
     }
 
     async fn job<R: Send + 'static>(
@@ -191,7 +173,7 @@ async fn keep_until_in_sync(core: Rc<Core>, (topic, index): Key, _promise: Promi
         let image = metadata.topics().partition(topic, index);
         image.is_some_and(|it| it.replicas.contains(&me) && !it.isr.contains(&me))
     };
-    while is_catching_up() {
+    while is_catching_up() && !core.shared.is_stopping() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use integration::harness::damage::files_in;
-use integration::harness::{Cluster, build_kelda, eventually, skip};
+use integration::harness::{Broker, Cluster, build_kelda, eventually, skip};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
@@ -190,6 +190,121 @@ fn a_replica_that_was_reassigned_during_downtime_goes_once_the_leader_has_its_re
     eventually(|| router.reassign("t", 0, &[1, 2]))?;
     cluster.node(3).start_again();
     await_removal(&[cluster.node(3).data()], "t-")
+}
+
+#[test]
+fn a_reassigned_replica_stays_if_a_repair_of_the_leader_gave_up_its_records() -> Result<()> {
+    let (mut cluster, _) = start(3, &[("min.insync.replicas", "1")]);
+    let router = Router::new(vec![cluster.node(1).address()]);
+    router.create("t", &[&[1, 3]], &[])?;
+    write(&router, "t", 0, "record", 5)?;
+    cluster.await_healthy()?;
+    cluster.node(3).stop();
+    eventually(|| router.reassign("t", 0, &[1]))?;
+    cluster.node(1).stop();
+    let dir = cluster.node(1).data().join("t-0");
+    let (segment, end) = find(&dir, "record-2").context("not written")?;
+    fs::OpenOptions::new().write(true).open(segment)?.set_len(end)?;
+    assert!(kelda_log(&["repair", "--apply"], &dir)?.0);
+    cluster.start_nodes(&[1, 3]);
+    until("the replica is kept", || Ok(cluster.node(3).has_logged("kept a reassigned replica")))?;
+    assert!(find(&cluster.node(3).data(), "record-4").is_some());
+    Ok(())
+}
+
+#[test]
+fn a_replica_that_was_repaired_by_mistake_is_fetched_again_as_advised() -> Result<()> {
+    let (mut cluster, router) = start(3, &[]);
+    router.create("t", &[ALL], &[])?;
+    let written = write(&router, "t", 0, "record", 5)?;
+    cluster.await_healthy()?;
+    cluster.node(3).stop();
+    let data = cluster.node(3).data();
+    corrupt(&data.join("t-0"), "record-2")?;
+    let (_, report) = kelda_log(&["repair", "--apply"], &data.join("t-0"))?;
+    assert!(report.contains("if another replica is intact, move this partition"), "{report}");
+    fs::rename(data.join("t-0"), data.with_file_name("repaired"))?;
+    cluster.node(3).start_again();
+    assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn an_old_copy_from_another_replica_is_damage() -> Result<()> {
+    let (mut cluster, router) = start(3, &[]);
+    router.create("t", &[ALL], &[])?;
+    let mut written = write(&router, "t", 0, "early", 2)?;
+    let (dir, old) =
+        (cluster.node(1).data().join("t-0"), cluster.node(1).data().with_file_name("old"));
+    cluster.node(2).stop();
+    copy(&cluster.node(2).data().join("t-0"), &old)?;
+    cluster.node(2).start_again();
+    written.extend(write(&lead(&mut cluster, 1)?, "t", 0, "late", 3)?);
+    cluster.nodes.iter_mut().rev().for_each(Broker::stop);
+    fs::remove_dir_all(&dir)?;
+    fs::rename(&old, &dir)?;
+    assert!(!kelda_log(&["verify"], &dir)?.0);
+    cluster.start_all();
+    assert_eq!(values(&lead(&mut cluster, 1)?, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn an_old_copy_of_a_log_directory_serves_no_sole_replica_until_it_is_accepted() -> Result<()> {
+    let mut cluster = unstarted(1, &[]);
+    let data = cluster.node(1).data();
+    let [old, current, metadata] = ["old", "current", "metadata"].map(|it| data.with_file_name(it));
+    cluster.node(1).set("metadata.log.dir", &metadata.to_string_lossy());
+    cluster.start_all();
+    let router = cluster.router();
+    router.create("t", &[&[1]], &[])?;
+    let early = write(&router, "t", 0, "early", 2)?;
+    cluster.node(1).stop();
+    copy(&data, &old)?;
+    cluster.node(1).start_again();
+    let late = write(&router, "t", 0, "late", 3)?;
+    let swap = |cluster: &mut Cluster, out: &Path, back: &Path| -> Result<()> {
+        cluster.node(1).stop();
+        fs::rename(&data, out)?;
+        fs::rename(back, &data)?;
+        Ok(())
+    };
+    swap(&mut cluster, &current, &old)?;
+    cluster.node(1).start_again();
+    assert!(cluster.node(1).has_logged("is a copy from before this broker's last start"));
+    until("the replica is offline", || Ok(cluster.node(1).has_logged("replica went offline")))?;
+
+    // The current directory has missed a start as well, and the same command accepts it.
+    swap(&mut cluster, &old, &current)?;
+    cluster.node(1).start_again();
+    cluster.node(1).stop();
+    assert!(kelda_log(&["repair", "--apply"], &data)?.0);
+    cluster.node(1).start_again();
+    assert_eq!(values(&router, "t", 0)?, [early, late].concat());
+    Ok(())
+}
+
+#[test]
+fn a_second_copy_stays_if_the_replica_is_damaged_or_lacks_a_segment() -> Result<()> {
+    for lacks_segment in [false, true] {
+        let mut cluster = unstarted(1, &[]);
+        let [first, second] = two_directories(cluster.node(1));
+        cluster.start_all();
+        let router = cluster.router();
+        router.create("t", &[&[1]], &[("internal.segment.bytes", "1024")])?;
+        write(&router, "t", 0, "record", 40)?;
+        cluster.node(1).stop();
+        let (home, other) =
+            if first.join("t-0").exists() { (first, second) } else { (second, first) };
+        copy(&home.join("t-0"), &other.join("t-0"))?;
+        let segment = corrupt(&home.join("t-0"), "record-15")?;
+        if lacks_segment {
+            fs::remove_file(segment)?;
+        }
+        cluster.node(1).start_again();
+        assert!(find(&strays(&other)?[0], "record-15").is_some());
+    }
+    Ok(())
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Result;
+use integration::harness::damage::files_in;
 use integration::harness::{Cluster, FAST_SCRUBBER};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
@@ -107,6 +108,35 @@ fn a_damaged_compacted_log_is_set_aside_only_if_there_is_room() -> Result<()> {
         assert_eq!(stray_count(&node.data())?, usize::from(has_room));
         assert_eq!(values(&lead(&mut cluster, id)?, "t", 0)?[0], "newest");
     }
+    Ok(())
+}
+
+#[test]
+fn a_repair_deletes_no_record_that_is_damaged_on_the_leader() -> Result<()> {
+    let (mut cluster, router) = start(3, &[FAST_CLEANER, ("kelda.scrub.bytes.per.second", "0")]);
+    router.create("t", &[&[1, 2]], &[COMPACTED, &[("min.insync.replicas", "1")]].concat())?;
+    for value in ["superseded", "newest"] {
+        put(&router, "key", Some(value))?;
+    }
+    compact_away(&mut cluster, &router, 2, "superseded")?;
+    put(&router, "other", Some("precious"))?;
+    cluster.await_healthy()?;
+    [2, 1].into_iter().for_each(|id| cluster.node(id).stop());
+    let [leader, follower] = [1, 2].map(|id| cluster.node(id).data().join("t-0"));
+    for (directory, text) in [(&leader, "precious"), (&follower, "newest")] {
+        let replaced =
+            files_in(directory).into_iter().filter(|it| name(it).ends_with(".log.deleted"));
+        replaced.into_iter().try_for_each(fs::remove_file)?;
+        corrupt(directory, text)?;
+    }
+    cluster.node(1).set("log.cleaner.enable", "false");
+    cluster.node(2).set("kelda.low.space.bytes", &crowded_mark()?);
+    cluster.node(2).set("kelda.scrub.bytes.per.second", "1000000");
+    cluster.start_nodes(&[1, 2]);
+    until("a replica is offline on each node", || {
+        Ok([1, 2].iter().all(|id| cluster.node(*id).has_logged("replica went offline")))
+    })?;
+    assert!(find(&follower, "precious").is_some());
     Ok(())
 }
 

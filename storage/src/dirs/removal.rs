@@ -92,8 +92,16 @@ impl LogDir {
         match (self.provenance(partition), tail::end(fs, &dir)) {
             (Provenance::Foreign, _) | (_, Ok(tail::End::Unknown) | Err(_)) => false,
             (_, Ok(tail::End::Empty)) => true,
-            (_, Ok(tail::End::Batch(last))) => tail::holds(fs, other, &last).unwrap_or(false),
+            (_, Ok(tail::End::Batch(_))) => tail::holds_all(fs, other, &dir).unwrap_or(false),
         }
+    }
+
+    /// Keeps a log offline until it is repaired, because the log directory is an old copy.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn mark_outdated(&self, partition: &TopicPartition) -> Result<(), DirectoryFailed> {
+        evidence::mark_journal_lost(&*self.fs, &self.path_of(partition), Offset(0))
     }
 
     /// Takes over how far `from` knew a log to be durable, if that log was moved here by hand. An

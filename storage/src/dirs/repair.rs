@@ -30,8 +30,14 @@ impl DamagedLog {
         self.size_bytes.saturating_sub(self.prefix.as_ref().map_or(0, Prefix::size_bytes))
     }
 
+    /// The first offset that a truncation removes.
+    #[must_use]
+    pub fn truncated_from(&self) -> Offset {
+        self.prefix.as_ref().map_or(self.evidence.offsets.log_start, Prefix::end)
+    }
+
     /// The leader epoch of the last durable record and the offset after it, if they are known.
-    /// A leader whose log agrees with them has every committed record of this log.
+    /// A leader whose log agrees with them has had every committed record of this log.
     #[must_use]
     pub fn committed_end(&self) -> Option<(LeaderEpoch, Offset)> {
         let manifest = self.evidence.manifest.as_ref().filter(|_| self.evidence.doubt.is_none())?;

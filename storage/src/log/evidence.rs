@@ -33,7 +33,7 @@ pub(crate) struct Evidence {
 /// A reason to distrust a log that only a repair or the leader can remove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Doubt {
-    /// The log may have reached any offset.
+    /// The log may have reached any offset: its journal is lost, or its log directory is an old copy.
     JournalLost,
     /// The log was truncated after this copy of its directory was made.
     Outdated,
@@ -44,7 +44,9 @@ impl Doubt {
     pub(crate) fn damage(self, dir: &Path, segments: &[(Offset, u64)]) -> Damage {
         let (base, size) = segments.last().copied().unwrap_or_default();
         let reason = match self {
-            Self::JournalLost => "the journal was lost, so later records may be missing",
+            Self::JournalLost => {
+                "the journal was lost or the log directory is an old copy, so later records may be missing"
+            }
             Self::Outdated => "the directory is from another time: it predates a truncation",
         };
         Damage::new(dir.join(names::file_name(base, LOG_SUFFIX)), size, reason)
@@ -76,20 +78,25 @@ impl Evidence {
         let mut evidence = match read_manifest(fs, dir)?.filter(|_| !is_disabled) {
             Some(manifest) => {
                 let recorded = checkpoints.durable().get(partition);
-                let later = recorded.filter(|it| {
+                let replaced = recorded.filter(|it| {
                     it.topic_id == manifest.topic_id
-                        && is_later_generation(it.generation, manifest.generation)
+                        && ![0, manifest.generation].contains(&it.generation)
+                        && !is_later_generation(manifest.generation, it.generation)
                         && !Protection::FileProvenance.is_disabled()
                 });
+                let is_outdated = replaced
+                    .is_some_and(|it| is_later_generation(it.generation, manifest.generation));
+                // An unrelated generation is another replica's, unless an earlier release chose it.
+                let replaced = replaced.filter(|_| is_outdated || manifest.name_crc.is_some());
                 let recorded = recorded.filter(|it| it.generation == manifest.generation);
                 let newer = recorded.map(|it| it.offsets).unwrap_or_default();
                 let mut evidence = Self::of_manifest(manifest, newer);
                 if in_cache {
                     evidence.expected_end = evidence.expected_end.max(newer.high_watermark);
                 }
-                if let Some(later) = later {
-                    evidence.doubt = Some(Doubt::Outdated);
-                    evidence.expected_end = evidence.expected_end.max(later.offsets.flushed);
+                if let Some(replaced) = replaced {
+                    evidence.doubt = is_outdated.then_some(Doubt::Outdated);
+                    evidence.expected_end = evidence.expected_end.max(replaced.offsets.flushed);
                 }
                 evidence
             }

@@ -1,16 +1,17 @@
-//! Reads the end of a log that is not open, to prove that another copy holds its records.
+//! Reads a log that is not open, to prove that another copy holds its records.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use protocol_compat::batch::BatchHeader;
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use super::jobs::failed;
 use super::scan::{Scanner, Step, find_batch, intact_end};
 use super::{DirectoryFailed, evidence};
-use crate::disk::{File, FileSystem, OpenMode};
+use crate::disk::{File, FileRef, FileSystem, OpenMode};
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
 
@@ -82,8 +83,17 @@ pub(crate) fn end(fs: &dyn FileSystem, dir: &Path) -> Result<End, DirectoryFaile
     Ok(if is_empty { End::Empty } else { End::Unknown })
 }
 
-/// Whether the log in `dir` has this batch. Logs that agree on an offset's leader epoch agree on
-/// everything before it.
+/// The log start offset, or a lower offset if only a checkpoint has the latest one.
+pub(crate) fn start(fs: &dyn FileSystem, dir: &Path) -> Result<Offset, DirectoryFailed> {
+    let first = segments(fs, dir)?.first().map(|(base, _)| *base).unwrap_or_default();
+    Ok(first.max(recorded_start(fs, dir)?))
+}
+
+fn recorded_start(fs: &dyn FileSystem, dir: &Path) -> Result<Offset, DirectoryFailed> {
+    Ok(evidence::read_manifest(fs, dir)?.map(|it| it.offsets.log_start).unwrap_or_default())
+}
+
+/// Whether the log in `dir` has this batch.
 pub(crate) fn holds(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -96,8 +106,88 @@ pub(crate) fn holds(
         find_batch(&*file, 0, file.size()?, batch.base_offset)
     };
     let found = find().map_err(|cause| failed("reading of", &path, cause))?;
-    let key = |it: &BatchHeader| (it.base_offset, it.partition_leader_epoch, it.crc);
     Ok(found.is_some_and(|(_, found)| key(&found) == key(batch)))
+}
+
+fn key(batch: &BatchHeader) -> (Offset, LeaderEpoch, u32) {
+    (batch.base_offset, batch.partition_leader_epoch, batch.crc)
+}
+
+/// Whether the log in `kept` has every batch of the log in `copy` from its own log start offset
+/// on, with a valid checksum. Reads the headers of `copy`, and all of `kept`.
+pub(crate) fn holds_all(
+    fs: &dyn FileSystem,
+    kept: &Path,
+    copy: &Path,
+) -> Result<bool, DirectoryFailed> {
+    let from = recorded_start(fs, kept)?.max(recorded_start(fs, copy)?);
+    let mut wanted = Headers::of(fs, copy, false)?;
+    let mut held = Headers::of(fs, kept, true)?;
+    while let Some(batch) = wanted.next_from(from)? {
+        if held.next_from(batch.base_offset)?.is_none_or(|found| key(&found) != key(&batch)) {
+            return Ok(false);
+        }
+    }
+    Ok(!wanted.has_skipped)
+}
+
+/// The batch headers of a log, read a segment at a time. A segment ends at its first invalid batch.
+struct Headers<'a> {
+    fs: &'a dyn FileSystem,
+    segments: std::vec::IntoIter<(Offset, PathBuf)>,
+    /// The open segment, and the position after `window`.
+    current: Option<(PathBuf, FileRef, u64)>,
+    window: VecDeque<BatchHeader>,
+    verifies: bool,
+    /// Invalid data was found before the last segment.
+    has_skipped: bool,
+}
+
+impl<'a> Headers<'a> {
+    const WINDOW: usize = 4096;
+
+    fn of(fs: &'a dyn FileSystem, dir: &Path, verifies: bool) -> Result<Self, DirectoryFailed> {
+        let (segments, window) = (segments(fs, dir)?.into_iter(), VecDeque::new());
+        Ok(Self { fs, segments, current: None, window, verifies, has_skipped: false })
+    }
+
+    /// The next batch that has an offset at or above `offset`.
+    fn next_from(&mut self, offset: Offset) -> Result<Option<BatchHeader>, DirectoryFailed> {
+        loop {
+            if let Some(header) = self.window.pop_front() {
+                if header.last_offset() >= offset {
+                    return Ok(Some(header));
+                }
+            } else if let Some((path, file, position)) = self.current.take() {
+                let next = self.fill(&*file, position);
+                let next = next.map_err(|cause| failed("reading of", &path, cause))?;
+                self.current = next.map(|position| (path, file, position));
+            } else if let Some((_, path)) = self.segments.next() {
+                let file = self.fs.open(&path, OpenMode::Read);
+                let file = file.map_err(|cause| failed("opening of", &path, cause))?;
+                self.current = Some((path, file, 0));
+            } else {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Returns the position at which the segment continues, if it does.
+    fn fill(&mut self, file: &dyn File, position: u64) -> io::Result<Option<u64>> {
+        let scan = if self.verifies { Scanner::whole } else { Scanner::headers };
+        let mut scanner = scan(file, position, file.size()?);
+        while self.window.len() < Self::WINDOW {
+            match scanner.step()? {
+                Step::Batch(header) => self.window.push_back(header),
+                Step::End => return Ok(None),
+                Step::Bad(_) | Step::OldMagic(_) => {
+                    self.has_skipped |= self.segments.len() > 0;
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(scanner.position()))
+    }
 }
 
 /// Durably appends those batches of `source` that continue the intact end of a segment. Returns

@@ -233,6 +233,10 @@ impl Prefix {
         Ok(kept.map(|kept| Self { kept, size_bytes: kept_bytes, is_everything }))
     }
 
+    pub(crate) fn end(&self) -> Offset {
+        self.kept.end
+    }
+
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes
     }

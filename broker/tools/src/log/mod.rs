@@ -23,9 +23,10 @@ use crate::{counted, owner, say};
 const METADATA_DIR: &str = "__cluster_metadata-0";
 const REPLICA_ADVICE: &str = "If the partition has another intact replica, do not apply a repair: \
     start the broker, and it fetches the damaged records from the leader.";
-const DIVERGENCE_ADVICE: &str = "If the partition has other replicas, stop their brokers and move \
-    its directory out of their log directories before you start this broker. Otherwise the \
-    replicas keep different records.";
+const DIVERGENCE_ADVICE: &str = "Before you start this broker: if another replica is intact, move \
+    this partition directory out of the log directory, and the broker fetches that replica. If the \
+    other replicas are damaged, stop their brokers and move their partition directories away. \
+    Otherwise the replicas keep different records.";
 
 #[derive(Debug, Args)]
 pub(super) struct Log {

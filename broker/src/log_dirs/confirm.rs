@@ -1,0 +1,238 @@
+//! Proves that a partition's leader can serve the records of a local copy before it is deleted.
+//!
+//! Equal leader epochs show only that the leader once had the records. Its copy may be damaged, or
+//! an offline repair may have given some up, so the proof reads them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    FetchRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, TopicName,
+};
+use kafka_protocol::protocol::Request;
+use kelda_client::client::text;
+use kelda_config::TopicConfig;
+use protocol_compat::batch::{BatchHeader, BatchIter};
+use protocol_compat::hot::replication::{FollowerAnswer, Place as Key, VERSION};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
+use protocol_compat::{ErrorCode, codec};
+
+use crate::core::Core;
+use crate::net::nodes;
+
+const FETCH_BYTES: i32 = 1 << 20;
+const EPOCH_REQUEST_VERSION: i16 = 4;
+const OFFSETS_REQUEST_VERSION: i16 = 7;
+
+/// The leader's response to [`fetch`].
+pub(crate) enum Fetched {
+    Records(Bytes),
+    OutOfRange,
+    Denied,
+}
+
+/// Fetches as a consumer, because a follower's request would vouch for this broker's log.
+/// `None` after a retriable error.
+pub(crate) async fn fetch(core: &Rc<Core>, (topic, index): Key, offset: Offset) -> Option<Fetched> {
+    let metadata = core.image();
+    let image = metadata.topics().partition(topic, index)?;
+    let partition = FetchPartition::default()
+        .with_partition(index.0)
+        .with_current_leader_epoch(image.leader_epoch.0)
+        .with_fetch_offset(offset.0)
+        .with_partition_max_bytes(FETCH_BYTES);
+    let topic = FetchTopic::default().with_topic_id(topic.0).with_partitions(vec![partition]);
+    let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
+    let body = codec::encode_request(VERSION, &request).ok()?;
+    let body = nodes::send(core, image.leader?, (FetchRequest::KEY, VERSION), body).await?;
+    let found = FollowerAnswer::parse(body).ok()?.partitions.pop()?;
+    match found.error_code {
+        ErrorCode::None => Some(Fetched::Records(found.records)),
+        ErrorCode::OffsetOutOfRange => Some(Fetched::OutOfRange),
+        ErrorCode::TopicAuthorizationFailed => Some(Fetched::Denied),
+        _ => None,
+    }
+}
+
+/// What a series of confirmations may still spend.
+pub(crate) struct Budget {
+    bytes: usize,
+    /// Leaders that did not respond are not asked again.
+    silent: BTreeSet<BrokerId>,
+}
+
+impl Budget {
+    pub(crate) fn of(bytes: usize) -> Self {
+        Self { bytes, silent: BTreeSet::new() }
+    }
+}
+
+/// The progress of one proof. It can be continued after a retriable error or a spent budget.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmation {
+    /// The leader that has served the records, and the offset up to which it has.
+    served: Option<(BrokerId, Offset)>,
+}
+
+impl Confirmation {
+    /// Whether the leader serves the records from `start` to the end of a copy, whose last batch
+    /// has this leader epoch. Records that retention or compaction removed count as served.
+    /// `None` if that is not known yet.
+    pub(crate) async fn advance(
+        &mut self,
+        core: &Rc<Core>,
+        key: Key,
+        (start, (epoch, end)): (Offset, (LeaderEpoch, Offset)),
+        budget: &mut Budget,
+    ) -> Option<bool> {
+        let image = core.image();
+        let Some(topic) = image.topics().by_id(key.0) else {
+            return Some(image.topics().deleted().any(|id| id == key.0));
+        };
+        let leader_now = || core.image().topics().partition(key.0, key.1)?.leader;
+        let leader = leader_now().filter(|leader| !budget.silent.contains(leader))?;
+        if !has_same_history(core, key, leader, (epoch, end), budget).await? {
+            return Some(false);
+        }
+        let config = TopicConfig::effective(core.config(), image.configs(), topic.name());
+        let mut next = self.served.filter(|it| it.0 == leader).map_or(start, |it| it.1);
+        while next < end {
+            if budget.bytes == 0 || core.shared.is_stopping() {
+                return None;
+            }
+            let fetched = fetch(core, key, next).await?;
+            let after = match fetched {
+                Fetched::Denied => return Some(false),
+                Fetched::OutOfRange => log_start(core, key, leader).await?,
+                Fetched::Records(records) => {
+                    budget.bytes = budget.bytes.saturating_sub(records.len());
+                    match intact_end(&records, next..end, config.log.cleanup_policy.compact) {
+                        Some(after) => after,
+                        None => return Some(false),
+                    }
+                }
+            };
+            // Without progress, the leader's high watermark is still below the end.
+            if after <= next || leader_now() != Some(leader) {
+                return None;
+            }
+            next = after;
+            self.served = Some((leader, next));
+        }
+        Some(true)
+    }
+}
+
+/// The offset after the batches, or `None` if they lack records of `wanted`.
+fn intact_end(records: &[u8], wanted: Range<Offset>, is_compacted: bool) -> Option<Offset> {
+    let mut next = wanted.start;
+    for batch in BatchIter::new(records) {
+        let batch = batch.ok().filter(|it| it.header.crc_matches(it.bytes))?;
+        let has_gap = batch.header.base_offset > next && !is_compacted;
+        if has_gap || batch.header.base_offset < wanted.end && covers_loss(&batch.header) {
+            return None;
+        }
+        next = batch.header.next_offset();
+        if next >= wanted.end {
+            break;
+        }
+    }
+    Some(next)
+}
+
+/// Whether an offline repair wrote this batch in the place of lost records.
+fn covers_loss(header: &BatchHeader) -> bool {
+    header.producer().is_none()
+        && header.max_timestamp.0 < 0
+        && header.records_count <= header.last_offset_delta
+}
+
+async fn log_start(core: &Rc<Core>, (topic, index): Key, leader: BrokerId) -> Option<Offset> {
+    const EARLIEST: i64 = -2;
+    let name = TopicName(text(core.image().topics().by_id(topic)?.name()));
+    let asked = ListOffsetsPartition::default()
+        .with_partition_index(index.0)
+        .with_current_leader_epoch(-1)
+        .with_timestamp(EARLIEST);
+    let asked = ListOffsetsTopic::default().with_name(name).with_partitions(vec![asked]);
+    let request =
+        ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![asked]);
+    let api = (ListOffsetsRequest::KEY, OFFSETS_REQUEST_VERSION);
+    let mut response: ListOffsetsResponse = nodes::ask(core, leader, api, &request).await?;
+    let found = response.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
+    Some(Offset(found.offset))
+}
+
+/// Whether the leader's log agrees with one that ends at this offset in this leader epoch.
+async fn has_same_history(
+    core: &Rc<Core>,
+    (topic_id, index): Key,
+    leader: BrokerId,
+    (epoch, end): (LeaderEpoch, Offset),
+    budget: &mut Budget,
+) -> Option<bool> {
+    let image = core.image();
+    let topic = image.topics().by_id(topic_id)?;
+    let asked = OffsetForLeaderPartition::default()
+        .with_partition(index.0)
+        .with_current_leader_epoch(topic.partition(index)?.leader_epoch.0)
+        .with_leader_epoch(epoch.0);
+    let asked = OffsetForLeaderTopic::default()
+        .with_topic(TopicName(text(topic.name())))
+        .with_partitions(vec![asked]);
+    let request = OffsetForLeaderEpochRequest::default()
+        .with_replica_id(core.shared.node_id().0.into())
+        .with_topics(vec![asked]);
+    let api = (OffsetForLeaderEpochRequest::KEY, EPOCH_REQUEST_VERSION);
+    let response: Option<OffsetForLeaderEpochResponse> =
+        nodes::ask(core, leader, api, &request).await;
+    budget.silent.extend(response.is_none().then_some(leader));
+    let found = response?.topics.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
+    // The request names the topic, and another topic may have taken the name meanwhile.
+    core.image().topics().by_id(topic_id)?;
+    Some(found.leader_epoch == epoch.0 && found.end_offset >= end.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    use protocol_compat::ids::Timestamp;
+
+    use super::*;
+
+    fn batch(base: i64, last: i64, timestamp: i64) -> Vec<u8> {
+        let mut builder =
+            BatchBuilder::new(BatchOptions { base_offset: Offset(base), ..Default::default() });
+        let record = NewRecord { timestamp: Timestamp(timestamp), ..NewRecord::default() };
+        builder.push(record).expect("a small record");
+        builder.set_last_offset(Offset(last));
+        builder.build().expect("a batch").to_vec()
+    }
+
+    #[test]
+    fn damage_gaps_and_repaired_offsets_are_no_records() {
+        let mut damaged = batch(1, 1, 5);
+        *damaged.last_mut().expect("a record") ^= 1;
+        for (second, is_compacted, expected) in [
+            (batch(1, 1, -1), false, Some(2)),
+            (batch(1, 3, 5), false, Some(4)),
+            (batch(2, 2, 5), true, Some(3)),
+            (batch(2, 2, 5), false, None),
+            (batch(1, 3, -1), true, None),
+            (damaged, true, None),
+        ] {
+            let records = [batch(0, 0, 5), second].concat();
+            let end = intact_end(&records, Offset(0)..Offset(9), is_compacted);
+            assert_eq!(end, expected.map(Offset), "{records:?}");
+            assert_eq!(intact_end(&records, Offset(0)..Offset(1), is_compacted), Some(Offset(1)));
+        }
+    }
+}
