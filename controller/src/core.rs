@@ -565,6 +565,7 @@ impl Core {
         if records.is_empty() {
             return Ok(());
         }
+        self.record_losses(records)?;
         self.node.append(&mut self.replay, records, clock::now_ms())?;
         self.unclean_is_due |= records.iter().any(elections::allows_unclean);
         let unclean = records.iter().filter(|record| elections::is_unclean(record)).count();

@@ -8,13 +8,16 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerRegistrationRequest;
-use protocol_compat::ids::{LeaderEpoch, ProducerId, Uuid};
+use protocol_compat::ids::{LeaderEpoch, PartitionIndex, ProducerId, TopicId, Uuid};
 use storage::mutation::Protection;
 
 use crate::image::configs::ConfigResourceKind;
 use crate::image::{ConfigResource, MetadataImage};
 use crate::records::MetadataRecord;
 use crate::records::metadata::ConfigRecord;
+
+/// The cluster-wide broker config that the controller sets after a loss of metadata.
+pub const RETENTION_PAUSED: &str = "kelda.retention.paused";
 
 pub(crate) const RESOURCE: &str = "-2";
 pub(crate) const QUORUM_ID: &str = "kelda.quorum.id";
@@ -67,6 +70,21 @@ pub fn restore_epoch(image: &MetadataImage) -> Option<LeaderEpoch> {
 #[must_use]
 pub fn restore_producer_id(image: &MetadataImage) -> Option<ProducerId> {
     get(image, RESTORE_PRODUCER_ID).map(ProducerId)
+}
+
+pub(crate) fn loss_epoch_name(topic: TopicId, index: PartitionIndex) -> String {
+    format!("kelda.loss.epoch.{}.{index}", topic.0)
+}
+
+/// Records of lower leader epochs may lack their successors, because a replica that was not known
+/// to be complete became the leader. The controller records this only for `__transaction_state`.
+#[must_use]
+pub fn loss_epoch(
+    image: &MetadataImage,
+    topic: TopicId,
+    index: PartitionIndex,
+) -> Option<LeaderEpoch> {
+    get(image, &loss_epoch_name(topic, index)).map(LeaderEpoch)
 }
 
 /// Tells the controller which quorum the broker's metadata comes from.

@@ -15,6 +15,9 @@ use crate::raft::quorum::Status;
 use crate::raft::quorum_store::QuorumStore;
 use crate::raft::recovery::Inspection;
 
+const PAUSES_RETENTION: &str = "pauses retention and compaction, because topic configs may \
+    revert: see \"Retention is paused\" in docs/runbook.md";
+
 /// Returns one line for each problem in the directory.
 ///
 /// # Errors
@@ -55,6 +58,7 @@ pub fn repair(
             "keep the metadata before offset {} and move the rest to *.damaged files. A single node loses all later changes, and renames the partitions of topics created later to *-stray",
             found.end.offset
         ));
+        steps.push(format!("a single node then {PAUSES_RETENTION}"));
     } else if !steps.is_empty() {
         steps.push("rebuild the damaged files; no record is lost".to_owned());
     }
@@ -93,6 +97,7 @@ pub fn force_vote(
         return Ok(steps);
     }
     steps.push("let this node vote. Metadata that no running voter has is lost".to_owned());
+    steps.push(format!("the cluster then {PAUSES_RETENTION}"));
     if apply {
         found.state.status = Status::Voting;
         if may_be_voter(fs, dir, &found.state)? {

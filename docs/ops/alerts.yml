@@ -82,6 +82,13 @@ groups:
         annotations:
           summary: "{{ $labels.logDirectory }} on {{ $labels.instance }} holds data that is set aside"
           description: "It may be the only copy of some records. List it with kelda log set-aside, then restore or purge it."
+      - alert: KeldaRetentionPaused
+        expr: kelda_retention_paused > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Retention and compaction are paused on {{ $labels.instance }}"
+          description: "Metadata was lost. Check the topic configs, then delete the cluster-wide config kelda.retention.paused."
       - alert: KeldaSpaceForecast
         expr: predict_linear(kelda_log_dir_usable_bytes[6h], 86400) < 0
         for: 30m

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use controller::history::RETENTION_PAUSED;
 use controller::image::ConfigsImage;
 use controller::image::configs::{ConfigMap, ConfigResource};
 use protocol_compat::batch::TimestampType;
@@ -35,6 +36,18 @@ pub struct TopicConfig {
     pub throttled_followers: Throttled,
 }
 
+const COORDINATOR_TOPICS: [&str; 3] =
+    ["__consumer_offsets", "__share_group_state", "__transaction_state"];
+
+/// The current value of `kelda.retention.paused`.
+#[must_use]
+pub fn is_retention_paused(broker: &BrokerConfig, configs: &ConfigsImage) -> bool {
+    let resources = [ConfigResource::broker(broker.node_id), ConfigResource::broker_default()];
+    let dynamic = resources.iter().find_map(|it| configs.get(it, RETENTION_PAUSED)).map(|it| &**it);
+    let value = dynamic.or_else(|| broker.settings.explicit_value(RETENTION_PAUSED));
+    value.and_then(valid::boolean).unwrap_or(false)
+}
+
 /// Where a topic's values come from, strongest first.
 struct Sources<'a> {
     topic: Option<&'a ConfigMap>,
@@ -54,10 +67,15 @@ impl TopicConfig {
             settings: &broker.settings,
         };
         // Most topics have no overrides, and then all use one thing.
-        if sources.topic.is_none() && sources.broker.is_none() && sources.broker_default.is_none() {
-            return broker.topic_defaults.clone();
+        let is_default =
+            sources.topic.is_none() && sources.broker.is_none() && sources.broker_default.is_none();
+        let mut config = if is_default { broker.topic_defaults.clone() } else { sources.read() };
+        // The coordinators' topics have fixed configs, and their logs must stay short.
+        if is_retention_paused(broker, configs) && !COORDINATOR_TOPICS.contains(&topic) {
+            (config.log.retention_ms, config.log.retention_bytes) = (None, None);
+            config.log.min_compaction_lag_ms = i64::MAX;
         }
-        sources.read()
+        config
     }
 
     /// What a topic without overrides uses, from the static settings alone.

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use crate::marker::Marker;
 
@@ -146,6 +146,9 @@ pub trait Shard {
     ) -> Option<Self::Undo> {
         None
     }
+
+    /// Announces the leader epoch of the records that a load replays next.
+    fn load_batch_of(&mut self, _leader_epoch: LeaderEpoch) {}
 
     /// Takes back one replayed record or end of a transaction. Called from the newest to the oldest.
     fn revert(&mut self, undo: Self::Undo);

@@ -220,7 +220,7 @@ impl Coordinators<TxnShard> {
         let limits =
             RuntimeConfig { batch_bytes_max: config.message_max_bytes, ..RuntimeConfig::default() };
         let txn = config.transactions;
-        Self::over(Runtime::new(limits, move |_, _| TxnShard::new(txn)))
+        Self::over(Runtime::new(limits, move |index, _| TxnShard::new(txn).with_partition(index)))
     }
 
     /// The transactions of this core, for its metrics.

@@ -76,6 +76,12 @@ impl StateCell {
     pub fn advance(&self, state: BrokerState) {
         self.0.fetch_max(state as u8, Ordering::Relaxed);
     }
+
+    /// Whether the controller has compared this broker's logs with the metadata. Until then the
+    /// topic configs may be older than the logs, and must not delete records.
+    pub(crate) fn has_recovered(&self) -> bool {
+        self.get() != BrokerState::Recovery
+    }
 }
 
 /// When this broker last heard of the cluster, in milliseconds after the start. What has never been heard is not missed.

@@ -6,6 +6,7 @@ pub(crate) mod stall;
 pub(crate) mod watchdog;
 
 use kelda_client::clock::wall_clock;
+use kelda_config::topic::is_retention_paused;
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use crate::core::shared::Shared;
@@ -58,6 +59,11 @@ pub(crate) fn write_metrics(text: &mut Text, shared: &Shared) {
         "kelda_clock_error_seconds",
         "How far the wall clock is ahead of the time that the brokers agree on; 0 within 2 s.",
         shared.clock.error_ms(monotonic(), wall_clock()) as f64 / 1000.0,
+    );
+    text.gauge(
+        "kelda_retention_paused",
+        "Whether kelda.retention.paused suspends retention and compaction.",
+        u8::from(is_retention_paused(&shared.config, shared.controller.image().configs())),
     );
     text.gauge(
         "kelda_damaged_replicas",

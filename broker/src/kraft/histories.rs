@@ -8,8 +8,11 @@ use protocol_compat::ids::BrokerId;
 /// What the log and `/readyz` say about such a node.
 pub(crate) const OTHER_HISTORY: &str = "belongs to another history of the metadata quorum: the \
     quorum was formed twice, or only some nodes were restored from a backup. Histories are never \
-    merged. Choose one, and move __cluster_metadata-0 out of the log directory on the nodes of the \
-    other; see \"Two histories\" in docs/cluster.md";
+    merged. Choose one, and give the nodes of the other empty log directories; see \"Two \
+    histories\" in docs/cluster.md";
+/// What a restored voter says about a candidate whose metadata would undo the restore.
+pub(super) const NOT_RESTORED: &str = "gets no vote, because this node was restored from a backup \
+    and that one was not: restore it too, and run `kelda log mark-restored` on it";
 
 #[derive(Debug, Default)]
 pub(super) struct Histories {

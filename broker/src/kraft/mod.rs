@@ -31,7 +31,7 @@ use protocol_compat::frame::RequestHeader;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 use tokio::sync::mpsc;
 
-use self::histories::{Histories, OTHER_HISTORY};
+use self::histories::{Histories, NOT_RESTORED, OTHER_HISTORY};
 use crate::net::link::{Link, Then, frame};
 use crate::net::transport;
 use crate::runtime::clock::monotonic;
@@ -282,6 +282,14 @@ impl Links {
     fn read_request(&self, key: i16, version: i16, body: &[u8]) -> Result<Request, ErrorCode> {
         let request = self.shared.speaker.read_request(key, version, body)?;
         let lineage = wire::request_lineage(key, version, body);
+        if let Request::Vote(vote) = &request
+            && lock(&self.shared.histories).own.is_undone_by(&lineage, vote.last.epoch)
+        {
+            if let Some(held_back) = lock(&self.shared.strangers).line(monotonic()) {
+                tracing::warn!(held_back, "node {} {NOT_RESTORED}", vote.candidate.id);
+            }
+            return Err(ErrorCode::InvalidRequest);
+        }
         if !lock(&self.shared.histories).own.conflicts_with(&lineage) {
             return Ok(request);
         }

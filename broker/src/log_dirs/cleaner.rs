@@ -261,7 +261,8 @@ pub async fn run(core: Rc<Core>) {
     while !core.shared.is_stopping() {
         let config = Arc::clone(&changes.borrow_and_update());
         let survey = look(&core).await;
-        let has_place = config.enable && running.len() < config.threads;
+        let has_place =
+            config.enable && running.len() < config.threads && core.shared.state.has_recovered();
         if let Some(dirtiest) = survey.dirtiest.filter(|_| has_place) {
             running.spawn_local(clean(Rc::clone(&core), dirtiest, config));
             // The next look no longer finds it.

@@ -76,7 +76,7 @@ pub async fn run(core: Rc<Core>) {
             pruned = now;
             tokio::task::spawn_local(prune(Rc::clone(&core)));
         }
-        if now.duration_since(retention) >= every {
+        if now.duration_since(retention) >= every && core.shared.state.has_recovered() {
             retention = now;
             for partition in core.partitions.all() {
                 partition.check_clock(&core);

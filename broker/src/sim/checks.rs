@@ -9,6 +9,7 @@ use std::time::Duration;
 use controller::image::{PartitionImage, TopicImage};
 use protocol_compat::ids::{BrokerId, PartitionIndex};
 use storage::disk::{DirEntry, FileSystem};
+use storage::set_aside::{Entry, Reason};
 use tokio::time::{Instant, sleep_until};
 use tracing::Level;
 
@@ -196,6 +197,15 @@ fn list(node: &Node, dir: &Path) -> Vec<DirEntry> {
     node.machine.disk.borrow().list(dir).expect("a readable directory")
 }
 
+/// A crash can leave uncommitted records or half of a deletion, and no proof that they are obsolete.
+fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
+    use Reason::{Duplicate, JournalConflict, LeaderLacksRecords, Unreplayed};
+    let entry = Entry::read(&*node.machine.disk.borrow(), dir, name.to_owned());
+    let reason = entry.expect("a readable directory").map(|entry| entry.reason);
+    (node.machine.unfinished_runs.get() > 1 || node.machine.had_disk_errors.get())
+        && matches!(reason, Some(LeaderLacksRecords | Duplicate | Unreplayed | JournalConflict))
+}
+
 /// Each node holds one directory for each of its replicas, and no segment below the log start.
 pub(super) fn deleted_data_is_gone(workload: &Workload) -> Outcome {
     let (cluster, logs) = (&workload.cluster, workload.logs());
@@ -212,7 +222,10 @@ pub(super) fn deleted_data_is_gone(workload: &Workload) -> Outcome {
         let may_have_strays = cluster.takes_snapshots || node.machine.was_damaged.get();
         for dir in &node.log_dirs {
             for DirEntry { name, .. } in list(node, dir).into_iter().filter(|entry| entry.is_dir) {
-                if name == METADATA_DIRECTORY || may_have_strays && name.ends_with("-stray") {
+                let is_stray = name.ends_with("-stray");
+                if name == METADATA_DIRECTORY
+                    || is_stray && (may_have_strays || is_kept_after_crash(node, dir, &name))
+                {
                     continue;
                 }
                 let path = dir.join(&name);

@@ -135,10 +135,13 @@ impl Node {
         self.sigterm.replace(Some(sigterm));
         self.started.notify_waiters();
         let own = Rc::clone(&process);
+        self.machine.unfinished_runs.update(|count| count + 1);
         process.spawn_event_loop(LocalSet::new(), async move {
             let got_sigterm = Cell::new(false);
             let stop = async { got_sigterm.set(terminated.await.is_ok()) };
             let result = Box::pin(server::run_until(config, stop)).await;
+            let is_clean = own.is_alive() && result.is_ok();
+            own.machine.unfinished_runs.update(|count| count - usize::from(is_clean));
             if own.is_alive() {
                 tracing::info!(?result, "SIM exit");
                 checks::log_directories(&own);

@@ -8,8 +8,10 @@ use protocol_compat::ids::BrokerId;
 use storage::mutation::Protection;
 
 use super::Core;
+use crate::decide::epochs::Cause;
 use crate::decide::{brokers, epochs, producer_ids};
 use crate::error::ControllerError;
+use crate::records::MetadataRecord;
 use crate::{bootstrap, clock, history, log_report};
 
 impl Core {
@@ -35,9 +37,18 @@ impl Core {
             self.append(&records)?;
             tracing::warn!("restored from a backup: fenced all transactional producers");
         }
-        let records = self.with_context(|context, _, _| epochs::raise_all(context, floor));
+        let cause = if is_restore { Cause::Restore } else { Cause::Loss };
+        let records = self.with_context(|context, _, _| epochs::raise_all(context, floor, cause));
         tracing::warn!(epoch = %floor, "metadata was restored or repaired: raised all leader epochs");
         self.append(&records)
+    }
+
+    /// Runs before every append, so that a new leader learns of a loss no later than of its election.
+    pub(super) fn record_losses(&mut self, next: &[MetadataRecord]) -> Result<(), ControllerError> {
+        if Protection::UniqueIds.is_disabled() {
+            return Ok(());
+        }
+        self.append(&epochs::transaction_losses(self.replay.image(), next))
     }
 
     /// Runs before a heartbeat can make its broker a leader.
@@ -58,7 +69,7 @@ impl Core {
         if !records.is_empty() {
             tracing::warn!(
                 %broker,
-                partitions = records.len(),
+                partitions = records.len() - 1,
                 "the metadata is older than a broker's logs: raised the leader epochs"
             );
         }

@@ -73,6 +73,7 @@ pub(crate) fn register(
         let event = if request.previous_broker_epoch == before.epoch.0 || !context.elr_enabled() {
             BrokerEvent::Leaves(id)
         } else if let Some(unflushed) = &unflushed {
+            records.extend(super::epochs::unflushed_transactions(context.image, id, unflushed));
             let lacks_directory =
                 before.log_dirs.iter().any(|id| !request.log_dirs.contains(&id.0));
             BrokerEvent::Crashed { id, unflushed, lacks_directory }

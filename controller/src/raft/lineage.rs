@@ -11,9 +11,13 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{LeaderEpoch, Uuid};
 use storage::mutation::Protection;
 
+use crate::history::is_after_loss;
+
 /// How many of the latest epochs a node remembers and sends.
 const EPOCHS_MAX: usize = 64;
 const EPOCH_BYTES: usize = 8;
+/// Stands in the place of an epoch in the entry that holds `restored_from`.
+const RESTORED: LeaderEpoch = LeaderEpoch(-1);
 
 /// The identity of a node's metadata history. That of an empty node conflicts with none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,6 +27,8 @@ pub struct Lineage {
     /// The CRC of each epoch's first batch, which covers the leader and the time of its election.
     /// Within one history an epoch has only one first batch, committed or not.
     epochs: BTreeMap<LeaderEpoch, u32>,
+    /// The Raft epoch of the backup that this node was restored from, until its log has a later one.
+    pub(crate) restored_from: Option<LeaderEpoch>,
 }
 
 impl Lineage {
@@ -34,10 +40,20 @@ impl Lineage {
         (ids_differ || self.epochs.iter().any(differs)) && !Protection::QuorumIdentity.is_disabled()
     }
 
+    /// Whether this node was restored from a backup, and a candidate whose log ends in `last` was
+    /// not. That candidate's longer log would win the election and undo the restore.
+    #[must_use]
+    pub fn is_undone_by(&self, candidate: &Self, last: LeaderEpoch) -> bool {
+        // Kafka and earlier releases send no lineage.
+        let is_unmarked = candidate.restored_from.is_none() && *candidate != Self::default();
+        self.restored_from.is_some_and(|backup| is_unmarked && !is_after_loss(backup, last))
+    }
+
     /// Notes a batch that follows one of `previous`. Returns whether the lineage changed.
     pub(crate) fn append(&mut self, previous: LeaderEpoch, batch: &BatchHeader) -> bool {
         let begins_epoch = batch.partition_leader_epoch > previous;
         if begins_epoch {
+            self.restored_from.take_if(|backup| batch.partition_leader_epoch > *backup);
             self.epochs.insert(batch.partition_leader_epoch, batch.crc);
             if self.epochs.len() > EPOCHS_MAX {
                 self.epochs.pop_first();
@@ -56,9 +72,10 @@ impl Lineage {
         let mut out = Vec::new();
         if *self != Self::default() {
             out.put_u128(self.quorum_id.unwrap_or_default().as_u128());
-            for (epoch, crc) in &self.epochs {
+            let restored = self.restored_from.map(|epoch| (RESTORED, epoch.0.cast_unsigned()));
+            for (epoch, crc) in restored.into_iter().chain(self.epochs.clone()) {
                 out.put_i32(epoch.0);
-                out.put_u32(*crc);
+                out.put_u32(crc);
             }
         }
         out.into()
@@ -67,9 +84,12 @@ impl Lineage {
     pub(crate) fn decode(bytes: &[u8]) -> Self {
         let Some((id, epochs)) = bytes.split_first_chunk() else { return Self::default() };
         let epoch = |mut bytes: &[u8]| (LeaderEpoch(bytes.get_i32()), bytes.get_u32());
+        let mut epochs: BTreeMap<_, _> =
+            epochs.chunks_exact(EPOCH_BYTES).take(EPOCHS_MAX + 1).map(epoch).collect();
         Self {
             quorum_id: Some(Uuid::from_bytes(*id)).filter(|id| !id.is_nil()),
-            epochs: epochs.chunks_exact(EPOCH_BYTES).take(EPOCHS_MAX).map(epoch).collect(),
+            restored_from: epochs.remove(&RESTORED).map(|epoch| LeaderEpoch(epoch.cast_signed())),
+            epochs,
         }
     }
 }
@@ -82,9 +102,22 @@ mod tests {
         let own = Lineage {
             quorum_id: (id > 0).then(|| Uuid::from_u128(id)),
             epochs: epochs.iter().map(|&(epoch, crc)| (LeaderEpoch(epoch), crc)).collect(),
+            restored_from: None,
         };
         assert_eq!(Lineage::decode(&own.encode()), own);
         own
+    }
+
+    #[test]
+    fn a_restored_voter_rejects_only_a_candidate_that_missed_the_restore() {
+        let other = lineage(7, &[(3, 30)]);
+        let restored = Lineage { restored_from: Some(LeaderEpoch(3)), ..other.clone() };
+        assert_eq!(Lineage::decode(&restored.encode()), restored);
+        assert!(restored.is_undone_by(&other, LeaderEpoch(5)));
+        assert!(!restored.is_undone_by(&other, LeaderEpoch(200_000_000)));
+        assert!(!restored.is_undone_by(&restored, LeaderEpoch(3)));
+        assert!(!restored.is_undone_by(&Lineage::default(), LeaderEpoch(5)));
+        assert!(!other.is_undone_by(&other, LeaderEpoch(5)));
     }
 
     #[test]

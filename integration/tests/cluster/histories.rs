@@ -14,7 +14,9 @@ use kafka_protocol::messages::{
     DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
 };
 
-use crate::recovery::{METADATA, TOPIC, await_values, beside, force_vote, lead, unstarted};
+use crate::recovery::{
+    METADATA, TOPIC, await_values, beside, copy, force_vote, lead, start, unstarted,
+};
 
 const OTHER_HISTORY: &str = "belongs to another history of the metadata quorum";
 const BROKER: i8 = 4;
@@ -49,28 +51,15 @@ fn has_topic(cluster: &mut Cluster, id: i32, name: &str) -> Result<bool> {
     Ok(topics.iter().any(|topic| topic.name.as_ref().is_some_and(|it| it.as_str() == name)))
 }
 
-fn has_stray(cluster: &mut Cluster, id: i32, topic: &str) -> Result<()> {
-    eventually(|| {
-        let names = fs::read_dir(cluster.node(id).data())?.flatten().map(|it| it.file_name());
-        let names: Vec<_> = names.map(|name| name.to_string_lossy().into_owned()).collect();
-        ensure!(
-            names.iter().any(|it| it.starts_with(topic) && it.ends_with("-stray")),
-            "{names:?}"
-        );
-        Ok(())
-    })
-}
-
 #[test]
 fn the_history_of_the_majority_is_chosen() -> Result<()> {
     let mut cluster = two_histories()?;
     let node = cluster.node(3);
     node.stop();
-    fs::rename(node.data().join(METADATA), beside(node, "rejected"))?;
+    fs::rename(node.data(), beside(node, "rejected"))?;
     node.start_again();
     cluster.await_healthy()?;
     assert!(has_topic(&mut cluster, 3, "second")? && !has_topic(&mut cluster, 3, TOPIC)?);
-    has_stray(&mut cluster, 3, TOPIC)?;
     // Node 3 votes again.
     cluster.node(1).kill();
     cluster.write("second", "later");
@@ -99,14 +88,38 @@ fn a_forced_vote_chooses_the_history_of_the_rejected_node() -> Result<()> {
         node.stop();
     }
     for node in &cluster.nodes[..2] {
-        fs::rename(node.data().join(METADATA), beside(node, "rejected"))?;
+        fs::rename(node.data(), beside(node, "rejected"))?;
     }
     force_vote(&mut cluster)?;
     lead(&mut cluster, 1)?;
     assert!(!has_topic(&mut cluster, 1, "second")?);
-    has_stray(&mut cluster, 1, "second")?;
     cluster.write(TOPIC, "later");
     await_values(&cluster, TOPIC, &["first history", "later"])
+}
+
+/// Both histories have the topic, with different records at one offset and leader epoch.
+#[test]
+fn replicas_agree_after_some_nodes_were_restored_without_the_command() -> Result<()> {
+    let mut cluster = start(3)?;
+    cluster.write(TOPIC, "kept");
+    cluster.await_healthy()?;
+    cluster.crash();
+    cluster.nodes[..2].iter().try_for_each(|node| copy(&node.data(), &beside(node, "backup")))?;
+    cluster.start_all();
+    cluster.write(TOPIC, "lost");
+    cluster.await_healthy()?;
+    cluster.crash();
+    for node in &cluster.nodes[..2] {
+        fs::remove_dir_all(node.data())?;
+        fs::rename(beside(node, "backup"), node.data())?;
+    }
+    cluster.start_nodes(&[1, 2]);
+    cluster.write(TOPIC, "new");
+    let node = cluster.node(3);
+    fs::rename(node.data(), beside(node, "rejected"))?;
+    node.start_again();
+    lead(&mut cluster, 3)?;
+    await_values(&cluster, TOPIC, &["kept", "new"])
 }
 
 /// Lists the first `count` nodes as the voters.

@@ -1,6 +1,7 @@
 //! No producer id or epoch is issued twice after a restore (docs/backup.md) or a metadata repair.
 
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::flip_bit;
@@ -8,15 +9,20 @@ use integration::harness::{Broker, Cluster, eventually};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
-use integration::wire::{Client, await_leaders};
+use integration::wire::{Client, await_leaders, set_topic_config};
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use kafka_protocol::messages::{InitProducerIdRequest, OffsetForLeaderEpochRequest};
+use kafka_protocol::messages::{
+    IncrementalAlterConfigsRequest, InitProducerIdRequest, OffsetForLeaderEpochRequest,
+};
 
 use crate::recovery::{
     METADATA, TOPIC, await_values, beside, copy, force_vote, kelda_log, lead, leader_epoch, start,
-    stop_all,
+    stop_all, unstarted,
 };
 
 const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
@@ -64,6 +70,19 @@ fn back_up(cluster: &mut Cluster) -> Result<()> {
     cluster.nodes.iter().try_for_each(|node| copy(&node.data(), &beside(node, "backup")))?;
     cluster.start_all();
     Ok(())
+}
+
+fn await_log(node: &Broker, text: &str) -> Result<()> {
+    eventually(|| node.has_logged(text).then_some(()).with_context(|| format!("no `{text}`")))
+}
+
+/// Flips a bit in the record that created the topic `damaged`.
+fn damage_metadata(node: &Broker) -> Result<PathBuf> {
+    let directory = node.data().join(METADATA);
+    let segment = directory.join("00000000000000000000.log");
+    let position = fs::read(&segment)?.windows(7).position(|bytes| bytes == b"damaged");
+    flip_bit(&segment, position.context("the topic is not in the metadata log")? as u64, 0)?;
+    Ok(directory)
 }
 
 /// Steps 1 and 2 of the restore.
@@ -260,7 +279,11 @@ fn a_node_that_was_not_restored_adds_no_lost_metadata() -> Result<()> {
         copy(&beside(node, "backup"), &node.data())?;
         kelda_log("mark-restored", &node.data())?;
     }
-    cluster.start_nodes(&[1, 2]);
+    // Node 3 has the longest metadata log, and would win an election with node 1.
+    [3, 1].into_iter().for_each(|id| cluster.node(id).spawn());
+    await_log(cluster.node(1), "node 3 gets no vote")?;
+    cluster.node(3).kill();
+    cluster.start_nodes(&[2]);
     cluster.write(TOPIC, "new");
     cluster.start_nodes(&[3]);
     let client = &mut lead(&mut cluster, 3)?;
@@ -310,10 +333,7 @@ fn a_metadata_repair_raises_the_leader_epochs() -> Result<()> {
     let mut producer = commit(client, "id", Generation::Second, "two");
     let (lost_id, lost_epoch) = (Idempotent::new(client)?.id, leader_epoch(client));
     stop_all(&mut cluster);
-    let directory = cluster.node(1).data().join(METADATA);
-    let segment = directory.join("00000000000000000000.log");
-    let position = fs::read(&segment)?.windows(7).position(|bytes| bytes == b"damaged");
-    flip_bit(&segment, position.context("the topic is not in the metadata log")? as u64, 0)?;
+    let directory = damage_metadata(cluster.node(1))?;
     let error = kelda_log("mark-restored", &cluster.node(1).data()).expect_err("it is damaged");
     assert!(error.to_string().contains("kelda log repair --apply"), "{error}");
     kelda_log("repair --apply", &directory)?;
@@ -373,4 +393,126 @@ fn a_forced_vote_raises_the_leader_epochs() -> Result<()> {
     assert!(leader_epoch(client) > lost_epoch + 10);
     commit(client, "id", Generation::Second, "three");
     await_values(&cluster, TOPIC, &["one", "two", "three"])
+}
+
+/// Each producer stays fenced, and the next one gets neither's id and epoch.
+fn assert_replaced(cluster: &mut Cluster, leader: i32, zombies: [Transactional; 2]) -> Result<()> {
+    let client = &mut lead(cluster, leader)?;
+    for zombie in &zombies {
+        eventually(|| {
+            let code = zombie.end_at(client, 5, false).0;
+            ensure!(code == PRODUCER_FENCED, "EndTxn of {zombie:?} returned {code}");
+            Ok(())
+        })?;
+    }
+    let next = commit(client, "id", Generation::Second, "new");
+    assert_ne!(next.producer_id, zombies[1].producer_id);
+    Ok(())
+}
+
+#[test]
+fn a_repair_of_the_transaction_log_reissues_no_producer_epoch() -> Result<()> {
+    let mut cluster = start(1)?;
+    let client = &mut lead(&mut cluster, 1)?;
+    let zombies = [(); 2].map(|()| Transactional::named(client, "id", Generation::Second, 60_000));
+    stop_all(&mut cluster);
+    let directory = cluster.node(1).data().join("__transaction_state-0");
+    let segment = directory.join("00000000000000000000.log");
+    flip_bit(&segment, fs::metadata(&segment)?.len() - 10, 0)?;
+    kelda_log("repair --apply", &directory)?;
+    cluster.start_all();
+    assert_replaced(&mut cluster, 1, zombies)?;
+    await_values(&cluster, TOPIC, &["new"])
+}
+
+#[test]
+fn two_lost_disks_reissue_no_producer_epoch() -> Result<()> {
+    let mut cluster = start(3)?;
+    let first = commit(&mut lead(&mut cluster, 1)?, "id", Generation::Second, "one");
+    first.wait_for_state(&mut cluster.node(1).connect(), "CompleteCommit");
+    cluster.await_healthy()?;
+    cluster.node(3).kill();
+    let second = commit(&mut cluster.node(1).connect(), "id", Generation::Second, "lost");
+    for id in [1, 2] {
+        cluster.node(id).kill();
+        cluster.node(id).lose_disk();
+    }
+    force_vote(&mut cluster)?;
+    assert_replaced(&mut cluster, 3, [first, second])?;
+    await_values(&cluster, TOPIC, &["one", "new"])
+}
+
+#[test]
+fn a_lost_journal_of_the_transaction_log_reissues_no_producer_epoch() -> Result<()> {
+    let mut cluster = start(1)?;
+    let client = &mut lead(&mut cluster, 1)?;
+    let mut init = || Transactional::named(client, "id", Generation::Second, 60_000);
+    let data = cluster.node(1).data();
+    let first = eventually(|| {
+        Some(init()).filter(|_| data.join("kelda-journals").exists()).context("no journal")
+    })?;
+    let zombies = [first, init()];
+    cluster.crash();
+    for entry in fs::read_dir(&data)?.flatten() {
+        if entry.file_name().to_string_lossy().starts_with('.') {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    kelda_log("repair --without-journal --apply", &data)?;
+    kelda_log("repair --apply", &data)?;
+    cluster.start_all();
+    assert_replaced(&mut cluster, 1, zombies)
+}
+
+#[test]
+fn a_retention_that_a_metadata_repair_brings_back_waits_for_the_operator() -> Result<()> {
+    let mut cluster = unstarted(1);
+    cluster.node(1).set("log.retention.check.interval.ms", "10");
+    cluster.start_all();
+    cluster.create(TOPIC, 1, &[]);
+    cluster.create("damaged", 1, &[]);
+    let client = &mut lead(&mut cluster, 1)?;
+    set_topic_config(client, TOPIC, "retention.ms", "-1");
+    stop_all(&mut cluster);
+    cluster.start_all();
+    let old = Batch::of(vec![Record::value("old").at(1_000)]);
+    assert_eq!(lead(&mut cluster, 1)?.produce(TOPIC, 0, old.bytes()).error_code, 0);
+    stop_all(&mut cluster);
+    let report = kelda_log("repair --apply", &damage_metadata(cluster.node(1))?)?;
+    assert!(report.contains("Retention is paused"), "{report}");
+
+    // Retention would have run during either start.
+    for _ in 0..2 {
+        cluster.start_all();
+        await_values(&cluster, TOPIC, &["old"])?;
+        assert_eq!(cluster.metric(1, "kelda_retention_paused")?, 1.0);
+        stop_all(&mut cluster);
+    }
+    cluster.start_all();
+    let delete = AlterableConfig::default()
+        .with_name("kelda.retention.paused".into())
+        .with_config_operation(1)
+        .with_value(None);
+    let brokers = AlterConfigsResource::default().with_resource_type(4).with_configs(vec![delete]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![brokers]);
+    assert_eq!(cluster.connect().call(1, &request).responses[0].error_code, 0);
+    await_values(&cluster, TOPIC, &[])
+}
+
+#[test]
+fn a_broker_that_is_ahead_of_a_repaired_quorum_rejoins_as_it_advises() -> Result<()> {
+    let (mut cluster, mut controllers) = Cluster::start_apart(1, 1, &[]);
+    cluster.create(TOPIC, 1, &[]);
+    cluster.write(TOPIC, "kept");
+    cluster.create("damaged", 1, &[]);
+    controllers[0].stop();
+    kelda_log("repair --apply", &damage_metadata(&controllers[0])?)?;
+    controllers[0].spawn();
+    let node = cluster.node(1);
+    assert!(!node.wait().success());
+    await_log(node, "move __cluster_metadata-0 out of the log directory")?;
+    fs::rename(node.data().join(METADATA), beside(node, "ahead"))?;
+    node.start_again();
+    cluster.write(TOPIC, "new");
+    await_values(&cluster, TOPIC, &["kept", "new"])
 }

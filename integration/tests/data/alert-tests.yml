@@ -193,6 +193,22 @@ tests:
     input_series: [{series: 'kelda_log_dir_set_aside_entries{instance="a",logDirectory="/data"}', values: 1x5 0x15}]
     alert_rule_test: [{alertname: KeldaSetAsideData, eval_time: 20m, exp_alerts: []}]
 
+  - name: KeldaRetentionPaused fires
+    interval: 1m
+    input_series: [{series: 'kelda_retention_paused{instance="a"}', values: 1x20}]
+    alert_rule_test:
+      - alertname: KeldaRetentionPaused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "Retention and compaction are paused on a"
+              description: "Metadata was lost. Check the topic configs, then delete the cluster-wide config kelda.retention.paused."
+  - name: KeldaRetentionPaused is quiet
+    interval: 1m
+    input_series: [{series: 'kelda_retention_paused{instance="a"}', values: 1x5 0x15}]
+    alert_rule_test: [{alertname: KeldaRetentionPaused, eval_time: 20m, exp_alerts: []}]
+
   - name: KeldaCertificateExpiry fires
     interval: 1m
     input_series: [{series: 'kelda_tls_certificate_expiry_timestamp_seconds{instance="a",listener="SSL",store="keystore",subject="CN=a"}', values: 86400x5}]

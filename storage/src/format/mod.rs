@@ -7,6 +7,7 @@ pub(crate) mod checked_line;
 pub mod clean_shutdown;
 pub mod epoch_checkpoint;
 pub(crate) mod journal;
+pub mod loss_record;
 pub(crate) mod manifest;
 pub mod marker;
 pub mod meta_properties;

@@ -127,6 +127,7 @@ impl<S: Shard> Loading<S> {
     fn replay_batch(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<(), BatchError> {
         let producer = header.producer().filter(|_| header.attributes.is_transactional());
         let producer = producer.map(|producer| (producer.id, producer.epoch));
+        self.shard.load_batch_of(header.partition_leader_epoch);
         for record in records(batch, self.batch_bytes_max)? {
             let record = record?;
             if header.attributes.is_control() {

@@ -5,6 +5,7 @@
 //! after a restart. A request that comes while they are written waits here, where Apache Kafka has the client ask again.
 
 pub(crate) mod records;
+mod retired;
 pub mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,11 @@ use std::time::{Duration, Instant};
 
 use controller::{MetadataDelta, MetadataImage};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, Timestamp};
+use storage::format::loss_record;
 
 use super::shard::{CoordinatorRecord, Effects, Now, ReplayContext, ReplayError, Shard, Token};
+use retired::Retired;
 use transaction::{Beginner, End, Partitions, Producer, State, Transaction};
 
 /// How long a request waits for the end of the transaction before, until the client is told to ask again.
@@ -228,9 +231,7 @@ pub struct TxnShard {
     clock_doubt_ms: i64,
     /// Whether the cluster's `transaction.version` allows records with tagged fields.
     has_tagged_records: bool,
-    /// Lower producer ids precede a restore. Their later epochs are unknown, so each may be a
-    /// zombie's: they are fenced, and their transactional ids get new producer ids.
-    restore_id: Option<ProducerId>,
+    retired: Retired,
 }
 
 /// Puts back what was known of an id.
@@ -262,13 +263,20 @@ impl TxnShard {
             expiry_check: None,
             clock_doubt_ms: 0,
             has_tagged_records: true,
-            restore_id: None,
+            retired: Retired::default(),
         }
+    }
+
+    /// Names the partition, whose losses the metadata records. The default is partition 0.
+    #[must_use]
+    pub fn with_partition(mut self, partition: PartitionIndex) -> Self {
+        self.retired.partition = partition;
+        self
     }
 
     fn configure(&mut self, image: &MetadataImage) {
         self.has_tagged_records = !image.features().lacks(FEATURE);
-        self.restore_id = controller::history::restore_producer_id(image);
+        self.retired.configure(image);
     }
 
     fn write(&self, id: &Arc<str>, transaction: &Transaction, fx: &mut Fx) {
@@ -284,7 +292,7 @@ impl TxnShard {
     fn decide_end(&mut self, id: &Arc<str>, decided: &Transaction, fx: &mut Fx) {
         if let Some(known) = self.known.get_mut(id) {
             let epoch = known.transaction.producer.epoch;
-            if epoch != decided.producer.epoch {
+            if epoch != decided.producer.epoch && !self.retired.contains(decided.producer.id) {
                 known.last_epoch = Some(epoch);
             }
         }
@@ -308,11 +316,11 @@ impl TxnShard {
             }
             Some(Known { transaction, .. }) if transaction.state == State::Ongoing => {
                 tracing::info!(transactional_id = %id, "fenced previous producer: aborting its transaction");
-                let fenced = transaction.fenced(now.wall);
+                let fenced = self.retired.seal(transaction.fenced(now.wall));
                 self.decide_end(id, &fenced, fx);
                 return None;
             }
-            Some(known) if Some(known.transaction.producer.id) < self.restore_id => {
+            Some(known) if self.retired.contains(known.transaction.producer.id) => {
                 known.last_epoch = None;
                 by.fresh_id.map(|fresh| Transaction::new(fresh, by.timeout_ms, now.wall))
             }
@@ -392,7 +400,7 @@ impl TxnShard {
 
     /// The answer to a request; `None` where it must wait for the end of the transaction.
     fn answer(&mut self, now: Now, request: &TxnRequest, fx: &mut Fx) -> Option<TxnResponse> {
-        if request.producer().is_some_and(|it| it.id.0 >= 0 && Some(it.id) < self.restore_id) {
+        if request.producer().is_some_and(|it| self.retired.contains(it.id)) {
             return Some(TxnResponse::Failed(ErrorCode::ProducerFenced));
         }
         let answer = match request {
@@ -495,7 +503,7 @@ impl TxnShard {
             return;
         }
         if markers.partitions.is_empty() {
-            self.write(&markers.id, &transaction.completed(now.wall), fx);
+            self.write(&markers.id, &self.retired.seal(transaction.completed(now.wall)), fx);
         } else {
             fx.jobs.push(markers);
         }
@@ -513,7 +521,7 @@ impl TxnShard {
         if deadline.is_some_and(|(_, at)| at <= now.clock) {
             let timeout_ms = known.transaction.timeout_ms;
             tracing::info!(transactional_id = %id, timeout_ms, "transaction timed out: aborting");
-            let fenced = known.transaction.fenced(now.wall);
+            let fenced = self.retired.seal(known.transaction.fenced(now.wall));
             self.decide_end(id, &fenced, fx);
         }
         if let Some((_, markers)) = again {
@@ -636,14 +644,24 @@ impl Shard for TxnShard {
 
     fn replay(
         &mut self,
-        _context: ReplayContext,
+        context: ReplayContext,
         record: &CoordinatorRecord,
     ) -> Result<Undo, ReplayError> {
+        if record.key == loss_record::KEY {
+            self.retired.repaired_at = context.offset;
+        }
         let read = records::read(&record.key, record.value.as_deref())?;
         Ok(Undo(read.map(|(id, transaction)| {
+            if let Some(offset) = context.offset {
+                self.retired.observe(&id, offset, transaction.is_none());
+            }
             let before = self.put(&id, transaction);
             (id, before)
         })))
+    }
+
+    fn load_batch_of(&mut self, leader_epoch: LeaderEpoch) {
+        self.retired.batch_epoch = leader_epoch;
     }
 
     fn revert(&mut self, undo: Undo) {
@@ -654,6 +672,7 @@ impl Shard for TxnShard {
 
     fn loaded(&mut self, now: Now, image: &Arc<MetadataImage>, fx: &mut Fx) {
         self.configure(image);
+        self.retired.finish_load(image, |id| self.known.get(id).map(|known| &known.transaction));
         let ids: Vec<_> = self.known.keys().map(Arc::clone).collect();
         for id in ids {
             self.settle(now, &id);

@@ -57,7 +57,9 @@ impl Story {
         let mut out = Vec::new();
         let mut loading = story.runtime.begin_load(now, SHARD, LeaderEpoch(1), 0, &mut out);
         for batches in &story.log {
-            story.end = loading.replay(batches).expect("batches").0;
+            // A log assigns the base offsets.
+            let placed = [&story.end.to_be_bytes(), &batches[size_of::<i64>()..]].concat();
+            story.end = loading.replay(&placed.into()).expect("batches").0;
         }
         story.runtime.end_load(now, loading, Offset(0), &mut out);
         story.carry_out(out);

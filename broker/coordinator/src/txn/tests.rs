@@ -265,3 +265,43 @@ fn transactional_ids_are_bounded_with_what_they_hold() {
     story.begin(None);
     assert_eq!(add(&mut story, 4_000), failed(ErrorCode::UnknownServerError));
 }
+
+/// A restart after an offline repair has given up the records that followed.
+fn after_loss(mut story: Story) -> Story {
+    use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord { key: Some(loss_record::KEY), ..NewRecord::default() }).expect("fits");
+    story.log.push(batch.build().expect("a batch"));
+    story.restart()
+}
+
+#[test]
+fn no_epoch_of_a_producer_id_is_issued_after_records_were_lost() {
+    let old = producer(101, 3);
+    for commits in [None, Some(false), Some(true)] {
+        for restarts in [false, true] {
+            let mut story = Story::of(old);
+            if let Some(commits) = commits {
+                story.add(old, 0);
+                if commits {
+                    story.end(old, true, 2);
+                }
+            }
+            story = after_loss(story);
+            story.sleep(61_000);
+            let markers = story.write_markers();
+            assert_eq!(markers.first().map(|it| it.commit), commits);
+            if restarts {
+                story = story.restart();
+            }
+            for zombie in [old, producer(101, 4), producer(101, 9)] {
+                let fenced = failed(ErrorCode::ProducerFenced);
+                assert_eq!(story.add(zombie, 0), fenced, "{commits:?} {restarts}");
+                assert_eq!(story.end(zombie, false, 2), fenced, "{commits:?} {restarts}");
+                assert_eq!(story.begin(Some(zombie)), fenced, "{commits:?} {restarts}");
+            }
+            assert_eq!(story.begin(None), is(102, 0));
+            assert_eq!(story.restart().begin(Some(producer(102, 0))), is(102, 1));
+        }
+    }
+}

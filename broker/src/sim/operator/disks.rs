@@ -71,31 +71,44 @@ impl Operator<'_> {
         }
     }
 
-    /// Two voters lose their metadata after the survivor has stopped: the
-    /// runbook's procedure with `--force-vote`. No record may be lost.
-    pub(super) async fn lost_metadata(&self) {
-        let (survivor, others) = (self.node.stop(Stop::Kill).await, self.others());
-        random::pause(0..2500).await;
-        let down = self.stop_all(Stop::Kill).await;
+    /// Two voters lose their disks, or only their metadata, while the survivor is away: the
+    /// runbook's procedure with `--force-vote`. Only records that no remaining disk had may be lost.
+    pub(super) async fn lost_majority(&self, loses_records: bool) {
+        let others = self.others();
+        let [first, second] = [&others[0], &others[1]];
+        // A survivor that never restarts keeps its registration, and with it its place in the ISRs.
+        let keeps_running = !loses_records && random::one_in(2);
+        let isolation = keeps_running.then(|| Partition::new(self.node.machine.id, 0..=3));
+        let survivor = if keeps_running { None } else { Some(self.node.stop(Stop::Kill).await) };
+        let promises = self.workload.promises();
+        random::pause(if keeps_running { 2000..6000 } else { 0..2500 }).await;
+        let down = tokio::join!(first.stop(Stop::Kill), second.stop(Stop::Kill));
         self.outlast_responses().await;
         for node in &others {
             node.note_data_loss();
-            node.disk().remove_dir_all(&metadata_directory(node)).expect(WORKS);
-            node.disk().sync_dir(&node.log_dirs[0]).expect(WORKS);
+            if loses_records {
+                node.machine.disk.replace(SimDisk::new(random::next()));
+            } else {
+                node.disk().remove_dir_all(&metadata_directory(node)).expect(WORKS);
+                node.disk().sync_dir(&node.log_dirs[0]).expect(WORKS);
+            }
         }
         self.cluster.metadata.rewind(Arc::default());
+        if loses_records {
+            self.workload.rewind(promises);
+        }
         self.workload.forget_churn();
-        let [first, second] = [&others[0], &others[1]];
-        let emptied = tokio::join!(first.stop(Stop::Kill), second.stop(Stop::Kill));
-        drop((survivor, down));
+        drop((survivor, isolation));
         sleep(Duration::from_millis(500)).await;
-        drop(emptied);
+        drop(down);
         sleep(SETTLING_TIME).await;
         let emptied = tokio::join!(first.stop(Stop::Terminate), second.stop(Stop::Terminate));
         controller::repair::force_vote(&first.disk(), &metadata_directory(first), true)
             .expect("--force-vote succeeds");
         drop(emptied);
-        self.elect_unclean_leaders().await;
+        if loses_records {
+            self.elect_unclean_leaders().await;
+        }
     }
 }
 

@@ -11,11 +11,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kafka_protocol::messages::ElectLeadersRequest;
+use controller::history::RETENTION_PAUSED;
+use controller::image::ConfigResource;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{ElectLeadersRequest, IncrementalAlterConfigsRequest};
 use tokio::time::{Instant, sleep};
 
 use super::checks::{self, eventually};
-use super::client::{Client, RESPONSE_TIMEOUT, TIMEOUT_MS};
+use super::client::{Client, RESPONSE_TIMEOUT, TIMEOUT_MS, ensure};
 use super::cluster::Cluster;
 use super::node::{Down, Node, Stop};
 use super::os::machine::Hold;
@@ -34,6 +39,7 @@ pub(super) enum Procedure {
     SmallDisk,
     LongAbsence,
     ClockAhead,
+    LostDisks,
     LostMetadata,
     LogRepair,
     MetadataRepair,
@@ -44,7 +50,7 @@ pub(super) enum Procedure {
     Retention,
 }
 
-const PROCEDURES: [Procedure; 17] = [
+const PROCEDURES: [Procedure; 18] = [
     Procedure::RollingRestart,
     Procedure::Restore,
     Procedure::LateDisks,
@@ -54,6 +60,7 @@ const PROCEDURES: [Procedure; 17] = [
     Procedure::SmallDisk,
     Procedure::LongAbsence,
     Procedure::ClockAhead,
+    Procedure::LostDisks,
     Procedure::LostMetadata,
     Procedure::LogRepair,
     Procedure::MetadataRepair,
@@ -108,7 +115,8 @@ impl<'a> Operator<'a> {
             Procedure::SmallDisk => self.small_disk().await,
             Procedure::LongAbsence => self.long_absence().await,
             Procedure::ClockAhead => self.clock_ahead().await,
-            Procedure::LostMetadata => self.lost_metadata().await,
+            Procedure::LostDisks => self.lost_majority(true).await,
+            Procedure::LostMetadata => self.lost_majority(false).await,
             Procedure::LogRepair => self.log_repair().await,
             Procedure::MetadataRepair => self.metadata_repair().await,
             Procedure::StaleRestore => self.stale_restore().await,
@@ -118,6 +126,7 @@ impl<'a> Operator<'a> {
             Procedure::Retention => self.retention().await,
         }
         await_health(self.cluster).await;
+        self.resume_retention().await;
         // Later damage to a file needs to read it.
         if procedure == Procedure::BadSector || random::one_in(2) {
             self.purge_set_aside_data().await;
@@ -128,7 +137,10 @@ impl<'a> Operator<'a> {
     /// Stops reassignments for a procedure that needs every node to have every partition.
     async fn settle_replicas(&self, procedure: Procedure) -> Option<Hold> {
         use Procedure::*;
-        if !matches!(procedure, LostMetadata | LogRepair | StaleRestore | BadSector | SlowRepair) {
+        if !matches!(
+            procedure,
+            LostDisks | LostMetadata | LogRepair | StaleRestore | BadSector | SlowRepair
+        ) {
             return None;
         }
         let hold = self.workload.replicas_stay.hold();
@@ -169,6 +181,31 @@ impl<'a> Operator<'a> {
             checks::nodes_run(self.cluster, None)?;
             Client::new(self.cluster).call_any(2, &request).await?;
             checks::replicas_are_in_sync(self.cluster)
+        })
+        .await;
+    }
+
+    /// The runbook's last step after a loss of metadata.
+    async fn resume_retention(&self) {
+        const BROKER: i8 = 4;
+        const DELETE: i8 = 1;
+        let config = AlterableConfig::default()
+            .with_name(RETENTION_PAUSED.into())
+            .with_config_operation(DELETE)
+            .with_value(None);
+        let resource =
+            AlterConfigsResource::default().with_resource_type(BROKER).with_configs(vec![config]);
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let is_paused = || {
+            let image = self.cluster.metadata.image();
+            image.configs().get(&ConfigResource::broker_default(), RETENTION_PAUSED).is_some()
+        };
+        eventually("retention stays paused", async || {
+            if is_paused() {
+                Client::new(self.cluster).call_any(1, &request).await?;
+            }
+            ensure!(!is_paused(), "{RETENTION_PAUSED} is set");
+            Ok(())
         })
         .await;
     }

@@ -125,14 +125,20 @@ impl Operator<'_> {
         .await;
     }
 
+    /// Disconnects the clients, and waits until no replica has uncommitted records.
+    async fn pause_clients(&self) -> Partition {
+        let no_clients = Partition::new(0, 1..=3);
+        sleep(Duration::from_millis(300)).await;
+        await_health(self.cluster).await;
+        no_clients
+    }
+
     /// Every replica is damaged: the procedure of docs/log-tool.md. Only the offsets that the dry
     /// run printed may be lost.
     pub(super) async fn log_repair(&self) {
         let log = random::pick(&self.workload.logs_of(&[PLAIN, COMPACTED]));
         random::pause(0..3000).await;
-        let no_clients = Partition::new(0, 1..=3);
-        sleep(Duration::from_millis(300)).await;
-        await_health(self.cluster).await;
+        let no_clients = self.pause_clients().await;
         let down = self.stop_all(Stop::Terminate).await;
         self.outlast_responses().await;
         let mut replicas = self.cluster.nodes.each_ref().map(|node| {
@@ -167,24 +173,26 @@ impl Operator<'_> {
     /// A segment, or its whole directory, is restored from before a compaction.
     pub(super) async fn stale_restore(&self) {
         let (node, log) = (&self.node, self.workload.logs_of(&[COMPACTED]).remove(0));
+        // The truncation of uncommitted records would look like a compaction.
+        let no_clients = self.pause_clients().await;
         let down = node.stop(Stop::Terminate).await;
         let dir = replica_directory(node, &log);
         let paths = node.disk().list(&dir).expect(WORKS).into_iter().map(|it| dir.join(it.name));
         let backup: Vec<_> = paths.map(|path| (files::read(&node.disk(), &path), path)).collect();
         let first = files::segments(&node.disk(), &dir).remove(0);
         let old = files::read(&node.disk(), &first);
-        drop(down);
-        // A former leader truncates when it returns, which is no compaction.
-        random::pause(1000..1500).await;
-        let rejoined = files::read(&node.disk(), &first);
-        eventually("compaction does not run", async || {
-            ensure!(!files::read(&node.disk(), &first).starts_with(&rejoined), "{log}");
-            Ok(())
-        })
-        .await;
+        drop((down, no_clients));
+        self.await_service().await;
+        self.workload.produce(&log, 10).await;
+        // Records whose keys are out of use stay, so compaction may leave the segment as it is.
+        let is_compacted = || !files::read(&node.disk(), &first).starts_with(&old);
+        let deadline = Instant::now() + DETECTION_LIMIT;
+        while !is_compacted() && Instant::now() < deadline {
+            sleep(Duration::from_millis(250)).await;
+        }
         let _down = node.stop(Stop::Terminate).await;
         let disk = node.disk();
-        if random::one_in(2) {
+        if is_compacted() && random::one_in(2) {
             files::write(&disk, &first, old);
         } else {
             disk.remove_dir_all(&dir).and_then(|()| disk.create_dir_all(&dir)).expect(WORKS);

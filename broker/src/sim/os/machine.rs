@@ -82,6 +82,8 @@ pub(in crate::sim) struct Machine {
     pub was_damaged: Cell<bool>,
     /// File operations have failed here at some time in the run.
     pub had_disk_errors: Cell<bool>,
+    /// The processes that did not shut down cleanly, including the running one.
+    pub unfinished_runs: Cell<usize>,
     /// The size of a small disk.
     pub capacity: Cell<Option<u64>>,
     /// A process exited with an error because of a slip.
@@ -97,6 +99,7 @@ impl Machine {
             wall_clock_skew_ms: Cell::new(0),
             was_damaged: Cell::new(false),
             had_disk_errors: Cell::new(false),
+            unfinished_runs: Cell::new(0),
             capacity: Cell::new(None),
             has_refused: Cell::new(false),
         })

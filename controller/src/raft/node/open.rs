@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use protocol_compat::batch::BatchIter;
-use protocol_compat::ids::{BrokerId, Offset};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 use storage::disk::FileSystem;
 
 use super::snapshots::load;
@@ -65,6 +65,8 @@ impl Node {
         lineage.quorum_id = stored.or_else(|| crate::history::quorum_id(replay.image()));
         let (recent, mut log_ends, bytes_since_snapshot) =
             read_log(log.as_mut(), begin, from, &mut said, &mut lineage)?;
+        let restored_from = found.state.restored_from.map(LeaderEpoch);
+        lineage.restored_from = restored_from.filter(|backup| *backup >= recent.end().epoch);
         if let Some(id) = newest {
             log_ends.set_snapshot(recent.begin(), id.end());
         }

@@ -81,6 +81,7 @@ impl Node {
         (self.recent, self.snapshot) = (RecentLog::new(snapshot), Some(id));
         self.said = History::new(Said::of_snapshot(id, &content));
         self.lineage.truncate(snapshot.epoch);
+        self.lineage.restored_from.take_if(|backup| snapshot.epoch > *backup);
         self.adopt_quorum_id(replay.image());
         self.publish_lineage();
         self.bytes_since_snapshot = 0;

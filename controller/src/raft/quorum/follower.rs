@@ -249,7 +249,7 @@ impl Quorum {
     fn cut(&mut self, offset: Offset, out: &mut Out) {
         if offset < self.high_watermark {
             out.push(Action::Halt(format!(
-                "the leader of epoch {} lacks records from offset {offset} on, and all before {} are committed",
+                "the leader of epoch {} lacks records from offset {offset} on, and all before {} are committed. If the quorum was restored or repaired, move __cluster_metadata-0 out of the log directory and start this node again",
                 self.epoch, self.high_watermark
             )));
             return;

@@ -53,6 +53,11 @@ pub(super) fn cases() -> Vec<Case> {
         case("topic:retention.ms=3600000", expires),
         case("log.retention.check.interval.ms=100", expires)
             .given("log.retention.hours=1 log.retention.check.interval.ms=$UNSET"),
+        case("kelda.retention.paused=true", |rig| {
+            rig.write([record(1).at(now_ms() - 2 * HOUR)])?;
+            stays(2500, || log_start(rig) == 0)
+        })
+        .given("log.retention.hours=1"),
         case("topic:retention.bytes=1", |rig| {
             rolls_after(rig, 2)?;
             until(|| log_start(rig) == 1)

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
 use protocol_compat::batch::{Attributes, BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START, crc32c};
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
+use crate::format::loss_record;
 use crate::format::manifest::HeaderRules;
 use crate::format::marker::{self, EndTxnMarker};
 use crate::format::producer_snapshot::ProducerEntry;
@@ -30,9 +32,15 @@ pub(super) struct Filler {
     /// The first batch of each open transaction.
     open: BTreeMap<ProducerId, BatchHeader>,
     epoch: LeaderEpoch,
+    /// Lost offsets get a [`loss_record`].
+    pub(super) reports_loss: bool,
 }
 
 impl Filler {
+    pub(super) fn of(dir: &Path) -> Self {
+        Self { reports_loss: loss_record::is_needed(dir), ..Self::default() }
+    }
+
     pub(super) fn observe(&mut self, header: &BatchHeader) {
         self.epoch = header.partition_leader_epoch;
         if header.attributes.is_control() {
@@ -72,7 +80,11 @@ impl Filler {
             let stops =
                 rules.epochs.iter().map(|it| it.start_offset).chain(markers.keys().copied());
             let end = stops.filter(|stop| *stop > next).fold(lost.end, Offset::min);
-            bytes.extend(empty_batch(next..end, epoch_at(next)));
+            if self.reports_loss {
+                bytes.extend(loss_record::batch(next..end, epoch_at(next)));
+            } else {
+                bytes.extend(empty_batch(next..end, epoch_at(next)));
+            }
             next = end;
         }
         bytes

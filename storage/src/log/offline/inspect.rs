@@ -74,7 +74,7 @@ impl<'a> Inspector<'a> {
         evidence: &'a Evidence,
         kept_writes: bool,
     ) -> Result<Inspection, DirectoryFailed> {
-        let (rules, filler, found) = (evidence.rules(), Filler::default(), Inspection::default());
+        let (rules, filler, found) = (evidence.rules(), Filler::of(dir), Inspection::default());
         let entries = evidence::list(fs, dir)?;
         let sizes = evidence::segment_sizes(&entries);
         let (superseded, outdated): (Vec<_>, _) = provenance::outdated(fs, dir, evidence, &sizes)?
@@ -212,10 +212,19 @@ impl<'a> Inspector<'a> {
             let upto = next.unwrap_or_else(|| self.highest_end(only));
             pieces.push(self.lose(base, upto, only.filter(|it| it.next_offset() == upto)));
         }
-        if self.found.damage.len() > earlier_damage {
+        // Nothing tells how much followed, so the report of the loss takes one offset of its own.
+        let adds_report = next.is_none() && lost_tail.is_none() && self.must_report_doubt();
+        if adds_report {
+            pieces.push(self.lose(base, Offset(end.0.saturating_add(1)), None));
+        }
+        if self.found.damage.len() > earlier_damage || adds_report {
             self.found.rewrites.insert(base, pieces);
         }
         Ok(())
+    }
+
+    fn must_report_doubt(&self) -> bool {
+        self.evidence.doubt.is_some() && self.filler.reports_loss
     }
 
     /// The highest offset that a log with a lost tail is known to have reached.
@@ -238,6 +247,7 @@ impl<'a> Inspector<'a> {
         let path = self.path(base, LOG_SUFFIX);
         let file = file.filter(|_| self.kept_writes);
         let is_damage = !self.found.damage.is_empty()
+            || self.must_report_doubt()
             || self.found.end < self.evidence.recovery_point()
             || self.evidence.is_short(self.found.end)
             || self.evidence.suspect.is_some()

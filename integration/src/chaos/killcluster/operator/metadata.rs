@@ -10,7 +10,7 @@ use super::episode::Episode;
 use super::ledger::Moment;
 use super::retry;
 use crate::harness::damage::flip_bit;
-use crate::harness::wait_for;
+use crate::harness::{build_kelda, wait_for};
 
 const METADATA: &str = "__cluster_metadata-0";
 const CLUSTER_ID: (&str, &str) = ("kelda.cluster.id", "b3BlcmF0b3ItZXBpc29kZQ");
@@ -61,10 +61,22 @@ pub(super) fn repair_sole_voter(it: &mut Episode) -> Result<()> {
     it.clients.ledger.report_loss_since(EXTRA, Moment::default());
     it.nodes.kelda(1, &format!("log repair --apply data/{METADATA}"))?.exited(0)?;
     it.nodes.start(&[1])?;
+    resume_retention(it, 1)?;
     it.check_set_aside(1, EXTRA, Moment::default())
 }
 
-/// Steps 1 to 3 of "A majority of voters lost their metadata". `dir` is the metadata log directory.
+/// "Retention is paused".
+fn resume_retention(it: &mut Episode, id: i32) -> Result<()> {
+    let script = format!(
+        "ln -sf {} kafka-configs; ./kafka-configs --bootstrap-server {} --alter \
+         --entity-type brokers --entity-default --delete-config kelda.retention.paused",
+        build_kelda().display(),
+        it.nodes.node(id).address()
+    );
+    retry(|| it.nodes.shell(id, &script)).map(drop)
+}
+
+/// The steps of "A majority of voters lost their metadata". `dir` is the metadata log directory.
 fn force_vote(it: &mut Episode, survivor: i32, emptied: &[i32], dir: &str) -> Result<()> {
     it.nodes.spawn(&[survivor]);
     it.nodes.await_controller_port(survivor)?;
@@ -78,7 +90,8 @@ fn force_vote(it: &mut Episode, survivor: i32, emptied: &[i32], dir: &str) -> Re
     let command = format!("log repair --force-vote --apply {dir}/{METADATA}");
     it.nodes.kelda(emptied[0], &command)?.exited(0)?;
     it.nodes.start(emptied)?;
-    it.nodes.await_serving(survivor)
+    it.nodes.await_serving(survivor)?;
+    resume_retention(it, survivor)
 }
 
 /// Two nodes lose their disks at once. The survivor was in every ISR, so no record is lost.
