@@ -516,3 +516,22 @@ fn a_broker_that_is_ahead_of_a_repaired_quorum_rejoins_as_it_advises() -> Result
     cluster.write(TOPIC, "new");
     await_values(&cluster, TOPIC, &["kept", "new"])
 }
+
+#[test]
+fn the_retry_of_a_batch_that_a_repair_gave_up_is_not_acknowledged() -> Result<()> {
+    let mut cluster = start(1)?;
+    let client = &mut lead(&mut cluster, 1)?;
+    let mut producer = Idempotent::new(client)?;
+    producer.write(client, "kept");
+    producer.write(client, "lost");
+    stop_all(&mut cluster);
+    let directory = cluster.node(1).data().join("orders-0");
+    let segment = directory.join("00000000000000000000.log");
+    flip_bit(&segment, fs::metadata(&segment)?.len() - 2, 0)?;
+    kelda_log("repair --apply", &directory)?;
+    cluster.start_all();
+    let client = &mut lead(&mut cluster, 1)?;
+    assert_eq!(producer.send(client, TOPIC, -1, "lost"), OUT_OF_ORDER_SEQUENCE_NUMBER);
+    producer.write(client, "new");
+    await_values(&cluster, TOPIC, &["kept", "new"])
+}

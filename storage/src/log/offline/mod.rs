@@ -5,6 +5,7 @@ mod inspect;
 mod salvage;
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,9 +20,9 @@ use crate::checkpointer::Checkpoints;
 use crate::dirs::{self, DirError, Lock, Provenance};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::names::{
-    self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, TMP_SUFFIX,
+    self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, SNAPSHOT_SUFFIX, TMP_SUFFIX,
 };
-use crate::format::partition_metadata;
+use crate::format::{partition_metadata, producer_snapshot};
 use crate::journal::{list, replay};
 use crate::small_files;
 
@@ -205,6 +206,8 @@ impl OfflineDir {
             // If the repair is interrupted, the next one must reach the same end offset.
             evidence::write_marker(fs, dir, first, found.end)?;
         }
+        // First, because the next repair would no longer find the loss.
+        forget_lost_batches(fs, dir, &found.lost)?;
         if !found.rewrites.is_empty() || !found.superseded.is_empty() {
             let originals = stray.insert(home.create_stray_dir()?);
             for name in found.superseded.iter().map(|base| names::file_name(*base, LOG_SUFFIX)) {
@@ -275,6 +278,37 @@ fn rewrite(
     fs.sync_dir(dir)?;
     fs.rename(&temporary, &path)?;
     fs.sync_dir(dir)
+}
+
+/// Keeps the retry of a lost batch from being acknowledged as a duplicate. The producer's last
+/// sequence number stays, so that its next batch is accepted.
+fn forget_lost_batches(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    lost: &[Range<Offset>],
+) -> Result<(), DirectoryFailed> {
+    /// No batch that a producer sends is this long.
+    const MATCHES_NO_RETRY: i32 = i32::MAX;
+    for entry in evidence::list(fs, dir)? {
+        let offset = names::parse_file_name(&entry.name, SNAPSHOT_SUFFIX);
+        if offset.zip(lost.first()).is_none_or(|(offset, first)| offset <= first.start) {
+            continue;
+        }
+        let path = dir.join(&entry.name);
+        let bytes = evidence::read(fs, &path)?.unwrap_or_default();
+        let Ok(mut producers) = producer_snapshot::parse(&bytes) else { continue };
+        for producer in &mut producers {
+            if lost.iter().any(|it| it.contains(&producer.last_offset)) {
+                producer.offset_delta = MATCHES_NO_RETRY;
+            }
+        }
+        let changed = producer_snapshot::encode(&producers);
+        if changed != bytes {
+            small_files::replace(fs, &path, changed)
+                .map_err(|cause| failed("repair of", &path, cause))?;
+        }
+    }
+    Ok(())
 }
 
 /// Recovers and closes the log, which rebuilds the derived files and proves that it opens.
