@@ -232,9 +232,7 @@ pub(super) fn deleted_data_is_gone(workload: &Workload) -> Outcome {
                 let found = format!("node {} has {}", node.id, path.display());
                 let files = list(node, &path);
                 // A crash can leave a new directory without a segment, which a node ignores.
-                if !expected.contains_key(&name)
-                    && !files.iter().any(|it| it.name.ends_with(".log"))
-                {
+                if !files.iter().any(|it| it.name.ends_with(".log")) {
                     continue;
                 }
                 let start = expected.remove(&name).ok_or_else(|| found.clone())?;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::checks::{self, eventually, within};
 use super::cluster::{Cluster, Durability};
 use super::faults::{Absence, Faults};
-use super::node::Stop;
+use super::node::{Node, Stop};
 use super::operator::{Operator, Procedure};
 use super::random;
 use super::workload::Workload;
@@ -96,6 +96,12 @@ async fn await_service_without_victim(faults: &Faults, workload: &Workload, abse
     if absence == Absence::HungDisk {
         let check = async || checks::leads_nothing(cluster, victim);
         within(HUNG_DISK_FAILOVER, "a hung disk keeps leading", check).await;
+    }
+    // A log directory that failed may have lost unflushed records, and its node then leaves the ELR.
+    let may_lack_records =
+        |node: &Rc<Node>| node.id != victim && node.machine.had_disk_errors.get();
+    if cluster.durability == Durability::PageCache && cluster.nodes.iter().any(may_lack_records) {
+        return;
     }
     eventually("no service with two nodes", async || {
         checks::partitions_have_leaders(cluster, victim)?;

@@ -183,7 +183,6 @@ impl Operator<'_> {
         let old = files::read(&node.disk(), &first);
         drop((down, no_clients));
         self.await_service().await;
-        self.workload.produce(&log, 10).await;
         // Records whose keys are out of use stay, so compaction may leave the segment as it is.
         let is_compacted = || !files::read(&node.disk(), &first).starts_with(&old);
         let deadline = Instant::now() + DETECTION_LIMIT;
