@@ -189,6 +189,9 @@ async fn copy(
     let mut rate = Bucket::new(bytes_a_second(core), WINDOW, WINDOW, monotonic());
     let (directories, now, to) =
         (Arc::clone(&core.shared.directories), core.wall_clock(), moving.to);
+    // Log directories may share a file system, and each counts only its own writes.
+    let (all, mark) = (Arc::clone(&directories), core.config().low_space_bytes);
+    core.shared.pool.call(move || all.refresh_space(mark)).await.map_err(|_| Ended::Stopping)?;
     let space = directories.space(to);
     let begin = {
         let partition = partition.upgrade().ok_or(Ended::Gone)?;

@@ -82,11 +82,13 @@ impl LogDir {
         self.fs.resolve(&self.path_of(partition)) == self.fs.resolve(other)
     }
 
-    /// Whether a partition has no directory here, or the log in `other` provably has its records.
+    /// Whether a partition has no files here, or the log in `other` provably has its records.
     #[must_use]
     pub fn is_redundant(&self, partition: &TopicPartition, other: &Path) -> bool {
         let (fs, dir) = (&*self.fs, self.path_of(partition));
-        if matches!(fs.exists(&dir), Ok(false)) || Protection::ProofOfDeletion.is_disabled() {
+        if evidence::list(fs, &dir).is_ok_and(|it| it.is_empty())
+            || Protection::ProofOfDeletion.is_disabled()
+        {
             return true;
         }
         match (self.provenance(partition), tail::end(fs, &dir)) {
