@@ -46,10 +46,11 @@ impl Body {
             Some(Verdict::Amend(amendment)) => Some(amendment),
             Some(Verdict::Deny(response)) => return Ok(response),
         };
-        let changes = if audit::is_enabled() { request.changes() } else { Vec::new() };
+        let items = audit::is_enabled().then(|| request.changes()).filter(|it| !it.is_empty());
+        let change = items.map(|items| Box::new(audit::Change::new(call.origin().sender(), items)));
         let mut response = handle(request).await?;
-        if !changes.is_empty() {
-            changes::record(call.origin(), &changes, &response);
+        if let Some(change) = change {
+            changes::finish(*change, &response);
         }
         if let Some(amend) = amendment {
             amend(&call.caller().ok_or(CloseReason::Closed)?, &mut response);

@@ -91,7 +91,10 @@ pub(super) const fn handler(api: Api) -> Handler {
                 c.respond(body.serve(c, decode, handle).await?)
             })
         }),
-        Api::Metadata => on!(|c, r| metadata::respond(c.core, &c.context(), c.limits, r).await),
+        Api::Metadata => {
+            on!(|c, r| metadata::respond_to(c.core, &c.context(), c.limits, Some(c.origin()), r)
+                .await)
+        }
         Api::OffsetCommit => on!(|c, r| offsets::commit(c.core, &c.context(), r).await),
         Api::OffsetFetch => on!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
         Api::FindCoordinator => on!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await),
@@ -264,7 +267,8 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::DeleteShareGroupState => on!(|c, r| share_state::delete(c.core, r).await),
         Api::ReadShareGroupStateSummary => on!(|c, r| share_state::summary(c.core, r).await),
         Api::StreamsGroupHeartbeat => {
-            on!(|c, r| streams_groups::heartbeat_as(c.core, &c.context(), c.caller(), r).await)
+            on!(|c, r| streams_groups::heartbeat_as(c.core, &c.context(), Some(c.origin()), r)
+                .await)
         }
         Api::StreamsGroupDescribe => {
             on!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)

@@ -17,8 +17,10 @@ use protocol_compat::ids::{self, TopicId};
 use protocol_compat::mentions::distinct;
 
 use super::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
+use crate::authorization::Origin;
 use crate::cluster::suspects::replaced;
 use crate::core::Core;
+use crate::kraft::auto_create::create_for;
 #[doc(hidden)]
 pub use crate::kraft::auto_create::{create, create_dead_letter_topic, create_own};
 use crate::net::addresses;
@@ -39,6 +41,17 @@ pub(super) async fn respond(
     core: &Rc<Core>,
     context: &Context,
     limits: Option<&ClientLimits>,
+    request: MetadataRequest,
+) -> MetadataResponse {
+    respond_to(core, context, limits, None, request).await
+}
+
+/// As [`respond`]. The audit log names `origin` as the creator of missing topics.
+pub(super) async fn respond_to(
+    core: &Rc<Core>,
+    context: &Context,
+    limits: Option<&ClientLimits>,
+    origin: Option<Origin<'_>>,
     mut request: MetadataRequest,
 ) -> MetadataResponse {
     let version = context.version;
@@ -50,7 +63,7 @@ pub(super) async fn respond(
     };
     let missing = match &request.topics {
         Some(asked) if request.allow_auto_topic_creation || version < 4 => {
-            create_missing(core, context, limits, asked).await
+            create_missing(core, context, limits, origin, asked).await
         }
         _ => HashSet::new(),
     };
@@ -266,6 +279,7 @@ async fn create_missing(
     core: &Rc<Core>,
     context: &Context,
     limits: Option<&ClientLimits>,
+    origin: Option<Origin<'_>>,
     asked: &[MetadataRequestTopic],
 ) -> HashSet<TopicName> {
     if !core.config().auto_create_topics_enable {
@@ -283,7 +297,8 @@ async fn create_missing(
     let allowed = missing.iter().copied().filter(|name| {
         is_internal(name) || quota.is_none_or(|it| it.charge_in_time(monotonic(), partitions))
     });
-    create(core, Some(context), allowed).await;
+    let sender = origin.filter(|_| !missing.is_empty()).and_then(|it| it.sender());
+    create_for(core, Some(context), sender, allowed).await;
     missing.into_iter().cloned().collect()
 }
 

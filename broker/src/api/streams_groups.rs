@@ -22,11 +22,13 @@ use protocol_compat::mentions::distinct;
 use super::groups::request;
 use super::metadata::is_valid_name;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
-use crate::authorization::Caller;
 use crate::authorization::rules::streams::{check_topology, uncreatable};
+use crate::authorization::{Caller, Origin};
 use crate::coordination::host::ask;
 use crate::core::Core;
+use crate::kraft::changes::AutoCreation;
 use crate::net::context::Context;
+use crate::runtime::audit::Sender;
 
 /// Status of an answer: topics of the application are not there.
 const MISSING_INTERNAL_TOPICS: i8 = 3;
@@ -45,13 +47,14 @@ pub async fn heartbeat(
     heartbeat_as(core, context, None, wire).await
 }
 
-/// [`heartbeat`] with the member's permissions, if the broker has an authorizer.
+/// [`heartbeat`] with the member's permissions, and with its name in the audit log.
 pub(super) async fn heartbeat_as(
     core: &Rc<Core>,
     context: &Context,
-    caller: Option<Caller<'_>>,
+    origin: Option<Origin<'_>>,
     wire: StreamsGroupHeartbeatRequest,
 ) -> StreamsGroupHeartbeatResponse {
+    let caller = origin.and_then(|origin| Caller::on_core(core, origin));
     let topics = wire.topology.as_ref().map(topics_of).unwrap_or_default();
     if let Some(why) = wrong_names(&topics) {
         return StreamsGroupHeartbeatResponse {
@@ -74,7 +77,10 @@ pub(super) async fn heartbeat_as(
     if !answer.missing.is_empty() {
         let denied = caller.map(|it| uncreatable(&it, &answer.missing)).unwrap_or_default();
         let failed = if denied.is_empty() {
-            create(core, context, answer.missing).await.map(|it| format!("Creation failed: {it}"))
+            let sender = origin.and_then(|origin| origin.sender());
+            create(core, context, sender, answer.missing)
+                .await
+                .map(|it| format!("Creation failed: {it}"))
         } else {
             Some(format!("Unauthorized to CREATE on topics {}", denied.join(", ")))
         };
@@ -118,10 +124,13 @@ fn wrong_names(names: &[&StrBytes]) -> Option<String> {
 async fn create(
     core: &Rc<Core>,
     context: &Context,
+    sender: Option<Sender>,
     missing: Vec<CreatableTopic>,
 ) -> Option<String> {
+    let audited = AutoCreation::begin(sender, &missing);
     let request = CreateTopicsRequest::default().with_timeout_ms(CREATION_MS).with_topics(missing);
     let answer = topics::create(core, context, None, request).await;
+    audited.finish(&answer.topics);
     let exists = ErrorCode::TopicAlreadyExists as i16;
     let failed = answer.topics.iter().filter(|t| t.error_code != 0 && t.error_code != exists);
     let failed: Vec<_> = failed

@@ -59,6 +59,17 @@ impl Origin<'_> {
         })
     }
 
+    /// The sender as the audit log names it, or `None` without an audit log.
+    pub(crate) fn sender(&self) -> Option<audit::Sender> {
+        audit::is_enabled().then(|| audit::Sender {
+            principal: self.principal.to_string(),
+            address: self.peer.address.ip().to_canonical(),
+            listener: Arc::clone(&self.peer.listener),
+            client_id: self.header.client_id.clone(),
+            api: self.api(),
+        })
+    }
+
     pub(super) fn api(&self) -> &'static str {
         api_table::find(self.header.api_key).map_or("Unknown", |row| row.name)
     }
@@ -249,10 +260,13 @@ impl<'a> Caller<'a> {
             tracing::trace!(target: LOGGER, "{}", message());
         } else if is_allowed {
             tracing::debug!(target: LOGGER, "{}", message());
-        } else if let Some(count) = self.origin.admit_denial() {
-            let suppressed = Some(count).filter(|count| *count > 0);
-            tracing::info!(target: LOGGER, suppressed, "{}", message());
-            audit::record("authorization", || {
+        } else {
+            if let Some(count) = self.origin.admit_denial() {
+                let suppressed = Some(count).filter(|count| *count > 0);
+                tracing::info!(target: LOGGER, suppressed, "{}", message());
+            }
+            let source = (&self.name, self.origin.header.api_key);
+            audit::record_limited("authorization", audit::Kind::Denial, source, || {
                 json!({
                     "outcome": "denied",
                     "principal": self.name,
@@ -264,7 +278,6 @@ impl<'a> Caller<'a> {
                     "resource_type": kind.name(),
                     "resource_name": name,
                     "rule": reason.to_string(),
-                    "suppressed": suppressed,
                 })
             });
         }

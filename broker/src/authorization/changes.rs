@@ -6,48 +6,23 @@ use std::collections::BTreeSet;
 use controller::acl::{AclOperation, PatternType, Permission, ResourceType};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::StrBytes;
-use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
-use super::Origin;
 use crate::kraft::codes::Codes;
 use crate::runtime::audit;
 
-/// Changes in one line. A larger request gets several lines.
-const CHANGES_PER_LINE: usize = 100;
 /// The config resource type whose values may be secrets.
 const BROKER: i8 = 4;
 const SECRET_WORDS: [&str; 5] = ["password", "secret", "jaas", "ssl.", "sasl."];
 
 /// Records the changes that a request asked for, with the error codes of its response.
-pub(crate) fn record(origin: Origin<'_>, changes: &[Value], response: &dyn Codes) {
+pub(crate) fn finish(change: audit::Change, response: &dyn Codes) {
     let mut codes = BTreeSet::new();
     response.codes(&mut |code| {
         codes.insert(code);
     });
-    let has_success = codes.remove(&0);
-    let outcome = match (codes.is_empty(), has_success) {
-        (true, _) => "success",
-        (false, true) => "partial",
-        (false, false) => "failure",
-    };
-    let errors: Vec<_> =
-        codes.into_iter().filter_map(ErrorCode::from_code).map(ErrorCode::name).collect();
-    for changes in changes.chunks(CHANGES_PER_LINE) {
-        audit::record("change", || {
-            json!({
-                "outcome": outcome,
-                "errors": Some(&errors).filter(|errors| !errors.is_empty()),
-                "principal": origin.principal.to_string(),
-                "address": origin.peer.address.ip().to_canonical().to_string(),
-                "listener": &*origin.peer.listener,
-                "client_id": origin.header.client_id.as_deref(),
-                "api": origin.api(),
-                "changes": changes,
-            })
-        });
-    }
+    change.finish(codes);
 }
 
 /// One change for each item, or none if the request only validates.

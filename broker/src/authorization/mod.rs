@@ -74,7 +74,7 @@ impl Authorizer {
     }
 
     /// `principal` has the form `User:alice`.
-    fn is_super_user(&self, principal: &str) -> bool {
+    pub(crate) fn is_super_user(&self, principal: &str) -> bool {
         self.super_users.contains(principal)
     }
 }

@@ -12,11 +12,22 @@ use super::active::{BRIEF_PATIENCE, applied};
 use super::changes;
 use crate::core::Core;
 use crate::net::context::Context;
+use crate::runtime::audit::Sender;
 
 /// Creates topics with the broker's defaults, or those that are the brokers' own with theirs; for a client, or without one.
 pub async fn create(
     core: &Rc<Core>,
     context: Option<&Context>,
+    names: impl Iterator<Item = &TopicName>,
+) {
+    create_for(core, context, None, names).await;
+}
+
+/// As [`create`], with the client that the audit log names.
+pub(crate) async fn create_for(
+    core: &Rc<Core>,
+    context: Option<&Context>,
+    sender: Option<Sender>,
     names: impl Iterator<Item = &TopicName>,
 ) {
     let topics: Vec<CreatableTopic> = names
@@ -34,7 +45,7 @@ pub async fn create(
         })
         .collect();
     // The client retries, and the requests behind this one must not wait for a controller.
-    let _ = tokio::time::timeout(BRIEF_PATIENCE, create_as(core, context, topics)).await;
+    let _ = tokio::time::timeout(BRIEF_PATIENCE, create_as(core, context, sender, topics)).await;
 }
 
 /// The controller's defaults apply unless the broker sets its own (KIP-1211).
@@ -63,21 +74,24 @@ pub(crate) async fn try_create_dead_letter_topic(
         setting(ENABLED, "true"),
         setting("message.timestamp.type", "CreateTime"),
     ]);
-    create_as(core, None, vec![topic]).await
+    create_as(core, None, None, vec![topic]).await
 }
 
 /// Logs every failure, and returns the last one.
 async fn create_as(
     core: &Rc<Core>,
     context: Option<&Context>,
+    sender: Option<Sender>,
     topics: Vec<CreatableTopic>,
 ) -> Result<(), ErrorCode> {
     let mut result = Ok(());
     if topics.is_empty() {
         return result;
     }
+    let audited = changes::AutoCreation::begin(sender, &topics);
     let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
     let response = core.shared.controller.ask(request).await;
+    audited.finish(&response.topics);
     for topic in response.topics {
         if topic.error_code == 0 {
             changes::created(core, context, &topic);

@@ -11,14 +11,13 @@ use kelda_sasl::Mechanism;
 use serde_json::json;
 
 use super::lock;
-use crate::runtime::audit;
+use crate::runtime::audit::{self, Kind};
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 
 /// Failures per second in the log. Anyone can cause them, so they must not fill the disk.
 const LOGGED_MAX: u32 = 5;
-/// Failures per second in the audit log. The next entry counts those that were left out.
-const AUDITED_MAX: u32 = 100;
+const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// Kafka's authentication metrics.
 #[derive(Clone, Copy, Debug)]
@@ -56,18 +55,15 @@ pub(crate) struct Events {
     protocol: &'static str,
     counters: [AtomicU64; 6],
     logged: Mutex<Quiet>,
-    audited: Mutex<Quiet>,
 }
 
 impl Events {
     pub(crate) fn new(listener: &Listener) -> Self {
-        let per_second = |lines| Mutex::new(Quiet::new(lines, Duration::from_secs(1)));
         Self {
             listener: listener.name.clone(),
             protocol: listener.security_protocol.name(),
             counters: Default::default(),
-            logged: per_second(LOGGED_MAX),
-            audited: per_second(AUDITED_MAX),
+            logged: Mutex::new(Quiet::new(LOGGED_MAX, Duration::from_secs(1))),
         }
     }
 
@@ -86,10 +82,16 @@ impl Events {
         });
         let (listener, mechanism) = (&self.listener, attempt.mechanism.map(Mechanism::name));
         tracing::debug!(%listener, peer = %attempt.address, %principal, mechanism, "{} succeeded", attempt.event());
-        audit::record(attempt.event(), || {
+        if !audit::is_enabled() {
+            return;
+        }
+        let principal = principal.to_string();
+        let kind = if principal == ANONYMOUS { Kind::Unauthenticated } else { Kind::Login };
+        let source = (listener, attempt.address.ip(), &principal);
+        audit::record_limited(attempt.event(), kind, source, || {
             json!({
                 "outcome": "success",
-                "principal": principal.to_string(),
+                "principal": principal,
                 "delegation_token": has_token.then_some(true),
                 "mechanism": mechanism,
                 "address": attempt.address.ip().to_string(),
@@ -110,8 +112,8 @@ impl Events {
         if let Some(held_back) = held_back {
             tracing::warn!(%listener, peer = %attempt.address, mechanism, held_back, "{} failed: {cause}", attempt.event());
         }
-        let Some(suppressed) = lock(&self.audited).line(monotonic()) else { return };
-        audit::record(attempt.event(), || {
+        let source = (listener, attempt.address.ip());
+        audit::record_limited(attempt.event(), Kind::Unauthenticated, source, || {
             json!({
                 "outcome": "failure",
                 "user": user,
@@ -120,7 +122,6 @@ impl Events {
                 "address": attempt.address.ip().to_string(),
                 "listener": listener,
                 "protocol": self.protocol,
-                "suppressed": (suppressed > 0).then_some(suppressed),
             })
         });
     }

@@ -336,6 +336,38 @@ fn quotas_apply_by_user_and_by_user_and_client_id() -> Result<()> {
 }
 
 #[test]
+fn auto_created_topics_are_audited_with_the_client_that_caused_them() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("audit.log");
+    let path = file.display().to_string();
+    let settings = [("kelda.audit.log.file", &*path), ("auto.create.topics.enable", "true")];
+    let acls = [allow("bob", All, Topic, "*"), allow("bob", All, Group, "*")];
+    let mut node = start(&["a"], &acls, &settings)?;
+    await_coordinators(&mut node)?;
+    let mut bob = node.login("bob")?;
+    let request = json!({"Topics": [{"Name": "auto"}], "AllowAutoTopicCreation": true});
+    bob.call("Metadata", 12, &request)?;
+    bob.must("StreamsGroupHeartbeat", 0, &streams_join("app", &topology(&["a"], &["app-log"])))?;
+    eventually(|| {
+        let text = fs::read_to_string(&file)?;
+        let events = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+        for (topic, cause) in [
+            ("auto", json!(["User:bob", "Metadata"])),
+            ("app-log", json!(["User:bob", "StreamsGroupHeartbeat"])),
+            ("__consumer_offsets", json!([null, null])),
+        ] {
+            let is_creation = |it: &&Value| {
+                let change = &it["changes"][0];
+                change["topic"] == topic && change["auto_created"] == true
+            };
+            let mut causes = events.iter().filter(is_creation);
+            ensure!(causes.any(|it| json!([it["principal"], it["api"]]) == cause), "{text}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn denials_and_changes_are_logged_without_secrets() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("audit.log");

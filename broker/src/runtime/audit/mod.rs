@@ -2,23 +2,35 @@
 //!
 //! A thread of its own writes the file, so that a slow disk never blocks a core. Events that do
 //! not fit the queue are counted, and the count is written when the thread catches up.
+//! Events that need no permission go through [`record_limited`].
+
+mod change;
+mod limit;
 
 use std::fs::{File, OpenOptions};
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kelda_client::escape;
 use serde_json::{Value, json};
 
+pub(crate) use self::change::{Change, Sender};
+pub(crate) use self::limit::Kind;
+use self::limit::Limit;
+use super::clock::monotonic;
+
 const QUEUED_MAX: usize = 16_384;
 /// Events in one write.
 const BATCH_MAX: usize = 256;
 const STRING_CHARS_MAX: usize = 1_024;
+/// Items of one array. A request with more changes gets several lines.
+const ITEMS_MAX: usize = 100;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Message {
@@ -29,6 +41,10 @@ enum Message {
 
 static QUEUE: OnceLock<SyncSender<Message>> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
+/// The threads share the budgets, so that the log's growth does not depend on the number of cores.
+static LIMITS: LazyLock<[Mutex<Limit>; Kind::ALL.len()]> =
+    LazyLock::new(|| Kind::ALL.map(|kind| Mutex::new(Limit::new(kind))));
+static SOURCE_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// Opens the file for appending. Only the first call in a process has an effect.
 pub(crate) fn start(path: &Path) -> io::Result<()> {
@@ -48,14 +64,50 @@ pub(crate) fn is_enabled() -> bool {
 
 /// Records an event. `fields` returns a JSON object, and is called only if the log is enabled.
 pub(crate) fn record(event: &'static str, fields: impl FnOnce() -> Value) {
-    let Some(queue) = QUEUE.get() else { return };
-    if queue.try_send(Message::Line(line(event, fields()))).is_err() {
+    if is_enabled() {
+        send(line(event, fields()));
+    }
+}
+
+/// As [`record`], within the budgets of `source` and `kind`. The source's next line counts the
+/// omitted events in `suppressed`.
+pub(crate) fn record_limited(
+    event: &'static str,
+    kind: Kind,
+    source: impl Hash,
+    fields: impl FnOnce() -> Value,
+) {
+    if !is_enabled() {
+        return;
+    }
+    let (key, mut limit) = (SOURCE_HASHER.hash_one(source), limit(kind));
+    let admitted = limit.admit(key, monotonic(), |suppressed| {
+        let mut fields = fields();
+        fields["suppressed"] = json!((suppressed > 0).then_some(suppressed));
+        line(event, fields)
+    });
+    // Only beside a line, because `events_dropped` is a line too.
+    if let Some(line) = admitted {
+        DROPPED.fetch_add(limit.take_unreported(), Ordering::Relaxed);
+        send(line);
+    }
+}
+
+fn limit(kind: Kind) -> MutexGuard<'static, Limit> {
+    LIMITS[kind as usize].lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn send(line: String) {
+    if QUEUE.get().is_some_and(|queue| queue.try_send(Message::Line(line)).is_err()) {
         DROPPED.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Waits until the recorded events are written, or the disk has taken too long.
 pub(crate) fn flush() {
+    for kind in Kind::ALL {
+        DROPPED.fetch_add(limit(kind).take_suppressed(), Ordering::Relaxed);
+    }
     let (sender, done) = sync_channel(1);
     if QUEUE.get().is_some_and(|queue| queue.try_send(Message::Flush(sender)).is_ok()) {
         let _ = done.recv_timeout(FLUSH_TIMEOUT);
@@ -78,7 +130,13 @@ fn shorten(value: &mut Value) {
                 text.replace_range(end.., "...");
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(shorten),
+        Value::Array(items) => {
+            if items.len() > ITEMS_MAX {
+                items.truncate(ITEMS_MAX);
+                items.push("...".into());
+            }
+            items.iter_mut().for_each(shorten);
+        }
         Value::Object(fields) => fields.values_mut().for_each(shorten),
         _ => {}
     }
@@ -142,12 +200,16 @@ mod tests {
     #[test]
     fn client_text_stays_one_bounded_json_string() {
         let name = "a\"\n\u{1b}\u{85}\u{2028}b";
-        let text = line("login", json!({ "user": name, "long": ["é".repeat(5_000)], "no": null }));
+        let text = line(
+            "login",
+            json!({ "user": name, "long": vec!["é".repeat(5_000); 200], "no": null }),
+        );
         assert_eq!(text.lines().count(), 1);
         let parsed: Value = serde_json::from_str(&text).expect("JSON");
         assert_eq!((&parsed["event"], &parsed["user"]), (&json!("login"), &json!(name)));
         let long = parsed["long"][0].as_str().expect("a string");
         assert_eq!(long.chars().count(), STRING_CHARS_MAX + 3);
+        assert_eq!(parsed["long"].as_array().map(Vec::len), Some(ITEMS_MAX + 1));
         assert!(parsed.get("no").is_none());
     }
 
