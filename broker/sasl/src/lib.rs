@@ -24,7 +24,8 @@ pub use gssapi::{PrincipalRules, kerberos_config};
 pub use jaas::JaasFile;
 pub use mechanism::Mechanism;
 pub use scram::{
-    Credentials, Decoy, DelegationToken, ScramCredential, random_salt, salted_password, token_hmac,
+    Credentials, Decoy, DelegationToken, SaltForms, ScramCredential, random_salt, salted_password,
+    token_hmac,
 };
 pub use server::{Identity, ServerConfig, ServerSession, ServerStep};
 pub use settings::Lookup;

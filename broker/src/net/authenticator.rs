@@ -1,6 +1,8 @@
 //! Authenticates a connection on a secured broker or controller listener: runs the TLS handshake,
 //! and drives the SASL state machine in `security/login.rs`.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use controller::MetadataImage;
+use controller::image::ScramImage;
 use kelda_client::clock::wall_clock;
-use kelda_sasl::{Credentials, Decoy, DelegationToken, Mechanism, ScramCredential};
+use kelda_sasl::{Credentials, Decoy, DelegationToken, Mechanism, SaltForms, ScramCredential};
 use kelda_tls::Side;
 use protocol_compat::frame::other_protocol;
 use tokio::sync::{Mutex, oneshot};
@@ -27,6 +30,8 @@ use crate::security::pending::{SMALL_FRAME_BYTES, Ticket};
 
 thread_local! {
     static TURN: Arc<Mutex<()>> = Arc::default();
+    /// The salt forms of each mechanism, and the credentials that they were counted from.
+    static SALT_FORMS: RefCell<BTreeMap<i8, (ScramImage, Arc<SaltForms>)>> = RefCell::default();
 }
 
 /// Runs one step of a SASL login in each iteration of the thread's event loop. A flood of
@@ -288,6 +293,20 @@ impl Credentials for Stored<'_> {
         let directory = self.0.brokers().find_map(|broker| broker.log_dirs.first());
         let secret = directory.map_or(&model.server_key[..], |it| it.0.as_bytes().as_slice());
         Some(Decoy { secret: secret.to_vec(), iterations: u32::try_from(model.iterations).ok()? })
+    }
+
+    /// Counts again only after a change. Comparing two images skips the parts that they share.
+    fn salt_forms(&self, mechanism: Mechanism) -> Option<Arc<SaltForms>> {
+        let (code, scram) = (scram_code(mechanism)?, self.0.scram());
+        SALT_FORMS.with_borrow_mut(|cached| {
+            let current = cached.remove(&code).filter(|(counted, _)| counted == scram);
+            let forms = current.map(|(_, forms)| forms).unwrap_or_else(|| {
+                let users = scram.iter().filter(|(other, ..)| *other == code);
+                Arc::new(users.map(|(.., it)| (&*it.salt, it.iterations.unsigned_abs())).collect())
+            });
+            cached.insert(code, (scram.clone(), Arc::clone(&forms)));
+            Some(forms)
+        })
     }
 }
 

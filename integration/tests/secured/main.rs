@@ -1,6 +1,7 @@
 //! TLS and SASL on the listeners of real nodes, and between them.
 
 mod admin;
+mod audit;
 mod cluster;
 mod node;
 mod sasl;

@@ -2,6 +2,7 @@
 //! without SASLprep, and there is no channel binding.
 
 pub(crate) mod client;
+mod decoy;
 mod messages;
 pub(crate) mod server;
 #[cfg(test)]
@@ -9,12 +10,14 @@ mod tests;
 
 use std::fmt;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use aws_lc_rs::{digest, hmac, pbkdf2, rand};
 use controller::scram::Keys;
 use controller::token::TokenSecret;
 use zeroize::Zeroizing;
 
+pub use self::decoy::SaltForms;
 use crate::Mechanism;
 
 /// Kafka's minimum, and the count for delegation tokens.
@@ -77,6 +80,10 @@ pub trait Credentials {
     fn delegation_token(&self, token_id: &str) -> Option<DelegationToken>;
     /// The cluster's decoy. Without one, each process gives unknown users salts of its own.
     fn decoy(&self, _: Mechanism) -> Option<Decoy> {
+        None
+    }
+    /// The forms of the users' salts. Without them, unknown users get salts in Kafka's form.
+    fn salt_forms(&self, _: Mechanism) -> Option<Arc<SaltForms>> {
         None
     }
 }

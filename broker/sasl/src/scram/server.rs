@@ -89,12 +89,13 @@ impl Server {
                 credentials.decoy(self.hash.mechanism()).unwrap_or_else(|| with_secret(&DECOY_KEY))
             }
         };
-        ScramCredential {
-            salt: self.derived_salt(&decoy.secret, name),
-            stored_key: vec![0; self.hash.len()],
-            server_key: Vec::new(),
-            iterations: decoy.iterations,
-        }
+        let forms = if token { None } else { credentials.salt_forms(self.hash.mechanism()) };
+        let seed = self.hash.hmac(&decoy.secret, name.as_bytes());
+        let (salt, iterations) = forms
+            .and_then(|forms| forms.imitate(seed.as_ref()))
+            .unwrap_or_else(|| (self.derived_salt(&decoy.secret, name), decoy.iterations));
+        let stored_key = vec![0; self.hash.len()];
+        ScramCredential { salt, stored_key, server_key: Vec::new(), iterations }
     }
 
     fn derived_salt(&self, secret: &[u8], name: &str) -> Vec<u8> {
