@@ -7,6 +7,7 @@ use std::path::Path;
 use std::str::Chars;
 use std::{fmt, fs};
 
+use storage::format::properties::decode;
 use zeroize::Zeroizing;
 
 use crate::{ConfigError, java};
@@ -56,12 +57,12 @@ impl JaasFile {
         Self::read(Path::new(path)).map(Some)
     }
 
-    /// Reads a file.
+    /// Reads a file in UTF-8, UTF-16 or ISO-8859-1.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let error =
             |reason| ConfigError::new(FILE_PROPERTY, format!("{}: {reason}", path.display()));
-        let text = Zeroizing::new(fs::read_to_string(path).map_err(|e| error(e.to_string()))?);
-        Self::parse(&text).map_err(|e| error(e.reason))
+        let bytes = Zeroizing::new(fs::read(path).map_err(|e| error(e.to_string()))?);
+        Self::parse(&Zeroizing::new(decode(&bytes))).map_err(|e| error(e.reason))
     }
 
     /// Parses the text of a file. `${name}` in a value is a system property from `KAFKA_OPTS`.
@@ -174,7 +175,9 @@ impl<'a> Parser<'a> {
     }
 
     fn next(&mut self) -> Option<char> {
-        self.rest.next().inspect(|&c| self.line += usize::from(c == '\n'))
+        let c = self.rest.next()?;
+        self.line += usize::from(c == '\n' || (c == '\r' && self.rest.peek() != Some(&'\n')));
+        Some(c)
     }
 
     /// The tokens of Java's `StreamTokenizer`, except that a number is a word too.
@@ -188,7 +191,7 @@ impl<'a> Parser<'a> {
                         || self.rest.next_if_eq(&'/').is_none()
                     {}
                 }
-                '/' => while self.rest.next_if(|&c| c != '\n').is_some() {},
+                '/' => while self.rest.next_if(is_in_line).is_some() {},
                 '"' | '\'' => return self.string(c).map(Token::Text),
                 _ if in_word(&c) => {
                     let mut word = String::from(c);
@@ -205,7 +208,7 @@ impl<'a> Parser<'a> {
         const OPEN: &str = "a quote is not closed";
         let mut text = String::new();
         loop {
-            match self.rest.next_if(|&c| c != '\n').ok_or(OPEN)? {
+            match self.rest.next_if(is_in_line).ok_or(OPEN)? {
                 '\\' => {
                     let escaped = self.next().ok_or(OPEN)?;
                     text.push(self.unescape(escaped));
@@ -233,6 +236,10 @@ impl<'a> Parser<'a> {
             other => other,
         }
     }
+}
+
+fn is_in_line(c: &char) -> bool {
+    !matches!(c, '\n' | '\r')
 }
 
 fn expand(mut rest: &str) -> Parsed<Zeroizing<String>> {
@@ -277,6 +284,29 @@ mod tests {
         let entries = file.section("KafkaServer").unwrap();
         assert_eq!((entries.len(), entries[0].option("p")), (2, Some("x/y${")));
         assert!(file.section("Empty").is_none());
+    }
+
+    #[test]
+    fn files_load_with_any_line_ending_and_encoding() {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |bytes: &[u8]| {
+            fs::write(folder.path().join("jaas"), bytes).unwrap();
+            JaasFile::read(&folder.path().join("jaas"))
+        };
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = ["// A comment", "A {", "a.B required p=\"ä\";", "};", ""].join(ending);
+            let marked = format!("\u{feff}{text}");
+            for bytes in [
+                text.clone().into_bytes(),
+                text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
+                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                marked.into_bytes(),
+            ] {
+                assert_eq!(read(&bytes).unwrap().section("A").unwrap()[0].option("p"), Some("ä"));
+            }
+            let error = read(text.replace("ä\"", "").as_bytes()).unwrap_err().to_string();
+            assert!(error.contains("line 3: a quote is not closed"), "{error}");
+        }
     }
 
     #[test]

@@ -54,6 +54,21 @@ fn plain_follows_rfc_4616_with_kafkas_errors() {
 }
 
 #[test]
+fn plain_accepts_utf_8_as_java_reads_it_from_a_properties_file() {
+    let entry = format!("{PLAIN} user_jörg=\"päss\";");
+    let settings = format!("sasl.enabled.mechanisms=PLAIN\nplain.sasl.jaas.config={entry}");
+    let server = server(&settings, "").unwrap();
+    let name = |user, password| {
+        let client = ClientConfig::with_password(Mechanism::Plain, user, password).unwrap();
+        login(&client, &server, &()).ok().map(|identity| identity.name)
+    };
+    // Both spellings are one principal, so a DENY ACL applies to both.
+    assert_eq!(name("jörg", "päss").as_deref(), Some("jörg"));
+    assert_eq!(name("jÃ¶rg", "pÃ¤ss").as_deref(), Some("jörg"));
+    assert_eq!(name("jörg", "pÃ¶ss"), None);
+}
+
+#[test]
 fn scram_authenticates_only_the_right_password() {
     let server = server(BOTH, "").unwrap();
     for mechanism in server.mechanisms() {
