@@ -19,9 +19,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct Health {
-    /// Host and port of the admin listener. Start with https:// for TLS.
-    #[arg(long, env = "KELDA_ADMIN_URL", default_value = "localhost:9404")]
-    admin: String,
+    /// Host and port of the admin listener. Start with https:// for TLS. Default: the listener
+    /// that KELDA_ADMIN_LISTENER sets, or localhost:9404.
+    #[arg(long, env = "KELDA_ADMIN_URL")]
+    admin: Option<String>,
     /// For container health checks: wait until the broker is ready; later calls watch it for 30 s.
     #[arg(long)]
     watch: bool,
@@ -33,7 +34,8 @@ impl Health {
     pub(super) fn run(self) -> Result<(), CliError> {
         let begin = Instant::now();
         let path = if self.watch { "/readyz/news" } else { "/readyz" };
-        let listener = admin::Listener::new(&self.admin, self.properties.load()?)?;
+        let address = self.admin.unwrap_or_else(admin::default_address);
+        let listener = admin::Listener::new(&address, self.properties.load()?)?;
         loop {
             let answer = listener.get(path);
             let (is_over, pause) = match &answer {

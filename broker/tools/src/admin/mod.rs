@@ -1,5 +1,7 @@
 //! Asks a broker's admin port.
 
+mod local_node;
+
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use kelda_client::properties::Properties;
 use kelda_client::{Security, transport};
 use kelda_tls::{Side, explain_io, looks_like_tls};
 
+use self::local_node::LocalNode;
+
 /// The default port of `kelda.admin.listener`.
 pub(super) const DEFAULT_PORT: u16 = 9404;
 const USERNAME: &str = "kelda.admin.username";
@@ -19,10 +23,17 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
+/// The admin listener that this environment configures for a node, or else the default one.
+pub(super) fn default_address() -> String {
+    let configured = LocalNode::load().and_then(|node| node.address());
+    configured.unwrap_or_else(|| format!("localhost:{DEFAULT_PORT}"))
+}
+
 /// An admin listener, with the TLS settings and the login for it.
 pub(super) struct Listener {
     address: String,
-    security: Security,
+    /// The settings to try in order, until the TLS handshake succeeds. There is at least one.
+    securities: Vec<Security>,
     /// The `Authorization` header line, or nothing.
     authorization: String,
 }
@@ -30,20 +41,27 @@ pub(super) struct Listener {
 impl Listener {
     /// `https://` selects TLS with the `ssl.*` properties. The login is `kelda.admin.username`
     /// with `kelda.admin.password`; SASL credentials are never sent here.
+    ///
+    /// For an address on this host, the node's own settings supply what the caller leaves open.
     pub(super) fn new(admin: &str, mut properties: Properties) -> Result<Self, CliError> {
-        let is_tls = admin.trim().to_ascii_lowercase().starts_with("https://");
-        let protocol = if is_tls { "SSL" } else { "PLAINTEXT" };
-        properties.insert("security.protocol".to_owned(), protocol.to_owned());
-        let login = properties.get(USERNAME).zip(properties.get(PASSWORD));
+        let address = host_and_port(admin, DEFAULT_PORT);
+        let node = LocalNode::at(&address);
+        let securities = match &node {
+            Some(node) if node.uses_tls() && !admin.contains("://") => node.tls()?,
+            _ => {
+                let is_tls = admin.trim().to_ascii_lowercase().starts_with("https://");
+                let protocol = if is_tls { "SSL" } else { "PLAINTEXT" };
+                properties.insert("security.protocol".to_owned(), protocol.to_owned());
+                vec![Security::from_properties(&properties)?]
+            }
+        };
+        let get = |name| properties.get(name).map(String::as_str);
+        let login = get(USERNAME).zip(get(PASSWORD)).or_else(|| node.as_ref()?.login());
         let authorization = login.map(|(user, password)| {
             let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
             format!("Authorization: Basic {encoded}\r\n")
         });
-        Ok(Self {
-            address: host_and_port(admin, DEFAULT_PORT),
-            security: Security::from_properties(&properties)?,
-            authorization: authorization.unwrap_or_default(),
-        })
+        Ok(Self { address, securities, authorization: authorization.unwrap_or_default() })
     }
 
     /// The status and body of a response.
@@ -75,8 +93,15 @@ impl Listener {
     }
 
     fn ask(&self, path: &str) -> std::io::Result<Vec<u8>> {
-        let Self { address, security, authorization } = self;
-        let mut stream = security.wrap(transport::connect(address, WITHIN)?, address)?;
+        let Self { address, securities, authorization } = self;
+        let mut stream = Err(ErrorKind::NotConnected.into());
+        for security in securities {
+            stream = security.wrap(transport::connect(address, WITHIN)?, address);
+            if stream.is_ok() {
+                break;
+            }
+        }
+        let mut stream = stream?;
         // Of version 1.0, so that the body comes in one piece.
         let request = format!(
             "GET {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}Connection: close\r\n\r\n"
