@@ -1,5 +1,6 @@
 //! `kelda user`, and SCRAM credentials in `kafka-configs`.
 
+use integration::harness::{Kind, skip};
 use serde_json::{Value, json};
 
 use crate::rig::{PASSWORD, Rig, login, outcome};
@@ -48,6 +49,31 @@ fn users_are_created_changed_and_deleted() {
         serde_json::from_str(&rig.admin("user list --json", "").ok()).expect("JSON");
     let credentials = json!([{"mechanism": "SCRAM-SHA-256", "iterations": 5000}]);
     assert_eq!(listed, json!([{"name": "bob", "credentials": credentials}]));
+}
+
+#[test]
+fn a_password_for_the_principal_of_a_node_causes_a_warning() {
+    if Kind::selected() == Kind::Kafka {
+        return skip("Apache Kafka does not report super users");
+    }
+    let rig = Rig::start(&[("super.users", "User:ANONYMOUS;User:node-1")]);
+    rig.allow("node-4", &["-o all --cluster"]);
+    let server = rig.broker.address();
+    let stock = format!(
+        "kafka-configs --bootstrap-server {server} --alter --user node-1 --add-config \
+         SCRAM-SHA-512=[password=p]"
+    );
+    for (result, warning) in [
+        (rig.admin("user create node-1", "p"), "User:node-1 is in super.users"),
+        (rig.admin("user password node-1", "p"), "User:node-1 is in super.users"),
+        (outcome(&mut rig.command(&stock), ""), "User:node-1 is in super.users"),
+        (rig.admin("user create node-4", "p"), "a broker's permissions"),
+        (rig.admin("user create ann", "p"), ""),
+    ] {
+        assert!(result.error.contains(warning), "{result:?}");
+        assert_eq!(result.error.lines().count(), usize::from(!warning.is_empty()), "{result:?}");
+        result.ok();
+    }
 }
 
 #[test]

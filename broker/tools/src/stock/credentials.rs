@@ -68,5 +68,5 @@ pub(super) fn alter_credentials(
     deleted: &[String],
 ) -> Result<(), CliError> {
     let deleted: Vec<_> = deleted.iter().filter_map(|name| mechanism(name)).collect();
-    requests::alter(client, user, set, &deleted).map_err(exception)
+    requests::alter(client, user, set, &deleted).map(requests::warn).map_err(exception)
 }

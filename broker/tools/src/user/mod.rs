@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use controller::acl::{AclFilter, Permission};
+use controller::acl::{AclFilter, AclOperation, Permission, ResourceType};
 use kelda_client::client::Client;
 use kelda_client::connect::{ConnectArgs, missing};
 use kelda_client::error::CliError;
@@ -107,6 +107,7 @@ impl Users {
                 let all = MECHANISMS.iter().map(|(known, _)| (*known, ITERATIONS_MIN));
                 let selected = all.filter(|(known, _)| mechanism.is_none_or(|it| it == *known));
                 credential.set(client, selected, "created user")?;
+                warn_of_node_acls(client, name);
             }
             Action::Password(credential) => {
                 let Some(user) = describe(client, Some(&credential.name))?.pop() else {
@@ -138,10 +139,12 @@ impl Credential {
         done: &str,
     ) -> Result<(), CliError> {
         let password = self.password()?;
+        let mut warning = None;
         for (mechanism, iterations) in mechanisms {
             let credential = (mechanism, self.iterations.unwrap_or(iterations), password.as_str());
-            alter(client, &self.name, &[credential], &[])?;
+            warning = alter(client, &self.name, &[credential], &[])?;
         }
+        requests::warn(warning);
         if self.generate {
             eprintln!("{done} {}", escape::line(&self.name));
             say!("{password}");
@@ -182,6 +185,26 @@ fn first_line(input: impl Read) -> io::Result<String> {
         return Err(io::Error::other(format!("the password exceeds {PASSWORD_BYTES_MAX} bytes")));
     }
     String::from_utf8(line).map_err(|_| io::Error::other("the password is not valid UTF-8"))
+}
+
+/// A broker that is no super user has ACLs, which a user of the same name shares.
+fn warn_of_node_acls(client: &mut Client, name: &str) {
+    let principal = format!("User:{name}");
+    let filter = AclFilter {
+        resource_type: ResourceType::Cluster,
+        principal: Some(&principal),
+        permission: Permission::Allow,
+        ..AclFilter::ANY
+    };
+    let of_nodes = [AclOperation::All, AclOperation::ClusterAction].map(AclOperation::code);
+    let acls = acl::requests::describe(client, &filter).unwrap_or_default();
+    if acls.iter().any(|acl| of_nodes.contains(&acl.operation)) {
+        let name = escape::line(name);
+        eprintln!(
+            "kelda: User:{name} has a broker's permissions, and this password now grants them; see \
+             `kelda acl list {name}`"
+        );
+    }
 }
 
 fn delete(client: &mut Client, user: &User) -> Result<(), CliError> {

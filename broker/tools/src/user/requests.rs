@@ -8,6 +8,7 @@ use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest,
 };
 use kelda_client::client::{Client, text};
+use kelda_client::escape;
 use kelda_sasl::{Mechanism, random_salt, salted_password};
 use protocol_compat::ErrorCode;
 
@@ -60,12 +61,13 @@ pub(crate) fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<Us
 }
 
 /// Sets and deletes credentials. Brokers accept one change of a user in each request.
+/// Returns the broker's warning, if it sends one.
 pub(crate) fn alter(
     client: &mut Client,
     name: &str,
     set: &[(Mechanism, i32, &str)],
     deleted: &[Mechanism],
-) -> Result<(), Refusal> {
+) -> Result<Option<String>, Refusal> {
     let upsertions = set.iter().map(|&(mechanism, iterations, password)| {
         let salt = random_salt();
         // The broker rejects a larger count, so hashing that long would be wasted.
@@ -85,5 +87,16 @@ pub(crate) fn alter(
         .with_upsertions(upsertions.collect())
         .with_deletions(deletions.collect());
     let results = client.call(&request)?.results;
-    results.iter().try_for_each(|result| check(result.error_code, result.error_message.as_deref()))
+    for result in &results {
+        check(result.error_code, result.error_message.as_deref())?;
+    }
+    let mut messages = results.iter().filter_map(|result| result.error_message.as_deref());
+    Ok(messages.find(|message| message.contains("super.users")).map(str::to_owned))
+}
+
+/// Prints the warning of [`alter`] to standard error.
+pub(crate) fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        eprintln!("kelda: {}", escape::line(&warning));
+    }
 }
