@@ -57,6 +57,11 @@ fn acls_are_added_listed_and_removed() {
         ("allow ann -o fly -t t", "describe-configs"),
         ("allow ann -o read -t ord*", "--prefixed"),
         ("allow ann -o read -t t --host localhost", "host names"),
+        ("deny ann -o read -t a,b", "repeat --topic"),
+        ("deny ann -o read -t a, --prefixed", "repeat --topic"),
+        ("deny ann -o read -t a/b", "matches no topic"),
+        ("explain ann -o read -t a,b", "repeat --topic"),
+        ("deny ann -o read -t t --host 10.0.0.0/8,11.0.0.0/8", "repeat --host"),
         ("deny ann --producer -t t", "needs --operation"),
         ("remove ann --all -t t", "cannot be used with"),
     ] {
@@ -75,6 +80,28 @@ fn acls_are_added_listed_and_removed() {
     assert_eq!(listed(&rig, ""), [group, everyone]);
     outcome(&mut rig.command(&remove), "y\n").ok();
     assert_eq!(listed(&rig, ""), [group]);
+}
+
+#[test]
+fn acls_that_may_match_nothing_cause_a_warning() {
+    let rig = Rig::start(&[]);
+    let stock = format!("kafka-acls --bootstrap-server {} --add", rig.broker.address());
+    let own = format!("kelda acl -b {} deny -o read", rig.broker.address());
+    for (line, warning) in [
+        (format!("{own} ann -g a,b"), "one GROUP"),
+        (format!("{own} ann,bob -t t"), "its own ACL"),
+        (format!("{own} app-* -t t"), "only on its own"),
+        (format!("{own} CN=ann,O=shop -t . --prefixed"), ""),
+        (format!("{stock} --deny-principal User:ann --topic a,b"), "repeat --topic"),
+        (format!("{stock} --deny-principal User:ann --topic t --deny-host ::1"), "0:0:0:0:0:0:0:1"),
+        (format!("{stock} --deny-principal User:ann --topic t --deny-host db"), "no client"),
+    ] {
+        let added = outcome(&mut rig.command(&line), "");
+        assert!(added.error.contains(warning), "{line}: {added:?}");
+        assert_eq!(added.error.lines().count(), usize::from(!warning.is_empty()), "{added:?}");
+        added.ok();
+    }
+    rig.admin("acl remove ann --deny -t a,b", "").ok();
 }
 
 #[test]

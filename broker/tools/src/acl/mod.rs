@@ -1,6 +1,7 @@
 //! `kelda acl`.
 
 mod explain;
+pub(crate) mod lint;
 pub(crate) mod requests;
 pub(crate) mod rules;
 
@@ -143,6 +144,7 @@ fn names<'a>(operations: impl Iterator<Item = &'a AclOperation>) -> String {
 fn host(text: &str) -> Result<String, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(host_text(address)),
+        Err(_) if text.contains(',') => Err("repeat --host for each address or range".into()),
         Err(_) if text == WILDCARD || text.contains('/') => Ok(text.to_owned()),
         Err(_) => {
             Err("expected an IP address or a CIDR range; ACLs do not match host names".into())
@@ -221,6 +223,9 @@ impl Rule {
             if resource.name == WILDCARD && self.prefixed {
                 return Err(usage("'*' is not a wildcard with --prefixed"));
             }
+            if let Some(reason) = lint::impossible(&resource) {
+                return Err(usage(reason));
+            }
             let operations = self.operations.on(&resource)?;
             if operations.is_empty() {
                 return Err(usage("select --operation, --producer or --consumer"));
@@ -237,18 +242,12 @@ impl Rule {
     /// Kelda's principals all have the type `User`. Kafka's can have others, with a plug-in.
     fn check_principal_type(&self) -> Result<(), CliError> {
         match self.principal.split_once(':') {
-            None | Some(("User", _)) => {}
-            Some((kind, name)) if kind.eq_ignore_ascii_case("User") => {
+            Some((kind, name)) if kind != "User" && kind.eq_ignore_ascii_case("User") => {
                 let name = escape::line(name);
-                return Err(usage(format!("principal types are case-sensitive: use User:{name}")));
+                Err(usage(format!("principal types are case-sensitive: use User:{name}")))
             }
-            Some((kind, _)) => eprintln!(
-                "kelda: the principal type {kind:?} matches no client of a Kelda node; for a user \
-                 name with a colon, write User:{}",
-                escape::line(&self.principal)
-            ),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// The filters of a removal. Without `resources` they match every resource.
@@ -282,6 +281,7 @@ impl Acl {
         let client = || self.connect.load()?.client();
         let create = |acls: Vec<AccessControlEntry>| {
             requests::create(&mut client()?, &acls)?;
+            lint::warn(&acls);
             Ok::<_, CliError>(BTreeSet::from_iter(acls))
         };
         let (verb, acls) = match &self.action {
@@ -289,7 +289,9 @@ impl Acl {
             Action::Allow(rule) => ("added", create(rule.acls(Permission::Allow)?)?),
             Action::Deny(rule) => ("added", create(rule.acls(Permission::Deny)?)?),
             Action::List { principal, resources } => {
-                let mut acls = applying(&mut client()?, &resources.list(PatternType::Match))?;
+                let resources = resources.list(PatternType::Match);
+                warn_of_names(&resources);
+                let mut acls = applying(&mut client()?, &resources)?;
                 if let Some(principal) = principal {
                     acls.retain(|acl| {
                         [principal.as_str(), WILDCARD_PRINCIPAL].contains(&&*acl.principal)
@@ -301,6 +303,8 @@ impl Acl {
                 let permission = if *deny { Permission::Deny } else { Permission::Allow };
                 let resources =
                     if *all { Vec::new() } else { rule.resources.required(rule.pattern())? };
+                // An ACL with an impossible name may exist, and must be removable.
+                warn_of_names(&resources);
                 let filters = rule.filters(&resources, permission)?;
                 let acls = if *dry_run {
                     matching(&mut client()?, &filters)?
@@ -325,6 +329,12 @@ impl Acl {
             acls.iter().for_each(|acl| say!("{verb} {acl}"));
         }
         Ok(())
+    }
+}
+
+fn warn_of_names(resources: &[Resource]) {
+    for doubt in resources.iter().filter_map(lint::doubtful) {
+        eprintln!("kelda: {}", escape::line(&doubt));
     }
 }
 

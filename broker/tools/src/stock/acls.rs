@@ -150,16 +150,20 @@ impl Acls {
             ));
         }
         let client = &mut self.connect()?;
-        for (resource, acls) in selected {
+        for (resource, acls) in &selected {
             if self.add {
-                add(client, &resource, acls).map_err(execution)?;
-            } else if self.force || confirm(&resource, &acls)? {
+                add(client, resource, acls.clone()).map_err(execution)?;
+            } else if self.force || confirm(resource, acls)? {
                 let mut filters: Vec<_> = acls.iter().map(filter_of).collect();
                 if filters.is_empty() {
                     filters.push(resource.filter());
                 }
                 requests::delete(client, &filters).map_err(execution)?;
             }
+        }
+        if self.add {
+            // Kafka's tool adds such ACLs, so scripts must not fail.
+            crate::acl::lint::warn(selected.values().flatten());
         }
         Ok(())
     }
