@@ -128,6 +128,7 @@ pub struct Connect {
 impl Connect {
     /// Settings from client properties, with a timeout of a minute. `servers` overrides them.
     pub fn new(servers: Option<&str>, properties: &Properties) -> Result<Self, CliError> {
+        properties::warn_of_ignored_credentials(properties);
         Ok(Self {
             bootstrap_server: bootstrap(servers, properties).to_owned(),
             timeout: 60,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Once;
 
-use kelda_config::definition;
 use kelda_config::nearest::nearest;
 use kelda_config::properties::parse;
+use kelda_config::{SecurityProtocol, definition};
 
 use crate::error::CliError;
 use crate::escape;
@@ -43,6 +43,15 @@ const KNOWN: [&str; 20] = [
     "ssl.key.pem",
 ];
 
+/// A property, and one of a weaker source that would otherwise win over it.
+const REPLACES: [(&str, &str); 2] =
+    [("sasl.username", "sasl.jaas.config"), ("sasl.mechanisms", "sasl.mechanism")];
+/// librdkafka's alternative to `sasl.jaas.config`.
+const LOGIN: [&str; 2] = ["sasl.username", "sasl.password"];
+/// The properties that name a client's private key.
+const KEYS: [&str; 4] =
+    ["ssl.keystore.location", "ssl.keystore.key", "ssl.key.location", "ssl.key.pem"];
+
 /// Reads a Java properties file.
 ///
 /// # Errors
@@ -67,7 +76,8 @@ pub fn of_arguments(given: &[String]) -> Properties {
 /// Warns on standard error about a name that looks misspelled.
 ///
 /// # Errors
-/// A file cannot be read, or a reference to a config provider cannot be resolved.
+/// A file cannot be read, a reference to a config provider cannot be resolved, or the arguments
+/// give a login that the other properties would ignore.
 pub fn load(file: Option<&Path>, given: &[String]) -> Result<Properties, CliError> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -118,12 +128,74 @@ fn load_with(
         of_arguments(given),
     ];
     let mut all = Properties::new();
-    for layer in layers {
-        // A JAAS entry wins over a user name, so a stronger user name must remove it.
-        if layer.contains_key("sasl.username") {
-            all.remove("sasl.jaas.config");
+    for layer in &layers {
+        let replaced = REPLACES.iter().filter(|(name, _)| layer.contains_key(*name));
+        for (_, weaker) in replaced {
+            all.remove(*weaker);
         }
-        all.extend(layer);
+        all.extend(layer.clone());
     }
-    kelda_config::expand_client_properties(&all, environment).map_err(CliError::Failed)
+    // A stronger JAAS entry replaces a user name and password on purpose, so that is no conflict.
+    let strongest = |name: &str| layers.iter().rposition(|layer| layer.contains_key(name));
+    if all.contains_key("sasl.jaas.config") {
+        let entry = strongest("sasl.jaas.config");
+        all.retain(|name, _| !LOGIN.contains(&name.as_str()) || strongest(name) >= entry);
+    }
+    let all = kelda_config::expand_client_properties(&all, environment);
+    let all = all.map_err(CliError::Failed)?;
+    // A script may pass the same arguments with each protocol.
+    let mut arguments = of_arguments(given);
+    if arguments.contains_key("security.protocol") {
+        arguments.clear();
+    }
+    if let Some((name, reason)) = ignored_logins(&all).find(|it| arguments.contains_key(it.0)) {
+        return Err(CliError::Usage(format!("{name} would be ignored: {reason}")));
+    }
+    Ok(all)
+}
+
+fn protocol(properties: &Properties) -> Option<SecurityProtocol> {
+    let name = properties.get("security.protocol").map_or("PLAINTEXT", |name| name.trim());
+    SecurityProtocol::from_name(name)
+}
+
+/// Those of `names` that have a value.
+fn set<'a>(properties: &'a Properties, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
+    names.iter().copied().filter(|name| properties.get(*name).is_some_and(|it| !it.is_empty()))
+}
+
+/// The SASL credentials that a client with these properties does not use, each with the reason.
+fn ignored_logins(properties: &Properties) -> impl Iterator<Item = (&str, String)> {
+    let (names, reason): (&[_], _) = match protocol(properties) {
+        Some(protocol) if !protocol.uses_sasl() => {
+            let fix = if protocol.uses_tls() { "SASL_SSL" } else { "SASL_SSL or SASL_PLAINTEXT" };
+            let reason = format!(
+                "security.protocol={} has no SASL login; set it to {fix}, with the address of \
+                 such a listener",
+                protocol.name()
+            );
+            (&["sasl.username", "sasl.password", "sasl.jaas.config"], reason)
+        }
+        _ if properties.contains_key("sasl.jaas.config") => {
+            let reason = "sasl.jaas.config holds the login; remove one of them";
+            (&LOGIN, reason.to_owned())
+        }
+        _ => (&[], String::new()),
+    };
+    set(properties, names).map(move |name| (name, reason.clone()))
+}
+
+/// Warns once on standard error about credentials that a connection to a broker does not use.
+/// The command then runs as another principal than its user may expect.
+pub(crate) fn warn_of_ignored_credentials(properties: &Properties) {
+    static WARNED: Once = Once::new();
+    let key = protocol(properties).filter(|it| !it.uses_tls()).and_then(|protocol| {
+        let reason = format!("security.protocol={} has no TLS", protocol.name());
+        Some((set(properties, &KEYS).next()?, reason))
+    });
+    WARNED.call_once(|| {
+        for (name, reason) in ignored_logins(properties).take(1).chain(key) {
+            eprintln!("kelda: ignored {name}: {reason}");
+        }
+    });
 }

@@ -125,6 +125,30 @@ fn stronger_sources_of_properties_win() {
 }
 
 #[test]
+fn credentials_are_never_ignored_silently() {
+    let rig = Rig::start(&[]);
+    rig.add_user("alice", &[]);
+    // A client of the SSL listener is a super user.
+    let (admin, alice) = (rig.client("SSL"), rig.scram("alice"));
+    let create = "kelda topic create t -X sasl.username=nobody -X sasl.password=wrong";
+    rig.run(&admin, create, "").fails(2, &["sasl.username would be ignored", "SASL_SSL"]);
+    assert_eq!(rig.admin("topic list", "").ok(), "");
+    let password = rig.run(&alice, "kelda topic list -X sasl.password=other", "");
+    password.fails(2, &["sasl.password would be ignored", "sasl.jaas.config"]);
+
+    let key = [("bootstrap.servers", rig.address("PLAINTEXT")), ("ssl.keystore.location", "a.pem")];
+    for (client, warning) in [
+        ([admin, login("PLAIN", "alice", PASSWORD)].concat(), "ignored sasl.jaas.config"),
+        (with(alice, &[("sasl.username", "bob")]), "ignored sasl.username"),
+        (settings(&key), "ignored ssl.keystore.location"),
+    ] {
+        let listed = rig.run(&client, "kelda topic list", "");
+        assert!(listed.error.contains(warning) && !listed.error.contains(PASSWORD), "{listed:?}");
+        listed.ok();
+    }
+}
+
+#[test]
 fn misspelled_properties_are_reported() {
     let rig = Rig::start(&[]);
     let more = [
