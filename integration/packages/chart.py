@@ -161,6 +161,18 @@ class Chart(unittest.TestCase):
             run(*shop, "-Cqe", "-t", "private")
         with self.assertRaisesRegex(AssertionError, "Authentication failed"):
             run(*kcat, "-X", "sasl.password=wrong", "-L")
+
+        # Another application's certificate from the same CA does not replace a password.
+        other = WORK / "other.crt"
+        run(
+            *(*new, "-subj", "/CN=other", "-keyout", WORK / "other.key", "-out", other),
+            *("-CA", ca, "-CAkey", WORK / "ca.key", "-addext", "basicConstraints=CA:FALSE"),
+        )
+        (WORK / "other.pem").write_text((WORK / "other.key").read_text() + other.read_text())
+        listing = f"kelda topic list --timeout 2 -X ssl.keystore.location={WORK / 'other.pem'}"
+        with self.assertRaisesRegex(AssertionError, "closed"):
+            nodes[0].exec(listing)
+
         for name in ["internal", "controller"]:
             address = f"{nodes[0].host}:{nodes[0].port(name)}"
             with self.assertRaisesRegex(AssertionError, "certificate required"):

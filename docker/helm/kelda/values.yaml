@@ -26,7 +26,8 @@ tls:
   keystoreKey: tls-combined.pem
   # The Secret's entry with the CA certificates.
   truststoreKey: ca.crt
-  # The certificate's subject, which is the principal of the nodes.
+  # The certificate's subject in RFC 2253 form, which is the principal of the nodes. With SASL, the
+  # ports between nodes reject every other subject.
   subject: CN=kelda
   # Whether clients need a certificate: none, requested or required.
   clientAuth: none

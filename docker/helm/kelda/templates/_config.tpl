@@ -57,6 +57,14 @@ ssl.truststore.location: /etc/kelda/tls/{{ .Values.tls.truststoreKey }}
   {{- /* The web console accepts passwords. */ -}}
   {{- $_ := set $defaults "kelda.admin.security.protocol" "SSL" -}}
 {{- end -}}
+{{- /* With ACLs and mapping rules in config, tls.subject is a mapped name and not a subject. */ -}}
+{{- $isMapped := and .Values.authorization.enabled (hasKey .Values.config "ssl.principal.mapping.rules") -}}
+{{- if and .Values.sasl.enabled (not $isMapped) -}}
+  {{- /* These listeners ask for no password, so they admit no other certificate of the CA. */ -}}
+  {{- $rule := printf "RULE:^(%s)$/$1/" (regexQuoteMeta $tls.subject | replace "/" "\\/") -}}
+  {{- $_ := set $defaults "listener.name.internal.ssl.principal.mapping.rules" $rule -}}
+  {{- $_ := set $defaults "listener.name.controller.ssl.principal.mapping.rules" $rule -}}
+{{- end -}}
 {{- include "kelda.properties" (mergeOverwrite $defaults .Values.config $managed) -}}
 {{- end -}}
 
