@@ -314,6 +314,12 @@ fn abandoned_default(name: &str, value: &str) -> Option<&'static str> {
     formatted_dirs(name, definition::find("log.dir")?.default?).find(|_| is_empty)
 }
 
+/// The entries of a file as Java reads it, if they can differ from Kelda's.
+fn java_reading(bytes: &[u8]) -> Option<Vec<properties::Property>> {
+    let latin1: String = bytes.iter().copied().map(char::from).collect();
+    properties::parse(latin1.as_bytes()).ok().filter(|_| !bytes.is_ascii())
+}
+
 fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
     let bytes = std::fs::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
@@ -344,6 +350,7 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
     let mut layer = Layer { name: "file", ..Layer::default() };
     let first_line_has_bom = bytes.starts_with("\u{feff}".as_bytes());
     let is_utf16 = bytes.contains(&0);
+    let in_java = java_reading(&bytes).filter(|_| !is_utf16);
     for mut entry in entries {
         let was_ignored = is_utf16 || (first_line_has_bom && entry.line == 1);
         if was_ignored && let Some(old) = abandoned_default(&entry.name, &entry.value) {
@@ -364,6 +371,15 @@ fn file_layer(path: &Path) -> Result<Layer, ConfigError> {
                 .warnings
                 .push(format!("{origin}: {name} is read as ISO-8859-1 because {dir} holds data"));
             entry.value.clone_from(&latin1);
+        }
+        let is_secret = |it: &Definition| it.kind == ConfigType::Password;
+        if definition::find_prefixed(&entry.name).is_some_and(is_secret)
+            && in_java.iter().flatten().any(|it| it.line == entry.line && it.value != entry.value)
+        {
+            layer.warnings.push(format!(
+                "{origin}: {name} has non-ASCII characters in UTF-8, which Kafka and Java clients \
+                 read as ISO-8859-1; write them as \\uXXXX in every properties file"
+            ));
         }
         let setting = Setting { value: entry.value, origin: origin.clone() };
         if let Some(before) = layer.values.insert(entry.name, setting) {

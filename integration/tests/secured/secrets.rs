@@ -59,3 +59,18 @@ fn stored_credentials_that_anyone_can_read_cause_a_warning() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_secret_that_java_reads_differently_causes_a_warning() -> Result<()> {
+    let mut node = Node::new(1, &Pki::new()?, &["PLAINTEXT", "CONTROLLER"])?;
+    node.set(&[
+        ("delegation.token.secret.key", "geheim-ä"),
+        ("kelda.admin.username", "jörg"),
+        ("kelda.admin.password", "geheim-\\u00e4"),
+    ]);
+    node.start()?;
+    let log = node.log();
+    assert!(log.contains("delegation.token.secret.key has non-ASCII"), "{log}");
+    assert!(log.matches("non-ASCII").count() == 1 && !log.contains("geheim"), "{log}");
+    Ok(())
+}
