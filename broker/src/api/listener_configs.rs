@@ -16,6 +16,7 @@ use kelda_config::{dynamic, valid};
 use protocol_compat::ErrorCode;
 
 use crate::core::Core;
+use crate::security::is_store_location;
 
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
@@ -35,8 +36,9 @@ fn current(core: &Core) -> Configs {
     configs.map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// Why `new` must not replace this broker's dynamic configs.
-async fn rejection(core: &Core, new: Configs) -> Option<StrBytes> {
+/// Why `new` must not replace this broker's dynamic configs. `names_store` means that the request
+/// sets the location of a store, whose file may have changed although its path has not.
+async fn rejection(core: &Core, new: Configs, names_store: bool) -> Option<StrBytes> {
     if let Some(value) = new.get(CORDONED_LOG_DIRS)
         && current(core).get(CORDONED_LOG_DIRS) != Some(value)
         && let Err(valid) = cordon::check(value, &core.config().log_dirs)
@@ -53,7 +55,7 @@ async fn rejection(core: &Core, new: Configs) -> Option<StrBytes> {
     };
     let node = core.shared.node_id();
     // The controller reports what is wrong with the names and values themselves.
-    if listener_part(&new) == listener_part(&current(core))
+    if !names_store && listener_part(&new) == listener_part(&current(core))
         || dynamic::check(node, &node.to_string(), &new).is_err()
     {
         return None;
@@ -78,7 +80,8 @@ pub(super) async fn alter(
     let configs = resource.configs.iter();
     let configs =
         configs.filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
-    let Some(message) = rejection(core, configs.collect()).await else {
+    let names_store = resource.configs.iter().any(|it| is_store_location(&it.name));
+    let Some(message) = rejection(core, configs.collect(), names_store).await else {
         return core.shared.controller.ask(request).await;
     };
     let own = alter_configs_response::AlterConfigsResourceResponse::default()
@@ -114,7 +117,8 @@ pub(super) async fn incremental_alter(
         }
         configs.insert(name, items.join(","));
     }
-    let Some(message) = rejection(core, configs).await else {
+    let names_store = resource.configs.iter().any(|it| is_store_location(&it.name));
+    let Some(message) = rejection(core, configs, names_store).await else {
         return core.shared.controller.ask(request).await;
     };
     let own = incremental_alter_configs_response::AlterConfigsResourceResponse::default()

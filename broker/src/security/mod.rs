@@ -21,8 +21,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use controller::MetadataImage;
 use controller::image::ConfigResource;
+use controller::{MetadataDelta, MetadataImage};
 use kelda_config::security::concerns_listeners;
 use kelda_config::{BrokerConfig, Listener, SecurityProtocol, Settings, dynamic};
 use kelda_sasl::JaasFile;
@@ -81,6 +81,11 @@ fn into_result(errors: &[String]) -> Result<(), String> {
         [] => Ok(()),
         _ => Err(format!("invalid security configuration:\n{}", errors.join("\n"))),
     }
+}
+
+/// Whether a config names the file of a key store or trust store.
+pub(crate) fn is_store_location(name: &str) -> bool {
+    name.ends_with("ssl.keystore.location") || name.ends_with("ssl.truststore.location")
 }
 
 /// The dynamic configs of a node's listeners, with their resources and names. The key is the name
@@ -201,6 +206,17 @@ impl Security {
                 // A full queue means that a reload is due already.
                 let _ = self.reloader().try_send(());
             }
+        }
+    }
+
+    /// Has the reload thread read the stores again if `delta` may have set the location of one,
+    /// even to the path that it had (KIP-226). Call it after [`Self::want`]. Does not block.
+    pub(crate) fn reload_stores(self: &Arc<Self>, image: &MetadataImage, delta: &MetadataDelta) {
+        let own = ConfigResource::broker(self.config.node_id);
+        let mut configs = image.configs().of(&own).into_iter().flatten();
+        if delta.changed_configs.contains(&own) && configs.any(|(name, _)| is_store_location(name))
+        {
+            let _ = self.reloader().try_send(());
         }
     }
 

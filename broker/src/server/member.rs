@@ -137,6 +137,7 @@ pub(super) fn join_with(
         if delta.from_start || delta.changed_configs.iter().any(of_broker) {
             dynamic.want(&image);
         }
+        dynamic.reload_stores(&image, &delta);
         warn_if_unenforced(image.acls());
         watch_secrets(&image, &delta);
         publisher(image, delta);

@@ -173,6 +173,33 @@ fn dynamic_key_stores_are_validated_before_they_are_stored() -> Result<()> {
 }
 
 #[test]
+fn setting_a_store_to_its_own_path_validates_and_reloads_the_file() -> Result<()> {
+    let pki = Pki::new()?;
+    let mut node = Node::new(1, &pki, &["PLAINTEXT", "SSL", "CONTROLLER"])?;
+    node.set(&[("kelda.ssl.reload.interval.ms", "0"), ("ssl.client.auth", "required")]);
+    node.start()?;
+    let mut client = node.connect("PLAINTEXT", &Security::default())?;
+    let keystore = [("listener.name.ssl.ssl.keystore.location", &*pki.path("node1"))];
+    for _ in 0..3 {
+        let before = key_serial(&node)?;
+        pki.issue("node1", "CN=node")?;
+        alter(&mut client, &keystore)?;
+        eventually(|| key_serial(&node).ok().filter(|it| *it != before).context("no reload"))?;
+    }
+    let truststore = [("listener.name.ssl.ssl.truststore.location", &*pki.path("trusted"))];
+    for _ in 0..2 {
+        let next = Pki::new()?;
+        fs::copy(next.path("ca"), pki.path("trusted"))?;
+        alter(&mut client, &truststore)?;
+        let user = pki.client("SSL", &[("ssl.keystore.location", &next.issue("a", "CN=a")?)])?;
+        eventually(|| node.connect("SSL", &user))?;
+    }
+    fs::write(pki.path("node1"), "half a file")?;
+    assert_fails(alter(&mut client, &keystore), "the format is not PEM");
+    Ok(())
+}
+
+#[test]
 fn only_the_stores_of_a_running_listener_change() -> Result<()> {
     let pki = Pki::new()?;
     let mut node = Node::new(1, &pki, &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "CONTROLLER"])?;
