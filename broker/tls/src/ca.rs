@@ -103,6 +103,15 @@ impl Authority {
         self.issue_valid(subject, hosts, now - CLOCK_SKEW, now + i64::from(days) * DAY)
     }
 
+    /// Issues a certificate that only a client can use. Without alternative names, a server's
+    /// certificate would be valid for the host that its common name spells.
+    pub fn issue_client(&self, subject: &str, days: u32) -> Result<Identity, Error> {
+        let now = ASN1Time::now().timestamp();
+        let mut params = params(&[], now - CLOCK_SKEW, now + i64::from(days) * DAY)?;
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(subject, params)
+    }
+
     /// Like [`Authority::issue`], valid between two times in seconds since the Unix epoch.
     pub fn issue_valid(
         &self,
@@ -116,11 +125,15 @@ impl Authority {
             return Err(Error(format!("{host:?} is neither a host name nor an IP address")));
         }
         let mut params = params(hosts, not_before, not_after)?;
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(subject, params)
+    }
+
+    fn sign(&self, subject: &str, mut params: CertificateParams) -> Result<Identity, Error> {
         params.distinguished_name = distinguished_name(subject)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;

@@ -6,6 +6,7 @@ use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 
 use crate::certificate::date;
+use crate::trust::Rejection;
 
 const VERSIONS: &str = "the two sides have no TLS version in common; enable TLSv1.2 or TLSv1.3 in \
                         ssl.enabled.protocols on both, and check ssl.protocol on the client";
@@ -120,9 +121,12 @@ fn certificate(error: &CertificateError, side: Side) -> String {
                 .to_owned()
         }
         CertificateError::UnhandledCriticalExtension => {
-            "or one of its issuers has an extension that cannot be enforced; reissue it as an \
-             X.509 version 3 end-entity certificate without custom critical extensions"
+            "or one of its issuers has an extension that cannot be enforced; reissue it without \
+             custom critical extensions"
                 .to_owned()
+        }
+        CertificateError::Other(other) if other.0.is::<Rejection>() => {
+            format!("chain is invalid: {}", other.0)
         }
         other => format!("is invalid ({other}); inspect it with `openssl x509 -text`"),
     };

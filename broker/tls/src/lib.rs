@@ -4,6 +4,7 @@
 //! settings name and build rustls configurations that accept what Java accepts. The caller owns the
 //! sockets.
 
+mod alt_name;
 pub mod ca;
 mod certificate;
 mod client;
@@ -15,6 +16,7 @@ mod name;
 mod protocols;
 mod server;
 mod settings;
+mod signature;
 mod stores;
 mod trust;
 mod verifier;

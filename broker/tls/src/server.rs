@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::crypto::aws_lc_rs::Ticketer;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::{Connection, ServerConfig, ServerConnection};
 
@@ -12,7 +12,9 @@ use crate::certificate::{AltName, alt_names, parse};
 use crate::settings::ClientAuth;
 use crate::stores::Stores;
 use crate::verifier::{ClientVerifier, Keys};
-use crate::{CertificateInfo, Client, Error, Fingerprint, Settings, Side, explain, name};
+use crate::{
+    CertificateInfo, Client, Error, Fingerprint, Settings, Side, explain, host_name, name,
+};
 
 const KEYSTORE: &str = "ssl.keystore.location";
 const TRUSTSTORE: &str = "ssl.truststore.location";
@@ -97,6 +99,14 @@ impl Server {
     /// Whether `ssl.client.auth` is `required`.
     pub fn requires_certificate(&self) -> bool {
         self.settings.options.client_auth == ClientAuth::Required
+    }
+
+    /// Whether a certificate of the key store passes a client's check of `host`, a DNS name or an
+    /// IP address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let Ok(host) = ServerName::try_from(host.trim_matches(['[', ']'])) else { return false };
+        let mut leaves = self.stores.keys.iter().filter_map(|key| parse(key.cert.first()?).ok());
+        leaves.any(|leaf| host_name::verify(&leaf, &host).is_ok())
     }
 
     /// The fingerprint of what was loaded. Compare it with [`Settings::fingerprint`].

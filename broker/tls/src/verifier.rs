@@ -12,7 +12,8 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
 
 use crate::certificate::parse;
-use crate::trust::{Trust, verify_signature};
+use crate::signature::verify_signature;
+use crate::trust::Trust;
 use crate::{Side, host_name};
 
 /// A client's checks of a server.
@@ -31,11 +32,11 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify(leaf, intermediates, Side::Server, now)?;
+        let constraints = self.trust.verify(leaf, intermediates, Side::Server, now)?;
         if self.verify_host_name {
-            // webpki applies name constraints to alternative names, but not to the common name.
-            let constrained = self.trust.is_constrained(leaf, intermediates);
-            host_name::verify(&parse(leaf)?, host, !constrained)?;
+            let leaf = parse(leaf)?;
+            host_name::verify(&leaf, host)?;
+            constraints.iter().try_for_each(|it| it.check_host(host, &leaf))?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -8,7 +8,7 @@ use kelda_tls::rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use kelda_tls::rustls::pki_types::pem::PemObject;
 use kelda_tls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use kelda_tls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use kelda_tls::rustls::{self, ClientConnection, Connection, ServerConnection};
+use kelda_tls::rustls::{self, ClientConnection, Connection, ServerConfig, ServerConnection};
 use kelda_tls::{Client, Server, Settings, Side, explain};
 
 /// The password of the stores that [`stores`] can open.
@@ -33,8 +33,18 @@ pub fn parse(pairs: &[(&str, &str)]) -> Result<Settings, kelda_tls::Error> {
 /// # Errors
 /// The first error, explained by the side that detected it.
 pub fn handshake(server: &Server, client: ClientConnection) -> Result<Connection, String> {
-    let mut server: Connection =
-        ServerConnection::new(server.config()).map_err(|it| it.to_string())?.into();
+    handshake_with(server.config(), client)
+}
+
+/// Like [`handshake`], for a server's rustls configuration.
+///
+/// # Errors
+/// As [`handshake`].
+pub fn handshake_with(
+    server: Arc<ServerConfig>,
+    client: ClientConnection,
+) -> Result<Connection, String> {
+    let mut server: Connection = ServerConnection::new(server).map_err(|it| it.to_string())?.into();
     let mut client = client.into();
     for _ in 0..3 {
         transfer(&mut client, &mut server).map_err(|it| explain(&it, Side::Server))?;
@@ -65,11 +75,19 @@ pub fn presenting(
     chain: Vec<CertificateDer<'static>>,
     key_pem: &str,
 ) -> ClientConnection {
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).expect("a PEM key");
-    let key = CertifiedKey::new(chain, any_supported_type(&key).expect("a supported key"));
     let mut config = client.config();
-    Arc::make_mut(&mut config).client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+    Arc::make_mut(&mut config).client_auth_cert_resolver = certified(chain, key_pem);
     ClientConnection::new(config, "localhost".try_into().expect("a name")).expect("a connection")
+}
+
+/// Makes either end present `chain` and sign with `key_pem`.
+///
+/// # Panics
+/// The key is invalid.
+#[must_use]
+pub fn certified(chain: Vec<CertificateDer<'static>>, key_pem: &str) -> Arc<SingleCertAndKey> {
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).expect("a PEM key");
+    Arc::new(CertifiedKey::new(chain, any_supported_type(&key).expect("a supported key")).into())
 }
 
 fn own_settings(name: &str, value: &str) -> Result<Settings, kelda_tls::Error> {

@@ -7,9 +7,11 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::fuzz::tls::{handshake, parse};
 use integration::harness::{
     build_kelda, eventually, free_port_pair, kafka_script, repository, run, spawn_bound,
 };
+use kelda_tls::{Client, Server};
 
 use crate::support::assert_has;
 
@@ -86,6 +88,54 @@ fn a_second_run_keeps_files_and_renewal_keeps_the_ca() -> Result<()> {
     let error = init(directory, "--add-broker d.example.com").expect_err("a foreign directory");
     assert_has(&error.to_string(), "node-4 exists");
     assert!(!read("nodes.json")?.contains("d.example.com"));
+    Ok(())
+}
+
+/// Why a client that trusts the generated CA rejects a server with `keystore` as `host`.
+fn rejection(out: &Path, keystore: &str, host: &str) -> Result<Option<String>> {
+    let path = |name: &str| out.join(name).display().to_string();
+    let server = Server::new(&parse(&[("ssl.keystore.location", &path(keystore))])?)?;
+    let client = Client::new(&parse(&[("ssl.truststore.location", &path("ca.pem"))])?)?;
+    Ok(handshake(&server, client.connect(host)?).err())
+}
+
+#[test]
+fn a_client_certificate_cannot_serve_as_a_broker() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let out = temporary.path().join("out");
+    init(temporary.path(), "--node kafka --client kafka")?;
+    assert_eq!(rejection(&out, "node-1/keystore.pem", "kafka")?, None);
+    for user in ["kafka", "admin"] {
+        let error = rejection(&out, &format!("clients/{user}/keystore.pem"), user)?;
+        assert_has(&error.context("an error")?, "not valid for a TLS server");
+    }
+    Ok(())
+}
+
+#[test]
+fn renewal_adds_alternative_names_and_keeps_the_earlier_ones() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (directory, out) = (temporary.path(), temporary.path().join("out"));
+    init(directory, "--node a,b --alt-name first --install-dir /etc/kelda")?;
+    let plan = fs::read_to_string(out.join("nodes.json"))?;
+    assert!(!init(directory, "--alt-name FIRST")?.contains("Wrote"));
+    for (options, expected) in [
+        ("--alt-name second", "add --renew"),
+        ("--renew --alt-name a/b", "not a host name"),
+        ("--renew --alt-name second --node c", "lists other nodes"),
+        ("--renew --alt-name second --install-dir /opt", "lists other nodes"),
+    ] {
+        assert_has(&init(directory, options).expect_err(options).to_string(), expected);
+    }
+    assert_eq!(fs::read_to_string(out.join("nodes.json"))?, plan);
+    init(directory, "--renew --alt-name second")?;
+    init(directory, "--renew --node a,b --alt-name 10.0.0.1")?;
+    init(directory, "--renew --add-broker c")?;
+    for (node, own) in [(1, "a"), (2, "b"), (3, "c")] {
+        for host in [own, "first", "second", "10.0.0.1"] {
+            assert_eq!(rejection(&out, &format!("node-{node}/keystore.pem"), host)?, None);
+        }
+    }
     Ok(())
 }
 
@@ -205,7 +255,7 @@ fn a_generated_cluster_serves_stock_clients_and_enforces_acls() -> Result<()> {
     eventually(|| admin("cluster status"))?;
 
     // The nodes pick up renewed certificates while they run.
-    init(directory, "--renew")?;
+    init(directory, "--renew --alt-name kafka.example.com")?;
     let renewed = fs::read_to_string(directory.join("out/node-1/keystore.pem"))?;
     let renewed = &renewed[renewed.find("-----BEGIN CERTIFICATE").context("a certificate")?..];
     eventually(|| {

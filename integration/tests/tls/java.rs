@@ -96,6 +96,7 @@ fn trust_decisions_equal_javas() {
          issue v1-by-lapsed lapsed /CN=x
          issue no-signer ca /CN=no-signer $CA keyUsage=digitalSignature
          issue v1-by-no-signer no-signer /CN=x
+         issue v3-by-no-signer no-signer /CN=x $V3
          issue limited ca /CN=limited $CA 'nameConstraints=critical,permitted;DNS:example.org'
          issue outside limited /CN=x $CA subjectAltName=DNS:example.com
          issue marked-ca ca /CN=x $CA
@@ -118,7 +119,8 @@ fn trust_decisions_equal_javas() {
             "ca",
             "alice v1 v1-deep v3-deep marked-ca any policy",
             "v1-expired v1-by-v1 v1-by-leaf v3-by-leaf v1-forged v3-forged v1-spliced v1-too-deep \
-             v1-by-lapsed v1-by-no-signer outside critical web encipher own by-v1-root",
+             v1-by-lapsed v1-by-no-signer outside critical web encipher own by-v1-root \
+             v3-by-no-signer v1-rekeyed",
         ),
         ("v1-root", "by-v1-root v1-root", "v1"),
         ("only-middle", "v1-deep v3-deep", "alice"),
@@ -148,10 +150,6 @@ fn trust_decisions_equal_javas() {
     let differences: Vec<_> =
         (0..cases.len()).filter(|&n| expected[n] != java[n]).map(|n| &cases[n]).collect();
     assert!(differences.is_empty(), "{differences:#?}");
-
-    // Unlike Java, Kelda skips another certificate with the issuer's name.
-    let rekeyed = presenting(&client, pki.chain("v1-rekeyed"), &pki.read("v1-rekeyed.key"));
-    handshake(&pki.server("server.pem", &[]), rekeyed).expect("a valid path");
 
     let passwords = [("ssl.keystore.password", "store-secret"), ("ssl.key.password", "key-secret")];
     let server = pki.server("server.key.p12", &passwords);

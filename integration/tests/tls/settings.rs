@@ -113,14 +113,36 @@ fn client_authentication_needs_a_trusted_certificate_and_its_key() {
 }
 
 #[test]
+fn the_work_for_one_chain_is_bounded() {
+    let pki = Pki::new(
+        r#"issue twin self /CN=ca $CA; for n in $(seq 101); do cat twin.crt; done > twins.crt
+         cat ca.crt >> twins.crt
+         openssl x509 -in alice.crt -out alone.crt; cp alice.key alone.key
+         cp alice.key long.key; cat alice.crt{,,,,,} > long.crt
+         issue wide ca /CN=wide $CA "nameConstraints=$(seq -s, -f 'excluded;DNS:%g.a' 600)"
+         issue many wide /CN=many "subjectAltName=$(seq -s, -f 'DNS:%g.b' 600)""#,
+    );
+    let client = pki.client("", &[]);
+    for (name, trust) in [("alone", "twins.crt"), ("long", "ca.crt"), ("many", "ca.crt")] {
+        let server = pki.server("server.pem", &[(TRUST, trust)]);
+        let client = presenting(&client, pki.chain(name), &pki.read(&format!("{name}.key")));
+        assert_has(&handshake(&server, client).expect_err(name), "too many issuers or names");
+    }
+}
+
+#[test]
 fn host_names_are_checked_by_javas_rules() {
     let pki = Pki::new(
         "issue cn ca /CN=Kafka.example.com
          issue ip ca /CN=kafka.example.com subjectAltName=IP:127.0.0.1,IP:::1
          issue ipcn ca /CN=127.0.0.1
          issue wild ca /CN=x 'subjectAltName=DNS:*.example.com,DNS:b*.example.org,DNS:*'
+         issue underscore ca /CN=x subjectAltName=DNS:kafka_1
          issue limited ca /CN=limited $CA 'nameConstraints=permitted;DNS:example.org'
+         issue inside limited /CN=kafka.example.org $V3
          issue outside limited /CN=kafka.example.com $V3
+         issue dotted ca /CN=dotted $CA 'nameConstraints=permitted;DNS:.example.org'
+         issue below dotted /CN=x subjectAltName=DNS:a.example.org
          openssl x509 -in outside.crt | cat outside.key - > outside-alone.pem
          issue other self /CN=other $CA",
     );
@@ -132,20 +154,27 @@ fn host_names_are_checked_by_javas_rules() {
         ("ip", "127.0.0.1 [::1] kafka.example.com", "127.0.0.2"),
         ("ipcn", "", "127.0.0.1"),
         ("wild", "a.example.com b1.example.org", "x example.com a.b.example.com a.example.org"),
-        ("outside", "", "kafka.example.com"),
+        ("inside", "kafka.example.org", "example.org"),
+        ("below", "a.example.org", "example.org"),
+        // Java rejects this host whatever the certificate says.
+        ("underscore", "kafka_1", "kafka_2"),
     ] {
         let server = pki.server(&format!("{name}.pem"), &[]);
         for host in accepted.split_whitespace() {
             assert_eq!(connect_to(&server, &client, host), "User:CN=alice", "{name} {host}");
+            assert!(server.is_valid_for(host), "{name} {host}");
         }
         for host in rejected.split_whitespace() {
             assert_has(&connect_to(&server, &client, host), &format!("not for {host:?}"));
+            assert!(!server.is_valid_for(host), "{name} {host}");
             assert_eq!(connect_to(&server, &unchecked, host), "User:CN=alice");
         }
     }
+    let outside = pki.server("outside.pem", &[]);
+    assert_has(&connect_to(&outside, &client, "kafka.example.com"), "do not permit");
     let client = pki.client("alice.pem", &[(TRUST, "limited.crt")]);
     let outside = pki.server("outside-alone.pem", &[]);
-    assert_has(&connect_to(&outside, &client, "kafka.example.com"), "not for");
+    assert_has(&connect_to(&outside, &client, "kafka.example.com"), "do not allow that host");
     // Neither another CA nor the system's CAs vouch for the server, even without the name check.
     for trust in ["other.crt", ""] {
         let client =

@@ -124,6 +124,26 @@ fn keys_from_openssl_load() {
 }
 
 #[test]
+fn pem_files_in_utf16_load() {
+    let pki = Pki::new(
+        r"encode() { { printf '\xef\xbb\xbf'; sed 's/$/\r/' $2; } | iconv -f UTF-8 -t $1; }
+         for order in LE BE; do
+           encode UTF-16$order ca.crt > ca$order.crt
+           encode UTF-16$order server.pem > server$order.pem
+         done
+         iconv -t UTF-16LE ca.crt > unmarked.crt
+         cat server.key caBE.crt > appended.crt
+         mkdir cas; cp server.key caLE.crt cas",
+    );
+    let alice = pki.client("alice.pem", &[(TRUST, ""), ("ssl.ca.location", "cas")]);
+    for keystore in ["serverLE.pem", "serverBE.pem"] {
+        for trust in ["caLE.crt", "caBE.crt", "unmarked.crt", "appended.crt"] {
+            assert_eq!(connect(&pki.server(keystore, &[(TRUST, trust)]), &alice), ALICE, "{trust}");
+        }
+    }
+}
+
+#[test]
 fn inline_pem_and_librdkafka_names_load() {
     let pki = Pki::new("mkdir cas; cp ca.crt cas");
     for line_break in ["\n", " ", "", "\\n"] {

@@ -16,8 +16,10 @@ pub use self::snapshot::Fingerprint;
 pub(crate) use self::snapshot::Snapshot;
 use self::snapshot::{Loaded, read_system_trust};
 use crate::certificate::{date, parse};
+use crate::name::Canonical;
 use crate::settings::Secret;
-use crate::trust::{Trust, check_signature};
+use crate::signature::check_signature;
+use crate::trust::Trust;
 use crate::{CertificateInfo, Error, Settings, Store};
 
 /// A certificate that expires within this many seconds causes a warning.
@@ -98,7 +100,7 @@ impl Stores {
                 decode(&system, Passwords { store: None, key: None })?.trusted
             }
         };
-        Ok(Arc::new(Trust::new(entries, provider)))
+        Ok(Arc::new(Trust::new(entries, &provider)))
     }
 
     fn describe(&mut self) {
@@ -211,10 +213,11 @@ fn load_keys(
             leaf.ok_or_else(|| certificate_file.error("no certificate matches the private key"))?;
         let mut chain = vec![last.0.clone()];
         while last.1.issuer() != last.1.subject() {
+            let wanted = Canonical::new(last.1.issuer());
             // A CA that has a new key may appear twice under one name.
-            let named = parsed.iter().filter(|(der, it)| {
-                it.subject().as_raw() == last.1.issuer().as_raw() && !chain.contains(der)
-            });
+            let named = parsed
+                .iter()
+                .filter(|(der, it)| Canonical::new(it.subject()) == wanted && !chain.contains(der));
             let issuer =
                 named.min_by_key(|(_, it)| check_signature(algorithms, &last.1, it).is_err());
             let Some(issuer) = issuer else { break };

@@ -9,7 +9,10 @@ use super::{Entries, Failure, pkcs12};
 
 /// Decodes certificates and, if there is a `key_password` (possibly empty), private keys.
 pub(super) fn decode(bytes: &[u8], key_password: Option<&str>) -> Result<Entries, Failure> {
-    let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    let mut text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+    // PEM is ASCII, so this turns UTF-16 of either byte order into PEM, even in concatenated files.
+    // Windows PowerShell writes UTF-16 by default.
+    text.retain(|c| c != '\0');
     if !text.contains("-----BEGIN") {
         return Err("the format is not PEM, PKCS12 or JKS".into());
     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use kelda_client::CliError;
-use kelda_tls::ca::{Authority, Identity};
+use kelda_tls::ca::{self, Authority};
 
 use self::plan::{Node, Plan};
 use crate::say;
@@ -46,7 +46,8 @@ struct Init {
     /// Add a broker to the cluster that an earlier run generated in the directory. Repeatable.
     #[arg(long = "add-broker", value_name = "HOST[:PORT]", value_delimiter = ',')]
     brokers: Vec<Node>,
-    /// Another host name or IP address for every node's certificate. Repeatable.
+    /// Another host name or IP address for every node's certificate. Repeatable. With --renew, adds
+    /// the name to those of earlier runs.
     #[arg(long = "alt-name", value_name = "HOST", value_delimiter = ',')]
     alt_names: Vec<String>,
     /// The absolute path that each node's directory will be copied to, such as /etc/kelda.
@@ -87,14 +88,20 @@ impl Init {
             )));
         }
         let authority = authority(&root)?;
-        let write = if plan.nodes.len() > known { replace } else { create };
+        let write = if plan.nodes.len() > known || self.renew && !self.alt_names.is_empty() {
+            replace
+        } else {
+            create
+        };
         write(&root.join(PLAN_FILE), &plan.to_json(), PUBLIC)?;
         for (index, node) in plan.nodes.iter().enumerate() {
             let name = Plan::node_name(index);
             let directory = root.join(&name);
             create(&directory.join("ca.pem"), &authority.certificate_pem(), PUBLIC)?;
             if self.renew || !directory.join("keystore.pem").exists() {
-                let identity = self.issue(&authority, &name, &plan.hosts(node))?;
+                let identity = authority
+                    .issue_for_days(&format!("CN={name}"), &plan.hosts(node), self.days)
+                    .map_err(|error| not_issued(&name, &error))?;
                 replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
             }
             let properties = files::server(&plan, index, &directory);
@@ -107,7 +114,9 @@ impl Init {
             create(&directory.join("ca.pem"), &trusted, PUBLIC)?;
             create(&directory.join("kcat.conf"), &files::kcat(&plan, &directory), PUBLIC)?;
             if self.renew || !directory.join("client.properties").exists() {
-                let identity = self.issue(&authority, name, &[])?;
+                let identity = authority
+                    .issue_client(&format!("CN={name}"), self.days)
+                    .map_err(|error| not_issued(name, &error))?;
                 replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
                 let properties = files::client(&plan, name, &identity, &trusted);
                 replace(&directory.join("client.properties"), &properties, SECRET)?;
@@ -123,7 +132,7 @@ impl Init {
         Ok(())
     }
 
-    /// The nodes of the command line, which must equal those of an earlier run.
+    /// The plan of an earlier run, which the command line must agree with, or else a new one.
     fn plan(&self, root: &Path) -> Result<Plan, CliError> {
         let mut given =
             Plan::new(self.nodes.clone(), self.alt_names.clone(), self.install_dir.clone())
@@ -141,25 +150,30 @@ impl Init {
             given.cluster_id = (is_new && given.voters().len() > 1).then(random_cluster_id);
             return Ok(given);
         }
-        let recorded = Plan::from_json(&read(&path)?)
+        let mut recorded = Plan::from_json(&read(&path)?)
             .ok_or_else(|| CliError::Failed(format!("{} is invalid", path.display())))?;
-        let is_given =
-            !self.nodes.is_empty() || !self.alt_names.is_empty() || self.install_dir.is_some();
-        if is_given && !given.is_same_cluster(&recorded) {
+        if !self.nodes.is_empty() && given.voters() != recorded.voters()
+            || given.install_dir.is_some() && given.install_dir != recorded.install_dir
+        {
             return Err(CliError::Usage(format!(
-                "{} lists other nodes; omit --node, --alt-name and --install-dir, and use \
-                 --add-broker to extend that cluster, or another directory for a new one",
+                "{} lists other nodes; omit --node and --install-dir, and use --add-broker to \
+                 extend that cluster, or another directory for a new one",
                 path.display()
             )));
         }
+        for name in &self.alt_names {
+            if recorded.add_alt_name(name) && !self.renew {
+                return Err(CliError::Usage(format!(
+                    "{name} is a new alternative name; add --renew to replace the nodes' certificates"
+                )));
+            }
+        }
         Ok(recorded)
     }
+}
 
-    fn issue(&self, ca: &Authority, name: &str, hosts: &[&str]) -> Result<Identity, CliError> {
-        ca.issue_for_days(&format!("CN={name}"), hosts, self.days).map_err(|error| {
-            CliError::Failed(format!("cannot issue {name}'s certificate: {error}"))
-        })
-    }
+fn not_issued(name: &str, error: &ca::Error) -> CliError {
+    CliError::Failed(format!("cannot issue {name}'s certificate: {error}"))
 }
 
 /// An id without a leading `-`, which Kafka's tools would take for an option.

@@ -137,11 +137,12 @@ impl Plan {
         index < self.voter_count
     }
 
-    /// Whether the plans differ at most in their added brokers.
-    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
-        self.voters() == other.voters()
-            && self.alt_names == other.alt_names
-            && self.install_dir == other.install_dir
+    /// Returns whether the name is new. No name is ever removed, because a running node rejects a
+    /// certificate that lacks a name of its previous one.
+    pub(super) fn add_alt_name(&mut self, name: &str) -> bool {
+        let is_new = !self.alt_names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        self.alt_names.extend(is_new.then(|| name.to_owned()));
+        is_new
     }
 
     pub(super) fn from_json(text: &str) -> Option<Self> {
