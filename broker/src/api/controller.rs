@@ -33,7 +33,8 @@ use crate::kraft::codes::Codes;
 use crate::kraft::{Links, answer_header};
 use crate::net::connection::{CloseReason, Peer};
 use crate::net::context::RequestContext;
-use crate::net::link::frame;
+use crate::net::identity;
+use crate::net::link::{CLIENT_ID, frame};
 use crate::net::principal::Principal;
 use crate::runtime::host;
 
@@ -214,7 +215,14 @@ pub(super) async fn api_versions(call: &ControllerCall<'_>, _: Body) -> Response
     let apis = advertised(ListenerKind::Controller).collect();
     // A voter that is still loading its log must not look unreachable to an election.
     let image = call.controller().map(ControllerHandle::image).unwrap_or_default();
-    call.respond(&describe(&image, call.version(), apis))
+    let response = describe(&image, call.version(), apis);
+    let is_logged_in = !call.protocol.uses_sasl() || *call.principal != Principal::anonymous();
+    let is_node = call.header.client_id.as_deref() == Some(CLIENT_ID);
+    if call.version() >= identity::VERSION && is_node && is_logged_in {
+        let own = call.session.links.speaker();
+        return call.respond(&identity::stated(response, &own.cluster_id, own.id));
+    }
+    call.respond(&response)
 }
 
 pub(super) async fn describe_configs(call: &ControllerCall<'_>, body: Body) -> Response {

@@ -50,6 +50,7 @@ use crate::fetch::session::Planned;
 use crate::kraft::codes::Codes;
 use crate::net::connection::{CloseReason, Peer};
 use crate::net::context::{Context, RequestContext};
+use crate::net::dial::{self, Destination};
 use crate::net::link::{self, FRAME_BYTES_MAX};
 use crate::net::outbound::Outbound;
 use crate::net::principal::Principal;
@@ -96,7 +97,8 @@ pub(crate) fn connect(
         let relay = Relay { core, principal, sender, inside, remote, link: Mutex::new(None) };
         tokio::task::spawn_local(async move {
             let Err(reason) = relay.run(ours).await;
-            tracing::debug!(broker = relay.remote, %reason, "console connection ended");
+            let broker = relay.remote.as_ref().map(Destination::address);
+            tracing::debug!(broker, %reason, "console connection ended");
         });
     });
     Ok(theirs)
@@ -107,8 +109,8 @@ fn inter_broker_listener(config: &BrokerConfig) -> &str {
     config.inter_broker_listener.as_ref().or(first).map_or("", String::as_str)
 }
 
-/// The address to dial for one that a response named, or `None` for this broker.
-fn resolve(shared: &Shared, local: SocketAddr, address: &str) -> io::Result<Option<String>> {
+/// The broker to dial for an address that a response named, or `None` for this broker.
+fn resolve(shared: &Shared, local: SocketAddr, address: &str) -> io::Result<Option<Destination>> {
     let is_at = |host: &str, port: u16| {
         address == format!("{host}:{port}") || address == transport::address(host, port)
     };
@@ -118,10 +120,12 @@ fn resolve(shared: &Shared, local: SocketAddr, address: &str) -> io::Result<Opti
         return Ok(None);
     }
     let (image, listener) = (shared.controller.image(), inter_broker_listener(&shared.config));
-    let mut endpoints = image.brokers().filter_map(|it| Some((it.id, it.endpoint(listener)?)));
+    let mut endpoints = image.brokers().filter_map(|it| Some((it, it.endpoint(listener)?)));
     match endpoints.find(|(_, endpoint)| is_at(&endpoint.host, endpoint.port)) {
-        Some((id, _)) if id == shared.node_id() => Ok(None),
-        Some((_, endpoint)) => Ok(Some(transport::address(&endpoint.host, endpoint.port))),
+        Some((broker, _)) if broker.id == shared.node_id() => Ok(None),
+        Some((broker, at)) => {
+            Ok(Some(Destination::broker_at(&shared.cluster_id, broker, &at.host, at.port)))
+        }
         None => Err(io::Error::new(io::ErrorKind::NotFound, "no broker has this address")),
     }
 }
@@ -134,7 +138,7 @@ struct Relay {
     sender: Peer,
     /// The browser on the inter-broker listener, whose addresses the responses must name.
     inside: Peer,
-    remote: Option<String>,
+    remote: Option<Destination>,
     link: Mutex<Option<Outbound>>,
 }
 
@@ -320,9 +324,9 @@ impl RelayCall<'_> {
     ) -> Result<Bytes, CloseReason> {
         let Relay { core, remote, link, .. } = self.relay;
         let mut link = link.lock().await;
-        if let (None, Some(address)) = (&*link, remote) {
+        if let (None, Some(to)) = (&*link, remote) {
             let dialer = Arc::clone(&core.shared.security.to_brokers);
-            *link = Some(Box::pin(Outbound::connect(&dialer, address, CONNECT_TIMEOUT)).await?);
+            *link = Some(Box::pin(dial::connect(&dialer, to, CONNECT_TIMEOUT)).await?);
         }
         let link = link.as_mut().ok_or(CloseReason::Closed)?;
         link.write(&link::frame(header, body), FRAME_BYTES_MAX).await?;

@@ -1,6 +1,7 @@
 //! Whether this broker does its work: the state of its replicas, and the progress of its cores
 //! and disks. Heartbeats, `/readyz`, `/healthz` and `/metrics` read it without asking a core.
 
+pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod stall;
 pub(crate) mod watchdog;

@@ -28,8 +28,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Links;
 use super::codes::Codes;
+use crate::net::dial::Destination;
 use crate::net::link::Link;
-use crate::net::{addresses, transport};
 use crate::runtime::host;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -114,10 +114,9 @@ async fn describe_log_dirs(links: &Links, image: &MetadataImage) -> LogDirs {
     let live: Vec<_> = image.brokers().filter(|broker| !broker.fenced).collect();
     let mut all = LogDirs::new();
     for broker in live {
-        let address = addresses::between_brokers(links.config(), broker);
-        let address = address.map(|it| transport::address(&it.host, it.port));
+        let to = Destination::broker(links.config(), &links.speaker().cluster_id, broker);
         let dialer = Arc::clone(&links.security().to_brokers);
-        let link = Link::start_with(dialer, Box::new(move || address.clone()), LOG_DIRS_TIMEOUT);
+        let link = Link::start_with(dialer, Box::new(move || to.clone()), LOG_DIRS_TIMEOUT);
         let response: Option<DescribeLogDirsResponse> =
             link.ask((DescribeLogDirsRequest::KEY, LOG_DIRS_VERSION), &request).await;
         match response.filter(|it| it.error_code == 0 && !it.results.is_empty()) {

@@ -12,8 +12,9 @@ use protocol_compat::ids::{BrokerEpoch, BrokerId};
 use tokio::time::sleep;
 
 use super::{Links, lock};
-use crate::net::transport;
-use crate::runtime::host::{self, lookup_host};
+use crate::net::dial;
+use crate::runtime::host;
+use crate::runtime::resolver::Resolver;
 
 /// How long brokers may take to be heard of by a controller that has just begun to lead.
 const GRACE: Duration = Duration::from_millis(50);
@@ -113,14 +114,14 @@ async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
 async fn port(broker: &BrokerRegistration) -> Port {
     let mut port = if broker.endpoints.is_empty() { Port::Unclear } else { Port::Closed };
     for endpoint in &broker.endpoints {
-        let Ok(addresses) = lookup_host((&*endpoint.host, endpoint.port)).await else {
+        let answer = Resolver::system().resolve(&endpoint.host, endpoint.port).await;
+        if answer.error.is_some() {
             port = Port::Nameless;
             continue;
-        };
-        let addresses: Vec<_> = addresses.collect();
-        match transport::probe(&addresses, CONNECT).await {
+        }
+        match dial::probe(&answer.addresses, CONNECT).await {
             Ok(()) => return Port::Open,
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {}
+            Err(std::io::ErrorKind::ConnectionRefused) => {}
             _ => port = Port::Unclear,
         }
     }

@@ -32,8 +32,8 @@ use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 use tokio::sync::mpsc;
 
 use self::histories::{Histories, NOT_RESTORED, OTHER_HISTORY};
+use crate::net::dial::Destination;
 use crate::net::link::{Link, Then, frame};
-use crate::net::transport;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
 use crate::runtime::log_limiter::Quiet;
@@ -100,11 +100,11 @@ struct Shared {
     incompatible: OnceLock<String>,
     said: Mutex<Said>,
     histories: Mutex<Histories>,
-    /// Lines of the log about controllers of other clusters.
+    /// Lines of the log about controllers of other histories.
     strangers: Mutex<Quiet>,
     config: Arc<BrokerConfig>,
     security: Arc<Security>,
-    controller: OnceLock<ControllerHandle>,
+    controller: Arc<OnceLock<ControllerHandle>>,
 }
 
 /// What this node has said to others of the quorum, and they have answered.
@@ -123,6 +123,10 @@ pub struct Said {
 /// A link to each node that something is sent to.
 #[derive(Debug)]
 struct Roads {
+    cluster_id: Arc<str>,
+    /// Set for the Raft requests of a broker that is no controller. Any controller can tell it the
+    /// leader, so the ids in its `controller.quorum.voters` need not be right.
+    observer: Option<Arc<OnceLock<ControllerHandle>>>,
     book: Book,
     runtime: Spawner,
     dialer: Arc<Dialer>,
@@ -138,15 +142,20 @@ impl Roads {
             return Some(link.clone());
         }
         lock(&self.book).get(&id)?;
-        let book = Arc::clone(&self.book);
-        let address = move || {
+        let (book, cluster_id) = (Arc::clone(&self.book), Arc::clone(&self.cluster_id));
+        let observer = self.observer.clone();
+        let locate = move || {
             let (host, port) = lock(&book).get(&id)?.clone();
-            Some(transport::address(&host, port))
+            let mut to = Destination::controller(&cluster_id, id, &host, port);
+            to.accepts_any_controller = observer.as_ref().is_some_and(|own| {
+                own.get().is_none_or(|own| own.leadership().borrow().leader != Some(id))
+            });
+            Some(to)
         };
         let link = Link::start_on(
             &self.runtime,
             Arc::clone(&self.dialer),
-            Box::new(address),
+            Box::new(locate),
             self.patience,
         );
         links.insert(id, link.clone());
@@ -178,16 +187,21 @@ impl Links {
     ) -> io::Result<(Self, LinksThread)> {
         let runtime = EventLoop::new()?;
         let book: Book = Arc::new(Mutex::new(others));
+        let cluster_id: Arc<str> = speaker.cluster_id.as_str().into();
         let roads = |patience| Roads {
+            cluster_id: Arc::clone(&cluster_id),
+            observer: None,
             book: Arc::clone(&book),
             runtime: runtime.spawner(),
             dialer: Arc::clone(&security.to_controllers),
             patience,
             links: Mutex::default(),
         };
+        let controller = Arc::new(OnceLock::new());
+        let observer = (!config.roles.controller).then(|| Arc::clone(&controller));
         let shared = Shared {
             speaker,
-            quorum: roads(QUORUM_PATIENCE),
+            quorum: Roads { observer, ..roads(QUORUM_PATIENCE) },
             requests: roads(REQUEST_PATIENCE),
             heartbeats: roads(QUORUM_PATIENCE),
             book,
@@ -200,7 +214,7 @@ impl Links {
             strangers: Mutex::new(Quiet::new(1, STRANGERS_TOLD_EVERY)),
             config,
             security,
-            controller: OnceLock::new(),
+            controller,
         };
         let links = Self { shared: Arc::new(shared) };
         for (_, listener) in &listeners {
@@ -463,11 +477,9 @@ impl Links {
                 if let Some((leader, address)) = standing.leader.zip(leader_at) {
                     self.note_leader(leader, address);
                 }
-                if answer == Answer::Refused(ErrorCode::InconsistentClusterId)
-                    && let Some(held_back) = lock(&self.shared.strangers).line(monotonic())
-                {
+                if answer == Answer::Refused(ErrorCode::InconsistentClusterId) {
                     let own = &self.shared.speaker.cluster_id;
-                    tracing::error!(controller = %from, %own, held_back, "inconsistent cluster id from another controller: kelda.cluster.id or controller.quorum.voters differs between the nodes, or a log directory belongs to another cluster; empty any directory that was formatted with the wrong settings");
+                    self.shared.quorum.dialer.other_cluster(&from.to_string(), own);
                 }
                 if let Answer::Refused(code) = answer
                     && !DURING_ELECTIONS.contains(&code)

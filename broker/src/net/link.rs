@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::dial::{self, Destination};
 use super::outbound::{LOGIN_TIMEOUT, Outbound};
 use super::versions::{self, Versions};
 use crate::runtime::host::{self, Spawner};
@@ -21,6 +22,8 @@ use crate::security::dialer::Dialer;
 
 /// Requests that wait for one node.
 const WAITING_MAX: usize = 256;
+/// How often a connection that owes a response is checked for a node that has moved.
+const SILENCE_CHECK: Duration = Duration::from_secs(1);
 /// The largest frame that is taken: a piece of a snapshot, or some batches of the log.
 pub(crate) const FRAME_BYTES_MAX: usize = 72 << 20;
 
@@ -47,6 +50,9 @@ impl std::fmt::Debug for Call {
 
 /// Where a node is reached, as far as that is known now.
 pub type Address = Box<dyn Fn() -> Option<String> + Send>;
+
+/// The node and its current address, if that is known.
+pub(crate) type Locate = Box<dyn Fn() -> Option<Destination> + Send>;
 
 /// Makes a request once its version is known, or learns why the request cannot be sent.
 type Prepare = Box<dyn FnOnce(Result<i16, &io::Error>) -> Option<(Bytes, Then)> + Send>;
@@ -80,13 +86,14 @@ impl Link {
     /// answer while something is asked.
     #[must_use]
     pub fn start(address: Address, patience: Duration) -> Self {
-        Self::start_with(Arc::new(Dialer::plaintext()), address, patience)
+        let locate = Box::new(move || Destination::parse(&address()?));
+        Self::start_with(Arc::new(Dialer::plaintext()), locate, patience)
     }
 
     /// As [`Link::start`], with the security protocol and credentials of `dialer`.
-    pub(crate) fn start_with(dialer: Arc<Dialer>, address: Address, patience: Duration) -> Self {
-        let (link, task) = Self::with_task(dialer, patience);
-        host::spawn(task.run(address));
+    pub(crate) fn start_with(dialer: Arc<Dialer>, locate: Locate, patience: Duration) -> Self {
+        let (link, task) = Self::with_task(dialer, locate, patience);
+        host::spawn(task.run());
         link
     }
 
@@ -94,19 +101,19 @@ impl Link {
     pub(crate) fn start_on(
         spawner: &Spawner,
         dialer: Arc<Dialer>,
-        address: Address,
+        locate: Locate,
         patience: Duration,
     ) -> Self {
-        let (link, task) = Self::with_task(dialer, patience);
-        spawner.spawn(task.run(address));
+        let (link, task) = Self::with_task(dialer, locate, patience);
+        spawner.spawn(task.run());
         link
     }
 
-    fn with_task(dialer: Arc<Dialer>, patience: Duration) -> (Self, Task) {
+    fn with_task(dialer: Arc<Dialer>, locate: Locate, patience: Duration) -> (Self, Task) {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let link = Self { waiting: sender, advertised: Arc::default() };
         let (advertised, address) = (Arc::clone(&link.advertised), String::new());
-        (link, Task { dialer, patience, waiting, advertised, address })
+        (link, Task { dialer, locate, patience, waiting, advertised, address, next: None })
     }
 
     /// Sends a request that is already encoded. It fails if the peer lacks its version, or if too
@@ -182,21 +189,31 @@ type Pending = BTreeMap<i32, (i16, Then)>;
 /// The task that owns a link's connection.
 struct Task {
     dialer: Arc<Dialer>,
+    locate: Locate,
     patience: Duration,
     waiting: mpsc::Receiver<Job>,
     advertised: Arc<Advertised>,
     address: String,
+    /// A request that found the connection outdated, and waits for the next one.
+    next: Option<Job>,
 }
 
 impl Task {
-    async fn run(mut self, address: Address) {
-        while let Some(first) = self.waiting.recv().await {
-            let Some(address) = address() else {
+    async fn next_job(&mut self) -> Option<Job> {
+        match self.next.take() {
+            Some(job) => Some(job),
+            None => self.waiting.recv().await,
+        }
+    }
+
+    async fn run(mut self) {
+        while let Some(first) = self.next_job().await {
+            let Some(to) = (self.locate)() else {
                 (first.prepare)(Err(&io::ErrorKind::AddrNotAvailable.into()));
                 continue;
             };
-            self.address = address;
-            let error = match Outbound::connect(&self.dialer, &self.address, self.patience).await {
+            self.address = to.address();
+            let error = match dial::connect(&self.dialer, &to, self.patience).await {
                 Ok(mut stream) => {
                     *self.advertised.lock() = Some(stream.versions().clone());
                     let mut pending = Pending::new();
@@ -255,6 +272,9 @@ impl Task {
         let (mut next, mut correlation_id) = (Some(first), 0_i32);
         // Since when an answer is waited for: what is asked meanwhile buys no time.
         let mut since = Instant::now();
+        let mut checked = since;
+        // The address function of `Link::start` is called once for each connection.
+        let is_identified = stream.is_for_known_node();
         loop {
             let call = next.take().and_then(|job| self.prepare(job, stream.versions()));
             if let Some(Call { key, version, body, then }) = call {
@@ -269,9 +289,17 @@ impl Task {
             }
             let (is_waited_for, has_early) = (!pending.is_empty(), stream.has_early_response());
             let deadline = since + self.patience;
+            let check = since.max(checked) + SILENCE_CHECK;
             tokio::select! {
                 job = self.waiting.recv() => match job {
-                    Some(job) => next = Some(job),
+                    Some(job) => {
+                        let current = || is_identified.then(&self.locate).flatten();
+                        if !is_waited_for && stream.is_outdated(current().as_ref()) {
+                            self.next = Some(job);
+                            return Ok(());
+                        }
+                        next = Some(job);
+                    }
                     None => return Ok(()),
                 },
                 answer = stream.frame(FRAME_BYTES_MAX) => {
@@ -285,8 +313,11 @@ impl Task {
                     }
                     since = Instant::now();
                 }
-                () = sleep_until(deadline), if is_waited_for && !has_early => {
-                    return Err(io::ErrorKind::TimedOut.into());
+                () = sleep_until(deadline.min(check)), if is_waited_for && !has_early => {
+                    if deadline <= check || stream.is_superseded() {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    checked = check;
                 }
             }
         }
@@ -395,7 +426,7 @@ pub(crate) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
         let dialer = Arc::new(Dialer::plaintext());
-        let address = Box::new(move || Some(address.clone()));
+        let address = Box::new(move || Destination::parse(&address));
         (Link::start_with(Arc::clone(&dialer), address, LIMIT), dialer, listener)
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use protocol_compat::ids::BrokerId;
 
-use super::{addresses, transport};
+use super::dial::Destination;
 use crate::core::Core;
 use crate::net::link::{Call, Link};
 
@@ -26,13 +26,12 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
     let new = || {
         // The cores end before what they share.
         let shared = Arc::downgrade(&core.shared);
-        let address = move || {
+        let locate = move || {
             let shared = shared.upgrade()?;
             let image = shared.controller.image();
-            let address = addresses::between_brokers(&shared.config, image.broker(to)?)?;
-            Some(transport::address(&address.host, address.port))
+            Destination::broker(&shared.config, &shared.cluster_id, image.broker(to)?)
         };
-        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(address), PATIENCE)
+        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(locate), PATIENCE)
     };
     core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
 }

@@ -1,11 +1,13 @@
 //! A connection to another node, with the TLS handshake and the SASL login of its listener.
 //!
 //! Every request between nodes passes through here. A connection starts with ApiVersions, and
-//! rejects a request in a version that the peer did not advertise.
+//! rejects a request in a version that the peer did not advertise. [`super::dial`] opens it.
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -19,10 +21,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::authenticator::blocking;
+use super::dial::Destination;
+use super::identity::{self, Identity};
 use super::link::{frame, request_header};
 use super::tls::Tls;
 use super::transport::{self, Reader, Writer};
 use super::versions::Versions;
+use crate::runtime::host::TcpStream;
 use crate::security::dialer::Dialer;
 use crate::security::login::{SASL_AUTHENTICATE, SASL_HANDSHAKE};
 
@@ -36,7 +41,7 @@ const REAUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The part of a session's lifetime after which the next request re-authenticates first.
 const RENEWAL_FACTOR: f64 = 0.8;
 /// Callers retry within milliseconds, and each failed handshake costs both nodes CPU time.
-const FAILURE_BACKOFF: Duration = Duration::from_millis(250);
+pub(super) const FAILURE_BACKOFF: Duration = Duration::from_millis(250);
 const LOGIN_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Responses that may arrive during a re-authentication.
 const EARLY_MAX: usize = 4_096;
@@ -49,7 +54,13 @@ pub(crate) struct Outbound {
     reader: Reader,
     writer: Writer,
     dialer: Arc<Dialer>,
-    address: String,
+    to: Destination,
+    socket_address: SocketAddr,
+    identity: Identity,
+    /// Set when the name of an unconfirmed peer has moved to another address.
+    moved: Arc<AtomicBool>,
+    /// When the latest response arrived.
+    heard: Instant,
     sasl: Option<ClientConfig>,
     renewal: Option<Instant>,
     /// Responses that arrived during a re-authentication.
@@ -58,15 +69,16 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Connects to `host:port`. `patience` limits the time for the TCP connection.
-    pub(crate) async fn connect(
+    /// Runs the handshakes on a new socket. The caller checks [`Self::identity`].
+    pub(super) async fn open(
         dialer: &Arc<Dialer>,
-        address: &str,
-        patience: Duration,
+        to: &Destination,
+        socket_address: SocketAddr,
+        stream: TcpStream,
     ) -> io::Result<Self> {
-        let stream = transport::connect(address, patience).await?;
+        let address = &to.address();
         let opened = dialer.credentials().and_then(|credentials| {
-            let session = credentials.tls.as_ref().map(|client| client.connect(host_of(address)));
+            let session = credentials.tls.as_ref().map(|client| client.connect(&to.host));
             let session =
                 session.transpose().map_err(|it| kelda_tls::explain(&it, Side::Client))?;
             Ok((session.map(Tls::new), credentials.sasl.clone()))
@@ -77,13 +89,24 @@ impl Outbound {
         };
         let is_secured = tls.is_some() || sasl.is_some();
         let (reader, writer) = transport::split(stream, tls);
-        let (dialer, address, early) = (Arc::clone(dialer), address.to_owned(), VecDeque::new());
-        let (renewal, versions) = (None, Versions::default());
-        let mut this = Self { reader, writer, dialer, address, sasl, renewal, early, versions };
+        let mut this = Self {
+            reader,
+            writer,
+            dialer: Arc::clone(dialer),
+            to: to.clone(),
+            socket_address,
+            identity: Identity::Unknown,
+            moved: Arc::default(),
+            heard: Instant::now(),
+            sasl,
+            renewal: None,
+            early: VecDeque::new(),
+            versions: Versions::default(),
+        };
         let result = timeout(LOGIN_TIMEOUT, Box::pin(this.greet(is_secured))).await;
         match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(()) => Ok(this),
-            Err(error) if is_secured => Err(back_off(&this.dialer, &this.address, error).await),
+            Err(error) if is_secured => Err(back_off(dialer, address, error).await),
             Err(error) => Err(error),
         }
     }
@@ -100,7 +123,62 @@ impl Outbound {
             return Err(io::Error::other(format!("ApiVersions failed with {code}")));
         }
         self.versions = Versions::of(&response);
+        let version = self.versions.newest(API_VERSIONS, identity::VERSION..=identity::VERSION);
+        if let Some((version, id)) = version.zip(self.to.node.id()) {
+            let header = request_header(API_VERSIONS, version, GREETING_ID);
+            let request = frame(&header, &identity::request(&self.to.cluster_id, id));
+            let response = self.exchange(&request, LOGIN_FRAME_BYTES_MAX).await?;
+            // The response is that of the previous version, which is the codec's newest.
+            let response = codec::decode_answer(API_VERSIONS, version - 1, response);
+            let response = response.map_err(io::Error::other)?;
+            self.identity = identity::check(&response, &self.to.cluster_id, &self.to.node);
+        }
         Ok(())
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.identity == Identity::Confirmed
+    }
+
+    pub(super) fn is_for_known_node(&self) -> bool {
+        self.to.node.id().is_some()
+    }
+
+    pub(super) fn socket_address(&self) -> SocketAddr {
+        self.socket_address
+    }
+
+    pub(super) fn moved_flag(&self) -> Weak<AtomicBool> {
+        Arc::downgrade(&self.moved)
+    }
+
+    /// Whether the next request needs a new connection, because the node has restarted, or because
+    /// an unconfirmed peer can no longer stand for it. `current` is where the node is now.
+    pub(crate) fn is_outdated(&self, current: Option<&Destination>) -> bool {
+        let differs = |current: &Destination| {
+            let has_moved = (&current.host, current.port) != (&self.to.host, self.to.port);
+            match self.identity {
+                _ if current.epoch != self.to.epoch => true,
+                Identity::Confirmed => false,
+                Identity::Unknown => has_moved,
+                _ => has_moved || !current.accepts_any_controller,
+            }
+        };
+        self.moved.load(Ordering::Relaxed) || current.is_some_and(differs)
+    }
+
+    /// Whether the node has confirmed its identity at another address since its latest response
+    /// here. An address that disappears closes no connection, so this explains a silence.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.dialer.reachability.route(&self.to.node).is_some_and(|route| {
+            route.is_confirmed
+                && route.address != self.socket_address
+                && route.since > self.heard.into_std()
+        })
     }
 
     /// The versions that the peer advertised on this connection.
@@ -120,7 +198,7 @@ impl Outbound {
         if let Some(frame) = self.early.pop_front() {
             return Ok(frame);
         }
-        self.reader.frame(limit).await
+        self.reader.frame(limit).await.inspect(|_| self.heard = Instant::now())
     }
 
     /// Whether [`Self::frame`] has a response that arrived during a re-authentication.
@@ -142,17 +220,17 @@ impl Outbound {
     /// Reports the error that ended the connection, if the peer rejected this node. With TLS 1.3,
     /// a rejected client certificate shows only in place of the first response.
     pub(crate) async fn ended(&self, error: io::Error) -> io::Error {
-        let is_rejected = error.kind() == io::ErrorKind::PermissionDenied
-            || kelda_tls::explain_io(&error, Side::Client).is_some();
-        if is_rejected { back_off(&self.dialer, &self.address, error).await } else { error }
+        if !is_rejection(&error) {
+            return error;
+        }
+        back_off(&self.dialer, &self.to.address(), error).await
     }
 
     async fn log_in(&mut self, limit: usize) -> io::Result<()> {
         let Some(config) = self.sasl.clone() else { return Ok(()) };
         let mechanism = config.mechanism().name();
         // The peer serves no other request after SaslHandshake, so any token is fetched first.
-        let (mut message, mut session) =
-            step(config.start(host_of(&self.address)), Bytes::new()).await?;
+        let (mut message, mut session) = step(config.start(&self.to.host), Bytes::new()).await?;
         let request = m::SaslHandshakeRequest::default().with_mechanism(mechanism.into());
         let response: m::SaslHandshakeResponse = self.call(SASL_HANDSHAKE, &request, limit).await?;
         if response.error_code != 0 {
@@ -197,13 +275,18 @@ impl Outbound {
         let body = codec::encode_request(GREETING_VERSION, request).map_err(io::Error::other)?;
         let header = request_header(key, GREETING_VERSION, GREETING_ID);
         // Without the count of tagged fields.
-        self.writer.write(&frame(&header[..header.len() - 1], &body)).await?;
+        let response = self.exchange(&frame(&header[..header.len() - 1], &body), limit).await?;
+        codec::decode_answer(key, GREETING_VERSION, response).map_err(io::Error::other)
+    }
+
+    /// Sends a request with [`GREETING_ID`], and returns the body of its response.
+    async fn exchange(&mut self, request: &[u8], limit: usize) -> io::Result<Bytes> {
+        self.writer.write(request).await?;
         while self.early.len() < EARLY_MAX {
             let mut response = self.reader.frame(limit).await?;
             if response.starts_with(&GREETING_ID.to_be_bytes()) {
                 response.advance(4);
-                return codec::decode_answer(key, GREETING_VERSION, response)
-                    .map_err(io::Error::other);
+                return Ok(response);
             }
             self.early.push_back(response);
         }
@@ -226,9 +309,10 @@ async fn step(
     Ok((message.map_err(|error| denied(error.message))?, session))
 }
 
-fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+/// Whether a TLS handshake or a login failed, as opposed to the connection.
+pub(super) fn is_rejection(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied
+        || kelda_tls::explain_io(error, Side::Client).is_some()
 }
 
 fn code_name(code: i16) -> &'static str {

@@ -21,16 +21,11 @@ pub(crate) fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Opens a TCP connection to another node.
-pub(crate) async fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+/// Opens a TCP connection, for [`super::dial`].
+pub(super) async fn connect(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(timeout, TcpStream::connect(address)).await??;
     configure(&stream)?;
     Ok(stream)
-}
-
-/// Checks that one of the addresses accepts connections, and sends nothing.
-pub(crate) async fn probe(addresses: &[SocketAddr], timeout: Duration) -> io::Result<()> {
-    tokio::time::timeout(timeout, TcpStream::connect(addresses)).await?.map(drop)
 }
 
 /// Configures an accepted socket, and describes its peer.

@@ -12,4 +12,6 @@ pub mod out_queue;
 pub(crate) mod peer_failures;
 pub mod placement;
 pub mod pool;
+pub(crate) mod reachability;
+pub(crate) mod resolver;
 pub(crate) mod stats;

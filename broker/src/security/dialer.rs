@@ -1,4 +1,4 @@
-//! The credentials with which this node connects to brokers or to controllers.
+//! What the connections to brokers, or those to controllers, share: credentials and outcomes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,6 +13,8 @@ use super::update::check_replacement;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::peer_failures::PeerFailures;
+use crate::runtime::reachability::Reachability;
+use crate::runtime::resolver::Resolver;
 
 /// The listener at which other nodes are reached.
 #[derive(Debug)]
@@ -69,8 +71,11 @@ pub(crate) struct Dialer {
     current: Mutex<Result<Arc<Credentials>, String>>,
     failures: Mutex<Quiet>,
     interruptions: Mutex<Quiet>,
+    other_clusters: Mutex<Quiet>,
     /// The failures of requests on the connections.
     pub(crate) requests: PeerFailures,
+    pub(crate) reachability: Reachability,
+    pub(crate) resolver: Arc<Resolver>,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -91,8 +96,16 @@ impl Dialer {
             _ => Err("the credentials are not loaded".to_owned()),
         };
         let lines = || Mutex::new(Quiet::new(1, Duration::from_secs(5)));
-        let (current, requests) = (Mutex::new(current), PeerFailures::default());
-        Self { target, current, failures: lines(), interruptions: lines(), requests }
+        Self {
+            target,
+            current: Mutex::new(current),
+            failures: lines(),
+            interruptions: lines(),
+            other_clusters: lines(),
+            requests: PeerFailures::default(),
+            reachability: Reachability::default(),
+            resolver: Resolver::system(),
+        }
     }
 
     /// Loads only the credentials for controllers, which a node needs to discover them. Blocks.
@@ -125,6 +138,13 @@ impl Dialer {
         if let Some(held_back) = lock(&self.interruptions).line(monotonic()) {
             let (listener, protocol) = (&self.target.listener, self.protocol().name());
             tracing::info!(%address, %listener, %protocol, held_back, "connection to another node ended during authentication: {cause}");
+        }
+    }
+
+    /// Logs that a controller belongs to another cluster than `own`.
+    pub(crate) fn other_cluster(&self, controller: &str, own: &str) {
+        if let Some(held_back) = lock(&self.other_clusters).line(monotonic()) {
+            tracing::error!(%controller, %own, held_back, "inconsistent cluster id from another controller: kelda.cluster.id or controller.quorum.voters differs between the nodes, the controller's name has a wrong address, or a log directory belongs to another cluster; empty any directory that was formatted with the wrong settings");
         }
     }
 

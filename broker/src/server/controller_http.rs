@@ -14,6 +14,7 @@ use kelda_exposition::text::Text;
 use tokio::sync::Mutex;
 
 use super::http::CONTENT_TYPE;
+use crate::health;
 use crate::kraft::ActiveController;
 use crate::metrics::jmx::controller::{Member, write};
 use crate::metrics::security;
@@ -63,7 +64,9 @@ pub(super) fn routes(
 async fn ready(State(served): State<Served>) -> (StatusCode, String) {
     let (status, text) = readiness(&served);
     let conflict = served.controller.history_conflict().filter(|_| status != StatusCode::OK);
-    (status, conflict.unwrap_or_else(|| text.to_owned()))
+    let image = (status == StatusCode::OK).then(|| served.controller.image());
+    let peers = health::peers::lines(&[&served.security.to_controllers], image.as_deref());
+    (status, conflict.unwrap_or_else(|| text.to_owned()) + &peers)
 }
 
 fn readiness(served: &Served) -> (StatusCode, &'static str) {

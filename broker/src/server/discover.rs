@@ -19,6 +19,7 @@ use storage::format::names::META_PROPERTIES;
 use super::http::Admin;
 use super::http_security::Protection;
 use super::{ServerError, bind_admin};
+use crate::net::dial::Destination;
 use crate::net::link::Link;
 use crate::security::Security;
 use crate::security::dialer::Dialer;
@@ -52,7 +53,7 @@ pub async fn complete(
     let mut admin = None;
     let found = tokio::select! {
         found = find(&config, &known, &dialer, expected.as_deref(), can_fetch) => Some(found),
-        Err(error) = serve_liveness(&config, &mut admin) => return Err(error),
+        Err(error) = serve_liveness(&config, &dialer, &mut admin) => return Err(error),
         () = stop => None,
     };
     if let Some(admin) = admin {
@@ -86,12 +87,14 @@ pub async fn complete(
 /// node that waits for its controllers. Returns only with an error.
 async fn serve_liveness(
     config: &BrokerConfig,
+    dialer: &Arc<Dialer>,
     admin: &mut Option<Admin>,
 ) -> Result<Infallible, ServerError> {
     tokio::time::sleep(LIVENESS_AFTER).await;
     if let Some(socket) = bind_admin(config)? {
         let security = Security::load(&Arc::new(config.clone())).map_err(ServerError::Refused)?;
-        *admin = Some(Admin::wait_with(&socket, Protection::new(config, &security))?);
+        let protection = Protection::new(config, &security);
+        *admin = Some(Admin::wait_with(&socket, protection, Arc::clone(dialer))?);
     }
     std::future::pending().await
 }
@@ -216,8 +219,8 @@ async fn find(
     can_fetch: bool,
 ) -> Option<DescribeClusterResponse> {
     let link = |(host, port): &(String, u16)| {
-        let address = format!("{host}:{port}");
-        Link::start_with(Arc::clone(dialer), Box::new(move || Some(address.clone())), PATIENCE)
+        let to = Destination::bootstrap(host, *port);
+        Link::start_with(Arc::clone(dialer), Box::new(move || Some(to.clone())), PATIENCE)
     };
     let links: Vec<_> = known.addresses.iter().map(link).collect();
     let request = DescribeClusterRequest::default().with_endpoint_type(CONTROLLERS);

@@ -28,6 +28,7 @@ use super::http_security::Protection;
 use crate::coordination::host;
 use crate::core::shared::{BrokerState, Shared};
 use crate::runtime::clock::monotonic;
+use crate::security::dialer::Dialer;
 use crate::{health, metrics};
 
 /// Prometheus refuses an answer that does not say what it is.
@@ -66,26 +67,30 @@ impl Admin {
     /// # Errors
     /// The operating system gives no thread.
     pub fn wait(socket: &std::net::TcpListener) -> io::Result<Self> {
-        Self::wait_with(socket, Protection::default())
+        Self::wait_with(socket, Protection::default(), Arc::new(Dialer::plaintext()))
     }
 
+    /// As [`Self::wait`]. The response names the controllers that `dialer` cannot reach.
     pub(super) fn wait_with(
         socket: &std::net::TcpListener,
         protection: Protection,
+        dialer: Arc<Dialer>,
     ) -> io::Result<Self> {
-        Self::wait_for_quorum(socket, protection, Arc::default())
+        Self::wait_for_quorum(socket, protection, dialer, Arc::default())
     }
 
     /// As [`Self::wait_with`]. Once `quorum` is set, the response names a conflict of histories.
     pub(super) fn wait_for_quorum(
         socket: &std::net::TcpListener,
         protection: Protection,
+        dialer: Arc<Dialer>,
         quorum: Arc<std::sync::OnceLock<crate::kraft::ActiveController>>,
     ) -> io::Result<Self> {
         let waits = move || {
             let conflict = quorum.get().and_then(|quorum| quorum.history_conflict());
             let waiting = || "not ready: waiting for the metadata quorum\n".to_owned();
-            std::future::ready((StatusCode::SERVICE_UNAVAILABLE, conflict.unwrap_or_else(waiting)))
+            let text = conflict.unwrap_or_else(waiting) + &health::peers::lines(&[&dialer], None);
+            std::future::ready((StatusCode::SERVICE_UNAVAILABLE, text))
         };
         let routes = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(waits);
         Self::serve_with(routes, socket.try_clone()?, protection)
@@ -271,10 +276,13 @@ fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
     }
     let (status, text) = readiness_of(shared.state.get(), shared.is_cut_off());
     let problems = if status == StatusCode::OK { health::problems(shared) } else { Vec::new() };
+    let image = (status == StatusCode::OK).then(|| shared.controller.image());
+    let dialers = [&*shared.security.to_controllers, &shared.security.to_brokers];
+    let peers = health::peers::lines(&dialers, image.as_deref());
     if problems.is_empty() {
-        return (status, text.to_owned());
+        return (status, format!("{text}{peers}"));
     }
-    (degraded, format!("degraded\n{}\n", problems.join("\n")))
+    (degraded, format!("degraded\n{}\n{peers}", problems.join("\n")))
 }
 
 fn readiness_of(state: BrokerState, is_cut_off: bool) -> (StatusCode, &'static str) {

@@ -22,16 +22,15 @@ use super::http::Admin;
 use super::http_security::Protection;
 use super::{ServerError, bind_admin, controller_config, controller_http, discover, introduce};
 use crate::kraft::{ActiveController, Links, LinksThread, membership};
-use crate::net::transport;
 use crate::runtime::bind::SocketOptions;
 use crate::runtime::host::{self, BoundListener, Controller, bind};
+use crate::runtime::reachability::Unreachable;
 use crate::runtime::stats::registry::Metrics;
 use crate::security::Security;
+use crate::security::dialer::Dialer;
 
 /// When it is told that the quorum has no leader yet.
 const TOLD_AFTER: Duration = Duration::from_secs(3);
-/// How long a connection may take that is made to see who is there.
-const LOOK: Duration = Duration::from_millis(500);
 
 /// The error with which a node exits after its metadata log has failed.
 pub(crate) const QUORUM_STOPPED: &str = "the metadata quorum has stopped";
@@ -43,8 +42,8 @@ pub struct Member {
     pub active: ActiveController,
     /// The thread of its connections, where it has any.
     pub thread: Option<LinksThread>,
-    /// Controllers that the settings name.
-    known: BTreeMap<BrokerId, Address>,
+    /// Knows which controllers cannot be reached.
+    dialer: Arc<Dialer>,
 }
 
 /// Bound sockets with the names of their listeners.
@@ -151,7 +150,6 @@ pub(super) fn join_with(
         QuorumConfig::Dynamic => BTreeMap::new(),
     };
     let is_fixed = matches!(config.quorum, QuorumConfig::Static(_));
-    let known = others.clone();
     let mut links = None;
     if !listeners.is_empty() || !others.is_empty() {
         let servers = discover::unidentified(config).into_iter().filter(|_| !is_fixed);
@@ -178,7 +176,8 @@ pub(super) fn join_with(
     if let Some(links) = &links {
         links.attach(handle.clone());
     }
-    Ok(Member { active: ActiveController::new(own, handle, links), thread, known })
+    let dialer = Arc::clone(&security.to_controllers);
+    Ok(Member { active: ActiveController::new(own, handle, links), thread, dialer })
 }
 
 /// Keeps other processes, such as `kelda log repair`, out of a directory that no broker locks.
@@ -212,7 +211,7 @@ impl Member {
                         if self.active.incompatible().is_some() {
                             return false;
                         }
-                        let missing = self.missing().await;
+                        let missing = self.missing();
                         tracing::warn!(%missing, "waiting for the metadata quorum: a majority of controller.quorum.voters must be running and reachable; a voter that lost its metadata does not count (see docs/runbook.md)");
                     }
                 }
@@ -243,13 +242,12 @@ impl Member {
     }
 
     /// The controllers that cannot be reached, with the reasons.
-    async fn missing(&self) -> String {
-        let mut missing = Vec::new();
-        for (id, (host, port)) in &self.known {
-            if let Err(error) = transport::connect(&transport::address(host, *port), LOOK).await {
-                missing.push(format!("{id}@{host}:{port} ({error})"));
-            }
-        }
+    fn missing(&self) -> String {
+        let describe = |it: &Unreachable| {
+            let id = it.node.id().map(|id| format!("{id}@")).unwrap_or_default();
+            format!("{id}{} ({})", it.address, it.detail)
+        };
+        let missing: Vec<_> = self.dialer.reachability.failing().iter().map(describe).collect();
         if missing.is_empty() { "none".to_owned() } else { missing.join(", ") }
     }
 

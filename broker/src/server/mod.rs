@@ -197,7 +197,9 @@ impl Server {
         let admin = bind_admin(&config)?;
         let quorum = Arc::new(std::sync::OnceLock::new());
         let wait = |socket| {
-            Admin::wait_for_quorum(socket, Protection::new(&config, &security), Arc::clone(&quorum))
+            let (protection, dialer) =
+                (Protection::new(&config, &security), Arc::clone(&security.to_controllers));
+            Admin::wait_for_quorum(socket, protection, dialer, Arc::clone(&quorum))
         };
         let waiting = admin.as_ref().map(wait).transpose()?;
         let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,10 +23,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Feed;
 use super::round::{Rounds, Taken, are_markers, is_compacted_past};
 use crate::core::Core;
-use crate::net::addresses;
+use crate::net::dial::{self, Destination};
 use crate::net::link::{frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
-use crate::net::transport;
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 
@@ -38,6 +38,8 @@ const CONNECT: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// An answer that comes so much later than it should is a sign that the leader is gone.
 const LATE: Duration = Duration::from_millis(250);
+/// How often a connection is checked against the leader's registration and name.
+const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 /// After a connection broke. A leader that is gone is replaced in the metadata.
 const RETRY: Duration = Duration::from_millis(50);
 /// After a partition could not be fetched: its leader, or this broker, has not heard yet who leads.
@@ -90,13 +92,13 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
     }
 }
 
+fn leader(core: &Core, feed: &Feed) -> Option<Destination> {
+    Destination::broker(core.config(), &core.shared.cluster_id, core.image().broker(feed.leader)?)
+}
+
 async fn connect(core: &Core, feed: &Feed) -> io::Result<Outbound> {
-    let image = core.image();
-    let broker = image.broker(feed.leader);
-    let address = broker.and_then(|broker| addresses::between_brokers(core.config(), broker));
-    let address = address.ok_or_else(|| io::Error::other("the leader has no address"))?;
-    let address = transport::address(&address.host, address.port);
-    Outbound::connect(&core.shared.security.to_brokers, &address, CONNECT).await
+    let to = leader(core, feed).ok_or_else(|| io::Error::other("the leader has no address"))?;
+    dial::connect(&core.shared.security.to_brokers, &to, CONNECT).await
 }
 
 struct Fetcher<'a> {
@@ -129,7 +131,14 @@ impl<'a> Fetcher<'a> {
         }
     }
 
+    /// Whether the leader has restarted or moved. A connection to its former address may stay
+    /// silent, or lead to a broker that rejects every partition.
+    fn is_outdated(&self) -> bool {
+        self.stream.is_outdated(leader(self.core, self.feed).as_ref())
+    }
+
     async fn run(&mut self) -> io::Result<()> {
+        let mut check = pin!(sleep(ADDRESS_CHECK));
         loop {
             if self.asked.is_empty() {
                 if self.feed.session.borrow().is_empty() {
@@ -146,6 +155,13 @@ impl<'a> Fetcher<'a> {
             let suspect_at = self.since + Duration::from_millis(wait_ms) + LATE;
             let answer = tokio::select! {
                 biased;
+                () = &mut check => {
+                    if self.is_outdated() {
+                        return Ok(());
+                    }
+                    check.set(sleep(ADDRESS_CHECK));
+                    continue;
+                }
                 answer = self.stream.frame(self.frame_bytes_max) => answer?,
                 // The leader ends its wait when it sees the next request.
                 () = self.feed.news.notified(), if may_ask => {

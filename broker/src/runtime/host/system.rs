@@ -20,7 +20,7 @@ pub(crate) use std::net::TcpListener as BoundListener;
 pub(crate) use controller::Controller;
 #[cfg(not(test))]
 pub(crate) use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-pub(crate) use tokio::net::{TcpListener, TcpStream, lookup_host};
+pub(crate) use tokio::net::{TcpListener, TcpStream};
 pub(crate) use tokio::runtime::Handle as Spawner;
 pub(crate) use tokio::spawn;
 

@@ -14,8 +14,6 @@ use std::io;
 pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
 pub(crate) use self::threads::*;
-// Simulated machines have numeric addresses, which need no resolver.
-pub(crate) use crate::runtime::host::system::lookup_host;
 
 #[derive(Debug)]
 enum Backend<R, S> {
