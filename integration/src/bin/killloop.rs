@@ -5,7 +5,8 @@
 //! faults of all kinds, which is checked; with `stock-transactions` Kafka's own clients take part.
 //! With `faults` each round injects several faults at once into three multi-core brokers.
 //! With `operator [PROCEDURE]` an operator performs one procedure in each round.
-//! With `compound` half of the rounds are of each of these two kinds.
+//! With `names` nodes change their addresses while the name servers misbehave.
+//! With `compound` a third of the rounds are of each of these three kinds.
 //! With `upgrade` each round upgrades a cluster from the binary that `KELDA_BEFORE` names, and back.
 
 use std::process::ExitCode;
@@ -27,9 +28,10 @@ fn main() -> ExitCode {
         Some("commits") => return commits(rounds, seed),
         Some("cluster") => return cluster(rounds, seed),
         Some("upgrade") => return upgrade(rounds, seed),
-        Some("faults") => return compound(rounds, 0, seed, None),
-        Some("operator") => return compound(0, rounds, seed, arguments.next().as_deref()),
-        Some("compound") => return compound(rounds - rounds / 2, rounds / 2, seed, None),
+        Some("faults") => return compound([rounds, 0, 0], seed, None),
+        Some("operator") => return compound([0, rounds, 0], seed, arguments.next().as_deref()),
+        Some("names") => return compound([0, 0, rounds], seed, None),
+        Some("compound") => return compound([2, 1, 0].map(|more| (rounds + more) / 3), seed, None),
         Some("transactions") => return transactions(rounds, seed, Clients::Raw),
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
@@ -115,8 +117,8 @@ fn upgrade(rounds: u32, seed: u64) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn compound(faults: u32, procedures: u32, seed: u64, name: Option<&str>) -> ExitCode {
-    let run = || {
+fn compound([faults, procedures, mut names]: [u32; 3], seed: u64, name: Option<&str>) -> ExitCode {
+    let mut run = || {
         if faults > 0 {
             println!("{:?}", integration::chaos::killcluster::compound::run(faults, seed)?);
         }
@@ -126,11 +128,16 @@ fn compound(faults: u32, procedures: u32, seed: u64, name: Option<&str>) -> Exit
                 integration::chaos::killcluster::operator::run(procedures, seed, name)?
             );
         }
+        if names > 0 {
+            let summary = integration::chaos::killcluster::names::run(names, seed)?;
+            println!("{summary:?}");
+            names = summary.episodes;
+        }
         anyhow::Ok(())
     };
     match run() {
         Ok(()) => {
-            println!("{} episodes, 0 anomalies", faults + procedures);
+            println!("{} episodes, 0 anomalies", faults + procedures + names);
             ExitCode::SUCCESS
         }
         Err(error) => {

@@ -59,6 +59,8 @@ pub struct Broker {
     folder: PathBuf,
     /// Where it lives; `None` is this machine's loopback.
     home: Option<Home>,
+    /// A process whose mount namespace a broker with a home joins.
+    mount_namespace: Option<u32>,
     port: u16,
     child: Option<Child>,
     /// `KAFKA_OPTS`: options of the JVM.
@@ -154,6 +156,7 @@ impl Broker {
             kind,
             folder,
             home: None,
+            mount_namespace: None,
             program: None,
             port,
             child: None,
@@ -170,6 +173,11 @@ impl Broker {
         let broker = Self::unstarted(kind, free_port_pair(), temporary());
         broker.configure(settings);
         broker
+    }
+
+    /// From the next start on, the broker sees the files that this process sees.
+    pub(crate) fn set_mount_namespace(&mut self, pid: u32) {
+        self.mount_namespace = Some(pid);
     }
 
     /// Sets an environment variable for the next start.
@@ -338,6 +346,10 @@ impl Broker {
                         // `ip netns exec` would keep all that is mounted now.
                         let mut command = Command::new("nsenter");
                         command.arg(format!("--net=/run/netns/{}", home.namespace));
+                        if let Some(pid) = self.mount_namespace {
+                            command.arg(format!("--mount=/proc/{pid}/ns/mnt"));
+                            command.args(["env", "--chdir"]).arg(&self.folder);
+                        }
                         command.arg(program);
                         command
                     }

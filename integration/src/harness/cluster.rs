@@ -62,9 +62,16 @@ impl Cluster {
     /// When one does not serve.
     #[must_use]
     pub fn start_in(network: &Network, settings: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::unstarted_in(network, settings);
+        cluster.start_all();
+        cluster
+    }
+
+    /// Configures a node in each part of a network without starting them.
+    pub(crate) fn unstarted_in(network: &Network, settings: &[(&str, &str)]) -> Self {
         let homes = network.homes.iter().cloned();
         let nodes = homes.map(|home| Broker::unstarted_at(home, 9092, temporary()));
-        Self::of(nodes.collect(), settings)
+        Self::configured(nodes.collect(), settings)
     }
 
     /// As [`Self::start_in`], each node on a disk of its own of this size; `None` where this process may not.

@@ -3,6 +3,7 @@
 mod broker;
 mod cluster;
 pub mod damage;
+pub(crate) mod dns;
 pub mod http;
 mod kafka_nodes;
 mod kdc;

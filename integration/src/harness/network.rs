@@ -1,6 +1,7 @@
 //! A network for nodes that can be cut in any way: each node in a namespace of its own with an address, all on one bridge, on which
 //! this process is, too.
 
+use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -75,6 +76,19 @@ impl Network {
             command("ip", &format!("-n {namespace} link set lo up"));
         }
         Some(network)
+    }
+
+    /// Gives a node a further address in a /24, and makes all nodes forget who had it before.
+    pub(crate) fn add_address(&self, node: usize, address: Ipv4Addr) {
+        command("ip", &format!("-n {} addr add {address}/24 dev eth0", self.homes[node].namespace));
+        for home in &self.homes {
+            command("ip", &format!("-n {} neigh flush to {address}", home.namespace));
+        }
+    }
+
+    /// Undoes [`Self::add_address`]. The peers of the address's connections are not told.
+    pub(crate) fn remove_address(&self, node: usize, address: Ipv4Addr) {
+        command("ip", &format!("-n {} addr del {address}/24 dev eth0", self.homes[node].namespace));
     }
 
     /// Nothing that one node sends to another arrives any more. Nodes are counted from 0.

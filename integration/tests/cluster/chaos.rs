@@ -1,6 +1,6 @@
 //! A cluster under load is broken in each way once; `make cluster-loop` goes on with it.
 
-use integration::chaos::killcluster::{compound, operator, run};
+use integration::chaos::killcluster::{compound, names, operator, run};
 
 #[test]
 fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {
@@ -13,6 +13,13 @@ fn nothing_acknowledged_is_lost_while_nodes_and_networks_break() {
 fn nothing_acknowledged_is_lost_under_several_faults_at_once() {
     let summary = compound::run(5, 1).expect("no anomaly");
     assert!(summary.records > 0, "{summary:?}");
+}
+
+#[test]
+fn the_cluster_survives_bad_name_servers_and_new_addresses() {
+    let summary = names::run(4, 1).expect("no anomaly");
+    // Without root the harness reports a skip.
+    assert!(summary.episodes == 0 || summary.records > 0, "{summary:?}");
 }
 
 #[test]

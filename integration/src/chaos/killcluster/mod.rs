@@ -4,6 +4,7 @@
 pub mod compound;
 pub mod faults;
 pub mod migration;
+pub mod names;
 pub mod operator;
 pub mod upgrade;
 
