@@ -12,7 +12,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, Uuid};
 
 use super::partitions::{BrokerEvent, broker_changes};
-use super::sessions::{Session, Sessions};
+use super::sessions::{Claimant, Session, Sessions};
 use super::{Context, Decision, directories, text};
 use crate::error::RequestError;
 use crate::image::BrokerRegistration;
@@ -157,7 +157,7 @@ fn check_registration(
     if let Some(before) = before
         && before.incarnation_id != request.incarnation_id
         && !before.in_controlled_shutdown
-        && sessions.is_valid(before, now_ms)
+        && sessions.is_taken(before, claimant(context, before, request), now_ms)
     {
         return refuse(
             ErrorCode::DuplicateBrokerRegistration,
@@ -174,6 +174,29 @@ fn check_registration(
         check_directories(context, request)?;
     }
     Ok(())
+}
+
+fn claimant(
+    context: &Context<'_>,
+    before: &BrokerRegistration,
+    request: &BrokerRegistrationRequest,
+) -> Claimant {
+    let shares_directory = before.log_dirs.iter().any(|id| request.log_dirs.contains(&id.0));
+    let old = before.endpoints.iter().map(|it| (&*it.host, it.port));
+    let new = request.listeners.iter().map(|it| (it.host.as_str(), it.port));
+    // One common address proves nothing: many brokers advertise a listener on localhost.
+    let same_address = old.eq(new);
+    // The active controller's own broker ended with the controller's previous process.
+    let has_ended =
+        before.id == context.settings.node_id || request.previous_broker_epoch == before.epoch.0;
+    match (shares_directory, same_address) {
+        (true, true) => Claimant::Restarted,
+        (true, false) | (false, true) if has_ended => Claimant::Restarted,
+        (true, false) | (false, true) => Claimant::Changed,
+        // Registrations name no directories below metadata.version 3.7-IV2.
+        (false, false) if before.log_dirs.is_empty() && has_ended => Claimant::Restarted,
+        (false, false) => Claimant::Unrelated,
+    }
 }
 
 fn check_features(
@@ -277,6 +300,9 @@ pub(crate) fn heartbeat(
         .with_is_caught_up(request.current_metadata_offset >= session.caught_up_at)
         .with_is_fenced(matches!(next, State::Fenced | State::ShutdownNow))
         .with_should_shut_down(next == State::ShutdownNow);
+    if next == State::ShutdownNow {
+        sessions.end(id, now_ms);
+    }
     Decision { records, response }
 }
 

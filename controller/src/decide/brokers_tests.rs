@@ -358,3 +358,57 @@ fn an_eligible_replica_that_restarts_uncleanly_is_no_longer_eligible() {
         assert_eq!(leads, is_clean);
     }
 }
+
+/// A process with id 2 that differs from the registered broker in its disk, its address or both.
+fn claim(bed: &mut Bed, new_disk: bool, new_address: bool) -> bool {
+    let mut request = registration(2, 99);
+    if new_disk {
+        request.log_dirs = vec![directory(77).0];
+    }
+    if new_address {
+        request.listeners.push(messages::broker_registration_request::Listener::default());
+    }
+    let code = bed.register(&request).error_code;
+    assert!([0, ErrorCode::DuplicateBrokerRegistration.code()].contains(&code), "{code}");
+    code == 0
+}
+
+#[test]
+fn a_silent_broker_keeps_its_id_against_a_process_that_differs() {
+    let failover: fn(&mut Bed) = |bed| bed.sessions = Sessions::new(100, bed.image(), 0);
+    let disconnect: fn(&mut Bed) = |bed| bed.sessions.cut(BrokerId(2));
+    for (event, session_ms) in [(failover, 150), (disconnect, 100)] {
+        for (new_disk, new_address, free_ms) in [
+            (false, false, 0),
+            (true, false, session_ms),
+            (false, true, session_ms),
+            (true, true, 9_000),
+        ] {
+            let mut bed = Bed::new();
+            bed.join(2, 1);
+            event(&mut bed);
+            if free_ms > 0 {
+                bed.now_ms = free_ms - 1;
+                bed.silent();
+                assert!(!claim(&mut bed, new_disk, new_address), "{new_disk} {new_address}");
+            }
+            bed.now_ms = free_ms;
+            assert!(claim(&mut bed, new_disk, new_address), "{new_disk} {new_address}");
+        }
+    }
+}
+
+#[test]
+fn the_id_of_a_stopped_or_dead_broker_is_free_at_once() {
+    let mut bed = Bed::new();
+    bed.join(2, 1);
+    assert!(bed.beat(2, |r| r.with_want_shut_down(true)).should_shut_down);
+    assert!(claim(&mut bed, true, true));
+
+    let mut bed = Bed::new();
+    bed.join(2, 1);
+    let epoch = bed.image().broker(BrokerId(2)).expect("registered").epoch.0;
+    bed.sessions.cut(BrokerId(2));
+    assert!(bed.decide(|c, s, now| fence_gone(c, s, now, BrokerId(2), epoch)).response);
+    assert!(claim(&mut bed, true, true));
+}

@@ -1,7 +1,8 @@
 //! Sessions of brokers: how long each may be silent before others lead what it has led.
 //!
-//! They are volatile on purpose: a controller that starts has none, so a broker that comes back with it is let in at once, and brokers
-//! that do not come back are fenced when the first session time has passed.
+//! Sessions are volatile. A new active controller starts one for each registered broker, and fences
+//! the brokers that send no heartbeat in time. [`Sessions::is_taken`] decides when another process
+//! may register with a broker's id.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,17 @@ const FORGET: u64 = 16;
 /// What the registration of a broker or controller says that it supports: name, lowest and highest level.
 pub fn broker_features() -> impl Iterator<Item = (&'static str, i16, i16)> {
     SUPPORTED.iter().copied().chain([(KELDA_FEATURE, 0, 1)])
+}
+
+/// How a process that registers compares with the registered broker of the same id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Claimant {
+    /// Same directories and same address: the broker has restarted.
+    Restarted,
+    /// Other directories or another address: a new disk, a moved broker or a duplicate.
+    Changed,
+    /// Other directories and another address: a replacement or a duplicate.
+    Unrelated,
 }
 
 /// What the controller knows of a broker besides its registration.
@@ -237,11 +249,26 @@ impl Sessions {
         })
     }
 
-    /// Whether this run of a broker lives, as far as the controller can tell.
-    pub(super) fn is_valid(&self, broker: &BrokerRegistration, now_ms: u64) -> bool {
-        self.sessions.get(&broker.id).is_some_and(|session| {
-            session.is_heard && session.epoch == broker.epoch.0 && now_ms < session.deadline_ms()
-        })
+    /// Whether the registered broker may still be running, so that `claimant` must wait.
+    ///
+    /// A live broker is briefly silent after a controller failover or a broken connection, and may
+    /// even be fenced. The less the claimant resembles the broker, the longer the silence must be.
+    pub(super) fn is_taken(
+        &self,
+        broker: &BrokerRegistration,
+        claimant: Claimant,
+        now_ms: u64,
+    ) -> bool {
+        let session = self.sessions.get(&broker.id).filter(|it| it.epoch == broker.epoch.0);
+        let Some(session) = session.filter(|it| it.gone_ms.is_none()) else { return false };
+        let silence_ms = match claimant {
+            Claimant::Restarted => 0,
+            Claimant::Changed if broker.fenced => 0,
+            Claimant::Changed => session.timeout_ms.min(KAFKA_SESSION_MS),
+            Claimant::Unrelated => KAFKA_SESSION_MS,
+        };
+        (session.is_heard && now_ms < session.deadline_ms())
+            || now_ms.saturating_sub(session.heard_ms) < silence_ms
     }
 
     /// Whether a broker was heard of since this controller leads, and since it was cut off.
@@ -249,7 +276,7 @@ impl Sessions {
         self.sessions.get(&id).is_some_and(|session| session.is_heard)
     }
 
-    /// The connection by which a broker has sent its heartbeats is broken: should another process come with its id, it need not wait.
+    /// The connection by which a broker has sent its heartbeats is broken: if the broker restarts, it need not wait.
     pub(crate) fn cut(&mut self, id: BrokerId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.is_heard = false;
