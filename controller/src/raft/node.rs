@@ -164,9 +164,18 @@ impl Node {
             }
             actions.extend(self.poll_disk(now)?);
             if actions.is_empty() {
-                return Ok(tasks);
+                break;
             }
         }
+        // The quorum would count on a node that cannot vote.
+        if self.quorum.is_still_voter() {
+            return Err(ControllerError::Refused(format!(
+                "node {} is a voter, but not a controller: add that role to process.roles, or \
+                 remove the voter with kafka-metadata-quorum",
+                self.me.id
+            )));
+        }
+        Ok(tasks)
     }
 
     /// Carries out one action and returns the actions that follow from it.

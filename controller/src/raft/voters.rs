@@ -153,7 +153,22 @@ pub(super) fn check_voters(
     if let Some(promised) = promised.filter(|_| config.is_controller) {
         check_same(config, promised, &fixed)?;
     }
-    recorded.map_or(Ok(()), |voters| check_fixed(config, voters))?;
+    match recorded {
+        // A former voter that is now a broker. Its log ends before the change.
+        Some(voters)
+            if !config.is_controller && voters.len() > 1 && voters.contains(&config.node_id) =>
+        {
+            if promised.is_some() {
+                let why = format!(
+                    "not a controller: add that role to process.roles. If the other nodes no \
+                     longer list this voter, remove {METADATA_DIR}/quorum-state here"
+                );
+                return Err(refuse(config, voters, &why));
+            }
+        }
+        Some(voters) => check_fixed(config, voters)?,
+        None => {}
+    }
     Ok(fixed.into_iter().map(|id| (id, None)).collect())
 }
 
@@ -214,11 +229,14 @@ fn check_own_place(config: &ControllerConfig, voters: &[Voter]) -> Result<(), Co
     let ids: Vec<_> = voters.iter().map(|voter| voter.id).collect();
     let own = voters.iter().find(|voter| voter.id == config.node_id);
     if own.is_some() && !config.is_controller {
-        return Err(refuse(
-            config,
-            &ids,
-            "not a controller: add that role, or remove the voter with kafka-metadata-quorum",
-        ));
+        if ids.len() == 1 {
+            return Err(refuse(config, &ids, "not a controller: add that role to process.roles"));
+        }
+        // The voter may have been removed while it was stopped. The leader's log decides.
+        tracing::warn!(
+            "the local metadata log names this node as a voter, but process.roles lacks the \
+             controller role: the node starts only if the quorum has removed the voter"
+        );
     }
     if ids != [config.node_id] && config.peers.is_none() {
         return Err(refuse(

@@ -61,6 +61,44 @@ fn a_leader_that_is_taken_out_hands_over() -> anyhow::Result<()> {
     Ok(())
 }
 
+fn drop_controller_role(node: &Broker) {
+    node.set("process.roles", "broker");
+    node.set("listeners", &format!("PLAINTEXT://{}", node.address()));
+}
+
+#[test]
+fn a_stopped_voter_becomes_a_broker_only_after_its_removal() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_joining();
+    let voters = cluster.voters(|voters| voters.len() == 3);
+    let topic = cluster.create_topic("kept", 1, &[]);
+    cluster.node(3).stop();
+    drop_controller_role(cluster.node(3));
+    cluster.node(3).spawn();
+    assert!(!cluster.node(3).wait().success());
+    assert!(cluster.node(3).has_logged("node 3 is a voter, but not a controller"));
+    let remove = ["remove-controller", "-i", "3", "-d", &to_base64(voters[&3])];
+    metadata_quorum(&cluster.node(1).address(), &remove)?;
+    cluster.node(3).start_again();
+    cluster.await_in_sync(&topic);
+    Ok(())
+}
+
+#[test]
+fn a_removed_static_voter_becomes_a_broker() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[]);
+    let topic = cluster.create_topic("kept", 1, &[]);
+    cluster.nodes.iter_mut().for_each(Broker::stop);
+    let voters = [1, 2].map(|id| format!("{id}@{}", cluster.node(id).controller())).join(",");
+    for node in &cluster.nodes {
+        node.set("controller.quorum.voters", &voters);
+        fs::remove_file(node.data().join("__cluster_metadata-0/quorum-state"))?;
+    }
+    drop_controller_role(cluster.node(3));
+    cluster.start_all();
+    cluster.await_in_sync(&topic);
+    Ok(())
+}
+
 #[test]
 fn a_broker_is_live_while_it_looks_for_its_controllers() -> anyhow::Result<()> {
     let mut cluster = Cluster::unstarted(2, &[]);

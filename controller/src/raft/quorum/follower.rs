@@ -90,7 +90,8 @@ impl Quorum {
     }
 
     fn ask(&mut self, now: u64, leader: BrokerId, out: &mut Out) {
-        let unsynced_max = if self.may_vote { 0 } else { OBSERVER_UNSYNCED_MAX };
+        let may_be_counted = self.may_vote || self.awaits_removal;
+        let unsynced_max = if may_be_counted { 0 } else { OBSERVER_UNSYNCED_MAX };
         if self.log.last().offset.0 - self.flushed.0 > unsynced_max
             && let Role::Follower(follower) = &mut self.role
         {

@@ -184,6 +184,8 @@ pub(crate) struct Quorum {
     /// What of it is on its own disk.
     flushed: Offset,
     may_vote: bool,
+    /// This node is no controller, and has not yet seen the removal of the voter that it was.
+    awaits_removal: bool,
     /// Those of the whole log, committed or not.
     voters: BTreeMap<BrokerId, Option<DirectoryId>>,
     /// Where the log names them.
@@ -214,6 +216,7 @@ impl Quorum {
             flushed: start.log.last().offset,
             log: start.log,
             may_vote: start.may_vote,
+            awaits_removal: !start.may_vote && start.voters.contains_key(&start.me.id),
             voters: start.voters,
             voters_at: start.voters_at,
             known: start.known,
@@ -257,7 +260,9 @@ impl Quorum {
                 if let (Role::Unattached { .. }, Some(leader)) = (&self.role, standing.leader)
                     && standing.epoch == self.epoch
                     && leader != self.me.id
-                    && (!self.is_voter(self.me) || self.status == Status::Recovering)
+                    && (!self.is_voter(self.me)
+                        || !self.may_vote
+                        || self.status == Status::Recovering)
                 {
                     self.follow(now, leader, out);
                 }
@@ -283,6 +288,16 @@ impl Quorum {
             Event::Stored { took_ms } => self.extend_timeouts(now, took_ms),
         }
         self.finish_recovery(out);
+    }
+
+    /// Whether this node is no controller, has caught up, and is still a voter. Call it only when
+    /// all actions have been carried out, because fetched records may change the voters.
+    pub(crate) fn is_still_voter(&mut self) -> bool {
+        if !self.awaits_removal || !self.is_current() {
+            return false;
+        }
+        self.awaits_removal = self.voters.contains_key(&self.me.id);
+        self.awaits_removal
     }
 
     /// Keeps slow disks from timing out every election: the other side has to sync a vote, too.

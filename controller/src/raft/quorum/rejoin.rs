@@ -124,8 +124,8 @@ impl Quorum {
     /// A recovering node stands only in a quorum of two. The other voter, which the survey found
     /// intact, then grants its vote only to a log that has every committed record.
     pub(super) fn may_stand(&self) -> bool {
-        self.status != Status::Recovering
-            || (self.voters.len() == 2 && self.voters.keys().eq(&self.former_voters))
+        let is_pair = || self.voters.len() == 2 && self.voters.keys().eq(&self.former_voters);
+        self.may_vote && (self.status != Status::Recovering || is_pair())
     }
 
     pub(super) fn finish_recovery(&mut self, out: &mut Out) {
