@@ -17,16 +17,18 @@ use crate::core::Core;
 #[doc(hidden)]
 pub use crate::fetch::offsets::offset_at;
 use crate::fetch::offsets::{
-    Asked, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
-    find_boxed,
+    Asked, Bound, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED,
+    MAX_TIMESTAMP, find_boxed,
 };
 use crate::fetch::remote_offsets;
 use crate::net::context::Context;
 use crate::partition::Partition;
-use crate::partition::each_partition::{on_partition, on_partition_in};
+use crate::partition::each_partition::on_replica_in;
 
 /// The replica id of consumers. The isolation level applies only to them.
 const CONSUMER: i32 = -1;
+/// The replica id of tools that compare replicas. A follower answers them from its own log.
+const DEBUGGING: i32 = -2;
 
 /// Whether a version knows a special timestamp; all versions know times.
 fn is_known(timestamp: i64, version: i16) -> bool {
@@ -60,6 +62,12 @@ pub async fn handle(
         topic.partitions.iter().map(|partition| (topic.name.clone(), partition.partition_index))
     });
     let repeated = repeated(places);
+    let bound = match (request.replica_id.0, request.isolation_level) {
+        (CONSUMER, 1) => Bound::LastStable,
+        (CONSUMER, _) => Bound::HighWatermark,
+        _ => Bound::LogEnd,
+    };
+    let from_any = request.replica_id.0 == DEBUGGING;
     let tags = remote_offsets::response_tags(core, &request).await;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -69,7 +77,7 @@ pub async fn handle(
             let asked = Asked {
                 timestamp: partition.timestamp,
                 epoch: (context.version >= 4 && epoch != -1).then_some(LeaderEpoch(epoch)),
-                read_committed: request.isolation_level == 1 && request.replica_id.0 == CONSUMER,
+                bound,
             };
             let index = PartitionIndex(partition.partition_index);
             let found = if !repeated.is_empty() && repeated.contains(&(topic.name.clone(), index.0))
@@ -78,7 +86,8 @@ pub async fn handle(
             } else if !is_known(asked.timestamp, context.version) {
                 Err(ErrorCode::UnsupportedVersion)
             } else {
-                on_partition_in(core, &topic.name, (index, asked.epoch), asked, find_boxed).await
+                let place = (index, asked.epoch);
+                on_replica_in(core, &topic.name, place, from_any, asked, find_boxed).await
             };
             let found = found.map_err(|code| known_code(code, context.version));
             let answer = ListOffsetsPartitionResponse::default().with_partition_index(index.0);
@@ -106,6 +115,7 @@ pub async fn handle(
 struct AskedBefore {
     timestamp: i64,
     count: usize,
+    is_debugging: bool,
 }
 
 /// Answers version 0, which knows no timestamps of records: it gives up to `wanted` offsets of each partition at which segments
@@ -122,14 +132,17 @@ pub async fn handle_before(
         for partition in topic.partitions {
             let count = wanted.next().copied().unwrap_or(1);
             let timestamp = partition.timestamp;
-            let asked = AskedBefore { timestamp, count: usize::try_from(count).unwrap_or(0) };
+            let is_debugging = request.replica_id.0 == DEBUGGING;
+            let asked =
+                AskedBefore { timestamp, count: usize::try_from(count).unwrap_or(0), is_debugging };
             let index = PartitionIndex(partition.partition_index);
             let found = if timestamp < EARLIEST {
                 Err(ErrorCode::UnsupportedVersion)
             } else if request.replica_id.0 >= 0 {
                 Err(ErrorCode::NotLeaderOrFollower)
             } else {
-                on_partition(core, &topic.name, index, asked, find_before).await
+                on_replica_in(core, &topic.name, (index, None), is_debugging, asked, find_before)
+                    .await
             };
             let (code, offsets) = match found {
                 Ok(offsets) => (ErrorCode::None, offsets),
@@ -148,12 +161,16 @@ fn find_before(
     asked: AskedBefore,
 ) -> Pin<Box<dyn Future<Output = Result<Vec<i64>, ErrorCode>>>> {
     Box::pin(async move {
-        if asked.timestamp != EARLIEST {
+        if asked.timestamp != EARLIEST && !asked.is_debugging {
             partition.high_watermark_known().await?;
         }
-        let (mut list, high_watermark) = {
+        let (mut list, end) = {
             let replica = partition.replica.borrow();
-            (replica.log().beginnings(), replica.log().high_watermark())
+            let log = replica.log();
+            (
+                log.beginnings(),
+                if asked.is_debugging { log.written() } else { log.high_watermark() },
+            )
         };
         let now = core.wall_clock();
         let list = match asked.timestamp {
@@ -173,7 +190,7 @@ fn find_before(
                 .map_err(|_| ErrorCode::NotLeaderOrFollower)?,
         };
         let mut offsets: Vec<i64> =
-            list.iter().take(asked.count).map(|at| at.offset.min(high_watermark).0).collect();
+            list.iter().take(asked.count).map(|at| at.offset.min(end).0).collect();
         offsets.dedup();
         Ok(offsets)
     })

@@ -28,7 +28,16 @@ pub(crate) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 pub(crate) struct Asked {
     pub(crate) timestamp: i64,
     pub(crate) epoch: Option<LeaderEpoch>,
-    pub(crate) read_committed: bool,
+    pub(crate) bound: Bound,
+}
+
+/// The offset that counts as the end of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Bound {
+    LastStable,
+    HighWatermark,
+    /// For replicas and debugging tools.
+    LogEnd,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,7 +60,7 @@ pub async fn offset_at(
     partition: &Rc<Partition>,
     timestamp: i64,
 ) -> Result<Option<i64>, ErrorCode> {
-    let asked = Asked { timestamp, epoch: None, read_committed: false };
+    let asked = Asked { timestamp, epoch: None, bound: Bound::HighWatermark };
     let found = find(Rc::clone(core), Rc::clone(partition), asked).await?;
     Ok((found != Found::NOTHING).then_some(found.offset))
 }
@@ -66,14 +75,17 @@ pub(crate) fn find_boxed(
 
 async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<Found, ErrorCode> {
     check_epoch(&partition, asked.epoch)?;
-    if !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
+    if asked.bound != Bound::LogEnd && !matches!(asked.timestamp, EARLIEST | EARLIEST_LOCAL) {
         partition.high_watermark_known().await?;
     }
     let (lookup, end) = {
         let replica = partition.replica.borrow();
         let log = replica.log();
-        let end =
-            if asked.read_committed { log.last_stable_offset() } else { log.high_watermark() };
+        let end = match asked.bound {
+            Bound::LastStable => log.last_stable_offset(),
+            Bound::HighWatermark => log.high_watermark(),
+            Bound::LogEnd => log.written(),
+        };
         let epoch_of_end = log.latest_leader_epoch().map_or(-1, |epoch| epoch.0);
         let lookup = match asked.timestamp {
             LATEST => {

@@ -39,9 +39,25 @@ pub async fn on_partition_in<A: Send + 'static, R: Send + 'static>(
     argument: A,
     run: OnPartition<A, R>,
 ) -> Result<R, ErrorCode> {
+    on_replica_in(core, topic, (index, believed), false, argument, run).await
+}
+
+/// As [`on_partition_in`], and also on a follower if `from_any` is set.
+pub(crate) async fn on_replica_in<A: Send + 'static, R: Send + 'static>(
+    core: &Rc<Core>,
+    topic: &str,
+    (index, believed): (PartitionIndex, Option<LeaderEpoch>),
+    from_any: bool,
+    argument: A,
+    run: OnPartition<A, R>,
+) -> Result<R, ErrorCode> {
+    let select = move |place| match place {
+        Place::Online(partition) => Ok(partition),
+        Place::Following(partition) if from_any => Ok(partition),
+        place => Err(refusal(&place, believed)),
+    };
     let topic = core.partitions.topic_by_name(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     match topic.place(index) {
-        Place::Online(partition) => run(Rc::clone(core), partition, argument).await,
         Place::Remote(owner) => {
             let id = topic.id;
             let result = core
@@ -50,15 +66,16 @@ pub async fn on_partition_in<A: Send + 'static, R: Send + 'static>(
                         .partitions
                         .topic_by_id(id)
                         .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-                    match topic.place(index) {
-                        Place::Online(partition) => run(core, partition, argument).await,
-                        place => Err(refusal(&place, believed)),
-                    }
+                    let partition = select(topic.place(index))?;
+                    run(core, partition, argument).await
                 })
                 .await;
             result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
         }
-        place => Err(refusal(&place, believed)),
+        place => {
+            let partition = select(place)?;
+            run(Rc::clone(core), partition, argument).await
+        }
     }
 }
 
