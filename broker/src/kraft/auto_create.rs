@@ -120,25 +120,41 @@ fn setting(name: &str, value: &str) -> CreatableTopicConfig {
     CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
 }
 
-/// A replica count of an internal topic. A sole voter limits it to the brokers that have joined,
-/// because Kafka's default of 3 would leave a single node without coordinators.
+/// The replication factor of an internal topic.
+///
+/// Kafka's default of 3 would leave a single node without coordinators, so a sole controller limits
+/// it to the active brokers. An explicit value holds if other brokers can join: as in Kafka, the
+/// topic is then not created until they have.
 fn own_replicas(core: &Core, setting: &str) -> i16 {
-    let wanted = i16::try_from(core.config().settings.int(setting)).unwrap_or(i16::MAX);
-    if !core.config().is_alone {
+    let config = core.config();
+    let wanted = i16::try_from(config.settings.int(setting)).unwrap_or(i16::MAX);
+    let is_explicit = config.settings.explicit_value(setting).is_some();
+    if !config.is_alone || is_explicit && !config.controller_listeners.is_empty() {
         return wanted;
     }
-    let brokers = active_brokers(core);
-    wanted.min(i16::try_from(brokers.max(1)).unwrap_or(i16::MAX))
+    let limited = wanted.min(i16::try_from(active_brokers(core).max(1)).unwrap_or(i16::MAX));
+    if is_explicit && limited < wanted {
+        tracing::warn!(
+            setting,
+            wanted,
+            "creating an internal topic with one replica: without a controller listener, no other \
+             broker can join"
+        );
+    }
+    limited
 }
 
-fn own_min_isr(core: &Core, setting: &str) -> String {
+fn own_min_isr(core: &Core, setting: &str, replicas: i16) -> String {
     let config = core.config();
+    let wanted = config.settings.int(setting);
+    if !config.is_alone {
+        return wanted.to_string();
+    }
+    let brokers = i64::try_from(active_brokers(core)).unwrap_or(i64::MAX).max(replicas.into());
     // Kafka's default of 2 assumes three replicas. With two, either broker would stop all writes.
     let is_default = config.settings.explicit_value(setting).is_none();
-    if is_default && config.is_alone && active_brokers(core) < 3 {
-        return "1".to_owned();
-    }
-    own_replicas(core, setting).to_string()
+    let min_isr = if is_default && brokers < 3 { 1 } else { wanted.min(brokers) };
+    min_isr.to_string()
 }
 
 fn active_brokers(core: &Core) -> usize {
@@ -150,17 +166,15 @@ fn share_state_topic(core: &Core) -> CreatableTopic {
     let settings = &core.config().settings;
     let partitions = settings.int("share.coordinator.state.topic.num.partitions");
     let segment_bytes = settings.int("share.coordinator.state.topic.segment.bytes");
+    let replicas = own_replicas(core, "share.coordinator.state.topic.replication.factor");
     CreatableTopic::default()
         .with_name(TopicName(text(SHARE_STATE_TOPIC)))
         .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(own_replicas(
-            core,
-            "share.coordinator.state.topic.replication.factor",
-        ))
+        .with_replication_factor(replicas)
         .with_configs(vec![
             setting(
                 "min.insync.replicas",
-                &own_min_isr(core, "share.coordinator.state.topic.min.isr"),
+                &own_min_isr(core, "share.coordinator.state.topic.min.isr", replicas),
             ),
             setting("cleanup.policy", "delete"),
             setting("retention.ms", "-1"),
@@ -173,16 +187,20 @@ fn transaction_topic(core: &Core) -> CreatableTopic {
     let settings = &core.config().settings;
     let partitions = settings.int("transaction.state.log.num.partitions");
     let segment_bytes = settings.int("transaction.state.log.segment.bytes");
+    let replicas = own_replicas(core, "transaction.state.log.replication.factor");
     CreatableTopic::default()
         .with_name(TopicName(text(TRANSACTION_TOPIC)))
         .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(own_replicas(core, "transaction.state.log.replication.factor"))
+        .with_replication_factor(replicas)
         .with_configs(vec![
             setting("cleanup.policy", "compact"),
             setting("segment.bytes", &segment_bytes.to_string()),
             setting("compression.type", "uncompressed"),
             setting("unclean.leader.election.enable", "false"),
-            setting("min.insync.replicas", &own_min_isr(core, "transaction.state.log.min.isr")),
+            setting(
+                "min.insync.replicas",
+                &own_min_isr(core, "transaction.state.log.min.isr", replicas),
+            ),
         ])
 }
 
