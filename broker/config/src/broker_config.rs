@@ -22,7 +22,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::listener::{self, Listener, SecurityProtocol};
 use super::settings::Settings;
 use super::topic::TopicConfig;
-use super::{consumer_groups, share_groups, streams_groups};
+use super::{consumer_groups, host_name, share_groups, streams_groups};
 
 pub use storage::disk::EngineSetting;
 
@@ -119,7 +119,7 @@ pub struct BrokerConfig {
     pub max_incremental_fetch_session_cache_slots: usize,
     /// `offsets.topic.num.partitions`.
     pub offsets_topic_num_partitions: i32,
-    /// Whether this is a cluster of one node: `*.replication.factor` of the brokers' own topics is 1 then.
+    /// Whether this broker is the only controller. Other brokers may have joined it.
     pub is_alone: bool,
     /// `offsets.topic.segment.bytes`.
     pub offsets_topic_segment_bytes: i32,
@@ -196,8 +196,8 @@ impl BrokerConfig {
     ///
     /// # Errors
     /// Values that contradict each other, or that this release cannot honour.
-    pub fn of(settings: Settings) -> Result<Self, ConfigError> {
-        let mut reader = Reader { settings: &settings, problems: Vec::new() };
+    pub fn of(mut settings: Settings) -> Result<Self, ConfigError> {
+        let mut reader = Reader { settings: &settings, problems: Vec::new(), warnings: Vec::new() };
         let node_id = reader.node_id();
         let roles = reader.roles();
         let bootstrap_controllers = reader.bootstrap_controllers();
@@ -208,7 +208,8 @@ impl BrokerConfig {
         };
         let mut network = reader.network(roles, has_others);
         network.name_controllers(node_id, &quorum);
-        let inter_broker_listener = reader.inter_broker_listener(&network, roles);
+        let is_on_one_host = quorum::is_on_loopback(&quorum, &bootstrap_controllers);
+        let inter_broker_listener = reader.inter_broker_listener(&network, roles, is_on_one_host);
         reader.security(&network);
         let cluster_id = reader.cluster_id();
         let admin_listener = reader.admin_listener();
@@ -217,6 +218,8 @@ impl BrokerConfig {
         if !reader.problems.is_empty() {
             return Err(ConfigError::Invalid(reader.problems));
         }
+        let warnings = reader.warnings;
+        settings.warnings.extend(warnings);
         let read = Typed(&settings);
         let log_dirs =
             if settings.explicit_value("log.dirs").is_some() { "log.dirs" } else { "log.dir" };
@@ -386,6 +389,7 @@ impl Typed<'_> {
 struct Reader<'a> {
     settings: &'a Settings,
     problems: Vec<Problem>,
+    warnings: Vec<String>,
 }
 
 #[derive(Default)]
@@ -586,7 +590,7 @@ impl Reader<'_> {
         advertised.retain(|listener| !is_controller(listener));
         for listener in &mut advertised {
             if is_any(&listener.host) {
-                listener.host = host_name();
+                listener.host = host_name::canonical();
             }
         }
         Network { listeners, advertised, is_advertised, controller_names, controllers }
@@ -641,15 +645,6 @@ impl Reader<'_> {
             }
         }
     }
-}
-
-/// This machine's name, for clients that cannot be told the address that they came by.
-fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .ok()
-        .map(|name| name.trim().to_owned())
-        .filter(|name| !name.is_empty())
-        .unwrap_or_else(|| "localhost".to_owned())
 }
 
 #[cfg(test)]

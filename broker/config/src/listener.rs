@@ -62,6 +62,12 @@ pub struct Listener {
     pub security_protocol: SecurityProtocol,
 }
 
+/// Whether a host can be reached only from its own machine.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
 /// Reads `listener.security.protocol.map`.
 ///
 /// # Errors

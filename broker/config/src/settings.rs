@@ -14,7 +14,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
 use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
-use super::{environment, image_secrets, properties};
+use super::{environment, image_secrets, literal, properties};
 
 /// Whether a setting takes effect with the prefix `listener.name.NAME.`.
 fn is_per_listener(name: &str) -> bool {
@@ -37,7 +37,7 @@ pub struct Settings {
     explicit: BTreeMap<String, Setting>,
     /// The original text of values that a config provider expanded. Errors show this text.
     unexpanded: BTreeMap<String, String>,
-    warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
     /// Stored dynamic security configs that are not applied, with the reasons.
     pub(super) unhonoured: BTreeMap<String, &'static str>,
 }
@@ -123,7 +123,7 @@ impl Settings {
     fn find_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut idle = Vec::new();
-        for (name, Setting { origin, .. }) in &self.explicit {
+        for (name, Setting { origin, value }) in &self.explicit {
             let known = definition::find_prefixed(name);
             let name = shown(name);
             match known {
@@ -131,7 +131,9 @@ impl Settings {
                 Some(known) if known.name != name && !is_per_listener(known.name) => {
                     idle.push(name)
                 }
-                Some(_) => {}
+                Some(known) => warnings.extend(
+                    literal::warning(known, value).map(|why| format!("{origin}: {name}: {why}")),
+                ),
                 None if providers::reads(name) => {}
                 None => warnings.push(match definition::nearest(name) {
                     Some(near) => {

@@ -97,8 +97,9 @@ pub(super) async fn respond_to(
     let own = BrokerId(core.shared.node_id().0);
     let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
     let is_named = partitions.any(|partition| partition.leader_id == own);
+    let requested = if all { &[][..] } else { &topics };
     MetadataResponse::default()
-        .with_brokers(brokers(core, &image, context, is_named))
+        .with_brokers(brokers(core, &image, context, is_named, requested))
         .with_cluster_id(Some(text(&core.shared.cluster_id)))
         .with_controller_id(BrokerId(controller_id(&image)))
         .with_topics(topics)
@@ -120,12 +121,20 @@ fn brokers(
     image: &MetadataImage,
     context: &Context,
     is_named: bool,
+    requested: &[MetadataResponseTopic],
 ) -> Vec<MetadataResponseBroker> {
+    // Producers and consumers name their topics. Admin clients ask for none or all, and would then
+    // send requests such as ListGroups to a departed broker.
+    let is_still_listed = |id: ids::BrokerId| {
+        let mut partitions = requested.iter().flat_map(|topic| &topic.partitions);
+        core.departed.has(id, core.now())
+            && partitions.any(|partition| partition.replica_nodes.contains(&BrokerId(id.0)))
+    };
     // Whoever is cut off sends its clients to the others, but for what nobody else has.
     let is_left_out = core.shared.is_cut_off() && !is_named;
     image
         .brokers()
-        .filter(|broker| !broker.fenced || core.departed.has(broker.id, core.now()))
+        .filter(|broker| !broker.fenced || is_still_listed(broker.id))
         .filter(|broker| !is_left_out || broker.id != core.shared.node_id())
         .filter_map(|broker| {
             let address = addresses::of_broker(core, broker, &context.peer)?;
@@ -222,7 +231,7 @@ pub fn leader_for(
     let leader = partition.leader.and_then(|id| image.broker(id)).filter(|broker| !broker.fenced);
     match leader {
         None => (ErrorCode::LeaderNotAvailable, -1),
-        Some(broker) if addresses::of_broker(core, broker, &context.peer).is_none() => {
+        Some(broker) if !addresses::has_listener(core, broker, &context.peer) => {
             // Before v6 there was no code for it.
             let code = if context.version >= 6 {
                 ErrorCode::ListenerNotFound

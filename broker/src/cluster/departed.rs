@@ -1,4 +1,5 @@
-//! Brokers that are out of service since a moment ago: clients are still told of them.
+//! Brokers that are out of service since a moment ago: Metadata responses for their topics
+//! still list them.
 //!
 //! librdkafka forgets a broker as soon as it hears of it no more, and what it has led with it: the next leader gets none of that before a
 //! timer of a second looks again. Where the broker is still named it only sees that another leads, and goes on there at once.

@@ -30,7 +30,7 @@ fn near(core: &Core, peer: &Peer, rack: &str) -> Vec<BrokerId> {
     let image = core.image();
     let near = image.brokers().filter(|broker| {
         let is_there = !broker.fenced && broker.rack.as_deref() == Some(rack);
-        is_there && addresses::of_broker(core, broker, peer).is_some()
+        is_there && addresses::has_listener(core, broker, peer)
     });
     near.map(|broker| broker.id).collect()
 }

@@ -36,10 +36,15 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
              console as User:ANONYMOUS, without a login"
         );
     }
+    // A wildcard listener advertises the qualified form of this name.
+    let machine = kelda_config::host_name::short();
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
     let hosts = listeners.map(|it| it.host.as_str());
     let hosts = hosts.chain(config.admin_listener.iter().map(|(host, _)| host.as_str()));
     let hosts = hosts.chain(config.settings.list("kelda.console.hosts"));
+    let is_advertised =
+        config.advertised_listeners.iter().any(|it| it.host.split('.').next() == Some(&machine));
+    let hosts = hosts.chain(is_advertised.then_some(machine.as_str()));
     let settings = Settings {
         node_id: shared.node_id().0,
         bootstrap: relay::BOOTSTRAP.to_owned(),

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod compaction;
+mod defaults;
 mod differential;
 mod handover;
 mod metadata_handover;

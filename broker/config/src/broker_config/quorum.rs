@@ -4,6 +4,7 @@ use controller::QuorumConfig;
 use protocol_compat::ids::BrokerId;
 
 use super::{Network, Reader, Roles, host_name, is_any};
+use crate::listener::is_loopback;
 
 impl Reader<'_> {
     pub(super) fn bootstrap_controllers(&mut self) -> Vec<(String, u16)> {
@@ -63,7 +64,17 @@ impl Network {
             QuorumConfig::Dynamic | QuorumConfig::Joined(_) => None,
         };
         for listener in self.controllers.iter_mut().filter(|listener| is_any(&listener.host)) {
-            listener.host = own.map_or_else(host_name, |(_, host, _)| host.clone());
+            listener.host = own.map_or_else(host_name::canonical, |(_, host, _)| host.clone());
+        }
+    }
+}
+
+/// Whether the settings name controllers, and all of them by a loopback address.
+pub(super) fn is_on_loopback(quorum: &QuorumConfig, bootstrap: &[(String, u16)]) -> bool {
+    match quorum {
+        QuorumConfig::Static(voters) => voters.iter().all(|(_, host, _)| is_loopback(host)),
+        QuorumConfig::Dynamic | QuorumConfig::Joined(_) => {
+            !bootstrap.is_empty() && bootstrap.iter().all(|(host, _)| is_loopback(host))
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Network, Reader, Roles};
 use crate::Listener;
-use crate::listener::SecurityProtocol;
+use crate::listener::{SecurityProtocol, is_loopback};
 use crate::security::{PRINCIPAL_BUILDER, is_default_principal_builder, prefixed, super_users};
 
 const NAME: &str = "inter.broker.listener.name";
@@ -17,6 +17,7 @@ impl Reader<'_> {
         &mut self,
         network: &Network,
         roles: Roles,
+        is_on_one_host: bool,
     ) -> Option<String> {
         let named = self.settings.text(NAME).to_ascii_uppercase();
         let protocol = self.settings.explicit_value(PROTOCOL);
@@ -45,7 +46,18 @@ impl Reader<'_> {
             }
             chosen?
         } else if first.security_protocol == SecurityProtocol::Plaintext {
-            return None;
+            let kafkas = find(SecurityProtocol::Plaintext.name()).filter(|it| {
+                it.name != first.name && it.security_protocol == SecurityProtocol::Plaintext
+            })?;
+            // Brokers on other hosts would connect to themselves.
+            let is_useless =
+                is_loopback(&kafkas.host) && !is_loopback(&first.host) && !is_on_one_host;
+            let (chosen, other) = if is_useless { (first, kafkas) } else { (kafkas, first) };
+            self.warnings.push(format!(
+                "{NAME} is not set: brokers connect to each other on listener {}, not on {}",
+                chosen.name, other.name
+            ));
+            chosen
         } else {
             // Kafka's default is the listener named PLAINTEXT.
             find(SecurityProtocol::Plaintext.name()).unwrap_or(first)
@@ -129,6 +141,25 @@ mod tests {
         ] {
             let config = load(values).expect("valid");
             assert_eq!(config.inter_broker_listener.as_deref(), expected, "{values:?}");
+        }
+    }
+
+    #[test]
+    fn the_listener_named_plaintext_is_preferred_if_other_brokers_can_reach_it() {
+        for (host, voter, expected) in [
+            ("b1", "b1", "PLAINTEXT"),
+            ("localhost", "127.0.0.1", "PLAINTEXT"),
+            ("localhost", "b1", "FIRST"),
+        ] {
+            let config = load(&[
+                "listeners=FIRST://:1,PLAINTEXT://:2",
+                "listener.security.protocol.map=FIRST:PLAINTEXT,PLAINTEXT:PLAINTEXT",
+                &format!("advertised.listeners=FIRST://first:1,PLAINTEXT://{host}:2"),
+                &format!("controller.quorum.voters=1@{voter}:3"),
+            ])
+            .expect("valid");
+            assert_eq!(config.inter_broker_listener.as_deref(), Some(expected), "{host} {voter}");
+            assert!(config.settings.warnings()[0].contains(&format!("on listener {expected},")));
         }
     }
 
