@@ -23,6 +23,7 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 use super::RequestHeader;
 use crate::authorization::DataAccess;
 use crate::core::Core;
+use crate::core::alarms::Alarm;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::link;
 use crate::partition::{Place, Topic};
@@ -54,6 +55,9 @@ fn unanswered(index: PartitionIndex) -> ProducePartitionResponse {
         current_leader: None,
     }
 }
+
+/// Kafka's timeout covers only replication, so a timeout of 0 must leave time for the local write.
+const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 /// Records for a partition of another core.
 #[derive(Debug)]
@@ -102,7 +106,8 @@ pub fn handle(
         began: core.now(),
         pace: if core.handover.is_on() { connection.pace(core.now()) } else { Duration::ZERO },
         deadline: core.now()
-            + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)),
+            + Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0))
+                .max(TIMEOUT_MIN),
         // One more, taken back at the end, so that the answer cannot leave before all parts are sent.
         remaining: Cell::new(u32::try_from(request.partitions.len()).unwrap_or(u32::MAX - 1) + 1),
         is_answered: Cell::new(false),
@@ -120,6 +125,7 @@ pub fn handle(
     core.in_flight.add(held_bytes);
     if acks != Some(Acks::None) {
         connection.reserve_produce(Rc::clone(&pending));
+        core.alarms.set(Alarm::Produce, Some(pending.deadline));
     }
     let mut remote: Vec<(CoreId, Vec<RemotePart>)> = Vec::new();
     let mut parts = request.partitions.into_iter();

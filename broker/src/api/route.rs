@@ -28,10 +28,10 @@ use crate::authorization::{Caller, Origin, Rule};
 use crate::core::Core;
 use crate::kraft::codes::Codes;
 use crate::kraft::envelope;
-use crate::net::addresses;
-use crate::net::connection::{CloseReason, Connection, Peer};
+use crate::net::connection::{CloseReason, Connection, Peer, PeerKind};
 use crate::net::context::{RequestContext, spec_of};
 use crate::net::principal::Principal;
+use crate::net::{addresses, link};
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 
@@ -78,9 +78,35 @@ fn admit_on(
 pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
     let (header, body) = read_header(frame)?;
     let request = admit_on(connection, header)?;
+    if matches!(connection.kind.get(), PeerKind::Unknown | PeerKind::ClaimsBroker) {
+        Box::pin(identify(core, connection, &request)).await?;
+    }
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));
     BrokerCall { request, core, connection, limits: limits.as_deref() }.run(body).await
+}
+
+/// Tells brokers from clients by the first requests of a connection.
+async fn identify(core: &Core, connection: &Connection, request: &RequestContext<'_>) -> Handled {
+    let client_id = request.header.client_id.as_deref().unwrap_or_default();
+    let is_kafka_fetcher = client_id.starts_with("broker-") && client_id.contains("-fetcher-");
+    let claims_broker = connection.kind.get() == PeerKind::ClaimsBroker
+        || (client_id == link::CLIENT_ID || is_kafka_fetcher)
+            && addresses::is_inter_broker(core.config(), &request.peer.listener);
+    // ApiVersions may precede the login.
+    if request.spec.api == Api::ApiVersions {
+        if claims_broker {
+            connection.kind.set(PeerKind::ClaimsBroker);
+        }
+        return Ok(());
+    }
+    let is_broker = claims_broker && may_act_as_broker(core, request) || is_exempt(core, request);
+    connection.identify(core, is_broker).await
+}
+
+fn may_act_as_broker(core: &Core, request: &RequestContext<'_>) -> bool {
+    Caller::on_core(core, origin(ListenerKind::Broker, request))
+        .is_none_or(|caller| caller.may_cluster(AclOperation::ClusterAction))
 }
 
 /// Whether a request is inter-broker traffic, to which client quotas do not apply.
@@ -93,8 +119,7 @@ fn is_exempt(core: &Core, request: &RequestContext<'_>) -> bool {
     };
     is_inter_broker
         && addresses::is_inter_broker(core.config(), &request.peer.listener)
-        && Caller::on_core(core, origin(ListenerKind::Broker, request))
-            .is_none_or(|caller| caller.may_cluster(AclOperation::ClusterAction))
+        && may_act_as_broker(core, request)
 }
 
 pub(super) fn origin<'a>(listener: ListenerKind, request: &'a RequestContext<'_>) -> Origin<'a> {

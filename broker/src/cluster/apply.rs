@@ -26,7 +26,7 @@ use crate::core::mailbox::Mailbox;
 use crate::log_dirs;
 #[doc(hidden)]
 pub use crate::log_dirs::replicas::{assigned, directory_of, is_known};
-use crate::net::limits::LimitConfig;
+use crate::net::limits::{LimitConfig, room_for_connections};
 use crate::partition::place::{place, release};
 use crate::partition::{Place, Topic};
 use crate::replication::alter_partition;
@@ -225,13 +225,6 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
     if let Err(error) = core.shared.pool.call(read).await {
         tracing::debug!(%error, "failed to update connection limits");
     }
-}
-
-/// Three quarters of the open files: logs need some, too.
-fn room_for_connections() -> usize {
-    use rustix::process::{Resource, getrlimit};
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(files / 4 * 3).unwrap_or(usize::MAX)
 }
 
 fn configure(core: &Rc<Core>, image: &MetadataImage, topic: &Rc<Topic>) {

@@ -31,6 +31,7 @@ use tokio::sync::oneshot;
 
 use super::transactions::{Entry, admit, markers};
 use crate::core::Core;
+use crate::core::alarms::Alarm;
 use crate::partition::read_error::{report, report_io};
 use crate::partition::{Partition, Place, trusted_batch};
 use crate::runtime::stats::counters::Flow;
@@ -331,6 +332,10 @@ impl<S: Kind> Coordinators<S> {
         filter: Option<TopicFilter>,
     ) -> S::Response {
         let this = S::of(&core);
+        // A request that arrives after a deadline must not overtake the timer.
+        if core.alarms.is_due(Alarm::Coordinators, core.now()) {
+            this.tick(&core);
+        }
         if let Some((who, entry)) = S::transaction(&request)
             && let Err(code) = admitted::<S>(&core, partition, &who, entry).await
         {
@@ -363,6 +368,7 @@ impl<S: Kind> Host for Coordinators<S> {
         self.runtime.borrow_mut().end_turn(now(core), &mut actions);
         let any = !actions.is_empty();
         self.carry_out(core, actions);
+        core.alarms.set(Alarm::Coordinators, self.runtime.borrow().next_deadline());
         any
     }
 
@@ -375,6 +381,7 @@ impl<S: Kind> Host for Coordinators<S> {
                 runtime.tick(now(core), out);
             });
         }
+        core.alarms.set(Alarm::Coordinators, self.runtime.borrow().next_deadline());
     }
 
     fn high_watermark_moved(&self, core: &Rc<Core>, partition: &Partition) {

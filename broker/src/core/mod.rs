@@ -4,6 +4,7 @@
 //! has ended, tells those who waited, and sends each connection's answers in one system call. Batching needs no linger:
 //! the busier the core, the larger each turn.
 
+pub(crate) mod alarms;
 pub mod mailbox;
 pub mod reactor;
 pub mod shared;
@@ -56,6 +57,7 @@ use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::{Counters, Flow};
 use crate::share::Shares;
+use alarms::Alarms;
 use mailbox::Refused;
 use shared::Shared;
 
@@ -124,6 +126,7 @@ pub struct Core {
     pub api_versions: RefCell<api_versions::Answers>,
     pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
+    pub(crate) alarms: Alarms,
     /// The newest ACLs, so that a revocation does not wait for earlier metadata to be applied.
     pub(crate) acls: RefCell<AclImage>,
     image: RefCell<Arc<MetadataImage>>,
@@ -168,6 +171,7 @@ impl Core {
             following: Following::default(),
             accepting: RefCell::default(),
             listeners: OpenListeners::default(),
+            alarms: Alarms::default(),
             nodes: Nodes::default(),
             handover: Handover::default(),
             in_sync: InSync::default(),

@@ -109,6 +109,17 @@ impl Peer {
     }
 }
 
+/// Whether the peer is another broker, which the limits for clients must not keep out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PeerKind {
+    /// The peer has sent at most ApiVersions.
+    Unknown,
+    /// The peer has sent only ApiVersions, with a broker's client id.
+    ClaimsBroker,
+    Broker,
+    Client,
+}
+
 #[derive(Debug, Default)]
 struct Sending {
     replies: Replies,
@@ -131,6 +142,9 @@ pub struct Connection {
     login_deadline: Cell<Option<Instant>>,
     pub(crate) protocol: SecurityProtocol,
     pub(crate) grants: Grants,
+    pub(crate) kind: Cell<PeerKind>,
+    /// Held for as long as the connection's task lives.
+    admitted: RefCell<Option<Admitted>>,
     writer: QueueWriter,
     sending: RefCell<Sending>,
     /// Something left: there may be room again.
@@ -156,12 +170,12 @@ pub struct Connection {
 struct Served {
     core: Rc<Core>,
     connection: Rc<Connection>,
-    _admitted: Admitted,
 }
 
 impl Drop for Served {
     fn drop(&mut self) {
         self.connection.shut();
+        self.connection.admitted.take();
         self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);
         self.core.connection_ended(self.connection.number);
@@ -171,7 +185,7 @@ impl Drop for Served {
 
 impl Connection {
     /// Starts serving a socket on this core.
-    pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, admitted: Admitted) {
+    pub fn start(core: &Rc<Core>, stream: TcpStream, peer: Peer, mut admitted: Admitted) {
         let number = core.next_connection_number();
         // The listener may have been removed since it accepted the connection.
         let Some(listener) = core.shared.security.listener(&peer.listener) else { return };
@@ -187,6 +201,7 @@ impl Connection {
             authenticator.admit(move || host::shut_down(OwnedWriteHalf::as_ref(&socket)));
         }
         core.shared.sockets.insert(core.id, number, writer.handle());
+        let eviction = admitted.take_eviction();
         let connection = Rc::new(Self {
             number,
             peer,
@@ -195,6 +210,8 @@ impl Connection {
             protocol: listener.protocol(),
             writer,
             grants: Grants::default(),
+            kind: Cell::new(PeerKind::Unknown),
+            admitted: RefCell::new(Some(admitted)),
             sending: RefCell::default(),
             room: Notify::new(),
             end: Notify::new(),
@@ -210,13 +227,9 @@ impl Connection {
         });
         core.connections.borrow_mut().insert(number, Rc::clone(&connection));
         core.counters.opened(&connection.peer.listener, core.now());
-        let served = Served {
-            core: Rc::clone(core),
-            connection: Rc::clone(&connection),
-            _admitted: admitted,
-        };
+        let served = Served { core: Rc::clone(core), connection: Rc::clone(&connection) };
         let task = tokio::task::spawn_local(async move {
-            let Served { core, connection, .. } = &served;
+            let Served { core, connection } = &served;
             let reason = connection.serve(core, reader, authenticator).await;
             match &reason {
                 CloseReason::Eof | CloseReason::Closed | CloseReason::Io(_) => {
@@ -234,6 +247,38 @@ impl Connection {
             connection.flush_last();
         });
         connection.task.replace(Some(task.abort_handle()));
+        if let Some(eviction) = eviction {
+            let connection = Rc::downgrade(&connection);
+            tokio::task::spawn_local(async move {
+                if eviction.await.is_ok()
+                    && let Some(connection) = connection.upgrade()
+                {
+                    connection.abort();
+                }
+            });
+        }
+    }
+
+    /// Records who sent the first request after ApiVersions. A client that was accepted above a
+    /// connection limit waits here, or is rejected.
+    pub(crate) async fn identify(&self, core: &Core, is_broker: bool) -> Result<(), CloseReason> {
+        self.kind.set(if is_broker { PeerKind::Broker } else { PeerKind::Client });
+        let mut admitted = self.admitted.take().ok_or(CloseReason::Closed)?;
+        let is_admitted = tokio::select! {
+            biased;
+            is_admitted = admitted.confirm(is_broker) => is_admitted,
+            () = self.end.notified() => return Err(CloseReason::Closed),
+        };
+        if !is_admitted {
+            core.shared.metrics.refused.inc();
+            if let Some(held_back) = core.closed_lines.line(monotonic()) {
+                tracing::info!(peer = %self.peer.address, held_back, "connection rejected: max.connections.per.ip or connection_creation_rate reached");
+            }
+            return Err(CloseReason::Closed);
+        }
+        self.admitted.replace(Some(admitted));
+        core.read_clocks();
+        Ok(())
     }
 
     async fn serve(
@@ -296,6 +341,10 @@ impl Connection {
                     return CloseReason::Closed;
                 }
             }
+            part.set_from_broker(matches!(
+                self.kind.get(),
+                PeerKind::ClaimsBroker | PeerKind::Broker
+            ));
             part.set(input.buffered_bytes(), core.now());
             let read = async {
                 part.go_on(core.in_flight_max(), || core.now()).await;
@@ -590,6 +639,12 @@ impl Connection {
             .filter(|pending| pending.deadline <= now)
             .map(Rc::clone)
             .collect()
+    }
+
+    /// The earliest deadline of a Produce request that is not overdue.
+    pub(crate) fn next_produce_deadline(&self, now: Instant) -> Option<Instant> {
+        let sending = self.sending.borrow();
+        sending.replies.pending_produces().map(|it| it.deadline).filter(|at| *at > now).min()
     }
 
     fn shut(&self) {

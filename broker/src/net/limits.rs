@@ -2,6 +2,11 @@
 //!
 //! As in Kafka, a connection waits where the broker or its listener is full or takes them too fast: it has been accepted, and nothing is read
 //! from it. One too many of an address is closed. The rules are [`Admissions`]; [`ConnectionLimits`] is their lock and their bell.
+//!
+//! No limit keeps another broker out. The inter-broker listener takes connections above the limits
+//! into a [`Reserve`], and admits those whose first request comes from a broker.
+
+mod reserve;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, ToSocketAddrs};
@@ -9,13 +14,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kelda_config::Settings;
-use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, oneshot};
+
+use self::reserve::Reserve;
+use crate::runtime::clock::monotonic;
 
 const OPEN: &str = "max.connections";
 const RATE: &str = "max.connection.creation.rate";
 /// Connections may come this much ahead of the rate.
 const BURST: Duration = Duration::from_secs(1);
+
+/// The most provisional connections.
+const RESERVE_MAX: usize = 128;
+
+/// Three quarters of the open files. Logs, the quorum and other brokers need the rest.
+pub(crate) fn room_for_connections() -> usize {
+    use rustix::process::{Resource, getrlimit};
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files / 4 * 3).unwrap_or(usize::MAX)
+}
 
 /// How many, and how many a second; `None` is no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -113,6 +131,12 @@ pub struct Admissions {
     all: Listener,
     listeners: BTreeMap<String, Listener>,
     by_ip: HashMap<IpAddr, usize>,
+    /// The inter-broker listener, in lower case, if clients have another listener. As in Kafka,
+    /// the broker-wide limits do not apply to it.
+    protected: Option<String>,
+    /// See [`room_for_connections`].
+    room: usize,
+    reserve: Reserve,
 }
 
 impl Listener {
@@ -139,8 +163,13 @@ impl Admissions {
     pub fn admit(&mut self, now: Instant, listener: &str, ip: IpAddr) -> Admission {
         let name = listener.to_ascii_lowercase();
         let limit = self.config.listeners.get(&name).copied().unwrap_or_default();
+        let broker = if self.protected.as_ref() == Some(&name) {
+            Limit { open: Some(self.room), per_second: None }
+        } else {
+            self.config.broker
+        };
         let own = self.listeners.entry(name).or_default();
-        let free = self.all.free_at(self.config.broker, now).zip(own.free_at(limit, now));
+        let free = self.all.free_at(broker, now).zip(own.free_at(limit, now));
         let Some((all_at, own_at)) = free else { return Admission::Full };
         if all_at.max(own_at) > now {
             return Admission::At(all_at.max(own_at));
@@ -150,9 +179,20 @@ impl Admissions {
         if max.is_some_and(|max| of_ip >= max) {
             return Admission::TooManyOfAddress;
         }
-        self.all.take(self.config.broker, now);
+        self.all.take(broker, now);
         own.take(limit, now);
         self.by_ip.insert(ip, of_ip + 1);
+        Admission::Admitted
+    }
+
+    /// Counts a broker's connection regardless of the limits, unless descriptors are running out.
+    fn admit_broker(&mut self, listener: &str, ip: IpAddr) -> Admission {
+        if self.all.open >= self.room.saturating_add(self.room / 8) {
+            return Admission::Full;
+        }
+        self.all.open += 1;
+        self.listeners.entry(listener.to_ascii_lowercase()).or_default().open += 1;
+        *self.by_ip.entry(ip).or_default() += 1;
         Admission::Admitted
     }
 
@@ -183,6 +223,13 @@ impl ConnectionLimits {
     pub fn configure(&self, config: LimitConfig) {
         self.lock().config = config;
         self.changed.notify_waiters();
+    }
+
+    /// Sets the inter-broker listener that is exempt from the broker-wide limits, and the number of
+    /// connections that the system allows.
+    pub(crate) fn protect(&self, listener: Option<&str>, room: usize) {
+        let mut admissions = self.lock();
+        (admissions.protected, admissions.room) = (listener.map(str::to_ascii_lowercase), room);
     }
 
     /// As [`Admissions::admit`].
@@ -225,13 +272,81 @@ pub struct Admitted {
     limits: Arc<ConnectionLimits>,
     listener: Arc<str>,
     ip: IpAddr,
+    /// Set while the connection is not counted.
+    provisional: Option<Provisional>,
+}
+
+#[derive(Debug)]
+struct Provisional {
+    place: u64,
+    evicted: Option<oneshot::Receiver<()>>,
+    /// The address is over its `connection_creation_rate`.
+    is_throttled: bool,
 }
 
 impl Admitted {
     /// For a connection that [`ConnectionLimits::admit`] let in.
     #[must_use]
     pub fn new(limits: &Arc<ConnectionLimits>, listener: &Arc<str>, ip: IpAddr) -> Self {
-        Self { limits: Arc::clone(limits), listener: Arc::clone(listener), ip }
+        Self { limits: Arc::clone(limits), listener: Arc::clone(listener), ip, provisional: None }
+    }
+
+    /// Takes a place in the reserve, or returns the time at which one can be taken.
+    pub(super) fn provisional(
+        limits: &Arc<ConnectionLimits>,
+        listener: &Arc<str>,
+        ip: IpAddr,
+    ) -> Result<Self, Instant> {
+        let mut admissions = limits.lock();
+        let max = (admissions.room / 16).clamp(1, RESERVE_MAX);
+        let (place, evicted) = admissions.reserve.claim(monotonic(), ip, max)?;
+        let mut admitted = Self::new(limits, listener, ip);
+        admitted.provisional =
+            Some(Provisional { place, evicted: Some(evicted), is_throttled: false });
+        Ok(admitted)
+    }
+
+    /// Keeps a throttled connection only in case it comes from a broker. Returns the connection's
+    /// admission unchanged, as the error, if the reserve is full.
+    pub(super) fn throttled(self) -> Result<Self, Self> {
+        let mut kept = match self.provisional {
+            Some(_) => self,
+            None => Self::provisional(&self.limits, &self.listener, self.ip).map_err(|_| self)?,
+        };
+        kept.provisional.iter_mut().for_each(|it| it.is_throttled = true);
+        Ok(kept)
+    }
+
+    /// The signal that a provisional connection must close.
+    pub(super) fn take_eviction(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.provisional.as_mut()?.evicted.take()
+    }
+
+    /// Admits a provisional connection: a broker's at once, and a client's when the limits allow
+    /// it. Returns false if the connection must close.
+    pub(super) async fn confirm(&mut self, is_broker: bool) -> bool {
+        let Some(Provisional { place, is_throttled, .. }) = self.provisional else { return true };
+        if is_throttled && !is_broker {
+            return false;
+        }
+        loop {
+            let changed = self.limits.changed();
+            let admission = if is_broker {
+                self.limits.lock().admit_broker(&self.listener, self.ip)
+            } else {
+                self.limits.admit(monotonic(), &self.listener, self.ip)
+            };
+            match admission {
+                Admission::Admitted => break,
+                Admission::TooManyOfAddress => return false,
+                Admission::Full => changed.await,
+                Admission::At(at) => _ = tokio::time::timeout_at(at.into(), changed).await,
+            }
+        }
+        self.provisional = None;
+        self.limits.lock().reserve.free(place);
+        self.limits.changed.notify_waiters();
+        true
     }
 
     /// The listener that it came by.
@@ -243,7 +358,9 @@ impl Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        self.limits.release(&self.listener, self.ip);
+        if self.provisional.is_none() {
+            self.limits.release(&self.listener, self.ip);
+        }
     }
 }
 
@@ -280,6 +397,22 @@ mod tests {
         limits.release("INSIDE", A);
         assert_eq!(limits.admit(now, "INSIDE", A), Admitted);
         assert_eq!(limits.all.open, 4);
+    }
+
+    #[test]
+    fn only_the_descriptors_limit_the_inter_broker_listener_and_brokers() {
+        let mut limits = admissions(&["max.connections=1", "max.connection.creation.rate=1"]);
+        (limits.protected, limits.room) = (Some("inside".to_owned()), 8);
+        let now = Instant::now();
+        assert_eq!(limits.admit(now, "OUTSIDE", A), Admitted);
+        assert_eq!(limits.admit(now, "OUTSIDE", A), Full);
+        for _ in 1..8 {
+            assert_eq!(limits.admit(now, "INSIDE", A), Admitted);
+        }
+        assert_eq!(limits.admit(now, "INSIDE", A), Full);
+        assert_eq!([(); 2].map(|()| limits.admit_broker("INSIDE", A)), [Admitted, Full]);
+        (0..8).for_each(|_| limits.release("INSIDE", A));
+        assert_eq!((limits.all.open, limits.by_ip[&A]), (1, 1));
     }
 
     #[test]

@@ -12,8 +12,9 @@ use kelda_config::{BrokerConfig, Listener};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
+use super::addresses::is_inter_broker;
 use super::connection::Connection;
-use super::limits::{Admission, Admitted};
+use super::limits::{Admission, Admitted, room_for_connections};
 use super::transport::{self, unmapped};
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
@@ -24,6 +25,9 @@ pub use crate::runtime::bind::{SocketOptions, bind};
 
 /// Pause after `accept` failed, such as for want of descriptors.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// How often a full inter-broker listener checks whether a second broker has registered.
+const PEER_CHECK: Duration = Duration::from_secs(1);
 
 /// The broker listeners that accept connections, on the first core.
 #[derive(Debug, Default)]
@@ -44,6 +48,10 @@ pub(crate) fn socket_options(config: &BrokerConfig) -> SocketOptions {
 /// Starts to accept on a bound socket.
 pub(crate) fn open(core: &Rc<Core>, listener: Listener, socket: BoundListener) {
     let name: Arc<str> = listener.name.as_str().into();
+    if is_inter_broker(core.config(), &name) {
+        let has_others = core.config().advertised_listeners.len() > 1;
+        core.shared.connections.protect(has_others.then_some(&name), room_for_connections());
+    }
     let task = tokio::task::spawn_local(accept(Rc::clone(core), socket, name));
     core.accepting.borrow_mut().retain(|task| !task.is_finished());
     core.accepting.borrow_mut().push(task.abort_handle());
@@ -118,7 +126,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
             Ok((stream, address)) => {
                 is_failing = false;
                 let address = unmapped(address);
-                let Some(admitted) = admit(&core, address, &name).await else {
+                let Some(mut admitted) = admit(&core, address, &name).await else {
                     core.shared.metrics.refused.inc();
                     if let Some(held_back) = core.closed_lines.line(monotonic()) {
                         tracing::info!(peer = %address, held_back, "connection rejected: max.connections.per.ip reached");
@@ -127,12 +135,22 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                 };
                 if let Some(held) = core.shared.quotas.connection(address.ip(), monotonic()) {
                     core.shared.metrics.throttled_connections.inc();
-                    // Closed at once, it would only come again the sooner.
-                    tokio::task::spawn_local(async move {
-                        tokio::time::sleep(held).await;
-                        drop((stream, admitted));
-                    });
-                    continue;
+                    let kept = if expects_brokers(&core, &name) {
+                        admitted.throttled()
+                    } else {
+                        Err(admitted)
+                    };
+                    match kept {
+                        Ok(kept) => admitted = kept,
+                        Err(admitted) => {
+                            // Closed at once, it would only come again the sooner.
+                            tokio::task::spawn_local(async move {
+                                tokio::time::sleep(held).await;
+                                drop((stream, admitted));
+                            });
+                            continue;
+                        }
+                    }
                 }
                 core.shared.metrics.accepted.with_label_values(&[&*name]).inc();
                 if let Err(error) = hand_over(&core, stream, address, admitted, number) {
@@ -150,6 +168,11 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
     }
 }
 
+/// Whether a connection to this listener may come from another broker.
+fn expects_brokers(core: &Core, listener: &str) -> bool {
+    is_inter_broker(core.config(), listener) && core.image().brokers().nth(1).is_some()
+}
+
 /// Waits until a connection may be let in; `None` when it is to be closed. Those behind it wait in the kernel meanwhile.
 async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Option<Admitted> {
     let limits = &core.shared.connections;
@@ -162,17 +185,23 @@ async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Opt
             core.shared.metrics.delayed.with_label_values(&[&**listener]).inc();
             tracing::debug!(%listener, peer = %address, "connection delayed: max.connections or max.connection.creation.rate reached");
         }
-        match admission {
-            Admission::Admitted => return Some(Admitted::new(limits, listener, address.ip())),
-            Admission::TooManyOfAddress => return None,
-            Admission::Full => changed.await,
-            Admission::At(at) => {
-                tokio::select! {
-                    () = changed => {}
-                    () = tokio::time::sleep_until(at.into()) => {}
-                }
-            }
+        if admission == Admission::Admitted {
+            return Some(Admitted::new(limits, listener, address.ip()));
         }
+        let reserve_at = if expects_brokers(core, listener) {
+            match Admitted::provisional(limits, listener, address.ip()) {
+                Ok(provisional) => return Some(provisional),
+                Err(at) => at,
+            }
+        } else {
+            monotonic() + PEER_CHECK
+        };
+        let retry_at = match admission {
+            Admission::TooManyOfAddress => return None,
+            Admission::At(at) => at.min(reserve_at),
+            Admission::Admitted | Admission::Full => reserve_at,
+        };
+        let _ = tokio::time::timeout_at(retry_at.into(), changed).await;
     }
 }
 

@@ -1,15 +1,17 @@
-//! What a core does by the clock: time-outs, sessions, retention, checkpoints. One task, no timer for each thing.
+//! What a core does by the clock: timeouts at their deadlines, and periodic work such as retention.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use crate::coordination::host;
 use crate::core::Core;
+use crate::core::alarms::Alarm;
 use crate::net::CloseReason;
+use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
 use crate::share::state::{PRUNE_INTERVAL, prune};
 
-/// How often time-outs are looked at. A wait may be longer than asked for by this.
+/// The interval of the periodic work, and the longest pause between two rounds of timeouts.
 const STEP: Duration = Duration::from_millis(50);
 
 /// How long a client may stay with a broker that is cut off. Most leave before by themselves, and the sooner: they ask who leads, and are
@@ -18,6 +20,28 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(1);
 
 /// Runs until the core ends.
 pub async fn run(core: Rc<Core>) {
+    tokio::join!(run_timeouts(&core), run_periodic(Rc::clone(&core)));
+}
+
+async fn run_timeouts(core: &Rc<Core>) {
+    loop {
+        core.alarms.ring().await;
+        core.read_clocks();
+        let now = core.now();
+        if core.alarms.take_due(Alarm::Produce, now) {
+            expire_produces(core);
+        }
+        if core.alarms.take_due(Alarm::Coordinators, now) {
+            core.each_coordinator(|coordinators| coordinators.tick(core));
+        }
+        core.shares.tick(core);
+        // A round may visit every connection or share partition. Rounds get a tenth of the core.
+        let pause = (monotonic() - now) * 9;
+        tokio::time::sleep(pause.clamp(Duration::from_micros(100), STEP)).await;
+    }
+}
+
+async fn run_periodic(core: Rc<Core>) {
     let mut ticks = tokio::time::interval(STEP);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let start = core.now();
@@ -31,7 +55,6 @@ pub async fn run(core: Rc<Core>) {
         core.shared.progress.tick(core.id);
         core.read_clocks();
         let now = core.now();
-        expire_produces(&core);
         if core.shared.is_unheard() {
             crate::replication::alter_partition::give_up(&core);
         }
@@ -52,8 +75,6 @@ pub async fn run(core: Rc<Core>) {
             }
             Some(_) => {}
         }
-        core.each_coordinator(|coordinators| coordinators.tick(&core));
-        core.shares.tick(&core);
         let since = now.duration_since(second);
         if since >= Duration::from_secs(1) {
             second = now;
@@ -104,6 +125,7 @@ fn expire_produces(core: &Rc<Core>) {
         for pending in connection.overdue_produces(now) {
             pending.time_out(core);
         }
+        core.alarms.set(Alarm::Produce, connection.next_produce_deadline(now));
     }
 }
 

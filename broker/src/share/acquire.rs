@@ -19,6 +19,7 @@ use super::queue::Ticket;
 use super::state::{Held, open, open_for};
 use super::wake;
 use crate::core::Core;
+use crate::core::alarms::Alarm;
 use crate::fetch::read::{Read, ReadRules, read};
 use crate::fetch::session::Planned;
 use crate::partition::outcome::place_error;
@@ -237,7 +238,7 @@ fn acquire(
         wake(core, &take.key);
     }
     let (first, last) = (acquired.first()?, acquired.last()?);
-    core.shares.note(now + limits.lock);
+    core.alarms.set(Alarm::ShareLocks, Some(now + limits.lock));
     // The response omits the batches before and after the acquired ranges.
     let begun = |offset| read.all.partition_point(|batch| batch.first <= offset);
     let size_of = |count: usize| count.checked_sub(1).and_then(|at| read.ends.get(at)).copied();

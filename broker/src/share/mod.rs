@@ -24,13 +24,13 @@ pub use kelda_coordinator::share_partition as partition;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Instant;
 
 use kelda_coordinator::share::ShareKey;
 use kelda_coordinator::share_partition::{AckBatch, Acknowledge};
 use protocol_compat::ErrorCode;
 
 use crate::core::Core;
+use crate::core::alarms::Alarm;
 use crate::partition::{Partition, Place};
 use session::Sessions;
 use state::Held;
@@ -44,8 +44,6 @@ pub struct Shares {
     held: RefCell<BTreeMap<ShareKey, Rc<Held>>>,
     /// Share partitions that load in the background.
     loading: RefCell<BTreeSet<ShareKey>>,
-    /// No lock ends before.
-    next: Cell<Option<Instant>>,
     /// Records by what consumers said of them.
     acknowledged: Cell<[u64; ACKNOWLEDGEMENTS.len()]>,
 }
@@ -83,10 +81,6 @@ impl ShareView {
 }
 
 impl Shares {
-    fn note(&self, deadline: Instant) {
-        self.next.set(Some(self.next.get().map_or(deadline, |next| next.min(deadline))));
-    }
-
     /// What there is now.
     #[must_use]
     pub fn view(&self) -> ShareView {
@@ -116,10 +110,9 @@ impl Shares {
     /// Takes back records that consumers have had for too long.
     pub fn tick(&self, core: &Rc<Core>) {
         let now = core.now();
-        if self.next.get().is_none_or(|next| next > now) {
+        if !core.alarms.take_due(Alarm::ShareLocks, now) {
             return;
         }
-        self.next.set(None);
         let all: Vec<_> = self.held.borrow().values().map(Rc::clone).collect();
         for held in all {
             let limits = held.limits(core);
@@ -129,9 +122,7 @@ impl Shares {
                 held.write(core);
                 wake(core, &held.key);
             }
-            if let Some(deadline) = held.machine.borrow().next_deadline() {
-                self.note(deadline);
-            }
+            core.alarms.set(Alarm::ShareLocks, held.machine.borrow().next_deadline());
         }
     }
 

@@ -3,6 +3,7 @@
 mod admin;
 mod chaos;
 mod histories;
+mod listeners;
 mod pipeline;
 mod recovery;
 mod replicas;

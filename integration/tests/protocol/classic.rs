@@ -1,7 +1,9 @@
 //! The rules of classic groups one by one, in stories of several members: O60 to O66, O70, O73.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use integration::harness::Broker;
+use integration::harness::{Broker, Kind, skip};
 use integration::wire::requests::text;
 use integration::wire::{Client, create_topic, unique};
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
@@ -329,6 +331,23 @@ fn hasty(settings: &[(&str, &str)]) -> Broker {
     let mut all = vec![("group.min.session.timeout.ms", "100")];
     all.extend(settings);
     Broker::start(&all)
+}
+
+#[test]
+fn a_session_has_expired_after_exactly_its_timeout() {
+    // Apache Kafka's timer thread races with the request.
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let broker = hasty(&[]);
+    for round in 0..5 {
+        let mut member = Member::new(broker.connect(), &format!("c-exact-{round}"));
+        member.session_ms = 100;
+        member.join();
+        member.sync(&[]);
+        let is_closed = member.client.is_closed_within(Duration::from_millis(100));
+        assert_eq!((is_closed.ok(), member.beat()), (Some(false), 25));
+    }
 }
 
 #[test]

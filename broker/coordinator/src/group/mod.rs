@@ -13,6 +13,7 @@ pub mod classic;
 mod committed;
 pub mod config;
 pub mod consumer;
+mod deadlines;
 pub mod kind;
 pub mod lost;
 mod modern;
@@ -44,6 +45,7 @@ use crate::view::GroupView;
 use classic::ClassicGroup;
 use committed::Committed;
 use consumer::{Beat, Consumer, Due, MatchTopics};
+use deadlines::Deadlines;
 use kind::Groups;
 use lost::Gone;
 use pending::{OffsetBefore, Pending};
@@ -73,7 +75,7 @@ pub struct GroupShard {
     pending: Pending,
     is_loaded: bool,
     /// Each group's next deadline, so that a tick looks only at groups with something due.
-    deadlines: BTreeMap<Arc<str>, Instant>,
+    deadlines: Deadlines,
     expiry_check: Option<Instant>,
     clock_doubt_ms: i64,
     entropy: u128,
@@ -217,7 +219,7 @@ impl GroupShard {
             offsets: Committed::default(),
             pending: Pending::default(),
             is_loaded: false,
-            deadlines: BTreeMap::new(),
+            deadlines: Deadlines::default(),
             expiry_check: None,
             clock_doubt_ms: 0,
             entropy,
@@ -717,13 +719,7 @@ impl Shard for GroupShard {
     }
 
     fn tick(&mut self, now: Now, fx: &mut Fx) {
-        let due: Vec<_> = self
-            .deadlines
-            .iter()
-            .filter(|(_, deadline)| **deadline <= now.clock)
-            .map(|(id, _)| Arc::clone(id))
-            .collect();
-        for id in due {
+        for id in self.deadlines.due(now.clock) {
             match self.groups.get(&id) {
                 Some(Group::Classic(_)) => self.expire(now, &id, fx),
                 Some(Group::Consumer(_)) => self.expire_consumers(now, &id, fx),
@@ -748,7 +744,7 @@ impl Shard for GroupShard {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.values().copied().chain(self.expiry_check).min()
+        self.deadlines.first().into_iter().chain(self.expiry_check).min()
     }
 
     fn refuse(request: GroupRequest, code: ErrorCode) -> GroupResponse {
