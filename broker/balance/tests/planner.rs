@@ -87,7 +87,7 @@ fn growing_and_shrinking_copies_only_what_it_must() {
     for ((topic, _), partition) in &cluster.partitions {
         partition.replicas.iter().for_each(|id| *shares.entry((topic, id)).or_default() += 1);
     }
-    assert!(shares.values().all(|share| (54..=66).contains(share)), "uneven topics: {shares:?}");
+    assert!(shares.values().all(|share| *share == 60), "uneven topics: {shares:?}");
 
     broker(&mut cluster, 4).state = State::Leaving;
     broker(&mut cluster, 5).state = State::Leaving;
@@ -95,6 +95,53 @@ fn growing_and_shrinking_copies_only_what_it_must() {
     assert_eq!(after(&shrunk, |load| load.replicas), [1000, 1000, 1000, 0, 0]);
     assert!(after(&shrunk, |load| load.leaders)[..3].iter().all(|it| (333..=334).contains(it)));
     assert_eq!(copies(&shrunk), 1200);
+}
+
+/// The replicas and the preferred leaders of a topic on each broker.
+fn shares(cluster: &Cluster, topic: &str) -> [Vec<usize>; 2] {
+    let own = || cluster.partitions.iter().filter(|it| it.0.0 == topic).map(|it| &it.1.replicas);
+    let count =
+        |slots: usize, id| own().filter(|it| it.iter().take(slots).any(|at| at == id)).count();
+    [usize::MAX, 1].map(|slots| cluster.brokers.keys().map(|id| count(slots, id)).collect())
+}
+
+fn is_even(counts: &[usize]) -> bool {
+    counts.iter().all(|a| counts.iter().all(|b| *a <= b + 1))
+}
+
+#[test]
+fn empty_topics_do_not_stand_in_for_a_busy_one() {
+    let mut cluster = brokers("------");
+    add_topic(&mut cluster, "busy", &[200_000; 12], 3, &[1, 2, 3]);
+    add_topic(&mut cluster, "empty", &[0; 12], 3, &[4, 5, 6]);
+    let plan = plan(&cluster, ALL);
+    assert_eq!(shares(&apply(&cluster, &plan), "busy"), [[6; 6], [2; 6]]);
+    assert_eq!(after(&plan, |load| (load.replicas, load.leaders)), [(12, 4); 6]);
+    assert_eq!(copies(&plan), 36);
+}
+
+#[test]
+fn the_leaders_of_large_partitions_are_spread() {
+    // Broker 1 leads every large partition, of one topic or of one topic each.
+    for topics in [1, 9] {
+        let mut cluster = brokers("---");
+        for index in 0..9 {
+            let replicas = (index..index + 3).map(|it| it % 3 + 1).collect();
+            let new = partition(replicas, if index % 3 == 0 { GIB } else { 0 });
+            cluster.partitions.insert((format!("t{}", index % topics), index), new);
+        }
+        let plan = plan(&cluster, ALL);
+        let large = apply(&cluster, &plan).partitions.into_values().filter(|it| it.size > 0);
+        assert_eq!(large.map(|it| it.replicas[0]).collect::<BTreeSet<_>>().len(), 3);
+        assert_eq!((after(&plan, |load| load.leaders), copies(&plan)), (vec![3; 3], 0));
+    }
+}
+
+#[test]
+fn a_large_replica_is_exchanged_within_its_topic() {
+    let mut cluster = brokers("--");
+    add_topic(&mut cluster, "t", &[10 * GIB, GIB, 10 * GIB, GIB], 1, &[1, 2]);
+    assert_eq!(after(&plan(&cluster, ALL), |load| (load.replicas, load.bytes)), [(2, 11 * GIB); 2]);
 }
 
 #[test]
@@ -143,8 +190,8 @@ fn a_reassignment_in_progress_counts_as_complete() {
 #[test]
 fn a_tolerance_leaves_small_differences_alone() {
     let mut cluster = brokers("--");
-    add_topic(&mut cluster, "a", &[0; 104], 1, &[1]);
-    add_topic(&mut cluster, "b", &[0; 96], 1, &[2]);
+    let brokers = [[1; 104].as_slice(), &[2; 96]].concat();
+    add_topic(&mut cluster, "t", &[0; 200], 1, &brokers);
     assert_eq!(plan(&cluster, ALL).moves.len(), 4);
     assert!(plan(&cluster, Options { tolerance_percent: 10, ..ALL }).is_empty());
 }
@@ -282,6 +329,25 @@ proptest! {
             prop_assert_eq!(racks(&cluster, replicas), available.min(replicas.len()));
         }
         let counts = after(&plan, |load| load.replicas);
-        prop_assert!(has_racks || counts.iter().all(|a| counts.iter().all(|b| *a <= b + 1)));
+        prop_assert!(has_racks || is_even(&counts));
+    }
+
+    #[test]
+    fn each_topic_ends_even(
+        (old, new, factor) in (3..7_i32, 0..4_usize, 1..=3_usize),
+        topics in vec(vec(prop_oneof![Just(0), 0..40 * GIB], 1..30), 1..8),
+    ) {
+        let mut cluster = brokers(&"-".repeat(old.unsigned_abs() as usize + new));
+        for (name, sizes) in topics.iter().enumerate() {
+            add_topic(&mut cluster, &name.to_string(), sizes, factor, &Vec::from_iter(1..=old));
+        }
+        let plan = plan(&cluster, ALL);
+        prop_assert!(is_even(&after(&plan, |load| load.replicas)));
+        let cluster = apply(&cluster, &plan);
+        for name in 0..topics.len() {
+            let shares = shares(&cluster, &name.to_string());
+            prop_assert!(shares.iter().all(|counts| is_even(counts)), "{shares:?}");
+        }
+        prop_assert!(is_even(&after(&plan, |load| load.leaders)), "{:?}", plan.after);
     }
 }

@@ -7,7 +7,7 @@ use super::Reason;
 use super::layout::Layout;
 
 /// The number of candidates that compete for each step. More candidates spread topics more evenly.
-const CANDIDATES: usize = 8;
+pub(super) const CANDIDATES: usize = 8;
 
 /// What is evened out.
 #[derive(Clone, Copy)]
@@ -17,7 +17,7 @@ pub(super) enum Counted {
 }
 
 impl Counted {
-    fn of(self, layout: &Layout<'_>, broker: usize) -> usize {
+    pub(super) fn of(self, layout: &Layout<'_>, broker: usize) -> usize {
         match self {
             Self::Replicas => layout.nodes[broker].held.len(),
             Self::Leaders => layout.nodes[broker].leaders,
@@ -25,7 +25,7 @@ impl Counted {
     }
 
     /// For each broker, false if it certainly cannot take anything from `from`.
-    fn reachable(self, layout: &Layout<'_>, from: usize) -> Vec<bool> {
+    pub(super) fn reachable(self, layout: &Layout<'_>, from: usize) -> Vec<bool> {
         match self {
             Self::Replicas => layout.reachable(from),
             Self::Leaders => {
@@ -37,7 +37,13 @@ impl Counted {
         }
     }
 
-    fn allows(self, layout: &Layout<'_>, partition: usize, from: usize, to: usize) -> bool {
+    pub(super) fn allows(
+        self,
+        layout: &Layout<'_>,
+        partition: usize,
+        from: usize,
+        to: usize,
+    ) -> bool {
         match self {
             Self::Replicas => layout.fits(partition, to) && layout.may_move(partition, from, to),
             Self::Leaders => {
@@ -47,12 +53,32 @@ impl Counted {
         }
     }
 
-    /// Prefers a step that copies no extra data, then one that spreads the partition's topic.
-    fn merit(self, layout: &Layout<'_>, partition: usize, from: usize, to: usize) -> (bool, i64) {
+    /// How many more of a partition's topic `from` has than `to`.
+    pub(super) fn surplus(
+        self,
+        layout: &Layout<'_>,
+        partition: usize,
+        from: usize,
+        to: usize,
+    ) -> i64 {
         let (here, there) = (layout.share(partition, from), layout.share(partition, to));
         match self {
-            Self::Replicas => (layout.is_new(partition, from), here.replicas - there.replicas),
-            Self::Leaders => (false, here.leaders - there.leaders),
+            Self::Replicas => here.replicas - there.replicas,
+            Self::Leaders => here.leaders - there.leaders,
+        }
+    }
+
+    /// `reason` is that of a copy. A change of leader has its own.
+    pub(super) fn apply(
+        self,
+        layout: &mut Layout<'_>,
+        partition: usize,
+        (from, to): (usize, usize),
+        reason: Reason,
+    ) {
+        match self {
+            Self::Replicas => layout.shift(partition, from, to, reason),
+            Self::Leaders => layout.promote(partition, to),
         }
     }
 }
@@ -60,8 +86,7 @@ impl Counted {
 /// Takes steps until no pair of brokers that differs by more than the tolerance allows one.
 pub(super) fn level(layout: &mut Layout<'_>, counted: Counted) {
     let total: usize = layout.active.iter().map(|broker| counted.of(layout, *broker)).sum();
-    let mean = total / layout.active.len().max(1);
-    let tolerance = (mean * usize::from(layout.options.tolerance_percent) / 100).max(1);
+    let tolerance = layout.tolerance(total);
     loop {
         let steps = layout.steps();
         sweep(layout, counted, tolerance);
@@ -93,12 +118,9 @@ fn sweep(layout: &mut Layout<'_>, counted: Counted, tolerance: usize) {
                 open[to] = false;
             }
         }
-        match (step, counted) {
-            (Some((partition, to)), Counted::Replicas) => {
-                layout.shift(partition, from, to, Reason::Replicas);
-            }
-            (Some((partition, to)), Counted::Leaders) => layout.promote(partition, to),
-            (None, _) => sources.retain(|broker| *broker != from),
+        match step {
+            Some((partition, to)) => counted.apply(layout, partition, (from, to), Reason::Replicas),
+            None => sources.retain(|broker| *broker != from),
         }
     }
 }
@@ -110,12 +132,17 @@ fn choose(
     (from, to): (usize, usize),
     cursor: &mut usize,
 ) -> Option<usize> {
-    let held = &layout.nodes[from].held;
-    let start = (*cursor).min(held.len());
-    let positions = (start..held.len()).chain(0..start).inspect(|position| *cursor = position + 1);
-    positions
-        .map(|position| held[position])
-        .filter(|partition| counted.allows(layout, *partition, from, to))
-        .take(CANDIDATES)
-        .max_by_key(|partition| counted.merit(layout, *partition, from, to))
+    let surplus = |partition: usize| counted.surplus(layout, partition, from, to);
+    let allowed =
+        layout.held_after(from, cursor).filter(|it| counted.allows(layout, *it, from, to));
+    match counted {
+        // Prefers a step that copies no extra data, then one that spreads the partition's topic.
+        Counted::Replicas => {
+            allowed.take(CANDIDATES).max_by_key(|it| (layout.is_new(*it, from), surplus(*it)))
+        }
+        // The leaders of each topic come before the totals.
+        Counted::Leaders => {
+            allowed.filter(|it| surplus(*it) > 0).take(CANDIDATES).max_by_key(|it| surplus(*it))
+        }
+    }
 }

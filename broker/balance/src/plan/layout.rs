@@ -1,6 +1,7 @@
 //! The assignment that the planner changes step by step, with its totals and its rules.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::{Load, Move, Options, Reason, Scope};
@@ -15,6 +16,8 @@ pub(super) struct Node {
     pub(super) held: Vec<usize>,
     pub(super) leaders: usize,
     pub(super) bytes: i128,
+    /// The bytes of the partitions whose preferred leader this broker is.
+    pub(super) led_bytes: i128,
     /// The bytes left below the disk limit after all moves; negative on a full disk.
     pub(super) room: i128,
     /// The same without the space that moves free, because copies may arrive before that.
@@ -25,7 +28,8 @@ pub(super) struct Node {
 pub(super) struct Item<'a> {
     pub(super) place: &'a Place,
     pub(super) source: &'a Partition,
-    topic: usize,
+    /// The index in [`Layout::topics`].
+    pub(super) topic: usize,
     /// Copies of what the inner loops need from `source`, which is rarely in the CPU cache.
     size: u64,
     is_settled: bool,
@@ -47,9 +51,12 @@ pub(super) struct Layout<'a> {
     pub(super) nodes: Vec<Node>,
     /// Shuffled, so that any run of partitions mixes topics and brokers.
     pub(super) items: Vec<Item<'a>>,
+    /// The partitions of each topic. The largest topic is first, and gets the first choice.
+    pub(super) topics: Vec<Vec<usize>>,
     /// The active brokers.
     pub(super) active: Vec<usize>,
-    shares: HashMap<(usize, usize), Share>,
+    /// For each topic, the brokers that have held a part of it, in ascending order.
+    shares: Vec<Vec<(usize, Share)>>,
     steps: usize,
 }
 
@@ -61,15 +68,13 @@ impl<'a> Layout<'a> {
         let nodes = nodes(cluster, options);
         let index: BTreeMap<_, _> = nodes.iter().map(|node| node.id).zip(0_usize..).collect();
         let active = (0..nodes.len()).filter(|at| nodes[*at].state == State::Active).collect();
-        let mut topics = BTreeMap::new();
+        let ranks = rank_topics(cluster);
         let mut items = Vec::with_capacity(cluster.partitions.len());
         for (place, source) in &cluster.partitions {
-            let next = topics.len();
-            let topic = *topics.entry(&place.0).or_insert(next);
             items.push(Item {
                 place,
                 source,
-                topic,
+                topic: ranks[&*place.0],
                 size: source.size,
                 is_settled: source.leader.is_some() && !source.is_reassigning(),
                 replicas: Vec::new(),
@@ -79,8 +84,11 @@ impl<'a> Layout<'a> {
         }
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         items.sort_by_cached_key(|item| hasher.hash_one(item.place));
+        let mut topics = vec![Vec::new(); ranks.len()];
+        items.iter().enumerate().for_each(|(partition, item)| topics[item.topic].push(partition));
 
-        let mut layout = Self { options, nodes, items, active, shares: HashMap::new(), steps: 0 };
+        let shares = vec![Vec::new(); topics.len()];
+        let mut layout = Self { options, nodes, items, topics, active, shares, steps: 0 };
         for partition in 0..layout.items.len() {
             let source = layout.items[partition].source;
             layout.items[partition].replicas = source.target().iter().map(|id| index[id]).collect();
@@ -111,7 +119,33 @@ impl<'a> Layout<'a> {
 
     /// What a broker holds of a partition's topic.
     pub(super) fn share(&self, partition: usize, broker: usize) -> Share {
-        self.shares.get(&(self.items[partition].topic, broker)).copied().unwrap_or_default()
+        self.topic_share(self.items[partition].topic, broker)
+    }
+
+    pub(super) fn topic_share(&self, topic: usize, broker: usize) -> Share {
+        let shares = &self.shares[topic];
+        let position = shares.binary_search_by_key(&broker, |(broker, _)| *broker);
+        position.map(|position| shares[position].1).unwrap_or_default()
+    }
+
+    /// By how much the parts of `total` that the active brokers have may differ.
+    pub(super) fn tolerance(&self, total: usize) -> usize {
+        let mean = total / self.active.len().max(1);
+        (mean * usize::from(self.options.tolerance_percent) / 100).max(1)
+    }
+
+    /// All partitions on a broker, starting at `cursor`, which follows the iteration.
+    pub(super) fn held_after(
+        &self,
+        broker: usize,
+        cursor: &mut usize,
+    ) -> impl Iterator<Item = usize> {
+        let held = &self.nodes[broker].held;
+        let start = (*cursor).min(held.len());
+        (start..held.len()).chain(0..start).map(move |position| {
+            *cursor = position + 1;
+            held[position]
+        })
     }
 
     /// Whether the plan copies this replica to the broker, so that redirecting it costs nothing.
@@ -228,7 +262,7 @@ impl<'a> Layout<'a> {
     /// Adds a replica to the totals of its broker, and returns its position there.
     fn hold(&mut self, partition: usize, slot: usize) -> usize {
         let broker = self.items[partition].replicas[slot];
-        self.shares.entry((self.items[partition].topic, broker)).or_default().replicas += 1;
+        self.share_mut(partition, broker).replicas += 1;
         if slot == 0 {
             self.count_leader(partition, true);
         }
@@ -241,7 +275,7 @@ impl<'a> Layout<'a> {
     fn release(&mut self, partition: usize, slot: usize) {
         let item = &self.items[partition];
         let (broker, position) = (item.replicas[slot], item.positions[slot]);
-        self.shares.entry((item.topic, broker)).or_default().replicas -= 1;
+        self.share_mut(partition, broker).replicas -= 1;
         if slot == 0 {
             self.count_leader(partition, false);
         }
@@ -258,9 +292,29 @@ impl<'a> Layout<'a> {
         let item = &self.items[partition];
         let node = &mut self.nodes[item.replicas[0]];
         node.leaders = if is_added { node.leaders + 1 } else { node.leaders - 1 };
-        let share = self.shares.entry((item.topic, item.replicas[0])).or_default();
-        share.leaders += if is_added { 1 } else { -1 };
+        node.led_bytes += i128::from(item.size) * if is_added { 1 } else { -1 };
+        self.share_mut(partition, item.replicas[0]).leaders += if is_added { 1 } else { -1 };
     }
+
+    fn share_mut(&mut self, partition: usize, broker: usize) -> &mut Share {
+        let shares = &mut self.shares[self.items[partition].topic];
+        let position = shares.partition_point(|(other, _)| *other < broker);
+        if shares.get(position).is_none_or(|(other, _)| *other != broker) {
+            shares.insert(position, (broker, Share::default()));
+        }
+        &mut shares[position].1
+    }
+}
+
+/// Numbers the topics by descending size.
+fn rank_topics(cluster: &Cluster) -> BTreeMap<&str, usize> {
+    let mut sizes: BTreeMap<&str, u128> = BTreeMap::new();
+    for ((topic, _), partition) in &cluster.partitions {
+        *sizes.entry(topic).or_default() += u128::from(partition.size);
+    }
+    let mut sizes = Vec::from_iter(sizes);
+    sizes.sort_by_key(|(_, size)| Reverse(*size));
+    sizes.into_iter().map(|(topic, _)| topic).zip(0..).collect()
 }
 
 /// The registered brokers and all others that hold replicas, still empty.
@@ -280,6 +334,7 @@ fn nodes(cluster: &Cluster, options: Options) -> Vec<Node> {
             held: Vec::new(),
             leaders: 0,
             bytes: 0,
+            led_bytes: 0,
             room,
             peak_room: room,
         }

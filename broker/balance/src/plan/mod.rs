@@ -1,19 +1,23 @@
 //! The planner: a deterministic function from a snapshot to reassignments.
 //!
 //! The goals, in order of priority: empty the leaving brokers, spread each partition over racks,
-//! relieve full disks, and even out replica counts, bytes and preferred leaders. No step harms an
-//! earlier goal, so the search ends. It ends only when no step applies, so a second plan is empty,
-//! unless it can use disk space that the first one freed.
+//! relieve full disks, even out the replicas (their counts, each topic, their bytes), and even out
+//! the preferred leaders (each topic, their counts, their bytes). No step harms an earlier goal, so
+//! the search ends. It ends only when no step applies, so a second plan is empty, unless it can use
+//! disk space that the first one freed.
 
 mod counts;
 mod layout;
+mod leaders;
 mod repairs;
 mod sizes;
+mod topics;
 
 use std::collections::BTreeMap;
 
 use self::counts::Counted;
 use self::layout::Layout;
+use self::topics::Exchanges;
 use crate::cluster::{Cluster, Partition, Place, State};
 
 /// Which replicas a plan may copy.
@@ -45,11 +49,11 @@ pub enum Reason {
     Rack,
     /// A replica is on a full disk.
     Disk,
-    /// Replica counts are uneven.
+    /// Replica counts are uneven, in total or within a topic.
     Replicas,
     /// Stored bytes are uneven.
     Size,
-    /// Preferred leaders are uneven.
+    /// Preferred leaders are uneven: within a topic, in total, or by their bytes.
     Leaders,
 }
 
@@ -209,13 +213,16 @@ pub fn plan(cluster: &Cluster, options: Options) -> Plan {
         let blocked = repairs::evacuate(&mut layout);
         repairs::spread_over_racks(&mut layout);
         repairs::relieve_disks(&mut layout);
+        // A step that evens out a topic and the counts at once saves a copy.
+        topics::spread(&mut layout, Exchanges::Forbidden);
         counts::level(&mut layout, Counted::Replicas);
-        sizes::level(&mut layout);
+        topics::spread(&mut layout, Exchanges::Allowed);
+        sizes::level(&mut layout, Counted::Replicas);
         if layout.steps() == steps {
             break blocked;
         }
     };
-    counts::level(&mut layout, Counted::Leaders);
+    leaders::level(&mut layout);
 
     let mut moves: Vec<_> = layout.moves().collect();
     moves.sort_by_key(|it| (!it.copies(), it.reason));
