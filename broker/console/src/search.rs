@@ -20,6 +20,8 @@ const TIME_MAX: Duration = Duration::from_millis(600);
 const BATCH_BYTES_MAX: usize = 32 << 20;
 /// The content on one page. Each record gets an equal share.
 const PAGE_BYTES_MAX: usize = 1 << 20;
+/// A search finds text in a JSON string, and in JSON that such a string holds.
+const JSON_DEPTH_MAX: usize = 2;
 const HEADERS_MAX: usize = 32;
 /// A backward search reads windows of offsets, which grow by this factor.
 const WINDOW_GROWTH: i64 = 4;
@@ -209,8 +211,12 @@ impl Search<'_> {
     }
 
     fn matches(&self, record: &Record) -> bool {
-        self.filter.is_empty()
-            || parts(record).any(|part| String::from_utf8_lossy(part).contains(self.filter))
+        let contains = |part: &Bytes| {
+            let text = Some(String::from_utf8_lossy(part));
+            let readings = std::iter::successors(text, |text| unescape(text).map(Into::into));
+            readings.take(JSON_DEPTH_MAX + 1).any(|text| text.contains(self.filter))
+        };
+        self.filter.is_empty() || parts(record).any(contains)
     }
 
     fn hit(&self, partition: i32, record: &Record) -> Hit {
@@ -232,6 +238,43 @@ impl Search<'_> {
 fn parts(record: &Record) -> impl Iterator<Item = &Bytes> {
     let headers = record.headers.iter().flat_map(|it| it.value.iter().chain([&it.key]));
     record.key.iter().chain(&record.value).chain(headers)
+}
+
+/// The text with JSON's escape sequences decoded, if it has any and may be JSON. The text need not
+/// be valid JSON: a schema id may precede it.
+fn unescape(text: &str) -> Option<String> {
+    if !text.contains('\\') || !text.contains('"') {
+        return None;
+    }
+    let (mut decoded, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some((plain, escaped)) = rest.split_once('\\') {
+        let (character, length) = escape_sequence(escaped).unwrap_or(('\\', 0));
+        decoded.push_str(plain);
+        decoded.push(character);
+        rest = &escaped[length..];
+    }
+    Some(decoded + rest)
+}
+
+/// The character and the length of the escape sequence that follows a backslash.
+fn escape_sequence(text: &str) -> Option<(char, usize)> {
+    let unit = |text: &str| u16::from_str_radix(text.get(..4)?, 16).ok();
+    let character = match text.chars().next()? {
+        'u' => {
+            let low = text.get(5..).and_then(|it| it.strip_prefix("\\u")).and_then(unit);
+            let units = std::iter::once(unit(&text[1..])?).chain(low);
+            let character = char::decode_utf16(units).next()?.ok()?;
+            return Some((character, character.len_utf16() * 6 - 1));
+        }
+        'b' => '\u{8}',
+        'f' => '\u{c}',
+        'n' => '\n',
+        'r' => '\r',
+        't' => '\t',
+        literal @ ('"' | '\\' | '/') => literal,
+        _ => return None,
+    };
+    Some((character, 1))
 }
 
 /// Drops the batches after the one that reaches `end`, so that they are not decompressed.
@@ -321,6 +364,35 @@ mod tests {
                 let own = hits.iter().filter(|hit| hit.partition == partition);
                 assert_eq!(own.map(|hit| hit.offset).collect::<Vec<_>>(), expected);
             }
+        }
+    }
+
+    #[test]
+    fn a_filter_matches_json_however_it_is_escaped() {
+        use protocol_compat::ids::Timestamp;
+        for (value, filter, is_match) in [
+            (r#"{"name": "Zo\u00eb"}"#, r#""name": "Zoë""#, true),
+            (r#"{"name": "Zo\u00EB"}"#, r"Zo\u00EB", true),
+            (r#"["\ud83d\ude00\u003c", "a\/b"]"#, r#"😀<", "a/b"#, true),
+            (r#"{"inner": "{\"name\": \"Zo\\u00eb\"}"}"#, r#"{"name": "Zoë"}"#, true),
+            ("\0\0\0\0\u{7}\"Zo\\u00eb\"", "Zoë", true),
+            (r#""\ud83d \ué \u00é \x \u00eb\"#, r"\ud83d \ué \u00é \x ë\", true),
+            (r#"{"name": "Zo\u00ec"}"#, "Zoë", false),
+            (r"Zo\u00eb", "Zoë", false),
+        ] {
+            let record = Record {
+                offset: Offset(0),
+                timestamp: Timestamp(0),
+                sequence: None,
+                key: None,
+                value: Some(Bytes::from_static(value.as_bytes())),
+                headers: Vec::new(),
+            };
+            assert_eq!(
+                search(BTreeMap::new(), false, filter).matches(&record),
+                is_match,
+                "{value}"
+            );
         }
     }
 

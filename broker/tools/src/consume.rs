@@ -10,7 +10,7 @@ use kelda_client::connect::ConnectArgs;
 use kelda_client::consumer::{EARLIEST, Found, LATEST, Position, Reader};
 use kelda_client::error::CliError;
 
-use super::format::Format;
+use super::format::{Format, has_binary};
 
 /// How long a broker without news holds an answer back.
 const WAIT: Duration = Duration::from_millis(500);
@@ -38,7 +38,8 @@ pub(super) struct Consume {
     /// size, %S value size, %h headers.
     #[arg(long, short, default_value = r"%s\n")]
     format: String,
-    /// Print one JSON object per record.
+    /// Print one JSON object per record. Bytes that are not UTF-8 are in key_base64, payload_base64
+    /// and headers_base64.
     #[arg(long, visible_alias = "json", short = 'J', conflicts_with = "format")]
     json_lines: bool,
     /// Use read_uncommitted: include records of open and aborted transactions.
@@ -117,9 +118,18 @@ impl Consume {
     ) -> Result<(), CliError> {
         let failed = |error| CliError::Failed(format!("standard output: {error}"));
         let mut left = self.count.unwrap_or(u64::MAX);
+        let mut must_warn = self.json_lines;
         while left > 0 && reader.has_more() {
             reader.poll(WAIT, &mut |found: &Found<'_>| {
-                format.write(out, &self.topic, found.partition, found.record).map_err(failed)?;
+                if must_warn && has_binary(found.record) {
+                    must_warn = false;
+                    eprintln!(
+                        "warning: the record at offset {} of partition {} is not UTF-8: for such \
+                         records, only key_base64, payload_base64 and headers_base64 are exact",
+                        found.record.offset, found.partition
+                    );
+                }
+                format.write(out, &self.topic, found).map_err(failed)?;
                 left -= 1;
                 Ok(if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;

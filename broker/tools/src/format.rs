@@ -2,8 +2,12 @@
 
 use std::io::{self, Write};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use kelda_client::consumer::Found;
 use kelda_client::error::CliError;
-use protocol_compat::batch::Record;
+use protocol_compat::batch::{Record, TimestampType};
 use serde_json::{Value, json};
 
 use crate::output::payload;
@@ -86,17 +90,16 @@ impl Format {
         &self,
         out: &mut impl Write,
         topic: &str,
-        partition: i32,
-        record: &Record,
+        found: &Found<'_>,
     ) -> io::Result<()> {
         match self {
             Self::Json => {
-                out.write_all(&payload(&serde_json::to_vec(&object(topic, partition, record))?))?;
+                out.write_all(&payload(&serde_json::to_vec(&object(topic, found))?))?;
                 out.write_all(b"\n")
             }
-            Self::Text(FormatText(pieces)) => {
-                pieces.iter().try_for_each(|piece| piece.write(out, topic, partition, record))
-            }
+            Self::Text(FormatText(pieces)) => pieces
+                .iter()
+                .try_for_each(|piece| piece.write(out, topic, found.partition, found.record)),
         }
     }
 }
@@ -130,7 +133,7 @@ impl Piece {
         partition: i32,
         record: &Record,
     ) -> io::Result<()> {
-        let size = |bytes: Option<&bytes::Bytes>| {
+        let size = |bytes: Option<&Bytes>| {
             bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).unwrap_or(i64::MAX))
         };
         match self {
@@ -158,33 +161,54 @@ impl Piece {
     }
 }
 
-fn object(topic: &str, partition: i32, record: &Record) -> Value {
-    let text = |bytes: Option<&bytes::Bytes>| {
-        bytes.map_or(Value::Null, |bytes| String::from_utf8_lossy(bytes).into_owned().into())
-    };
-    let headers = record
-        .headers
-        .iter()
-        .flat_map(|header| [text(Some(&header.key)), text(header.value.as_ref())]);
+/// Whether a JSON string cannot hold a part of the record.
+pub(super) fn has_binary(record: &Record) -> bool {
+    let own = [record.key.as_ref(), record.value.as_ref()];
+    own.into_iter().chain(header_parts(record)).any(is_binary)
+}
+
+fn is_binary(bytes: Option<&Bytes>) -> bool {
+    bytes.is_some_and(|bytes| std::str::from_utf8(bytes).is_err())
+}
+
+fn header_parts(record: &Record) -> impl Iterator<Item = Option<&Bytes>> {
+    record.headers.iter().flat_map(|header| [Some(&header.key), header.value.as_ref()])
+}
+
+/// kcat's fields. A field that is not UTF-8 has its exact bytes in a second one, `NAME_base64`.
+fn object(topic: &str, found: &Found<'_>) -> Value {
+    let text = |bytes: Option<&Bytes>| Value::from(bytes.map(|it| String::from_utf8_lossy(it)));
+    let base64 = |bytes: Option<&Bytes>| Value::from(bytes.map(|it| BASE64_STANDARD.encode(it)));
+    let record = found.record;
     let mut object = json!({
         "topic": topic,
-        "partition": partition,
+        "partition": found.partition,
         "offset": record.offset.0,
-        "tstype": "create",
+        "tstype": match found.batch.attributes.timestamp_type() {
+            TimestampType::CreateTime => "create",
+            TimestampType::LogAppendTime => "logappend",
+        },
         "ts": record.timestamp.0,
         "key": text(record.key.as_ref()),
         "payload": text(record.value.as_ref()),
     });
     if !record.headers.is_empty() {
-        object["headers"] = headers.collect();
+        object["headers"] = header_parts(record).map(text).collect();
+    }
+    for (name, bytes) in [("key_base64", &record.key), ("payload_base64", &record.value)] {
+        if is_binary(bytes.as_ref()) {
+            object[name] = base64(bytes.as_ref());
+        }
+    }
+    if header_parts(record).any(is_binary) {
+        object["headers_base64"] = header_parts(record).map(base64).collect();
     }
     object
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use protocol_compat::batch::RecordHeader;
+    use protocol_compat::batch::{BatchBuilder, BatchIter, BatchOptions, NewRecord, RecordHeader};
     use protocol_compat::ids::{Offset, Timestamp};
 
     use super::*;
@@ -202,8 +226,14 @@ mod tests {
             value: Some(Bytes::from_static("wörld".as_bytes())),
             headers: vec![header("a", Some("1")), header("b", None)],
         };
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(NewRecord::default()).expect("a record");
+        let bytes = builder.build().expect("a batch");
+        let batch = &BatchIter::new(&bytes).flatten().next().expect("a batch").header;
         let mut out = Vec::new();
-        format.write(&mut out, "t", 3, &record).expect("memory");
+        format
+            .write(&mut out, "t", &Found { partition: 3, batch, record: &record })
+            .expect("memory");
         String::from_utf8(out).expect("text")
     }
 

@@ -28,7 +28,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
-use crate::{counted, say};
+use crate::{counted, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
 const TOPIC: i8 = 2;
@@ -91,6 +91,9 @@ enum Action {
         /// Succeed if a topic does not exist.
         #[arg(long)]
         if_exists: bool,
+        /// Do not ask before deleting an internal topic.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -126,7 +129,8 @@ impl Topic {
             Action::List { exclude_internal, json } => list(&mut client, exclude_internal, json),
             Action::Describe { names, json } => describe(&mut client, &names, json),
             Action::Alter(alter) => alter.run(&mut client, timeout_ms),
-            Action::Delete { names, if_exists } => {
+            Action::Delete { names, if_exists, yes } => {
+                internal_topics::confirm_deletion(&mut client, &names, !yes)?;
                 delete(&mut client, &names, timeout_ms, if_exists)
             }
         }

@@ -3,6 +3,7 @@
 #[cfg(feature = "kafka")]
 mod cli;
 mod escaping;
+mod guards;
 mod image;
 mod input;
 #[cfg(feature = "kafka")]

@@ -14,7 +14,7 @@ use kelda_client::error::CliError;
 use protocol_compat::ErrorCode;
 
 use super::exceptions::Thrown;
-use super::json_file::{self, NOT_JSON, duplicates, field, integer, list, place};
+use super::json_file::{self, duplicates, field, integer, list, place};
 use super::{KAFKA_VERSION, joined, refused, target};
 use crate::say;
 
@@ -63,7 +63,7 @@ impl DeleteRecords {
     }
 
     fn offsets(&self) -> Result<BTreeMap<Place, i64>, Thrown> {
-        let root = json_file::read(&self.offset_json_file, |_| NOT_JSON.to_owned())?;
+        let root = json_file::read(&self.offset_json_file)?;
         json_file::check_version(&root)?;
         let entries =
             root.get("partitions").ok_or_else(|| Thrown::operation("Missing partitions field"))?;

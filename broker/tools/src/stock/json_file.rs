@@ -10,17 +10,13 @@ use serde_json::Value;
 
 use super::exceptions::Thrown;
 
-pub(super) const NOT_JSON: &str = "The input string is not a valid JSON";
-
-/// Reads a file. `invalid` makes the message for a syntax error.
-pub(super) fn read(
-    path: &Path,
-    invalid: impl FnOnce(serde_json::Error) -> String,
-) -> Result<Value, Thrown> {
+/// Reads a file. Unlike in Kafka's tools, a syntax error has its cause and its position.
+pub(super) fn read(path: &Path) -> Result<Value, Thrown> {
     let lines = File::open(path).and_then(|file| Lines::text(file).collect::<Result<Vec<_>, _>>());
     let lines = lines.map_err(|error| Thrown::terse(format!("{}: {error}", path.display())))?;
-    let root: Value = serde_json::from_slice(&lines.join(&b'\n'))
-        .map_err(|error| Thrown::operation(invalid(error)))?;
+    let root: Value = serde_json::from_slice(&lines.join(&b'\n')).map_err(|error| {
+        Thrown::operation(format!("The input string is not a valid JSON: {error}"))
+    })?;
     if root.is_object() { Ok(root) } else { Err(expected("object", &root)) }
 }
 

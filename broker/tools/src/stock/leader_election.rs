@@ -103,7 +103,7 @@ impl LeaderElection {
 }
 
 fn read(path: &Path) -> Result<BTreeSet<Place>, Thrown> {
-    let root = json_file::read(path, |_| "Replica election data is empty".to_owned())?;
+    let root = json_file::read(path)?;
     let missing = || Thrown::operation("Replica election data is missing \"partitions\" field");
     let places = list(root.get("partitions").ok_or_else(missing)?, place)?;
     let repeated = duplicates(&places);

@@ -25,8 +25,8 @@ use protocol_compat::ids::{from_base64, to_base64};
 use super::properties::Properties;
 use super::{HASH_MAP_CAPACITY, KAFKA_VERSION, failed, in_hash_order, log, pattern};
 use crate::output::print_raw;
-use crate::say;
 use crate::topic::{configs, create_topic, delete_topics, describe_configs};
+use crate::{internal_topics, say};
 
 /// Configs that are only defaults are not shown.
 const SOURCE_DEFAULT: i8 = 5;
@@ -149,6 +149,7 @@ impl KafkaTopics {
             add_partitions(&mut client, &found, count, &assignment)
         } else {
             let names: Vec<_> = found.iter().map(|topic| name(topic).to_owned()).collect();
+            internal_topics::confirm_deletion(&mut client, &names, true)?;
             let results = delete_topics(&mut client, &names, TIMEOUT_MS)?;
             let mut results = results.iter();
             results.try_for_each(|result| done(result.error_code, result.error_message.as_deref()))

@@ -11,9 +11,7 @@ use serde_json::{Value, json};
 use super::directories::Directories;
 use crate::stock::exceptions::Thrown;
 use crate::stock::joined;
-use crate::stock::json_file::{
-    self, NOT_JSON, bracketed, duplicates, field, integer, list, place, string,
-};
+use crate::stock::json_file::{self, bracketed, duplicates, field, integer, list, place, string};
 
 /// The log directory that lets the broker choose.
 const ANY: &str = "any";
@@ -33,7 +31,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn read(path: &Path) -> Result<Self, Thrown> {
-        let root = json_file::read(path, |error| format!("{NOT_JSON}: {error}"))?;
+        let root = json_file::read(path)?;
         json_file::check_version(&root)?;
         let mut plan = Self::default();
         root.get("partitions").map(|all| list(all, |entry| plan.add(entry))).transpose()?;
@@ -108,7 +106,7 @@ pub(super) fn to_json(assignment: &Assignment, directories: &Directories) -> Str
 
 /// The content of `--topics-to-move-json-file`.
 pub(super) fn read_topics(path: &Path) -> Result<Vec<String>, Thrown> {
-    let root = json_file::read(path, |_| NOT_JSON.to_owned())?;
+    let root = json_file::read(path)?;
     json_file::check_version(&root)?;
     let topics = root.get("topics").map(|all| list(all, |it| string(field(it, "topic")?)));
     let topics = topics.transpose()?.unwrap_or_default();

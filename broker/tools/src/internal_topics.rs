@@ -1,0 +1,45 @@
+//! Guards the deletion of the topics in which brokers keep their own state.
+
+use std::io::{IsTerminal, stdin};
+
+use kelda_client::client::Client;
+use kelda_client::connect::{name, topics};
+use kelda_client::error::CliError;
+use kelda_client::escape;
+
+fn content(topic: &str) -> &'static str {
+    match topic {
+        "__consumer_offsets" => "the committed offsets and the members of all groups",
+        "__transaction_state" => "the state of all transactions, so that open ones hang",
+        "__share_group_state" => "the progress of all share groups",
+        _ => "state that the brokers keep in it",
+    }
+}
+
+/// Warns about each internal topic among `names`. If `may_ask` and standard input is a terminal,
+/// fails unless the user confirms.
+pub(crate) fn confirm_deletion(
+    client: &mut Client,
+    names: &[String],
+    may_ask: bool,
+) -> Result<(), CliError> {
+    let reserved: Vec<_> = names.iter().filter(|it| it.starts_with("__")).cloned().collect();
+    if reserved.is_empty() {
+        return Ok(());
+    }
+    let mut internal = topics(client, &reserved)?;
+    internal.retain(|topic| topic.is_internal && topic.error_code == 0);
+    for topic in internal.iter().map(name) {
+        let (topic, content) = (escape::line(topic), content(topic));
+        eprintln!("warning: {topic} is an internal topic: deleting it loses {content}");
+    }
+    if internal.is_empty() || !may_ask || !stdin().is_terminal() {
+        return Ok(());
+    }
+    eprint!("Delete anyway? [y/N] ");
+    let answer = stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    match &*answer.trim().to_ascii_lowercase() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::Failed("not confirmed: no topic was deleted".to_owned())),
+    }
+}
