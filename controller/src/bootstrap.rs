@@ -194,35 +194,8 @@ pub fn prepare(
     config: &BootstrapConfig,
     fs: &dyn FileSystem,
 ) -> Result<NodeIdentity, ControllerError> {
-    let metadata_dir = config
-        .metadata_dir()
-        .ok_or_else(|| ControllerError::Refused("log.dirs names no directory".into()))?
-        .to_owned();
-    let mut paths = config.log_dirs.clone();
-    if !paths.contains(&metadata_dir) {
-        paths.push(metadata_dir.clone());
-    }
-    let mut found = Vec::with_capacity(paths.len());
-    let mut failures = Vec::new();
-    for path in paths {
-        match look(config, &path, fs) {
-            Ok(dir) => found.push(dir),
-            // A disk that died is no reason to stay away from the others.
-            Err(error @ ControllerError::Io { .. })
-                if path != metadata_dir && !error.is_shortage() =>
-            {
-                failures.push((path, error));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    let is_new = found.iter().all(|dir| dir.meta.is_none());
-    let none_is_left = !found.iter().any(|dir| config.log_dirs.contains(&dir.path));
-    if (is_new || none_is_left) && !failures.is_empty() {
-        return Err(failures.swap_remove(0).1);
-    }
-    let cluster_id = agree(config, &found)?;
-    let is_lost = check_metadata_dir(config, &metadata_dir, &found, fs)?;
+    let Survey { metadata_dir, mut found, failures, cluster_id, is_lost } =
+        survey(config, fs, Access::Write)?;
     if is_lost {
         let inner = metadata_dir.join(METADATA_DIR);
         tracing::warn!("{} is missing: this node fetches it from the quorum", inner.display());
@@ -290,6 +263,71 @@ pub fn prepare(
     Ok(NodeIdentity { cluster_id, directories, unreadable, metadata, formatted })
 }
 
+/// Fails where [`prepare`] refuses the directories, and logs what it would repair. Changes nothing.
+///
+/// # Errors
+/// As [`prepare`], except for failed writes.
+pub fn check(config: &BootstrapConfig, fs: &dyn FileSystem) -> Result<(), ControllerError> {
+    for (path, error) in survey(config, fs, Access::Read)?.failures {
+        tracing::warn!(%error, "log directory {} is offline", path.display());
+    }
+    Ok(())
+}
+
+/// Whether a survey creates missing directories and restores `meta.properties`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+/// The directories of a node that may start.
+struct Survey {
+    metadata_dir: PathBuf,
+    found: Vec<Found>,
+    failures: Vec<(PathBuf, ControllerError)>,
+    cluster_id: String,
+    /// The result of [`check_metadata_dir`].
+    is_lost: bool,
+}
+
+fn survey(
+    config: &BootstrapConfig,
+    fs: &dyn FileSystem,
+    access: Access,
+) -> Result<Survey, ControllerError> {
+    let metadata_dir = config
+        .metadata_dir()
+        .ok_or_else(|| ControllerError::Refused("log.dirs names no directory".into()))?
+        .to_owned();
+    let mut paths = config.log_dirs.clone();
+    if !paths.contains(&metadata_dir) {
+        paths.push(metadata_dir.clone());
+    }
+    let mut found = Vec::with_capacity(paths.len());
+    let mut failures = Vec::new();
+    for path in paths {
+        match look(config, &path, fs, access) {
+            Ok(dir) => found.push(dir),
+            // A disk that died is no reason to stay away from the others.
+            Err(error @ ControllerError::Io { .. })
+                if path != metadata_dir && !error.is_shortage() =>
+            {
+                failures.push((path, error));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    let is_new = found.iter().all(|dir| dir.meta.is_none());
+    let none_is_left = !found.iter().any(|dir| config.log_dirs.contains(&dir.path));
+    if (is_new || none_is_left) && !failures.is_empty() {
+        return Err(failures.swap_remove(0).1);
+    }
+    let cluster_id = agree(config, &found)?;
+    let is_lost = check_metadata_dir(config, &metadata_dir, &found, fs)?;
+    Ok(Survey { metadata_dir, found, failures, cluster_id, is_lost })
+}
+
 /// Makes the path to a log directory durable. An operator or an interrupted start may have created
 /// it without a sync.
 fn sync_ancestors(fs: &dyn FileSystem, dir: &Path) -> Result<(), ControllerError> {
@@ -309,16 +347,31 @@ fn look(
     config: &BootstrapConfig,
     path: &Path,
     fs: &dyn FileSystem,
+    access: Access,
 ) -> Result<Found, ControllerError> {
     let failed = |source| ControllerError::Io {
         attempt: format!("log directory {}", path.display()),
         source,
     };
-    create_dir(fs, path)?;
+    if access == Access::Write {
+        create_dir(fs, path)?;
+    } else if !fs.exists(path).map_err(failed)? {
+        return Ok(Found { path: path.to_owned(), meta: None, entries: Vec::new() });
+    }
     let entries = fs.list(path).map_err(failed)?;
-    identity::restore(config, fs, path, &entries)?;
     let meta_path = path.join(META_PROPERTIES);
-    let meta = read_file(fs, &meta_path, META_BYTES_MAX)?
+    let bytes = match identity::replacement(config, fs, path, &entries)? {
+        Some(copy) => {
+            let name = meta_path.display();
+            tracing::warn!("{name} is missing or damaged: restoring it from {IDENTITY_COPY}");
+            if access == Access::Write {
+                replace_file(fs, &meta_path, copy.clone().into())?;
+            }
+            Some(copy)
+        }
+        None => read_file(fs, &meta_path, META_BYTES_MAX)?,
+    };
+    let meta = bytes
         .map(|bytes| {
             MetaProperties::parse(&bytes)
                 .map_err(|why| ControllerError::Refused(format!("{}: {why}", meta_path.display())))

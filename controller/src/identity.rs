@@ -13,15 +13,16 @@ use crate::raft::quorum_store::replace_file;
 
 pub(crate) const IDENTITY_COPY: &str = "kelda-identity";
 
-/// Restores a missing or damaged `meta.properties`. A file that an operator or Kafka rewrote stays.
-pub(crate) fn restore(
+/// The content to restore if `meta.properties` is missing or damaged. A file that an operator or
+/// Kafka rewrote stays.
+pub(crate) fn replacement(
     config: &BootstrapConfig,
     fs: &dyn FileSystem,
     dir: &Path,
     entries: &[DirEntry],
-) -> Result<(), ControllerError> {
+) -> Result<Option<Vec<u8>>, ControllerError> {
     let copy = read_small(fs, &dir.join(IDENTITY_COPY))?;
-    let Some(copy) = verified(&copy) else { return Ok(()) };
+    let Some(copy) = verified(&copy) else { return Ok(None) };
     let is_own = MetaProperties::parse(copy).is_ok_and(|meta| {
         meta.node_id == config.node_id
             && config.cluster_id.as_ref().is_none_or(|id| *id == meta.cluster_id)
@@ -38,14 +39,7 @@ pub(crate) fn restore(
     let is_damaged = !MetaProperties::parse(&file).is_ok_and(|meta| meta.directory_id.is_some())
         || (file.len() == copy.len() && differing == 1)
         || (file.len() < copy.len() && differing == 0);
-    if is_own && is_used && is_damaged {
-        tracing::warn!(
-            "{} is missing or damaged: restoring it from {IDENTITY_COPY}",
-            path.display()
-        );
-        replace_file(fs, &path, copy.to_vec().into())?;
-    }
-    Ok(())
+    Ok((is_own && is_used && is_damaged).then(|| copy.to_vec()))
 }
 
 /// Copies a `meta.properties` that the node has accepted.

@@ -8,7 +8,7 @@ use storage::disk::FileSystem;
 use storage::format::meta_properties::MetaProperties;
 use storage::format::names::META_PROPERTIES;
 
-use crate::bootstrap::BOOTSTRAP_CHECKPOINT;
+use crate::bootstrap::{BOOTSTRAP_CHECKPOINT, BootstrapConfig, METADATA_DIR};
 use crate::error::{ControllerError, io_error};
 use crate::raft::markers::{VoterState, read_small};
 use crate::raft::quorum::Status;
@@ -24,6 +24,30 @@ const PAUSES_RETENTION: &str = "pauses retention and compaction, because topic c
 /// A file cannot be read, or a snapshot holds an unknown record.
 pub fn verify(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<String>, ControllerError> {
     Ok(problems(&Inspection::read_all(fs, dir)?))
+}
+
+/// Fails where a node refuses to start with its metadata log, and logs the damage that it would
+/// repair. Changes nothing.
+///
+/// # Errors
+/// A file cannot be read, or the node is the only voter and has lost records.
+pub fn check_start(
+    config: &BootstrapConfig,
+    is_controller: bool,
+    fs: &dyn FileSystem,
+) -> Result<(), ControllerError> {
+    let Some(dir) = config.metadata_dir().map(|dir| dir.join(METADATA_DIR)) else { return Ok(()) };
+    if !fs.exists(&dir).map_err(io_error("find", &dir))? {
+        return Ok(());
+    }
+    let found = Inspection::read(fs, &dir)?;
+    if is_controller && found.is_sole_voter(config.node_id, &config.quorum) {
+        found.check_alone()?;
+    }
+    if let Some(loss) = &found.loss {
+        tracing::warn!("the metadata log is damaged: {loss}");
+    }
+    Ok(())
 }
 
 fn problems(found: &Inspection) -> Vec<String> {

@@ -1,6 +1,6 @@
-//! What a Kelda broker reports beyond Kafka's APIs: its recent activity, and group timelines.
+//! What a Kelda broker reports beyond Kafka's APIs: its activity, its health and group timelines.
 //!
-//! Both travel in tagged fields of DescribeCluster. Other brokers ignore these fields, and so does
+//! All travel in tagged fields of DescribeCluster. Other brokers ignore these fields, and so does
 //! a Kelda broker if the ACLs deny the request.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,8 @@ use crate::client::{Client, ClientError};
 pub const ACTIVITY_TAG: i32 = 10_000;
 /// A group id in the request. The response has its timeline. Needs DESCRIBE on the group.
 pub const TIMELINE_TAG: i32 = 10_001;
+/// Empty in the request. The response has the broker's [`health`]. Needs DESCRIBE on the cluster.
+pub const HEALTH_TAG: i32 = 10_002;
 
 /// The time between two samples. A sample's time is a multiple of it, on every broker.
 pub const INTERVAL_MS: i64 = 5_000;
@@ -83,6 +85,15 @@ pub fn activity(client: &mut Client) -> Result<Option<Vec<Sample>>, ClientError>
 /// As [`Client::call`].
 pub fn timeline(client: &mut Client, group: &str) -> Result<Option<Vec<u8>>, ClientError> {
     Ok(call(client, TIMELINE_TAG, Bytes::copy_from_slice(group.as_bytes()))?.map(Vec::from))
+}
+
+/// The problems and warnings of the connected broker, as the JSON of `GET /diagnosis`. `None` if
+/// the broker does not report them.
+///
+/// # Errors
+/// As [`Client::call`].
+pub fn health(client: &mut Client) -> Result<Option<Vec<u8>>, ClientError> {
+    Ok(call(client, HEALTH_TAG, Bytes::new())?.map(Vec::from))
 }
 
 #[cfg(test)]

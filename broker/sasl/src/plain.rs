@@ -33,7 +33,9 @@ impl Users {
         {
             let misread = Zeroizing::new(as_java_reads(password));
             let passwords = [password, &misread].map(|it| digest(&SHA256, it.as_bytes()));
-            users.entry(user.to_owned()).or_insert(User { name: user.to_owned(), passwords });
+            users
+                .entry(user.to_owned())
+                .or_insert_with(|| User { name: user.to_owned(), passwords });
         }
         for user in Vec::from_iter(users.values().cloned()) {
             users.entry(as_java_reads(&user.name)).or_insert(user);

@@ -3,10 +3,11 @@
 use std::rc::Rc;
 
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use kelda_client::report::{ACTIVITY_TAG, TIMELINE_TAG};
+use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, TIMELINE_TAG};
 
 use super::describe_cluster;
 use crate::core::Core;
+use crate::health;
 use crate::net::context::Context;
 
 /// Responds to DescribeCluster, with the reports that the request asks for.
@@ -19,6 +20,9 @@ pub(super) async fn describe(
     let (wanted, tags) = (&request.unknown_tagged_fields, &mut response.unknown_tagged_fields);
     if wanted.contains_key(&ACTIVITY_TAG) {
         tags.extend(core.shared.history.encode().map(|samples| (ACTIVITY_TAG, samples)));
+    }
+    if wanted.contains_key(&HEALTH_TAG) {
+        tags.insert(HEALTH_TAG, health::report::encode(&core.shared).into());
     }
     if let Some(Ok(group)) = wanted.get(&TIMELINE_TAG).map(|it| std::str::from_utf8(it)) {
         for owner in core.shared.placement.cores() {

@@ -53,7 +53,7 @@ pub fn main() -> ExitCode {
     }
     let result = match Cli::parse_from(&arguments).command {
         Command::Serve(serve) => serve.run(),
-        Command::Tool(tool) => tool.run(),
+        Command::Tool(tool) => tool.run_with(crate::server::preflight::run),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);

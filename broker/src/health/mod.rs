@@ -3,6 +3,7 @@
 
 pub(crate) mod peers;
 pub(crate) mod replicas;
+pub(crate) mod report;
 pub(crate) mod stall;
 pub(crate) mod watchdog;
 

@@ -128,13 +128,17 @@ fn levels() -> MutexGuard<'static, Levels> {
     ALL.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The levels that `KELDA_LOG` sets.
+pub(crate) fn from_environment() -> Result<BTreeMap<String, &'static str>, String> {
+    parse(&std::env::var_os("KELDA_LOG").unwrap_or_default().to_string_lossy())
+}
+
 /// Starts the log; what was logged before is lost.
 ///
 /// # Errors
 /// What is wrong with `KELDA_LOG`, and what would be valid.
 pub fn start(format: &str) -> Result<(), String> {
-    let text = std::env::var_os("KELDA_LOG").unwrap_or_default();
-    let given = parse(&text.to_string_lossy())?;
+    let given = from_environment()?;
     let mut levels = levels();
     levels.given = given;
     let (filter, handle) = reload::Layer::new(EnvFilter::new(levels.directives()));

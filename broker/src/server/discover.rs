@@ -131,6 +131,11 @@ struct Known {
     addresses: Vec<(String, u16)>,
 }
 
+/// Whether a start asks the controllers before it opens the log directories.
+pub(super) fn is_needed(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<bool, ServerError> {
+    Ok(known(config, fs)?.is_some())
+}
+
 /// Whom to ask; `None` where nothing is to be asked.
 fn known(config: &BrokerConfig, fs: &dyn FileSystem) -> Result<Option<Known>, ServerError> {
     let is_controller = config.roles.controller;

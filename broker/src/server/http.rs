@@ -112,6 +112,7 @@ impl Admin {
             .route("/readyz", get(ready))
             .route("/readyz/news", get(news))
             .route("/healthz", get(healthy))
+            .route("/diagnosis", get(diagnosis))
             .route("/groups/{group}/timeline", get(timeline))
             .with_state(Served { shared, meters, is_told: Arc::default() })
             .merge(console.unwrap_or_default());
@@ -221,6 +222,10 @@ async fn page(State(served): State<Served>) -> impl IntoResponse {
 
 async fn ready(State(served): State<Served>) -> (StatusCode, String) {
     readiness(&served.shared, StatusCode::OK)
+}
+
+async fn diagnosis(State(served): State<Served>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], health::report::encode(&served.shared))
 }
 
 /// As [`ready`], but a degraded broker fails the check.

@@ -8,6 +8,7 @@ pub mod discover;
 pub mod http;
 mod http_security;
 pub mod member;
+pub(crate) mod preflight;
 pub mod timers;
 
 use std::collections::BTreeMap;

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kelda_client::connect::PropertyArgs;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 
 use crate::admin;
+use crate::diagnosis::{Diagnosis, Report};
 
 /// How long a check goes on without news, and without an answer.
 const WATCH: Duration = Duration::from_secs(30);
@@ -46,14 +48,25 @@ impl Health {
                 Err(_) => (begin.elapsed() >= WATCH, PAUSE),
             };
             if is_over || !self.watch {
-                return say(answer?);
+                let (status, body) = answer?;
+                if !self.watch {
+                    advise(&Report::of_readiness(&body).with_warnings(&listener));
+                }
+                return say(status, &body);
             }
             sleep(pause);
         }
     }
 }
 
-fn say((status, body): (u16, String)) -> Result<(), CliError> {
+/// Prints the fixes on standard error, so that standard output stays the node's response.
+fn advise(report: &Report) {
+    for line in Diagnosis::of_report(report).paragraphs().flatten() {
+        eprintln!("{}", escape::line(&line));
+    }
+}
+
+fn say(status: u16, body: &str) -> Result<(), CliError> {
     match status {
         200 => body.lines().for_each(|line| super::say!("{line}")),
         204 => super::say!("ready"),

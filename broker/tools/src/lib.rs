@@ -8,10 +8,12 @@ mod balance;
 pub mod bench;
 mod cluster;
 mod consume;
+mod diagnosis;
 mod doctor;
 mod format;
 mod group;
 mod health;
+mod internal_topics;
 mod log;
 mod migrate;
 mod new_node;
@@ -31,6 +33,7 @@ mod user;
 use clap::Subcommand;
 use kelda_client::{CliError, refusal};
 
+pub use self::doctor::startup::{Preflight, Startup};
 use self::topic::{create_topic, delete_topics};
 
 /// A command that does not run a broker.
@@ -72,15 +75,23 @@ pub enum Tool {
 }
 
 impl Tool {
-    /// Runs the command.
+    /// Runs the command. `doctor` omits the checks that need the broker's code.
     ///
     /// # Errors
     /// The reason for the failure, with its exit code.
     pub fn run(self) -> Result<(), CliError> {
+        self.run_with(|_, _| {})
+    }
+
+    /// Runs the command, with the startup checks of a node for `doctor`.
+    ///
+    /// # Errors
+    /// The reason for the failure, with its exit code.
+    pub fn run_with(self, preflight: Preflight) -> Result<(), CliError> {
         match self {
             Self::Format(format) => format.run(),
             Self::Cluster(cluster) => cluster.run(),
-            Self::Doctor(doctor) => doctor.run(),
+            Self::Doctor(doctor) => doctor.run(preflight),
             Self::Topic(topic) => topic.run(),
             Self::Group(group) => group.run(),
             Self::Txn(txn) => txn.run(),

@@ -16,15 +16,19 @@ pub(crate) fn switch_to(log_dir: &Path) -> Result<(), CliError> {
     let found: Vec<_> = paths.iter().filter_map(|path| path.metadata().ok()).collect();
     let owner = found.first().filter(|it| it.uid() != 0 && geteuid().is_root());
     let Some(owner) = owner else { return Ok(()) };
-    let (uid, gid) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
-    let groups: Vec<_> = found.iter().map(|it| Gid::from_raw(it.gid())).collect();
-    set_thread_groups(&groups)
-        .and_then(|()| set_thread_res_gid(gid, gid, gid))
-        .and_then(|()| set_thread_res_uid(uid, uid, uid))
-        .map_err(|error| {
-            let (dir, uid) = (log_dir.display(), owner.uid());
-            CliError::Failed(format!("run this command as user {uid}, who owns {dir}: {error}"))
-        })
+    let groups: Vec<_> = found.iter().map(MetadataExt::gid).collect();
+    become_user(owner.uid(), owner.gid(), &groups).map_err(|error| {
+        let (dir, uid) = (log_dir.display(), owner.uid());
+        CliError::Failed(format!("run this command as user {uid}, who owns {dir}: {error}"))
+    })
+}
+
+/// Changes the user of this thread and of the threads that it starts, for good. Needs root.
+pub(crate) fn become_user(uid: u32, gid: u32, groups: &[u32]) -> rustix::io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    set_thread_groups(&Vec::from_iter(groups.iter().copied().map(Gid::from_raw)))?;
+    set_thread_res_gid(gid, gid, gid)?;
+    set_thread_res_uid(uid, uid, uid)
 }
 
 /// Whether all these directories exist and have one owner. Only root can format a new mount point

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{BrokerId, Offset};
 use storage::disk::{DirEntry, FileSystem, OpenMode};
 use storage::format::names::{self, PartitionDirKind, PartitionDirName};
 use storage::format::{epoch_checkpoint, partition_metadata};
@@ -58,19 +58,8 @@ pub(super) fn recover(
     if Safeguard::DamageDetection.is_disabled() {
         found.loss = None;
     }
-    if found.is_sole_voter(config) {
-        if let Some(loss) = &found.loss {
-            return Err(ControllerError::Corrupt(format!(
-                "{loss}. This node is the only voter, so it cannot fetch the records again. Restore {0} from a backup, or run `kelda log repair --apply {0}` to discard the rest of the log (without --apply it is a dry run)",
-                dir.display()
-            )));
-        }
-        if found.state.status == Status::Recovering && !found.state.loss_accepted {
-            return Err(ControllerError::Refused(format!(
-                "{} is incomplete, and this node knows no other voter to recover it from: set controller.quorum.voters or controller.quorum.bootstrap.servers",
-                dir.display()
-            )));
-        }
+    if config.is_controller && found.is_sole_voter(config.node_id, &config.quorum) {
+        found.check_alone()?;
         if std::mem::take(&mut found.state.loss_accepted) {
             found.state.skip_lost_epochs();
         }
@@ -160,13 +149,29 @@ impl Inspection {
         self.entries.iter().any(|entry| entry.name == name)
     }
 
-    fn is_sole_voter(&self, config: &ControllerConfig) -> bool {
-        config.is_controller
-            && match (&config.quorum, &self.state.voters[..]) {
-                (QuorumConfig::Joined(_), _) => false,
-                (QuorumConfig::Static(voters), []) => voters.len() == 1,
-                (_, voters) => voters.iter().all(|voter| voter.id == config.node_id.0),
-            }
+    pub(crate) fn is_sole_voter(&self, node: BrokerId, quorum: &QuorumConfig) -> bool {
+        match (quorum, &self.state.voters[..]) {
+            (QuorumConfig::Joined(_), _) => false,
+            (QuorumConfig::Static(voters), []) => voters.len() == 1,
+            (_, voters) => voters.iter().all(|voter| voter.id == node.0),
+        }
+    }
+
+    /// Fails unless a sole voter can start with this directory.
+    pub(crate) fn check_alone(&self) -> Result<(), ControllerError> {
+        if let Some(loss) = &self.loss {
+            return Err(ControllerError::Corrupt(format!(
+                "{loss}. This node is the only voter, so it cannot fetch the records again. Restore {0} from a backup, or run `kelda log repair --apply {0}` to discard the rest of the log (without --apply it is a dry run)",
+                self.dir.display()
+            )));
+        }
+        if self.state.status == Status::Recovering && !self.state.loss_accepted {
+            return Err(ControllerError::Refused(format!(
+                "{} is incomplete, and this node knows no other voter to recover it from: set controller.quorum.voters or controller.quorum.bootstrap.servers",
+                self.dir.display()
+            )));
+        }
+        Ok(())
     }
 
     /// Oldest first.

@@ -153,21 +153,20 @@ pub(super) fn check_voters(
     if let Some(promised) = promised.filter(|_| config.is_controller) {
         check_same(config, promised, &fixed)?;
     }
+    // A former voter that is now a broker. Its log ends before the change.
+    let was_voter = |voters: &[BrokerId]| {
+        !config.is_controller && voters.len() > 1 && voters.contains(&config.node_id)
+    };
     match recorded {
-        // A former voter that is now a broker. Its log ends before the change.
-        Some(voters)
-            if !config.is_controller && voters.len() > 1 && voters.contains(&config.node_id) =>
-        {
-            if promised.is_some() {
-                let why = format!(
-                    "not a controller: add that role to process.roles. If the other nodes no \
-                     longer list this voter, remove {METADATA_DIR}/quorum-state here"
-                );
-                return Err(refuse(config, voters, &why));
-            }
+        Some(voters) if !was_voter(voters) => check_fixed(config, voters)?,
+        Some(voters) if promised.is_some() => {
+            let why = format!(
+                "not a controller: add that role to process.roles. If the other nodes no longer \
+                 list this voter, remove {METADATA_DIR}/quorum-state here"
+            );
+            return Err(refuse(config, voters, &why));
         }
-        Some(voters) => check_fixed(config, voters)?,
-        None => {}
+        _ => {}
     }
     Ok(fixed.into_iter().map(|id| (id, None)).collect())
 }

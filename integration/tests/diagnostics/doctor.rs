@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{Run, kelda, misadvertised};
 
 /// The first finding of a check whose text contains `part`.
-fn finding(run: &Run, check: &str, part: &str) -> Result<Value> {
+pub(crate) fn finding(run: &Run, check: &str, part: &str) -> Result<Value> {
     let findings = run.json()?;
     let is_it = |it: &&Value| it["check"] == check && it["text"].to_string().contains(part);
     let found = findings.as_array().into_iter().flatten().find(is_it);
@@ -38,10 +38,11 @@ fn a_wrong_advertised_address_is_named() -> Result<()> {
 fn a_file_is_checked_before_the_first_start() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (file, data) = (folder.path().join("server.properties"), folder.path().join("new/data"));
-    let [own, other] = [free_port_pair(), free_port_pair()];
+    let [clients, own, other] = [(); 3].map(|()| free_port_pair());
     let settings = format!(
-        "node.id=1\nlog.dirs={}\nlisteners=PLAINTEXT://:9092,CONTROLLER://127.0.0.1:{own}\n\
-         advertised.listeners=PLAINTEXT://localhost:9092\ncontroller.listener.names=CONTROLLER\n\
+        "node.id=1\nlog.dirs={}\nlisteners=PLAINTEXT://:{clients},CONTROLLER://127.0.0.1:{own}\n\
+         advertised.listeners=PLAINTEXT://localhost:{clients}\nkelda.admin.listener=\n\
+         controller.listener.names=CONTROLLER\n\
          controller.quorum.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}\nnum.partitons=3\n",
         data.display()
     );
@@ -80,7 +81,7 @@ fn the_descriptor_limit_is_that_of_the_running_broker() -> Result<()> {
     let pid = broker.pid().context("a process")?;
     let limit = Rlimit { current: Some(1000), maximum: Some(1000) };
     prlimit(Some(Pid::from_raw(pid.try_into()?).context("a pid")?), Resource::Nofile, limit)?;
-    let run = kelda(&format!("doctor --json --override log.dirs={}", broker.data().display()))?;
+    let run = kelda(&format!("doctor --json {}", broker.settings().display()))?;
     let found = finding(&run, "descriptors", &format!("(process {pid}) may open 1000 files"))?;
     assert!(found["fix"].to_string().contains("LimitNOFILE"), "{found}");
     Ok(())

@@ -2,6 +2,8 @@
 
 mod doctor;
 mod groups;
+mod runbook;
+mod startup;
 mod status;
 
 use std::process::Command;

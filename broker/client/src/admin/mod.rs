@@ -9,6 +9,7 @@ mod problems;
 mod share;
 mod status;
 mod streams;
+mod symptoms;
 mod topology;
 
 use std::collections::BTreeMap;

@@ -8,7 +8,14 @@ use crate::client::name_of;
 /// A running voter fetches about twice a second.
 const VOTER_SILENCE_MS: i64 = 5_000;
 const EXAMPLES_MAX: usize = 5;
-const START_VOTERS: &str = "start a majority of the controllers, and check that they reach each other's controller listeners";
+pub(super) const START_VOTERS: &str = "start a majority of the controllers, and check that they \
+    reach each other's controller listeners; if a majority has lost its disks, follow \
+    \"A majority of voters lost their metadata\" in docs/runbook.md";
+pub(super) const NO_LEADER: &str = "start the brokers that hold the replicas, with their disks; if \
+    those copies are gone for good, `kafka-leader-election --election-type unclean` elects a \
+    remaining replica and may lose records";
+pub(super) const OFFLINE_LOG_DIR: &str =
+    "the broker's log names the I/O error; repair or replace the disk, and restart the broker";
 
 /// The part of a cluster that has a problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +96,7 @@ impl Status {
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(quorum(&self.quorum));
-        problems.extend(self.brokers.iter().filter_map(|it| broker(it, &self.brokers)));
+        problems.extend(self.brokers.iter().filter_map(|it| broker(it, self)));
         for it in &self.brokers {
             if let Some(error) = &it.log_dirs_error {
                 problems.push(Area::Disks.degraded(
@@ -113,9 +120,7 @@ impl Status {
             "offline (no leader)",
             match self.quorum {
                 QuorumState::Lost(_) => "restore the quorum, which elects the leaders",
-                _ => {
-                    "start the brokers that hold the replicas; an unclean election may lose records"
-                }
+                _ => NO_LEADER,
             },
         );
         add(
@@ -187,17 +192,43 @@ fn quorum(state: &QuorumState) -> Option<Problem> {
     }
 }
 
-fn broker(status: &BrokerStatus, all: &[BrokerStatus]) -> Option<Problem> {
+/// The fix for a fenced broker. It names a decommission only where that command accepts it.
+fn restore_broker(id: i32, cluster: &Status) -> String {
+    let start =
+        format!("start broker {id}; if it does not start, run `kelda doctor FILE` on its host");
+    let quorum = match &cluster.quorum {
+        // Empty nodes that form a majority would start a new cluster.
+        QuorumState::Active(it)
+            if it.voters.iter().filter(|v| it.is_fetching(v)).count() * 2 > it.voters.len() =>
+        {
+            it
+        }
+        _ => return start,
+    };
+    let is_open =
+        |it: &&BrokerStatus| !(it.broker.is_fenced || it.is_cordoned || it.is_in_maintenance);
+    let open: Vec<_> = cluster.brokers.iter().filter(is_open).map(|it| it.broker.id).collect();
+    let mut own = cluster.partitions.values().filter(|it| it.replicas.contains(&id));
+    if own.clone().any(|it| it.leader.is_none()) {
+        return format!("{start}; keep its disks, which its offline partitions need");
+    }
+    let can_move = own.all(|it| open.iter().any(|other| !it.replicas.contains(other)));
+    let replace =
+        format!("start a replacement with node.id={id}, the same addresses and empty disks");
+    if can_move && quorum.voters.iter().all(|voter| voter.id != id) {
+        format!("{start}; if it is gone for good, run `kelda broker decommission {id} --execute`")
+    } else {
+        format!("{start}; if it is gone for good, {replace}")
+    }
+}
+
+fn broker(status: &BrokerStatus, cluster: &Status) -> Option<Problem> {
     let broker = &status.broker;
     let id = broker.id;
     if broker.is_fenced {
-        return Some(Area::Brokers.degraded(
-            format!("{broker} is fenced"),
-            format!(
-                "start broker {id}, or run `kelda health` on its host; if it is gone for good, \
-                 run `kelda broker decommission {id}`"
-            ),
-        ));
+        return Some(
+            Area::Brokers.degraded(format!("{broker} is fenced"), restore_broker(id, cluster)),
+        );
     }
     let advertise = format!(
         "set advertised.listeners on broker {id} to a host and port at which clients reach it"
@@ -210,7 +241,8 @@ fn broker(status: &BrokerStatus, all: &[BrokerStatus]) -> Option<Problem> {
         let text = format!("{broker} is unreachable at its advertised address: {error}");
         return Some(Area::Brokers.outage(text, format!("if the broker is running, {advertise}")));
     }
-    let mut others = all.iter().map(|it| &it.broker).filter(|it| !it.is_fenced && it.id < id);
+    let mut others =
+        cluster.brokers.iter().map(|it| &it.broker).filter(|it| !it.is_fenced && it.id < id);
     let twin = others.find(|other| other.address == broker.address)?;
     let text = format!("{broker} advertises the same address as broker {}", twin.id);
     Some(Area::Brokers.outage(text, advertise))
@@ -221,7 +253,7 @@ fn log_dir(id: i32, dir: &LogDir) -> Option<Problem> {
     if dir.error_code != 0 {
         return Some(Area::Disks.degraded(
             format!("{subject} is offline ({})", name_of(dir.error_code)),
-            "the broker's log names the I/O error; repair or replace the disk, and restart the broker",
+            OFFLINE_LOG_DIR,
         ));
     }
     dir.is_full().then(|| {
@@ -235,7 +267,7 @@ fn log_dir(id: i32, dir: &LogDir) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::Broker;
+    use crate::admin::{Broker, Partition};
 
     fn with_voters(silences: &[Option<i64>]) -> Status {
         let voters = (1..).zip(silences).map(|(id, silence)| QuorumMember {
@@ -281,6 +313,27 @@ mod tests {
                 "log directory /c of broker 1 is offline (KAFKA_STORAGE_ERROR)",
             ]
         );
+    }
+
+    #[test]
+    fn a_decommission_is_advised_only_where_it_works() {
+        let fix = |dead: i32, silences: &[Option<i64>], replicas: &[i32], leader| {
+            let broker = |id| BrokerStatus {
+                broker: Broker { id, is_fenced: id == dead, ..Broker::default() },
+                ..BrokerStatus::default()
+            };
+            let partition =
+                Partition { leader, replicas: replicas.to_vec(), ..Partition::default() };
+            let (brokers, partitions) =
+                ((1..=4).map(broker).collect(), [(("t".to_owned(), 0), partition)].into());
+            restore_broker(dead, &Status { brokers, partitions, ..with_voters(silences) })
+        };
+        let all = [Some(0); 3];
+        assert!(fix(4, &all, &[1, 2, 4], Some(1)).contains("decommission 4"));
+        assert!(fix(4, &all, &[1, 2, 3, 4], Some(1)).contains("replacement with node.id=4"));
+        assert!(fix(3, &[Some(0), Some(0), None], &[1, 3], Some(1)).contains("replacement"));
+        assert!(fix(4, &all, &[4], None).contains("keep its disks"));
+        assert!(!fix(3, &[Some(0), None, None], &[1, 3], Some(1)).contains("gone for good"));
     }
 
     #[test]

@@ -3,14 +3,14 @@
 use controller::acl::AclOperation::Describe;
 use controller::acl::ResourceType::{Group, Topic};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use kelda_client::report::{ACTIVITY_TAG, TIMELINE_TAG};
+use kelda_client::report::{ACTIVITY_TAG, HEALTH_TAG, TIMELINE_TAG};
 use serde_json::Value;
 
 use crate::authorization::Caller;
 
 pub(super) fn remove_denied(caller: &Caller<'_>, request: &mut DescribeClusterRequest) {
     request.unknown_tagged_fields.retain(|tag, value| match *tag {
-        ACTIVITY_TAG => caller.allows_cluster(Describe),
+        ACTIVITY_TAG | HEALTH_TAG => caller.allows_cluster(Describe),
         TIMELINE_TAG => {
             std::str::from_utf8(value).is_ok_and(|group| caller.allows(Describe, Group, group))
         }

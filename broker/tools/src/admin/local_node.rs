@@ -16,7 +16,7 @@ const LISTENER: &str = "KELDA_ADMIN";
 const IMAGE_FILES: [&str; 2] =
     ["/mnt/shared/config/server.properties", "/etc/kafka/kafka.properties"];
 
-pub(super) struct LocalNode(Settings);
+pub(super) struct LocalNode(pub(super) Settings);
 
 fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
@@ -98,7 +98,8 @@ impl LocalNode {
             }
         }
         if usable.is_empty() {
-            let reason = error.map_or("it names no key store".to_owned(), |it| it.to_string());
+            let reason =
+                error.map_or_else(|| "it names no key store".to_owned(), |it| it.to_string());
             return Err(CliError::Unhealthy(format!(
                 "the node's environment turns on TLS for the admin listener, but {reason}; pass \
                  --admin https://HOST:PORT with a trust store"

@@ -11,6 +11,7 @@ use kelda_client::client::host_and_port;
 use kelda_client::error::CliError;
 use kelda_client::properties::Properties;
 use kelda_client::{Security, transport};
+use kelda_config::BrokerConfig;
 use kelda_tls::{Side, explain_io, looks_like_tls};
 
 use self::local_node::LocalNode;
@@ -43,9 +44,27 @@ impl Listener {
     /// with `kelda.admin.password`; SASL credentials are never sent here.
     ///
     /// For an address on this host, the node's own settings supply what the caller leaves open.
-    pub(super) fn new(admin: &str, mut properties: Properties) -> Result<Self, CliError> {
+    pub(super) fn new(admin: &str, properties: Properties) -> Result<Self, CliError> {
+        Self::with_node(admin, properties, LocalNode::at(&host_and_port(admin, DEFAULT_PORT)))
+    }
+
+    /// The admin listener of a node on this host, unless its settings disable it.
+    pub(super) fn of_node(
+        config: &BrokerConfig,
+        properties: Properties,
+    ) -> Result<Option<Self>, CliError> {
+        let node = LocalNode((*config.settings).clone());
+        let address = node.address().unwrap_or_else(|| format!("localhost:{DEFAULT_PORT}"));
+        let open = || Self::with_node(&address, properties, Some(node));
+        config.admin_listener.is_some().then(open).transpose()
+    }
+
+    fn with_node(
+        admin: &str,
+        mut properties: Properties,
+        node: Option<LocalNode>,
+    ) -> Result<Self, CliError> {
         let address = host_and_port(admin, DEFAULT_PORT);
-        let node = LocalNode::at(&address);
         let securities = match &node {
             Some(node) if node.uses_tls() && !admin.contains("://") => node.tls()?,
             _ => {

@@ -5,7 +5,7 @@ mod status;
 use clap::{Args, Subcommand};
 use kelda_client::error::CliError;
 
-pub(crate) use self::status::Wait;
+pub(crate) use self::status::Probe;
 
 #[derive(Debug, Args)]
 pub(super) struct Command {

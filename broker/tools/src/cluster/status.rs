@@ -5,13 +5,16 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::HumanBytes;
 use kelda_client::admin::{
-    BrokerStatus, Cluster, LogDir, PROBE_TIMEOUT, Place, Quorum, QuorumMember, QuorumState, Status,
+    BrokerStatus, LogDir, PROBE_TIMEOUT, Place, Quorum, QuorumMember, QuorumState, Status,
 };
 use kelda_client::client::name_of;
-use kelda_client::connect::{Connect, ConnectArgs};
+use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use serde_json::{Value, json};
 
+use crate::admin::Listener;
+use crate::diagnosis::Diagnosis;
 use crate::group::table;
 use crate::{counted, say};
 
@@ -20,14 +23,15 @@ pub(super) struct Command {
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
-    wait: Wait,
+    probe: Probe,
     /// Print a JSON object.
     #[arg(long)]
     json: bool,
 }
 
+/// How `cluster status` and `doctor` query the nodes.
 #[derive(Debug, Args)]
-pub(crate) struct Wait {
+pub(crate) struct Probe {
     /// Seconds within which the active controller and each broker must respond.
     #[arg(
         long,
@@ -36,29 +40,44 @@ pub(crate) struct Wait {
         value_parser = clap::value_parser!(u64).range(1..=3600)
     )]
     wait: u64,
+    /// Also query this admin listener, on which a node that serves no clients gives the reason.
+    /// Start with https:// for TLS.
+    #[arg(long, value_name = "HOST:PORT")]
+    admin: Option<String>,
 }
 
-impl Wait {
-    /// Connects to a cluster and collects its status.
-    pub(crate) fn status(&self, connect: &Connect) -> Result<(Cluster, Status), CliError> {
-        let within = Duration::from_secs(self.wait);
-        let mut cluster = Cluster::connect_within(connect, within)?;
-        let status = cluster.status(within)?;
-        Ok((cluster, status))
+impl Probe {
+    pub(crate) fn within(&self) -> Duration {
+        Duration::from_secs(self.wait)
+    }
+
+    pub(crate) fn admin(&self, connect: &ConnectArgs) -> Result<Option<Listener>, CliError> {
+        self.admin
+            .as_ref()
+            .map(|admin| Listener::new(admin, connect.properties.load()?))
+            .transpose()
     }
 }
 
 impl Command {
     pub(super) fn run(self) -> Result<(), CliError> {
-        let (_, status) = self.wait.status(&self.connect.load()?)?;
-        let problems = status.problems().len();
+        let (connect, admin) = (self.connect.load()?, self.probe.admin(&self.connect)?);
+        let (connected, diagnosis) =
+            Diagnosis::of_cluster(&connect, self.probe.within(), admin.as_ref());
+        let (_, status) = connected.inspect_err(|_| {
+            diagnosis.paragraphs().flatten().for_each(|line| eprintln!("{}", escape::line(&line)));
+        })?;
+        let problems = diagnosis.problems.len();
         // The absence of problems proves nothing about what could not be checked.
         let is_unknown = problems == 0 && !gaps(&status).is_empty();
-        let health = if is_unknown { "unknown" } else { status.health() };
+        let health = if is_unknown { "unknown" } else { diagnosis.health() };
         if self.json {
-            say!("{}", to_json(&status, health));
+            say!("{}", to_json(&status, &diagnosis, health));
         } else {
             print(&status, health);
+            for [text, fix] in diagnosis.paragraphs() {
+                ["", &text, &fix].iter().for_each(|line| say!("{line}"));
+            }
         }
         if is_unknown {
             return Err(CliError::Failed(format!("not checked: {}", gaps(&status).join("; "))));
@@ -177,11 +196,6 @@ fn print(status: &Status, health: &str) {
         })
     });
     section(&["BROKER", "STATE", "LOG DIRECTORY", "LOGS", "FREE", "TOTAL"], directories);
-    for problem in status.problems() {
-        say!("");
-        say!("Problem: {}", problem.text);
-        say!("Fix:     {}", problem.fix);
-    }
 }
 
 fn quorum_json(state: &QuorumState) -> Value {
@@ -234,7 +248,7 @@ fn broker_json(status: &BrokerStatus) -> Value {
     })
 }
 
-fn to_json(status: &Status, health: &str) -> Value {
+fn to_json(status: &Status, diagnosis: &Diagnosis, health: &str) -> Value {
     let partition = |place: &Place| {
         let it = status.partitions.get(place).cloned().unwrap_or_default();
         json!({
@@ -245,9 +259,13 @@ fn to_json(status: &Status, health: &str) -> Value {
             "isr": it.isr,
         })
     };
-    let problems = status.problems().into_iter().map(
+    let problems = diagnosis.problems.iter().map(
         |it| json!({"area": it.area.name(), "outage": it.is_outage, "text": it.text, "fix": it.fix}),
     );
+    let warnings = diagnosis
+        .warnings
+        .iter()
+        .map(|it| json!({"area": it.area.name(), "text": it.text, "fix": it.fix}));
     json!({
         "cluster_id": status.cluster_id,
         "health": health,
@@ -261,5 +279,6 @@ fn to_json(status: &Status, health: &str) -> Value {
         "reassigning": status.reassignments.keys().map(partition).collect::<Value>(),
         "unchecked": gaps(status),
         "problems": problems.collect::<Value>(),
+        "warnings": warnings.collect::<Value>(),
     })
 }

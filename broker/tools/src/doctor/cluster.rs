@@ -1,6 +1,7 @@
 //! Checks of a running cluster, as a client on this host sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kelda_client::admin::{Area, Configs, Quorum, QuorumState, Status, examples};
 use kelda_client::clock::wall_clock;
@@ -8,8 +9,9 @@ use kelda_client::connect::Connect;
 use kelda_client::error::CliError;
 
 use super::{Check, Finding};
-use crate::cluster::Wait;
+use crate::admin::Listener;
 use crate::counted;
+use crate::diagnosis::Diagnosis;
 
 const CONNECTION: Check = Check("connection");
 const REPLICATION: Check = Check("replication");
@@ -20,46 +22,54 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 const DURABILITY: &str = "kelda.durability";
 const CLOCK_OFFSET_MAX_MS: i64 = 5_000;
 
-pub(super) fn check(connect: &Connect, wait: &Wait) -> Vec<Finding> {
-    inspect(connect, wait).unwrap_or_else(|error| {
-        let fix = match error {
-            CliError::TimedOut(_) => {
-                "start the broker, or pass its address with -b HOST:PORT; a broker in a cluster \
-                 serves clients only after it has reached the active controller"
-            }
-            _ => "correct the address or the client properties (--command-config FILE)",
-        };
-        vec![CONNECTION.fail(error.to_string(), fix)]
-    })
-}
-
-fn inspect(connect: &Connect, wait: &Wait) -> Result<Vec<Finding>, CliError> {
+pub(super) fn check(connect: &Connect, within: Duration, admin: Option<&Listener>) -> Vec<Finding> {
     let before_ms = wall_clock().0;
-    let (mut cluster, status) = wait.status(connect)?;
-    let after_ms = wall_clock().0;
-    let keys = [MIN_ISR, UNCLEAN, DURABILITY];
-    let configs = cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?;
+    let (connected, diagnosis) = Diagnosis::of_cluster(connect, within, admin);
+    let after_ms = wall_clock().0.max(before_ms);
+    let inspected = connected.and_then(|(mut cluster, status)| {
+        let keys = [MIN_ISR, UNCLEAN, DURABILITY];
+        Ok((cluster.reconnecting(|it| it.topic_configs(status.topics(), &keys))?, status))
+    });
+    let (configs, status) = match inspected {
+        Ok(inspected) => inspected,
+        Err(error) => {
+            let fix = match error {
+                CliError::TimedOut(_) => "start the broker, or pass its address with -b HOST:PORT",
+                _ => "correct the address or the client properties (--command-config FILE)",
+            };
+            return [vec![CONNECTION.fail(error.to_string(), fix)], findings(&diagnosis)].concat();
+        }
+    };
     let protocol = connect.security.protocol().name();
     let mut findings =
         vec![CONNECTION.ok(format!("cluster {} over {protocol}", status.cluster_id))];
-    findings.extend(Area::ALL.into_iter().flat_map(|area| health(&status, area)));
+    findings.extend(Area::ALL.into_iter().flat_map(|area| health(&status, &diagnosis, area)));
     findings.extend(replication(&status, &configs));
     if let QuorumState::Active(Quorum { now_ms: Some(now_ms), .. }) = status.quorum {
-        findings.push(clock(now_ms - now_ms.clamp(before_ms, after_ms.max(before_ms))));
+        findings.push(clock(now_ms - now_ms.clamp(before_ms, after_ms)));
     }
-    Ok(findings)
+    findings
 }
 
-/// The problems of `kelda cluster status` in one area, and the risks that it does not report.
-fn health(status: &Status, area: Area) -> Vec<Finding> {
-    let check = Check(area.name());
-    let problems = status.problems().into_iter().filter(|problem| problem.area == area);
-    let mut findings: Vec<_> = problems.map(|it| check.fail(it.text, it.fix)).collect();
+/// A failure for each problem, and a warning for each warning.
+pub(super) fn findings(diagnosis: &Diagnosis) -> Vec<Finding> {
+    let failures =
+        diagnosis.problems.iter().map(|it| Check(it.area.name()).fail(&it.text, &it.fix));
+    let warnings =
+        diagnosis.warnings.iter().map(|it| Check(it.area.name()).warn(&it.text, &it.fix));
+    failures.chain(warnings).collect()
+}
+
+/// The diagnosis of one area, and the risks that `kelda cluster status` does not report.
+fn health(status: &Status, diagnosis: &Diagnosis, area: Area) -> Vec<Finding> {
+    let (check, mut findings) = (Check(area.name()), findings(diagnosis));
+    findings.retain(|finding| finding.check == check);
     let brokers = counted(status.brokers.len(), "broker");
     let passed = match (area, &status.quorum) {
         (Area::Quorum | Area::Disks, QuorumState::Denied) => {
             let fix = "run this command as a principal with DESCRIBE on the cluster";
-            return vec![check.warn("not checked: the ACLs deny it", fix)];
+            findings.push(check.warn("not checked: the ACLs deny it", fix));
+            return findings;
         }
         (Area::Quorum, QuorumState::Active(quorum)) => {
             let voters = counted(quorum.voters.len(), "voter");

@@ -31,10 +31,15 @@ const FSYNC_SLOW: Duration = Duration::from_millis(10);
 const FSYNC_SAMPLES: usize = 21;
 const FSYNC_TIME_MAX: Duration = Duration::from_secs(2);
 
-pub(super) fn check(config: &BrokerConfig) -> Vec<Finding> {
+/// The log directories and the metadata log directory.
+pub(super) fn directories(config: &BrokerConfig) -> Vec<PathBuf> {
     let mut directories = config.log_dirs.clone();
     directories.extend(config.metadata_log_dir.clone().filter(|it| !config.log_dirs.contains(it)));
-    let mut findings = vec![descriptors(&directories)];
+    directories
+}
+
+pub(super) fn check(config: &BrokerConfig) -> Vec<Finding> {
+    let (directories, mut findings) = (directories(config), Vec::new());
     for (index, path) in directories.iter().enumerate() {
         let (refusal, file_system) = match open_engine(EngineSetting::Auto, existing(path)) {
             Ok((_, report)) => (report.refusal, report.file_system),
@@ -53,17 +58,17 @@ fn existing(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or_else(|| Path::new("."))
 }
 
-/// The broker that holds the lock of a log directory.
-fn lock_holder(directory: &Path) -> Option<Process> {
-    let file = File::open(directory.join(LOCK)).ok()?;
-    let lock = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
-    Process::new(lock.pid?.as_raw_nonzero().get()).ok()
+/// The lock that a running node holds on one of its directories.
+pub(super) fn lock(directories: &[PathBuf]) -> Option<Flock> {
+    directories.iter().find_map(|directory| {
+        let file = File::open(directory.join(LOCK)).ok()?;
+        fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()?
+    })
 }
 
 /// Checks the running broker if there is one, because a service has limits of its own.
-fn descriptors(directories: &[PathBuf]) -> Finding {
-    let running = directories.iter().find_map(|directory| {
-        let process = lock_holder(directory)?;
+pub(super) fn descriptors(directories: &[PathBuf], process: Option<&Process>) -> Finding {
+    let running = process.and_then(|process| {
         let limit = match process.limits().ok()?.max_open_files.soft_limit {
             LimitValue::Unlimited => u64::MAX,
             LimitValue::Value(limit) => limit,
@@ -148,7 +153,7 @@ fn directory(config: &BrokerConfig, path: &Path, file_system: &str) -> Vec<Findi
             format!(
                 "{subject}; it belongs to root, so the service's user {USER} may be unable to write"
             ),
-            format!("chown -R {USER}: {name}, and run this command with sudo -u {USER}"),
+            format!("chown -R {USER}: {name}, and run this command with --user {USER}"),
         ),
         "tmpfs" => DIRECTORY.warn(format!("{subject}; a reboot erases it"), durable),
         "overlayfs" => DIRECTORY.warn(format!("{subject}; it ends with its container"), durable),

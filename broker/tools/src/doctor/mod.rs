@@ -4,6 +4,8 @@
 mod cluster;
 mod host;
 mod settings;
+pub(crate) mod startup;
+mod user;
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +13,14 @@ use clap::Args;
 use kelda_client::connect::ConnectArgs;
 use kelda_client::error::CliError;
 use kelda_config::{BrokerConfig, ConfigError};
+use procfs::process::Process;
 use serde_json::{Value, json};
 
-use crate::cluster::Wait;
+use self::startup::{Preflight, Startup};
+use self::user::User;
+use crate::admin::Listener;
+use crate::cluster::Probe;
+use crate::diagnosis::Diagnosis;
 use crate::{counted, node_config, say};
 
 #[derive(Debug, Args)]
@@ -24,6 +31,9 @@ pub(super) struct Doctor {
     /// Override a setting of the file or the environment. Repeatable.
     #[arg(long = "override", value_name = "NAME=VALUE")]
     overrides: Vec<String>,
+    /// Check files as this user. Default: the user of the running node, or the owner of its data.
+    #[arg(long, value_name = "NAME|ID")]
+    user: Option<String>,
     /// Exit with 6 after a warning too.
     #[arg(long)]
     strict: bool,
@@ -31,9 +41,17 @@ pub(super) struct Doctor {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    wait: Wait,
+    probe: Probe,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+/// The node whose settings are checked.
+#[derive(Clone, Copy)]
+struct Node {
+    /// Whether the command names its settings. The ports of the defaults may be another node's.
+    is_named: bool,
+    is_running: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,16 +107,42 @@ fn is_address(file: &Path) -> bool {
     file.to_string_lossy().rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
+fn invalid(error: &ConfigError) -> Vec<Finding> {
+    let fix = "correct the setting; the node does not start with it";
+    error.to_string().lines().map(|line| settings::CONFIG.fail(line.trim(), fix)).collect()
+}
+
 impl Doctor {
-    pub(super) fn run(self) -> Result<(), CliError> {
+    pub(super) fn run(self, preflight: Preflight) -> Result<(), CliError> {
         let names_node = self.file.is_some() || !self.overrides.is_empty();
         let names_cluster = self.connect.names_servers(&self.connect.properties.load()?);
+        let mut admin = self.probe.admin(&self.connect)?;
+        let names_nothing = !names_node && !names_cluster && admin.is_none();
         let mut findings = Vec::new();
-        if names_node || !names_cluster {
-            findings.extend(self.check_node()?);
+        if names_node || names_nothing {
+            match self.load() {
+                Ok(config) => {
+                    findings = self.check_node(&config, preflight, names_node, &mut admin)?
+                }
+                Err(error @ ConfigError::Invalid(_)) => findings = invalid(&error),
+                Err(error @ ConfigError::Read { .. })
+                    if self.file.as_deref().is_some_and(is_address) =>
+                {
+                    let hint = "to check a cluster, use -b HOST:PORT";
+                    return Err(CliError::NotFound(format!("{error}; {hint}")));
+                }
+                Err(error) => return Err(node_config::to_cli_error(error)),
+            }
         }
-        if names_cluster || !names_node {
-            findings.extend(cluster::check(&self.connect.load()?, &self.wait));
+        if names_cluster || names_nothing {
+            findings.extend(cluster::check(
+                &self.connect.load()?,
+                self.probe.within(),
+                admin.as_ref(),
+            ));
+        } else if let Some(admin) = &admin {
+            let own = cluster::findings(&Diagnosis::of_node(admin));
+            findings.extend(Check("brokers").or_ok(own, "the running node reports no problem"));
         }
         self.print(&findings);
         let count = |level| findings.iter().filter(|finding| finding.level == level).count();
@@ -113,21 +157,38 @@ impl Doctor {
         Ok(())
     }
 
-    fn check_node(&self) -> Result<Vec<Finding>, CliError> {
-        match BrokerConfig::load(self.file.as_deref(), &self.overrides) {
-            Ok(config) => Ok([settings::check(&config), host::check(&config)].concat()),
-            Err(error @ ConfigError::Invalid(_)) => {
-                let fix = "correct the setting; the node does not start with it";
-                let problems = error.to_string();
-                Ok(problems.lines().map(|line| settings::CONFIG.fail(line.trim(), fix)).collect())
-            }
-            Err(error @ ConfigError::Read { .. })
-                if self.file.as_deref().is_some_and(is_address) =>
-            {
-                Err(CliError::NotFound(format!("{error}; to check a cluster, use -b HOST:PORT")))
-            }
-            Err(error) => Err(node_config::to_cli_error(error)),
+    fn load(&self) -> Result<BrokerConfig, ConfigError> {
+        BrokerConfig::load(self.file.as_deref(), &self.overrides)
+    }
+
+    /// Sets `admin` to the admin listener of a running node, unless the command names one.
+    fn check_node(
+        &self,
+        config: &BrokerConfig,
+        preflight: Preflight,
+        is_named: bool,
+        admin: &mut Option<Listener>,
+    ) -> Result<Vec<Finding>, CliError> {
+        let directories = host::directories(config);
+        let lock = host::lock(&directories);
+        let node = Node { is_named, is_running: lock.is_some() };
+        let process = lock.and_then(|lock| Process::new(lock.pid?.as_raw_nonzero().get()).ok());
+        if admin.is_none() && node.is_running {
+            *admin = Listener::of_node(config, self.connect.properties.load()?)?;
         }
+        // The host checks write to each disk, and would hang with it.
+        let readiness = admin.as_ref().and_then(|admin| admin.get("/readyz").ok());
+        let is_stalled = readiness.is_some_and(|(_, body)| body.starts_with("stalled"));
+        let named = self.user.as_deref().map(User::named).transpose()?;
+        let user = named.or_else(|| User::of_node(process.as_ref(), &directories));
+        let mut findings = user::check_as(user.as_ref(), || {
+            // That user must also be able to read the file, and the secrets that it refers to.
+            let settings = self.load().map_or_else(|it| invalid(&it), |it| settings::check(&it));
+            let host = if is_stalled { Vec::new() } else { host::check(config) };
+            [settings, Startup::check(preflight, config, node), host].concat()
+        })?;
+        findings.push(host::descriptors(&directories, process.as_ref()));
+        Ok(findings)
     }
 
     fn print(&self, findings: &[Finding]) {

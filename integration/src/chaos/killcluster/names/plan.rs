@@ -41,7 +41,7 @@ impl Answers {
 
 /// Which nodes restart, and with which addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Move {
+pub(super) enum Change {
     OneStays,
     OneMoves,
     TwoSwap,
@@ -61,7 +61,7 @@ pub(super) enum Stop {
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) answers: Answers,
-    pub(super) change: Move,
+    pub(super) change: Change,
     pub(super) stop: Stop,
     /// The nodes that restart, counted from 0.
     pub(super) nodes: Vec<usize>,
@@ -70,7 +70,7 @@ pub(super) struct Plan {
 impl Plan {
     /// With `is_first`, all nodes change their addresses before the names do.
     pub(super) fn draw(random: &mut Rng, is_first: bool) -> Self {
-        use Move::{AllMove, AllRotate, OneMoves, OneStays, TwoSwap};
+        use Change::{AllMove, AllRotate, OneMoves, OneStays, TwoSwap};
         let (answers, changes): (&[_], &[_]) = if is_first {
             (&[Answers::Stale], &[AllRotate, AllMove])
         } else {
@@ -99,8 +99,8 @@ impl Plan {
         // An unused address times out, or has no route.
         const GONE: &[&str] = &["timed out", "connection failed"];
         match (self.answers, self.change) {
-            (Answers::OtherNode, _) | (Answers::Stale, Move::AllRotate) => Some(WRONG),
-            (Answers::Nowhere, _) | (Answers::Stale, Move::AllMove) => Some(GONE),
+            (Answers::OtherNode, _) | (Answers::Stale, Change::AllRotate) => Some(WRONG),
+            (Answers::Nowhere, _) | (Answers::Stale, Change::AllMove) => Some(GONE),
             (Answers::NoSuchName | Answers::ServerFailure | Answers::Silent, _) => {
                 Some(&["name not resolved"])
             }

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result};
 use kelda_tls::ca::Authority;
 
-use super::plan::{Answers, Move};
+use super::plan::{Answers, Change};
 use crate::harness::dns::{NameServers, Records, Service};
 use crate::harness::{Broker, Cluster, Network};
 
@@ -75,11 +75,11 @@ impl Site {
     }
 
     /// Chooses the next addresses of these detached nodes.
-    pub(super) fn reassign(&mut self, change: Move, nodes: &[usize]) {
+    pub(super) fn reassign(&mut self, change: Change, nodes: &[usize]) {
         let before = self.addresses;
         for (place, node) in nodes.iter().enumerate() {
             self.addresses[*node] = match change {
-                Move::OneMoves | Move::AllMove => {
+                Change::OneMoves | Change::AllMove => {
                     self.last_assigned += 1;
                     self.last_assigned
                 }

@@ -1,0 +1,69 @@
+//! The results of the checks that a node makes when it starts. The broker crate has the checks.
+
+use kelda_client::admin::Problem;
+use kelda_config::BrokerConfig;
+
+use super::{Check, Finding};
+
+/// Runs the startup checks of a node without starting it, and without changing a file.
+pub type Preflight = fn(&BrokerConfig, &mut Startup);
+
+/// Collects the results of a [`Preflight`].
+#[derive(Debug)]
+pub struct Startup {
+    is_running: bool,
+    binds: bool,
+    findings: Vec<Finding>,
+}
+
+impl Startup {
+    pub(super) fn check(
+        preflight: Preflight,
+        config: &BrokerConfig,
+        node: super::Node,
+    ) -> Vec<Finding> {
+        let (is_running, binds) = (node.is_running, node.is_named && !node.is_running);
+        let mut startup = Self { is_running, binds, findings: Vec::new() };
+        preflight(config, &mut startup);
+        startup.findings
+    }
+
+    /// Whether a process holds the node's log directories, so that their logs are changing.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    /// Whether the node's ports are expected to be free.
+    #[must_use]
+    pub fn binds(&self) -> bool {
+        self.binds
+    }
+
+    /// Records one check: the warnings that a start logs, and then what passed or the error with
+    /// which the node exits.
+    pub fn record(
+        &mut self,
+        name: &'static str,
+        warnings: Vec<String>,
+        result: Result<&str, String>,
+    ) {
+        let check = Check(name);
+        let fix = |text: &str, other: &str| {
+            Problem::recognize(text).map_or_else(|| other.to_owned(), |it| it.fix)
+        };
+        let warn =
+            |text: &String| check.warn(text, fix(text, "the node starts, and logs this warning"));
+        let mut findings: Vec<_> = warnings.iter().map(warn).collect();
+        if let Err(error) = &result {
+            // A line that ends with a colon introduces the others.
+            let lines = error.lines().map(str::trim).filter(|line| !line.ends_with(':'));
+            findings.extend(
+                lines.map(|line| {
+                    check.fail(line, fix(line, "correct this; the node does not start"))
+                }),
+            );
+        }
+        self.findings.extend(check.or_ok(findings, result.unwrap_or_default()));
+    }
+}

@@ -1,0 +1,130 @@
+//! `kelda doctor FILE` fails where `kelda serve FILE` refuses to start.
+
+use std::fs::{self, Permissions};
+use std::net::TcpListener;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use integration::harness::{Broker, Kind, free_port_pair, skip};
+use kelda_tls::ca::Authority;
+
+use crate::doctor::finding;
+use crate::{Run, kelda};
+
+const NOBODY: u32 = 65_534;
+
+fn beside(node: &Broker, name: &str) -> PathBuf {
+    node.data().with_file_name(name)
+}
+
+/// An unstarted node with a second listener, whose certificate is valid for `days`.
+fn secured(days: u32) -> Result<Broker> {
+    let node = Broker::configured(Kind::Kelda, &[]);
+    let (ca, [keys, trust]) =
+        (Authority::new("ca")?, ["key.pem", "ca.pem"].map(|it| beside(&node, it)));
+    fs::write(&keys, ca.issue_for_days("CN=node", &["127.0.0.1"], days)?.keystore_pem())?;
+    fs::write(&trust, ca.certificate_pem())?;
+    let clients = format!("PLAINTEXT://{},SECURE://127.0.0.1:{}", node.address(), free_port_pair());
+    for (name, value) in [
+        ("listeners", &*format!("{clients},CONTROLLER://{}", node.controller())),
+        ("advertised.listeners", &clients),
+        ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SECURE:SSL"),
+        ("ssl.keystore.type", "PEM"),
+        ("ssl.keystore.location", &keys.to_string_lossy()),
+        ("ssl.truststore.type", "PEM"),
+        ("ssl.truststore.location", &trust.to_string_lossy()),
+        ("ssl.client.auth", "required"),
+    ] {
+        node.set(name, value);
+    }
+    Ok(node)
+}
+
+fn doctor(node: &Broker, more: &str) -> Result<Run> {
+    kelda(&format!("doctor --json {}{more}", node.settings().display()))
+}
+
+#[test]
+fn doctor_prints_the_error_with_which_a_node_exits() -> Result<()> {
+    let mut node = secured(365)?;
+    node.start_again();
+    assert_eq!(doctor(&node, "")?.code, 0);
+    node.stop();
+    let passed = doctor(&node, "")?;
+    assert!(passed.code == 0 && !passed.out.contains("expires"), "{passed:?}");
+
+    let taken = TcpListener::bind("127.0.0.1:0")?;
+    let path = |name| beside(&node, name).display().to_string();
+    let sasl =
+        "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SECURE:SASL_SSL";
+    let cases = [
+        ("security", format!("ssl.keystore.location={}", path("missing.pem"))),
+        ("security", format!("ssl.keystore.location={}", path("ca.pem"))),
+        ("security", format!("ssl.truststore.location={}", path("missing.pem"))),
+        ("security", "ssl.principal.mapping.rules=RULE:^CN=(.*/$1/".to_owned()),
+        ("security", format!("{sasl}\nsasl.enabled.mechanisms=PLAIN")),
+        ("logs", format!("kelda.audit.log.file={}", path("missing/audit.log"))),
+        ("listeners", format!("kelda.admin.listener={}", taken.local_addr()?)),
+        ("data", format!("node.id=2\ncontroller.quorum.voters=2@{}", node.controller())),
+        ("data", "kelda.cluster.id=MkU3OEVBNTcwNTJENDM2Qg".to_owned()),
+        ("data", format!("metadata.log.dir={}", path("elsewhere"))),
+    ];
+    let valid = fs::read(node.settings())?;
+    for (check, lines) in cases {
+        fs::write(node.settings(), &valid)?;
+        lines
+            .lines()
+            .filter_map(|it| it.split_once('='))
+            .for_each(|(name, value)| node.set(name, value));
+        let run = doctor(&node, "")?;
+        let found = finding(&run, check, "")?;
+        assert!(run.code == 6 && found["level"] == "fail", "{lines}: {run:?}");
+        node.clear_log();
+        node.spawn();
+        let text = found["text"].as_str().unwrap_or_default();
+        assert!(!node.wait().success() && node.has_logged(text), "{text}: {}", node.log());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_certificate_that_expires_soon_is_a_warning_until_it_is_renewed() -> Result<()> {
+    let mut node = secured(3)?;
+    let run = doctor(&node, "")?;
+    let found = finding(&run, "security", "in the keystore expires on")?;
+    assert!(run.code == 0 && found["level"] == "warn", "{run:?}");
+    assert!(found["fix"].to_string().contains("--renew"), "{found}");
+
+    node.start_again();
+    let cluster = format!("doctor --json --wait 60 -b {}", node.address());
+    assert_eq!(finding(&kelda(&cluster)?, "brokers", "expires on")?["fix"], found["fix"]);
+    node.stop();
+    let renewed = Authority::new("ca")?.issue("CN=node", &["127.0.0.1"])?;
+    fs::write(beside(&node, "key.pem"), renewed.keystore_pem())?;
+    node.start_again();
+    assert!(!kelda(&cluster)?.out.contains("expires"));
+    Ok(())
+}
+
+#[test]
+fn root_checks_files_as_the_owner_of_the_data() -> Result<()> {
+    let node = secured(365)?;
+    if !rustix::process::geteuid().is_root()
+        || chown(node.data(), Some(NOBODY), Some(NOBODY)).is_err()
+    {
+        skip("needs root");
+        return Ok(());
+    }
+    let keys = beside(&node, "key.pem");
+    fs::set_permissions(beside(&node, "."), Permissions::from_mode(0o755))?;
+    fs::set_permissions(&keys, Permissions::from_mode(0o600))?;
+    let run = doctor(&node, "")?;
+    finding(&run, "user", &format!("checked as user {NOBODY}"))?;
+    assert!(run.code == 6 && finding(&run, "security", "denied")?["level"] == "fail", "{run:?}");
+    assert_eq!(doctor(&node, " --user 0")?.code, 0);
+    chown(&keys, Some(NOBODY), None)?;
+    assert_eq!(doctor(&node, "")?.code, 0);
+    assert_eq!(doctor(&node, " --user no-such-user")?.code, 3);
+    Ok(())
+}
