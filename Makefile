@@ -144,8 +144,9 @@ commit-loop:
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 commits
 
 # Three brokers, broken ROUNDS times in every way that processes and, as root, networks break.
-# Half of the episodes have several faults at once (EPISODES=faults), and half have an operator
-# (EPISODES=operator; PROCEDURE=NAME selects one). EPISODES=cluster has one fault at a time.
+# A third of the episodes each have several faults at once (EPISODES=faults), an operator
+# (EPISODES=operator; PROCEDURE=NAME selects one), and bad name servers with moving addresses
+# (EPISODES=names). EPISODES=cluster has one fault at a time.
 cluster-loop:
 	$(CARGO) build --release --locked -p broker --bin kelda
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) $(SEED) $(EPISODES) $(PROCEDURE)
