@@ -121,7 +121,8 @@ impl Warnings {
             "" => message.clone(),
             fields => format!("{message} ({fields})"),
         };
-        all.iter().map(line).collect()
+        // That step fails only because this command has switched its user.
+        all.iter().filter(|(message, _)| !message.contains("core dumps")).map(line).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The situations of docs/runbook.md: the commands agree on the fix, and the fix works.
 
 use std::fs;
-use std::os::unix::process::CommandExt;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -84,8 +84,10 @@ fn await_healthy(bootstrap: &str) -> Result<Value> {
 fn follow(fix: &str, program: &str, more: &str) -> Result<()> {
     let line = fix.split('`').find(|part| part.starts_with(program)).context(fix.to_owned())?;
     let words: Vec<_> = line.split(' ').filter(|it| *it != "DIR").chain(more.split(' ')).collect();
-    run(Command::new(build_kelda()).arg0(words[0]).args(&words[1..]), Duration::from_secs(120))
-        .map(drop)
+    let links = tempfile::tempdir()?;
+    let link = links.path().join(words[0]);
+    symlink(build_kelda(), &link)?;
+    run(Command::new(link).args(&words[1..]), Duration::from_secs(120)).map(drop)
 }
 
 fn start(size: usize, settings: &[(&str, &str)]) -> Cluster {
