@@ -4,6 +4,8 @@
 //! before does that say anything: the addresses of brokers are for their clients, and may mean something else here. A controller that has
 //! just begun to lead does not know; but all who live send heartbeats then at once.
 
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use controller::ControllerHandle;
@@ -78,9 +80,10 @@ async fn reach(links: Links, controller: ControllerHandle) {
     loop {
         let image = controller.image();
         for broker in image.brokers().filter(|broker| !broker.fenced) {
-            let is_known = lock(&links.shared.reached).get(&broker.id) == Some(&broker.epoch);
-            if !is_known && port(broker).await == Port::Open {
-                lock(&links.shared.reached).insert(broker.id, broker.epoch);
+            if reached_at(&links, broker).is_none()
+                && let Some(address) = open_address(broker).await
+            {
+                lock(&links.shared.reached).insert(broker.id, (broker.epoch, address));
             }
         }
         sleep(ROUND).await;
@@ -92,12 +95,13 @@ async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
     let Some(controller) = links.controller() else { return };
     let image = controller.image();
     let broker = image.broker(id).filter(|broker| !broker.fenced && broker.epoch == epoch);
-    let was_reached = lock(&links.shared.reached).get(&id) == Some(&epoch);
-    let Some(broker) = broker.filter(|_| was_reached) else { return };
+    let Some((broker, address)) = broker.zip(broker.and_then(|it| reached_at(&links, it))) else {
+        return;
+    };
     // A process that is killed gives up its sockets one after the other.
     let mut pause = Duration::from_millis(5);
     let grace = loop {
-        match port(broker).await {
+        match port(broker, address).await {
             Port::Closed => break grace,
             Port::Nameless => break grace.max(NAMELESS_GRACE),
             Port::Open | Port::Unclear if pause > PAUSE_MAX => return,
@@ -111,19 +115,37 @@ async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
     }
 }
 
-async fn port(broker: &BrokerRegistration) -> Port {
-    let mut port = if broker.endpoints.is_empty() { Port::Unclear } else { Port::Closed };
+/// The address at which this incarnation of a broker has accepted a connection.
+fn reached_at(links: &Links, broker: &BrokerRegistration) -> Option<SocketAddr> {
+    let reached = lock(&links.shared.reached).get(&broker.id).copied();
+    reached.filter(|(epoch, _)| *epoch == broker.epoch).map(|(_, address)| address)
+}
+
+async fn open_address(broker: &BrokerRegistration) -> Option<SocketAddr> {
     for endpoint in &broker.endpoints {
         let answer = Resolver::system().resolve(&endpoint.host, endpoint.port).await;
-        if answer.error.is_some() {
-            port = Port::Nameless;
-            continue;
-        }
-        match dial::probe(&answer.addresses, CONNECT).await {
-            Ok(()) => return Port::Open,
-            Err(std::io::ErrorKind::ConnectionRefused) => {}
-            _ => port = Port::Unclear,
+        if let Ok(address) = dial::probe(&answer.addresses, CONNECT).await {
+            return Some(address);
         }
     }
-    port
+    None
+}
+
+/// Probes the address that was open, because a wrong DNS answer says nothing about the process.
+async fn port(broker: &BrokerRegistration, address: SocketAddr) -> Port {
+    match dial::probe(&[address], CONNECT).await {
+        Ok(_) => return Port::Open,
+        // A dynamic config may have removed that listener.
+        Err(ErrorKind::ConnectionRefused) if broker.endpoints.len() > 1 => {
+            return open_address(broker).await.map_or(Port::Closed, |_| Port::Open);
+        }
+        Err(ErrorKind::ConnectionRefused) => return Port::Closed,
+        Err(_) => {}
+    }
+    for endpoint in broker.endpoints.iter().filter(|it| it.port == address.port()) {
+        if Resolver::system().resolve(&endpoint.host, endpoint.port).await.error.is_some() {
+            return Port::Nameless;
+        }
+    }
+    Port::Unclear
 }

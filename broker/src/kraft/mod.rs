@@ -87,7 +87,7 @@ struct Shared {
     /// `controller.quorum.voters` says where the others are, whatever they say of themselves.
     is_fixed: bool,
     /// Brokers that this controller could connect to, with the runs that they were.
-    reached: Mutex<BTreeMap<BrokerId, BrokerEpoch>>,
+    reached: Mutex<BTreeMap<BrokerId, (BrokerEpoch, std::net::SocketAddr)>>,
     /// For what the nodes of the quorum say to each other: an election waits for nothing else.
     quorum: Roads,
     /// For requests to the active controller.

@@ -246,11 +246,15 @@ async fn follow_name(
     }
 }
 
-/// Checks that one of the addresses accepts connections, and sends nothing. The error is
+/// Finds one of the addresses that accepts connections, and sends nothing. The error is
 /// `ConnectionRefused` only if an address refused and none was silent.
-pub(crate) async fn probe(addresses: &[SocketAddr], timeout: Duration) -> Result<(), ErrorKind> {
-    let attempt = |address| transport::connect(address, timeout);
-    race(|| addresses.to_vec(), attempt).await.map(drop).map_err(|failures| {
+pub(crate) async fn probe(
+    addresses: &[SocketAddr],
+    timeout: Duration,
+) -> Result<SocketAddr, ErrorKind> {
+    let attempt =
+        |address| async move { transport::connect(address, timeout).await.map(|_| address) };
+    race(|| addresses.to_vec(), attempt).await.map_err(|failures| {
         let occurred = |kind: &ErrorKind| failures.iter().any(|(_, error)| error.kind() == *kind);
         let kinds = [ErrorKind::TimedOut, ErrorKind::HostUnreachable, ErrorKind::ConnectionRefused];
         kinds.into_iter().find(occurred).unwrap_or(ErrorKind::Other)
