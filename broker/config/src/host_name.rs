@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dns_lookup::{AddrInfoHints, getaddrinfo};
 
-/// A silent name server must not keep a node from starting.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Outlasts one silent name server. More of them must not keep a node from starting.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The name that the kernel has, which often lacks the domain.
 #[must_use]

@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -36,7 +37,7 @@ type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 /// What is known about a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// The result of the latest lookup that succeeded.
+    /// The result of the latest lookup to which a name server responded.
     pub(crate) addresses: Vec<SocketAddr>,
     /// Why the latest lookup failed.
     pub(crate) error: Option<String>,
@@ -85,7 +86,13 @@ impl Name {
                 }
                 None
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => {
+                // The addresses of a deleted name may be given to any other host.
+                if error.kind() == io::ErrorKind::NotFound && self.succeeded < Some(started) {
+                    (self.succeeded, self.answer.addresses) = (Some(started), Vec::new());
+                }
+                Some(error.to_string())
+            }
         };
         if self.finished < Some(started) {
             (self.finished, self.answer.error) = (Some(started), error);
@@ -127,8 +134,7 @@ pub(crate) struct Resolver {
 impl Resolver {
     /// The resolver of this process.
     pub(crate) fn system() -> Arc<Self> {
-        static SYSTEM: LazyLock<Arc<Resolver>> =
-            LazyLock::new(|| Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect())));
+        static SYSTEM: LazyLock<Arc<Resolver>> = LazyLock::new(|| Resolver::new(look_up));
         Arc::clone(&SYSTEM)
     }
 
@@ -215,6 +221,18 @@ impl Resolver {
     }
 }
 
+/// The error is `NotFound` if a name server says that the name has no address.
+fn look_up(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    match getaddrinfo(Some(host), None, Some(hints)) {
+        Ok(found) => found.map(|entry| Ok(entry?.sockaddr)).collect(),
+        Err(error) if matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData) => {
+            Err(io::Error::new(io::ErrorKind::NotFound, io::Error::from(error)))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn literal(host: &str, port: u16) -> Option<Answer> {
     let ip: IpAddr = host.parse().ok()?;
     Some(Answer { addresses: vec![SocketAddr::new(ip, port)], ..Answer::default() })
@@ -225,6 +243,16 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn only_a_deleted_name_loses_its_addresses() {
+        let (mut name, start) = (Name { running: 3, ..Name::default() }, monotonic());
+        name.finish(start, Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))]));
+        name.finish(start + REFRESH_INTERVAL, Err(io::ErrorKind::TimedOut.into()));
+        assert_eq!(name.answer.addresses.len(), 1);
+        name.finish(start + OVERLAP_INTERVAL, Err(io::ErrorKind::NotFound.into()));
+        assert_eq!(name.answer.addresses, []);
+    }
 
     fn at(last: u8) -> Vec<SocketAddr> {
         vec![SocketAddr::from(([127, 0, 0, last], 9))]
