@@ -291,19 +291,19 @@ impl Admitted {
         Self { limits: Arc::clone(limits), listener: Arc::clone(listener), ip, provisional: None }
     }
 
-    /// Takes a place in the reserve, or returns the time at which one can be taken.
+    /// Takes a place in the reserve, if one is free or can be freed.
     pub(super) fn provisional(
         limits: &Arc<ConnectionLimits>,
         listener: &Arc<str>,
         ip: IpAddr,
-    ) -> Result<Self, Instant> {
+    ) -> Option<Self> {
         let mut admissions = limits.lock();
         let max = (admissions.room / 16).clamp(1, RESERVE_MAX);
         let (place, evicted) = admissions.reserve.claim(monotonic(), ip, max)?;
         let mut admitted = Self::new(limits, listener, ip);
         admitted.provisional =
             Some(Provisional { place, evicted: Some(evicted), is_throttled: false });
-        Ok(admitted)
+        Some(admitted)
     }
 
     /// Keeps a throttled connection only in case it comes from a broker. Returns the connection's
@@ -311,7 +311,7 @@ impl Admitted {
     pub(super) fn throttled(self) -> Result<Self, Self> {
         let mut kept = match self.provisional {
             Some(_) => self,
-            None => Self::provisional(&self.limits, &self.listener, self.ip).map_err(|_| self)?,
+            None => Self::provisional(&self.limits, &self.listener, self.ip).ok_or(self)?,
         };
         kept.provisional.iter_mut().for_each(|it| it.is_throttled = true);
         Ok(kept)

@@ -129,7 +129,7 @@ pub async fn accept(core: Rc<Core>, listener: BoundListener, name: Arc<str>) {
                 let Some(mut admitted) = admit(&core, address, &name).await else {
                     core.shared.metrics.refused.inc();
                     if let Some(held_back) = core.closed_lines.line(monotonic()) {
-                        tracing::info!(peer = %address, held_back, "connection rejected: max.connections.per.ip reached");
+                        tracing::info!(peer = %address, held_back, "connection rejected: max.connections.per.ip reached, or too many connections wait at a limit");
                     }
                     continue;
                 };
@@ -188,18 +188,15 @@ async fn admit(core: &Rc<Core>, address: SocketAddr, listener: &Arc<str>) -> Opt
         if admission == Admission::Admitted {
             return Some(Admitted::new(limits, listener, address.ip()));
         }
-        let reserve_at = if expects_brokers(core, listener) {
-            match Admitted::provisional(limits, listener, address.ip()) {
-                Ok(provisional) => return Some(provisional),
-                Err(at) => at,
-            }
-        } else {
-            monotonic() + PEER_CHECK
-        };
+        if expects_brokers(core, listener) {
+            // A wait here would make brokers time out behind the clients in the kernel's queue.
+            return Admitted::provisional(limits, listener, address.ip());
+        }
+        let check_at = monotonic() + PEER_CHECK;
         let retry_at = match admission {
             Admission::TooManyOfAddress => return None,
-            Admission::At(at) => at.min(reserve_at),
-            Admission::Admitted | Admission::Full => reserve_at,
+            Admission::At(at) => at.min(check_at),
+            Admission::Admitted | Admission::Full => check_at,
         };
         let _ = tokio::time::timeout_at(retry_at.into(), changed).await;
     }

@@ -32,13 +32,8 @@ pub(super) struct Reserve {
 pub(super) type Claimed = (u64, oneshot::Receiver<()>);
 
 impl Reserve {
-    /// Takes one of `max` places, or returns the time at which one can be taken.
-    pub(super) fn claim(
-        &mut self,
-        now: Instant,
-        ip: IpAddr,
-        max: usize,
-    ) -> Result<Claimed, Instant> {
+    /// Takes one of `max` places, if one is free or can be freed.
+    pub(super) fn claim(&mut self, now: Instant, ip: IpAddr, max: usize) -> Option<Claimed> {
         if self.places.len() >= max {
             let victim = self.victim(now, ip)?;
             if let Some(place) = self.places.remove(&victim) {
@@ -48,22 +43,22 @@ impl Reserve {
         let (evict, evicted) = oneshot::channel();
         self.next += 1;
         self.places.insert(self.next, Place { ip, since: now, evict });
-        Ok((self.next, evicted))
+        Some((self.next, evicted))
     }
 
     /// The oldest place if its grace has ended. Otherwise the oldest place of an address that has
     /// more than its share, so that one address cannot keep the others out.
-    fn victim(&self, now: Instant, ip: IpAddr) -> Result<u64, Instant> {
-        let (number, oldest) = self.places.first_key_value().ok_or(now + GRACE)?;
+    fn victim(&self, now: Instant, ip: IpAddr) -> Option<u64> {
+        let (number, oldest) = self.places.first_key_value()?;
         if oldest.since + GRACE <= now {
-            return Ok(*number);
+            return Some(*number);
         }
         let mut counts = HashMap::<IpAddr, usize>::new();
         self.places.values().for_each(|place| *counts.entry(place.ip).or_default() += 1);
         let most = counts.values().copied().max().unwrap_or(0);
         let is_unfair = most > counts.get(&ip).unwrap_or(&0) + 1;
         let found = self.places.iter().find(|(_, place)| is_unfair && counts[&place.ip] == most);
-        found.map(|(number, _)| *number).ok_or(oldest.since + GRACE)
+        found.map(|(number, _)| *number)
     }
 
     /// Frees the place of a connection that has been admitted.
@@ -84,14 +79,14 @@ mod tests {
         let mut evicted = || {
             held.iter_mut().filter_map(|it| it.1.try_recv().ok().map(|()| it.0)).collect::<Vec<_>>()
         };
-        assert_eq!(reserve.claim(now, a, 3).err(), Some(now + GRACE));
-        assert!(reserve.claim(now, b, 3).is_ok());
+        assert!(reserve.claim(now, a, 3).is_none());
+        assert!(reserve.claim(now, b, 3).is_some());
         assert_eq!(evicted(), [1]);
-        assert!(reserve.claim(now, b, 3).is_err(), "the address has its share");
-        assert!(reserve.claim(now + GRACE, a, 3).is_ok());
+        assert!(reserve.claim(now, b, 3).is_none(), "the address has its share");
+        assert!(reserve.claim(now + GRACE, a, 3).is_some());
         assert_eq!(evicted(), [2]);
         reserve.free(3);
-        assert!(reserve.claim(now + GRACE, a, 3).is_ok());
+        assert!(reserve.claim(now + GRACE, a, 3).is_some());
         assert_eq!(evicted(), [0; 0]);
     }
 }
