@@ -87,7 +87,14 @@ fn producer(leaders: &mut Leaders) -> Result<Option<(ProducerId, ProducerEpoch)>
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         let answer = client.call(&request)?;
         if answer.error_code != 0 {
-            return Err(Failure::refused(&leaders.topic, answer.error_code, None));
+            // Any principal that may write to a topic may have a producer id.
+            let is_denied = answer.error_code == ErrorCode::ClusterAuthorizationFailed.code();
+            let code = if is_denied {
+                ErrorCode::TopicAuthorizationFailed.code()
+            } else {
+                answer.error_code
+            };
+            return Err(Failure::refused(&leaders.topic, code, None));
         }
         Ok(Some((ProducerId(answer.producer_id.0), ProducerEpoch(answer.producer_epoch))))
     })

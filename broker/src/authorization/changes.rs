@@ -18,10 +18,23 @@ const SECRET_WORDS: [&str; 5] = ["password", "secret", "jaas", "ssl.", "sasl."];
 
 /// Records the changes that a request asked for, with the error codes of its response.
 pub(crate) fn finish(change: audit::Change, response: &dyn Codes) {
-    let mut codes = BTreeSet::new();
+    /// Their responses have a code for the whole request, which is 0 even if every item failed.
+    const WITH_OUTER_CODE: [&str; 6] = [
+        "AlterPartitionReassignments",
+        "AlterShareGroupOffsets",
+        "DeleteShareGroupOffsets",
+        "ElectLeaders",
+        "OffsetDelete",
+        "UpdateFeatures",
+    ];
+    let (mut codes, mut successes) = (BTreeSet::new(), 0_usize);
     response.codes(&mut |code| {
+        successes += usize::from(code == 0);
         codes.insert(code);
     });
+    if successes == 1 && change.api().is_some_and(|api| WITH_OUTER_CODE.contains(&api)) {
+        codes.remove(&0);
+    }
     change.finish(codes);
 }
 

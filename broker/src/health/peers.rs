@@ -1,6 +1,7 @@
-//! The lines of `/readyz` and `/healthz` about nodes that this node cannot reach.
+//! The lines of `/readyz` and `/healthz` about nodes that this node cannot reach or use.
 
 use controller::MetadataImage;
+use kelda_client::escape;
 
 use crate::runtime::reachability::Unreachable;
 use crate::security::dialer::Dialer;
@@ -16,5 +17,10 @@ pub(crate) fn lines(dialers: &[&Dialer], ready: Option<&MetadataImage>) -> Strin
     };
     let peers = dialers.iter().flat_map(|dialer| dialer.reachability.unreachable());
     let listed = peers.filter(|peer| !is_fenced(peer)).take(LISTED_MAX);
-    listed.fold(String::new(), |text, peer| format!("{text}{peer}\n"))
+    let denying = dialers.iter().filter_map(|dialer| dialer.requests.denying());
+    let denials = denying.map(|peer| {
+        format!("this node lacks CLUSTER_ACTION: {} denies its requests", escape::line(&peer))
+    });
+    let lines = listed.map(|peer| peer.to_string()).chain(denials);
+    lines.fold(String::new(), |text, line| text + &line + "\n")
 }

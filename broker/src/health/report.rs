@@ -10,6 +10,7 @@ use kelda_config::topic::is_retention_paused;
 use serde_json::json;
 
 use crate::core::shared::Shared;
+use crate::runtime::audit;
 use crate::runtime::clock::monotonic;
 
 /// As for the warning at startup and the alert.
@@ -49,6 +50,12 @@ fn warnings(shared: &Shared) -> Vec<String> {
     lines.extend(set_aside.iter().map(|(path, usage)| set_aside_line(path, usage.bytes)));
     if is_retention_paused(&shared.config, shared.controller.image().configs()) {
         lines.push("retention and compaction are paused".to_owned());
+    }
+    if shared.security.is_failing() {
+        lines.push("the security configuration failed to reload".to_owned());
+    }
+    if audit::is_failing() {
+        lines.push("the audit log cannot be written".to_owned());
     }
     lines.extend(expiring_certificates(shared));
     lines

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use protocol_compat::api_table;
+use protocol_compat::{ErrorCode, api_table};
 
 use super::clock::monotonic;
 
@@ -27,6 +27,8 @@ struct Streak {
     until: Instant,
     logged: Option<Instant>,
     count: u64,
+    /// Whether the latest response said that this node lacks the permission.
+    is_denied: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +56,20 @@ impl PeerFailures {
     /// Records a response with an error that the caller retries.
     pub(crate) fn rejected(&self, peer: &str, key: i16, cause: &str) {
         let now = monotonic();
-        log(self.state().record(now, (peer, key), RETRY_MAX, PERSISTENT_AFTER), peer, key, &cause);
+        let mut state = self.state();
+        let failures = state.record(now, (peer, key), RETRY_MAX, PERSISTENT_AFTER);
+        if let Some(streak) = state.streaks.get_mut(&(peer.to_owned(), key)) {
+            streak.is_denied = cause.contains(ErrorCode::ClusterAuthorizationFailed.name());
+        }
+        drop(state);
+        log(failures, peer, key, &cause);
+    }
+
+    /// A peer that currently denies this node's requests.
+    pub(crate) fn denying(&self) -> Option<String> {
+        let (state, now) = (self.state(), monotonic());
+        let found = state.streaks.iter().find(|(_, it)| it.is_denied && it.until >= now);
+        found.map(|((peer, _), _)| peer.clone())
     }
 
     /// The number of failed requests since the node started.
@@ -89,7 +104,7 @@ impl State {
                 return None;
             }
         }
-        let new = Streak { since: now, until: now, logged: None, count: 0 };
+        let new = Streak { since: now, until: now, logged: None, count: 0, is_denied: false };
         let streak = self.streaks.entry(id).or_insert(new);
         streak.count += 1;
         streak.until = now + timeout + RETRY_MAX;

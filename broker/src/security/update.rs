@@ -59,8 +59,17 @@ pub(super) fn check_replacement(
     if old.fingerprint() == new.fingerprint() {
         return Ok(());
     }
+    if let Some(subject) = expired(new).filter(|_| expired(old).is_none()) {
+        return Err(format!("certificate {subject:?} in the new key store has expired"));
+    }
     let must_match = connects_nodes && old.verify_inter_broker().is_ok();
     old.validate_update(new, must_match).map_err(|error| error.to_string())
+}
+
+/// The subject of the listener's own certificate, if that has expired.
+fn expired(server: &Server) -> Option<&str> {
+    let own = server.certificates().iter().find(|it| it.store == kelda_tls::Store::Key)?;
+    (own.not_after < kelda_client::clock::wall_clock().0 / 1000).then_some(&*own.subject)
 }
 
 fn check_unchanged(old: (&Listener, &Settings), new: (&Listener, &Settings)) -> Result<(), String> {

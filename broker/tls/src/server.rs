@@ -165,7 +165,11 @@ impl Server {
             // The old certificate has expired, which must not prevent its renewal.
             new.verify_inter_broker()?;
         } else if inter_broker {
-            self.accept(new, "a broker with the new stores cannot connect to one with the old")?;
+            self.accept(
+                new,
+                "a broker with the new stores cannot connect to one with the old (for a new CA, \
+                 put the old key store back until every trust store has loaded that CA)",
+            )?;
             new.accept(self, "a broker with the old stores cannot connect to one with the new")?;
         }
         Ok(())

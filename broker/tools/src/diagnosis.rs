@@ -54,6 +54,10 @@ impl Report {
         let mut lines: Vec<_> = body.lines().map(str::to_owned).collect();
         let (is_ready, has_details) = (body.starts_with("ready"), lines.len() > 1);
         lines.retain(|line| line != "ready" && !(has_details && line == "degraded"));
+        // The quorum may well be running.
+        if lines.iter().any(|line| line.contains("lacks CLUSTER_ACTION")) {
+            lines.retain(|line| !line.contains("the metadata quorum"));
+        }
         if is_ready {
             Self { warnings: lines, ..Self::default() }
         } else {
@@ -62,8 +66,12 @@ impl Report {
     }
 
     /// Adds the warnings of a running broker. Other nodes and earlier releases report none.
-    pub(crate) fn with_warnings(self, listener: &Listener) -> Self {
-        let body = listener.get("/diagnosis").ok().filter(|(status, _)| *status == 200);
+    pub(crate) fn with_warnings(mut self, listener: &Listener) -> Self {
+        let response = listener.get("/diagnosis");
+        if matches!(response, Err(CliError::Failed(_))) && listener.has_login() {
+            self.warnings.push("the admin listener rejected the login".to_owned());
+        }
+        let body = response.ok().filter(|(status, _)| *status == 200);
         let Some(mut full) = body.and_then(|(_, body)| Self::parse(body.as_bytes())) else {
             return self;
         };

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::PathBuf;
 
-use anyhow::Result;
-use integration::harness::{Broker, Kind, free_port_pair, skip};
+use anyhow::{Result, ensure};
+use integration::harness::{Broker, Cluster, Kind, eventually, free_port_pair, skip};
 use kelda_tls::ca::Authority;
 
 use crate::doctor::finding;
@@ -65,6 +65,7 @@ fn doctor_prints_the_error_with_which_a_node_exits() -> Result<()> {
         ("security", "ssl.principal.mapping.rules=RULE:^CN=(.*/$1/".to_owned()),
         ("security", format!("{sasl}\nsasl.enabled.mechanisms=PLAIN")),
         ("logs", format!("kelda.audit.log.file={}", path("missing/audit.log"))),
+        ("logs", format!("kelda.audit.log.file={}", path("missing/"))),
         ("listeners", format!("kelda.admin.listener={}", taken.local_addr()?)),
         ("data", format!("node.id=2\ncontroller.quorum.voters=2@{}", node.controller())),
         ("data", "kelda.cluster.id=MkU3OEVBNTcwNTJENDM2Qg".to_owned()),
@@ -127,4 +128,42 @@ fn root_checks_files_as_the_owner_of_the_data() -> Result<()> {
     assert_eq!(doctor(&node, "")?.code, 0);
     assert_eq!(doctor(&node, " --user no-such-user")?.code, 3);
     Ok(())
+}
+
+#[test]
+fn an_expired_certificate_replaces_no_valid_one_and_the_failed_reload_is_reported() -> Result<()> {
+    let mut node = secured(365)?;
+    node.set("kelda.ssl.reload.interval.ms", "10");
+    node.start_again();
+    let expired = Authority::new("ca")?.issue_valid("CN=node", &["127.0.0.1"], 1_000, 2_000)?;
+    fs::write(beside(&node, "new.pem"), expired.keystore_pem())?;
+    fs::rename(beside(&node, "new.pem"), beside(&node, "key.pem"))?;
+    let cluster = format!("doctor --json --wait 60 -b {}", node.address());
+    eventually(|| finding(&kelda(&cluster)?, "brokers", "failed to reload"))?;
+    assert!(node.has_logged("in the new key store has expired"));
+    Ok(())
+}
+
+#[test]
+fn a_broker_that_the_acls_deny_does_not_blame_the_quorum() -> Result<()> {
+    let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let mut cluster = Cluster::unstarted(1, &[]);
+    let voters = format!("1@{}", cluster.node(1).controller());
+    cluster.node(1).set("controller.quorum.voters", &voters);
+    cluster.start_all();
+    let mut broker = cluster.twin("2", &[("controller.quorum.voters", &voters)]);
+    broker.wait_until_served();
+    broker.stop();
+    cluster.node(1).stop();
+    cluster.node(1).set("authorizer.class.name", authorizer);
+    cluster.node(1).spawn();
+    let admin = format!("127.0.0.1:{}", free_port_pair());
+    broker.set("kelda.admin.listener", &admin);
+    broker.spawn();
+    eventually(|| {
+        let health = kelda(&format!("health --admin {admin}"))?;
+        let is_right = health.error.contains("super.users") && !health.error.contains("majority");
+        ensure!(is_right, "{health:?}");
+        Ok(())
+    })
 }

@@ -39,7 +39,30 @@ const PEERS: [(&str, &str); 5] = [
 ];
 
 /// The first match applies.
-const SYMPTOMS: [Symptom; 17] = [
+const SYMPTOMS: [Symptom; 21] = [
+    outage(
+        Area::Brokers,
+        &["lacks CLUSTER_ACTION"],
+        "add the node's principal to super.users on every node, or grant a broker its ACLs; see \
+         \"Adding a broker\" in docs/security.md",
+    ),
+    degraded(
+        Area::Brokers,
+        &["failed to reload"],
+        "the node's log names the file; correct it before the next restart, which would fail",
+    ),
+    degraded(
+        Area::Disks,
+        &["audit log cannot be written"],
+        "free space for kelda.audit.log.file, or correct its permissions; events are lost until then",
+    ),
+    degraded(
+        Area::Partitions,
+        &["is an old copy"],
+        "if another replica leads, the broker repairs the log itself; otherwise put the newest \
+         copy of the log directory in place, and only then accept it with `kelda log repair \
+         --apply`; see \"A log directory is an old copy\" in docs/runbook.md",
+    ),
     outage(
         Area::Quorum,
         &["another history"],
@@ -116,8 +139,8 @@ const SYMPTOMS: [Symptom; 17] = [
     degraded(
         Area::Brokers,
         &[" expires on ", " expired on "],
-        "renew the certificate, for example with `kelda security init --renew`; a running node \
-         reloads its files",
+        "renew the certificate with its CA, which is `kelda security init --renew` for generated \
+         ones; a running node reloads its files",
     ),
     degraded(Area::Brokers, &["recovering logs"], "wait; the node's log shows the progress"),
 ];

@@ -33,6 +33,11 @@ impl Change {
         Self { sender, items }
     }
 
+    /// The name of the API that asked for the changes.
+    pub(crate) fn api(&self) -> Option<&'static str> {
+        self.sender.as_ref().map(|sender| sender.api)
+    }
+
     /// Records the changes with the error codes of their response, including 0.
     pub(crate) fn finish(mut self, mut codes: BTreeSet<i16>) {
         let has_success = codes.remove(&0);

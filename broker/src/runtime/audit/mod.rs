@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -41,6 +41,7 @@ enum Message {
 
 static QUEUE: OnceLock<SyncSender<Message>> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
+static IS_FAILING: AtomicBool = AtomicBool::new(false);
 /// The threads share the budgets, so that the log's growth does not depend on the number of cores.
 static LIMITS: LazyLock<[Mutex<Limit>; Kind::ALL.len()]> =
     LazyLock::new(|| Kind::ALL.map(|kind| Mutex::new(Limit::new(kind))));
@@ -152,10 +153,19 @@ struct Output {
     is_failing: bool,
 }
 
+/// Whether the latest write to the audit log failed.
+pub(crate) fn is_failing() -> bool {
+    IS_FAILING.load(Ordering::Relaxed)
+}
+
 impl Output {
     fn run(&mut self, messages: &Receiver<Message>) {
         while let Ok(first) = messages.recv() {
             let (mut text, mut waiting) = (String::new(), Vec::new());
+            if self.is_failing {
+                // The failed write may have left a part of a line.
+                text.push('\n');
+            }
             let mut events = DROPPED.swap(0, Ordering::Relaxed);
             if events > 0 {
                 text += &line("events_dropped", json!({ "count": events }));
@@ -177,6 +187,7 @@ impl Output {
                 }
             }
             self.is_failing = written.is_err();
+            IS_FAILING.store(self.is_failing, Ordering::Relaxed);
             for sender in waiting {
                 let _ = sender.try_send(());
             }

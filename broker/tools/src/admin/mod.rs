@@ -83,6 +83,10 @@ impl Listener {
         Ok(Self { address, securities, authorization: authorization.unwrap_or_default() })
     }
 
+    pub(super) fn has_login(&self) -> bool {
+        !self.authorization.is_empty()
+    }
+
     /// The status and body of a response.
     pub(super) fn get(&self, path: &str) -> Result<(u16, String), CliError> {
         let admin = &self.address;

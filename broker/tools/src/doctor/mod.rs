@@ -173,8 +173,15 @@ impl Doctor {
         let lock = host::lock(&directories);
         let node = Node { is_named, is_running: lock.is_some() };
         let process = lock.and_then(|lock| Process::new(lock.pid?.as_raw_nonzero().get()).ok());
+        let mut unchecked = None;
         if admin.is_none() && node.is_running {
-            *admin = Listener::of_node(config, self.connect.properties.load()?)?;
+            match Listener::of_node(config, self.connect.properties.load()?) {
+                Ok(listener) => *admin = listener,
+                Err(error) => {
+                    let text = format!("not checked: the node's own report: {error}");
+                    unchecked = Some(Check("brokers").warn(text, "correct the node's TLS stores"));
+                }
+            }
         }
         // The host checks write to each disk, and would hang with it.
         let readiness = admin.as_ref().and_then(|admin| admin.get("/readyz").ok());
@@ -188,6 +195,7 @@ impl Doctor {
             [settings, Startup::check(preflight, config, node), host].concat()
         })?;
         findings.push(host::descriptors(&directories, process.as_ref()));
+        findings.extend(unchecked);
         Ok(findings)
     }
 

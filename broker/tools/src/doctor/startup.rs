@@ -52,8 +52,12 @@ impl Startup {
         let fix = |text: &str, other: &str| {
             Problem::recognize(text).map_or_else(|| other.to_owned(), |it| it.fix)
         };
-        let warn =
-            |text: &String| check.warn(text, fix(text, "the node starts, and logs this warning"));
+        let warn = |text: &String| {
+            check.warn(
+                text,
+                fix(text, "correct the cause if it is not intended; the node starts with it"),
+            )
+        };
         let mut findings: Vec<_> = warnings.iter().map(warn).collect();
         if let Err(error) = &result {
             // A line that ends with a colon introduces the others.
