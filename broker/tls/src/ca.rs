@@ -76,6 +76,15 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), certificate_pem: certificate_pem.to_owned() })
     }
 
+    /// Whether a PEM key store holds a certificate that names another issuer.
+    pub fn is_foreign(&self, keystore_pem: &str) -> bool {
+        let name = |pem: &str| {
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+            Some(parse(&der).ok()?.issuer().as_raw().to_vec())
+        };
+        name(keystore_pem).is_some_and(|issuer| Some(issuer) != name(&self.certificate_pem))
+    }
+
     /// The CA's certificate, which is also a PEM trust store.
     pub fn certificate_pem(&self) -> String {
         self.certificate_pem.clone()

@@ -113,6 +113,30 @@ fn a_client_certificate_cannot_serve_as_a_broker() -> Result<()> {
 }
 
 #[test]
+fn renewal_destroys_nothing_that_an_operator_has_changed() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (directory, out) = (temporary.path(), temporary.path().join("out"));
+    assert!(init(directory, "--renew").is_err() && !out.exists());
+    init(directory, "")?;
+    let (properties, keys) =
+        (out.join("clients/admin/client.properties"), out.join("node-1/keystore.pem"));
+    let (generated, added) = (fs::read_to_string(&properties)?, "client.id=a\\\n  b\n");
+    fs::write(&properties, generated.clone() + added)?;
+    fs::set_permissions(&keys, fs::Permissions::from_mode(0o640))?;
+    init(directory, "--renew")?;
+    let renewed = fs::read_to_string(&properties)?;
+    assert!(renewed.ends_with(added) && !renewed.starts_with(&generated), "{renewed}");
+    assert_eq!(renewed.matches("BEGIN PRIVATE KEY").count(), 1);
+    assert_eq!(fs::metadata(&keys)?.permissions().mode() & 0o777, 0o640);
+
+    let foreign = kelda_tls::ca::Authority::new("other")?.issue("CN=node-1", &[])?.keystore_pem();
+    fs::write(&keys, &foreign)?;
+    assert!(init(directory, "--renew").is_err());
+    assert_eq!(fs::read_to_string(&keys)?, foreign);
+    Ok(())
+}
+
+#[test]
 fn renewal_adds_alternative_names_and_keeps_the_earlier_ones() -> Result<()> {
     let temporary = tempfile::tempdir()?;
     let (directory, out) = (temporary.path(), temporary.path().join("out"));

@@ -113,6 +113,23 @@ ssl.keystore.key={}
     )
 }
 
+/// Appends the properties that an operator has added to an earlier version of a generated file.
+pub(super) fn with_additions(mut generated: String, old: &str) -> String {
+    let name = |line: &str| line.trim_start().split(['=', ':', ' ']).next().map(str::to_owned);
+    let own: Vec<_> = generated.lines().filter_map(name).collect();
+    let (mut is_continued, mut is_kept) = (false, false);
+    for line in old.lines() {
+        if !is_continued {
+            is_kept = name(line).is_some_and(|it| !it.is_empty() && !own.contains(&it));
+        }
+        if is_kept {
+            generated.extend([line, "\n"]);
+        }
+        is_continued = line.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1;
+    }
+    generated
+}
+
 /// The same client for librdkafka, with its files in `directory`.
 pub(super) fn kcat(plan: &Plan, directory: &Path) -> String {
     let (servers, directory) = (plan.addresses(Port::Certificates), directory.display());

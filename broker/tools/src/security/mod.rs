@@ -5,7 +5,7 @@ mod plan;
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -87,7 +87,16 @@ impl Init {
                 directory.display()
             )));
         }
+        if self.renew && !root.join("ca.key").exists() {
+            return Err(CliError::Usage(format!(
+                "{} has no ca.key; --renew needs the directory that holds the cluster's CA",
+                root.display()
+            )));
+        }
         let authority = authority(&root)?;
+        if self.renew {
+            self.check_renewable(&root, &plan, &authority)?;
+        }
         let write = if plan.nodes.len() > known || self.renew && !self.alt_names.is_empty() {
             replace
         } else {
@@ -119,7 +128,9 @@ impl Init {
                     .map_err(|error| not_issued(name, &error))?;
                 replace(&directory.join("keystore.pem"), &identity.keystore_pem(), SECRET)?;
                 let properties = files::client(&plan, name, &identity, &trusted);
-                replace(&directory.join("client.properties"), &properties, SECRET)?;
+                let path = directory.join("client.properties");
+                let old = if path.exists() { read(&path)? } else { String::new() };
+                replace(&path, &files::with_additions(properties, &old), SECRET)?;
             }
         }
         say!("");
@@ -130,6 +141,21 @@ impl Init {
         };
         steps.lines().for_each(|line| say!("{line}"));
         Ok(())
+    }
+
+    /// A key store from another CA cannot be generated again.
+    fn check_renewable(&self, root: &Path, plan: &Plan, ca: &Authority) -> Result<(), CliError> {
+        let clients = self.clients.iter().map(String::as_str).chain([ADMIN]);
+        let nodes = (0..plan.nodes.len()).map(|index| root.join(Plan::node_name(index)));
+        let directories = nodes.chain(clients.map(|name| root.join("clients").join(name)));
+        let mut stores = directories.map(|directory| directory.join("keystore.pem"));
+        match stores.find(|path| read(path).is_ok_and(|pem| ca.is_foreign(&pem))) {
+            Some(path) => Err(CliError::Usage(format!(
+                "{} is from another CA; renew it there, or move it away",
+                path.display()
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// The plan of an earlier run, which the command line must agree with, or else a new one.
@@ -227,13 +253,20 @@ fn create(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     if path.exists() { Ok(()) } else { replace(path, text, mode) }
 }
 
-/// Writes a file through a rename, so that a running node never reloads half of it.
+/// Writes a file through a rename, so that a running node never reloads half of it. An existing
+/// file keeps its owner and its mode, because the node may run as another user.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     let temporary = path.with_extension(format!("{}.tmp", uuid::Uuid::new_v4().simple()));
     let write = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        if let Ok(old) = path.metadata() {
+            // Only root may give a file away. Another user's file then has the default mode.
+            if fchown(&file, Some(old.uid()), Some(old.gid())).is_ok() {
+                file.set_permissions(old.permissions())?;
+            }
+        }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)
