@@ -362,8 +362,6 @@ fn look(
     let meta_path = path.join(META_PROPERTIES);
     let bytes = match identity::replacement(config, fs, path, &entries)? {
         Some(copy) => {
-            let name = meta_path.display();
-            tracing::warn!("{name} is missing or damaged: restoring it from {IDENTITY_COPY}");
             if access == Access::Write {
                 replace_file(fs, &meta_path, copy.clone().into())?;
             }

@@ -39,7 +39,11 @@ pub(crate) fn replacement(
     let is_damaged = !MetaProperties::parse(&file).is_ok_and(|meta| meta.directory_id.is_some())
         || (file.len() == copy.len() && differing == 1)
         || (file.len() < copy.len() && differing == 0);
-    Ok((is_own && is_used && is_damaged).then(|| copy.to_vec()))
+    if !(is_own && is_used && is_damaged) {
+        return Ok(None);
+    }
+    tracing::warn!("{} is missing or damaged: restoring it from {IDENTITY_COPY}", path.display());
+    Ok(Some(copy.to_vec()))
 }
 
 /// Copies a `meta.properties` that the node has accepted.

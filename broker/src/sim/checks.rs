@@ -197,13 +197,17 @@ fn list(node: &Node, dir: &Path) -> Vec<DirEntry> {
     node.machine.disk.borrow().list(dir).expect("a readable directory")
 }
 
-/// A crash can leave uncommitted records or half of a deletion, and no proof that they are obsolete.
+/// A crash can leave uncommitted records, records behind a gap, or half of a deletion, and no proof
+/// that they are obsolete.
 fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
-    use Reason::{Duplicate, JournalConflict, LeaderLacksRecords, Unreplayed};
+    use Reason::{Duplicate, JournalConflict, LeaderLacksRecords, Truncated, Unreplayed};
     let entry = Entry::read(&*node.machine.disk.borrow(), dir, name.to_owned());
     let reason = entry.expect("a readable directory").map(|entry| entry.reason);
     (node.machine.unfinished_runs.get() > 1 || node.machine.had_disk_errors.get())
-        && matches!(reason, Some(LeaderLacksRecords | Duplicate | Unreplayed | JournalConflict))
+        && matches!(
+            reason,
+            Some(LeaderLacksRecords | Duplicate | Truncated | Unreplayed | JournalConflict)
+        )
 }
 
 /// Each node holds one directory for each of its replicas, and no segment below the log start.

@@ -195,7 +195,10 @@ fn an_unclean_election_ends_an_outage_and_sets_records_aside() -> Result<()> {
     )?;
     await_healthy(&address)?;
     let fix = common_fix(&mut cluster, 3, "set-aside data")?;
+    // Beside a running broker, the command would have to wait for a minute.
+    cluster.node(3).stop();
     follow(&fix, "kelda log set-aside", &format!("{data} --purge --apply"))?;
+    cluster.start_nodes(&[3]);
     eventually(|| {
         let status = await_healthy(&address)?;
         ensure!(status["warnings"] == serde_json::json!([]), "{status}");

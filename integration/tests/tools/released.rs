@@ -106,6 +106,7 @@ fn chart_values() -> Result<()> {
 fn settings_loggers_routes_and_metrics() -> Result<()> {
     let dialects = ("kelda.metrics.dialects", "jmx,exporter,confluent,strimzi,reporter,msk");
     let mut cluster = Cluster::unstarted(1, &[dialects]);
+    cluster.node(1).set("offsets.topic.replication.factor", "1");
     cluster.start_all();
     cluster.create("t", 1, &[]);
     cluster.write("t", "record");
