@@ -96,10 +96,13 @@ async fn create_as(
         if topic.error_code == 0 {
             changes::created(core, context, &topic);
         } else if topic.error_code != ErrorCode::TopicAlreadyExists as i16 {
-            tracing::warn!(
-                topic = %&**topic.name, code = topic.error_code, message = ?topic.error_message,
-                "failed to auto-create topic"
-            );
+            // Clients retry at once, for as long as too few brokers run.
+            if let Some(held_back) = core.closed_lines.line(core.now()) {
+                tracing::warn!(
+                    topic = %&**topic.name, code = topic.error_code, message = ?topic.error_message,
+                    held_back, "failed to auto-create topic"
+                );
+            }
             result = Err(
                 ErrorCode::from_code(topic.error_code).unwrap_or(ErrorCode::UnknownServerError)
             );

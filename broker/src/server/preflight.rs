@@ -69,11 +69,11 @@ fn logs(config: &BrokerConfig) -> Result<(), String> {
 }
 
 fn may_append(file: &Path) -> io::Result<()> {
+    if file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        return Err(rustix::io::Errno::ISDIR.into());
+    }
     match OpenOptions::new().append(true).open(file) {
-        Err(error)
-            if error.kind() == ErrorKind::NotFound
-                && !file.as_os_str().as_encoded_bytes().ends_with(b"/") =>
-        {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
             let directory = file.parent().filter(|it| !it.as_os_str().is_empty());
             Ok(rustix::fs::access(directory.unwrap_or_else(|| Path::new(".")), Access::WRITE_OK)?)
         }
