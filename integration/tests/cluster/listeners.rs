@@ -40,7 +40,8 @@ fn a_follower_reconnects_to_a_listener_that_clients_have_filled() -> Result<()> 
         await_isr(&mut cluster, 2)?;
         // More than the limit and the reserve hold together.
         let mut clients: Vec<_> = (0..160).map(|_| cluster.node(1).connect()).collect();
-        let mut last = clients.pop().expect("a client");
+        // This one is in the reserve, and too new to be evicted.
+        let mut last = clients.remove(100);
         for client in &mut clients {
             drop(client.send(12, &metadata_request(&[], false)));
         }
