@@ -89,6 +89,8 @@ fn force_vote(it: &mut Episode, survivor: i32, emptied: &[i32], dir: &str) -> Re
     it.nodes.stop(emptied);
     let command = format!("log repair --force-vote --apply {dir}/{METADATA}");
     it.nodes.kelda(emptied[0], &command)?.exited(0)?;
+    // A forced vote fences the transactional producers.
+    it.clients.ledger.disrupt_producers();
     it.nodes.start(emptied)?;
     it.nodes.await_serving(survivor)?;
     resume_retention(it, survivor)
