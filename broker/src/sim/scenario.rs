@@ -38,11 +38,15 @@ pub(super) async fn random_faults() -> usize {
 pub(super) async fn power_failure(durability: Durability) -> usize {
     let cluster = Cluster::start(durability);
     let workload = start_workload(&cluster, false).await;
-    sleep(Duration::from_secs(3)).await;
+    sleep(Duration::from_secs(2)).await;
+    // Slow syncs widen the time in which a record is written but not durable.
+    let slow = cluster.nodes.each_ref().map(|node| node.machine.conditions.slow_disk.hold());
+    sleep(Duration::from_secs(1)).await;
     for node in &cluster.nodes {
         node.machine.was_damaged.set(durability == Durability::PageCache);
         drop(node.stop(Stop::PowerLoss).await);
     }
+    drop(slow);
     finish(&cluster, &workload).await
 }
 

@@ -74,7 +74,7 @@ fn is_safeguard_symptom(safeguard: storage::mutation::Safeguard, violation: &str
         DamageDetection => &["is lost", "returned", "a transaction that was", "replicas are wrong"],
         CheckpointOrder => &["deleted records returned", "a transaction that was"],
         StallDetection => &["a hung disk keeps leading"],
-        JournalAcknowledgement => &["is lost", "below the high watermark"],
+        JournalAcknowledgement => &["is lost", "below the high watermark", "is damaged"],
     };
     symptoms.iter().any(|symptom| violation.contains(symptom))
 }
@@ -83,7 +83,14 @@ fn is_safeguard_symptom(safeguard: storage::mutation::Safeguard, violation: &str
 #[cfg(debug_assertions)]
 #[test]
 fn a_disabled_safeguard_is_detected() {
-    let runner = Runner::new(random_faults);
+    let runner = Runner::new(|| async {
+        // Random faults rarely cut the power of all nodes during a sync of the journal.
+        if storage::mutation::Safeguard::JournalAcknowledgement.is_disabled() {
+            power_failure(Durability::Fsync).await
+        } else {
+            random_faults().await
+        }
+    });
     let all = super::runner::MUTATIONS;
     let mut undetected =
         super::runner::selection("KELDA_SIM_MUTATIONS", &all).unwrap_or_else(|| vec![all[0]]);
