@@ -50,7 +50,10 @@ pub fn place(
     match place {
         Place::Online(partition) | Place::Following(partition) => assume(core, &partition, image),
         Place::Opening => {}
-        Place::Offline if !begins_anew(core, topic, index, image) => {
+        Place::Offline
+            if !begins_anew(core, topic, index, image)
+                && !has_new_home(core, topic, index, image) =>
+        {
             offline::report(core, (topic.id, index), image)
         }
         // What was closed stays closed.
@@ -92,6 +95,16 @@ fn begins_anew(core: &Core, topic: &Topic, index: PartitionIndex, image: &Partit
     offline.is_none_or(|it| it.directory.is_none())
         && eligibility::may_replicate_again(core.shared.node_id(), image)
         && home(core, topic, index, image).is_some_and(|id| core.shared.directories.is_gone(id))
+}
+
+/// Whether a replica whose directory was replaced has been removed and added again, in changes that
+/// this broker saw only together.
+fn has_new_home(core: &Core, topic: &Topic, index: PartitionIndex, image: &PartitionImage) -> bool {
+    let offline = core.shared.replicas.offline((topic.id, index));
+    let is_online = |id| core.shared.directories.online(id).is_some();
+    offline.is_some_and(|it| it.directory.is_none())
+        && eligibility::may_replicate_again(core.shared.node_id(), image)
+        && home(core, topic, index, image).is_none_or(is_online)
 }
 
 async fn open(core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, image: &PartitionImage) {
