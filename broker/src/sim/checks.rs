@@ -203,11 +203,11 @@ fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
     use Reason::{Duplicate, JournalConflict, LeaderLacksRecords, Truncated, Unreplayed};
     let entry = Entry::read(&*node.machine.disk.borrow(), dir, name.to_owned());
     let reason = entry.expect("a readable directory").map(|entry| entry.reason);
-    (node.machine.unfinished_runs.get() > 1 || node.machine.had_disk_errors.get())
-        && matches!(
-            reason,
-            Some(LeaderLacksRecords | Duplicate | Truncated | Unreplayed | JournalConflict)
-        )
+    let has_crashed = node.machine.unfinished_runs.get() > 1 || node.machine.had_disk_errors.get();
+    // A leader that shuts down cleanly can have uncommitted records too.
+    reason == Some(LeaderLacksRecords)
+        || has_crashed
+            && matches!(reason, Some(Duplicate | Truncated | Unreplayed | JournalConflict))
 }
 
 /// Each node holds one directory for each of its replicas, and no segment below the log start.
