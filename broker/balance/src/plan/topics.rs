@@ -26,6 +26,8 @@ struct Sweep {
     cursors: Vec<usize>,
     /// The sources and destinations for which such a search has failed.
     exhausted: BTreeSet<(usize, usize)>,
+    /// [`Layout::reachable`] for each source, as it was at its first use in this pass.
+    reachable: Vec<Option<Vec<bool>>>,
 }
 
 /// Takes steps until no topic allows one between brokers that differ by more than the tolerance.
@@ -33,7 +35,8 @@ pub(super) fn spread(layout: &mut Layout<'_>, exchanges: Exchanges) {
     loop {
         let steps = layout.steps();
         let cursors = vec![0; layout.nodes.len()];
-        let mut sweep = Sweep { exchanges, cursors, exhausted: BTreeSet::new() };
+        let reachable = vec![None; layout.nodes.len()];
+        let mut sweep = Sweep { exchanges, cursors, exhausted: BTreeSet::new(), reachable };
         for topic in 0..layout.topics.len() {
             sweep.spread(layout, topic);
         }
@@ -75,11 +78,13 @@ impl Sweep {
             let mut lighter =
                 ascending.iter().copied().take_while(|to| counts[*to] + tolerance < counts[from]);
             let destination = lighter.find(|to| {
-                !closed.contains(&(from, *to)) && {
-                    let has_moved = self.step(layout, partitions, from, *to);
-                    closed.extend((!has_moved).then_some((from, *to)));
-                    has_moved
-                }
+                self.reachable[from].get_or_insert_with(|| layout.reachable(from))[*to]
+                    && !closed.contains(&(from, *to))
+                    && {
+                        let has_moved = self.step(layout, partitions, from, *to);
+                        closed.extend((!has_moved).then_some((from, *to)));
+                        has_moved
+                    }
             });
             match destination {
                 Some(to) => (counts[from], counts[to]) = (counts[from] - 1, counts[to] + 1),
