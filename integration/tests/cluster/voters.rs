@@ -46,7 +46,8 @@ fn a_leader_that_is_taken_out_hands_over() -> anyhow::Result<()> {
     let quorum = |words: &[&str]| metadata_quorum(&server, words);
     // The first has led since the beginning.
     let id = to_base64(voters[&1]);
-    let said = quorum(&["remove-controller", "-i", "1", "-d", &id])?;
+    // The previous change of the voters may not be committed yet.
+    let said = eventually(|| quorum(&["remove-controller", "-i", "1", "-d", &id]))?;
     assert_eq!(said.trim(), format!("Removed KRaft controller 1 with directory id {id}"));
     cluster.voters(|voters| voters.keys().eq(&[2, 3]));
     let file = cluster.node(1).settings();
@@ -77,7 +78,8 @@ fn a_stopped_voter_becomes_a_broker_only_after_its_removal() -> anyhow::Result<(
     assert!(!cluster.node(3).wait().success());
     assert!(cluster.node(3).has_logged("node 3 is a voter, but not a controller"));
     let remove = ["remove-controller", "-i", "3", "-d", &to_base64(voters[&3])];
-    metadata_quorum(&cluster.node(1).address(), &remove)?;
+    // The previous change of the voters may not be committed yet.
+    eventually(|| metadata_quorum(&cluster.node(1).address(), &remove))?;
     cluster.node(3).start_again();
     cluster.await_in_sync(&topic);
     Ok(())
@@ -179,7 +181,8 @@ fn a_broker_finds_the_controller_that_replaced_the_one_it_knew() -> anyhow::Resu
     cluster.node(2).start_again();
     let voters = cluster.voters(|voters| voters.len() == 2);
     let remove = ["remove-controller", "-i", "1", "-d", &to_base64(voters[&1])];
-    metadata_quorum(&cluster.node(2).address(), &remove)?;
+    // The previous change of the voters may not be committed yet.
+    eventually(|| metadata_quorum(&cluster.node(2).address(), &remove))?;
     cluster.node(1).kill();
     cluster.node(2).connect().call(7, &create_request("later", &[&[2]], &[]));
     cluster.node(3).thaw();
