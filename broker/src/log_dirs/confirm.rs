@@ -20,10 +20,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
 use kelda_config::TopicConfig;
-use protocol_compat::batch::{BatchHeader, BatchIter};
+use protocol_compat::batch::{self, BatchHeader, BatchIter};
 use protocol_compat::hot::replication::{FollowerAnswer, Place as Key, VERSION};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 use protocol_compat::{ErrorCode, codec};
+use storage::format::loss_record;
 
 use crate::core::Core;
 use crate::net::nodes;
@@ -137,7 +138,8 @@ fn intact_end(records: &[u8], wanted: Range<Offset>, is_compacted: bool) -> Opti
     for batch in BatchIter::new(records) {
         let batch = batch.ok().filter(|it| it.header.crc_matches(it.bytes))?;
         let has_gap = batch.header.base_offset > next && !is_compacted;
-        if has_gap || batch.header.base_offset < wanted.end && covers_loss(&batch.header) {
+        let is_wanted = batch.header.base_offset < wanted.end;
+        if has_gap || is_wanted && covers_loss(&batch.header, batch.bytes) {
             return None;
         }
         next = batch.header.next_offset();
@@ -149,10 +151,18 @@ fn intact_end(records: &[u8], wanted: Range<Offset>, is_compacted: bool) -> Opti
 }
 
 /// Whether an offline repair wrote this batch in the place of lost records.
-fn covers_loss(header: &BatchHeader) -> bool {
+fn covers_loss(header: &BatchHeader, bytes: &[u8]) -> bool {
     header.producer().is_none()
         && header.max_timestamp.0 < 0
-        && header.records_count <= header.last_offset_delta
+        && (header.records_count <= header.last_offset_delta
+            || header.records_count == 1 && holds_loss_record(bytes))
+}
+
+/// A loss record that replaces one offset has the header of an ordinary batch, so its key decides.
+fn holds_loss_record(bytes: &[u8]) -> bool {
+    let records = batch::records(&Bytes::copy_from_slice(bytes), bytes.len());
+    let first = records.ok().and_then(|mut records| records.next()?.ok());
+    first.is_some_and(|record| record.key.as_deref() == Some(loss_record::KEY))
 }
 
 async fn log_start(core: &Rc<Core>, (topic, index): Key, leader: BrokerId) -> Option<Offset> {
@@ -233,6 +243,18 @@ mod tests {
             let end = intact_end(&records, Offset(0)..Offset(9), is_compacted);
             assert_eq!(end, expected.map(Offset), "{records:?}");
             assert_eq!(intact_end(&records, Offset(0)..Offset(1), is_compacted), Some(Offset(1)));
+        }
+    }
+
+    #[test]
+    fn a_loss_record_that_replaces_one_offset_is_no_record() {
+        for (key, expected) in [(loss_record::KEY, None), (b"id".as_slice(), Some(Offset(1)))] {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            let record =
+                NewRecord { timestamp: Timestamp(-1), key: Some(key), ..NewRecord::default() };
+            builder.push(record).expect("a small record");
+            let records = builder.build().expect("a batch");
+            assert_eq!(intact_end(&records, Offset(0)..Offset(9), true), expected);
         }
     }
 }
