@@ -4,10 +4,10 @@
 //! are not its own. Kafka's controllers ignore both fields, so a successful response proves nothing
 //! on a controller listener. Kelda's controllers therefore state their identity in a tagged field.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use kafka_protocol::messages::ApiVersionsResponse;
-use protocol_compat::ErrorCode;
 use protocol_compat::ids::BrokerId;
+use protocol_compat::{ErrorCode, wire};
 
 use crate::runtime::reachability::Node;
 
@@ -32,19 +32,15 @@ pub(super) enum Identity {
 
 /// The body of an ApiVersions v5 request, which the protocol crate cannot encode.
 pub(super) fn request(cluster_id: &str, node: BrokerId) -> Bytes {
-    let mut body = BytesMut::new();
-    for text in ["kelda", env!("CARGO_PKG_VERSION"), cluster_id] {
-        let mut length = text.len() + 1;
-        while length >= 0x80 {
-            body.put_u8(length.to_be_bytes()[size_of::<usize>() - 1] | 0x80);
-            length >>= 7;
+    wire::encode(VERSION, true, |body| {
+        // Compact bytes are encoded like compact strings.
+        for text in ["kelda", env!("CARGO_PKG_VERSION"), cluster_id] {
+            body.put(&Bytes::copy_from_slice(text.as_bytes()))?;
         }
-        body.put_u8(length.to_be_bytes()[size_of::<usize>() - 1]);
-        body.put_slice(text.as_bytes());
-    }
-    body.put_i32(node.0);
-    body.put_u8(0);
-    body.freeze()
+        body.put(&node.0)?;
+        body.tag_count(0);
+        Ok(())
+    })
 }
 
 /// Adds a controller's identity to its response.
