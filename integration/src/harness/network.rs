@@ -57,6 +57,10 @@ impl Network {
         let name = format!("k{pid}{made}");
         let net = format!("10.{}.{}", 64 + pid / 256 % 64, (pid + u32::from(made)) % 256);
         command("ip", &format!("link add {name} type bridge"));
+        // Linux responds to ARP requests for the addresses of all its interfaces. The machine would
+        // take the traffic of a node that has one of them.
+        let arp_ignore = format!("/proc/sys/net/ipv4/conf/{name}/arp_ignore");
+        std::fs::write(&arp_ignore, "1").unwrap_or_else(|error| panic!("{arp_ignore}: {error}"));
         command("ip", &format!("addr add {net}.254/24 dev {name}"));
         command("ip", &format!("link set {name} up"));
         // A Docker engine lets nothing pass a bridge but its own.

@@ -14,7 +14,7 @@ use crate::harness::dns::{NameServers, Records, Service};
 use crate::harness::{Broker, Cluster, Network};
 
 const DOMAIN: &str = "nodes.kelda.test";
-/// The nodes' addresses are in TEST-NET-1, which exists only inside the namespaces.
+/// The nodes' addresses are in TEST-NET-1. The namespaces have no route to anything else.
 const SUBNET: [u8; 3] = [192, 0, 2];
 const UNUSED: u8 = 254;
 const PLAIN_LOGIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required \
