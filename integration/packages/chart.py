@@ -99,8 +99,8 @@ class Chart(unittest.TestCase):
         self.assertEqual(http_status(console), 403)
         self.assertEqual(http_status(console, host="localhost:9404"), 200)
 
-        # The documented steps to scale down.
-        decommission = "kelda broker decommission 3 --execute"
+        # The documented steps to scale down. The disk of this machine may be nearly full.
+        decommission = "kelda broker decommission 3 --execute --max-disk-percent 100"
         nodes[0].exec(decommission)
         self.deploy("plain", {"config": config, "decommissioned": [3]})
         self.assertEqual(nodes[3].stop(), 0)

@@ -163,7 +163,8 @@ fn a_dead_voter_is_replaced_and_a_dead_broker_is_decommissioned() -> Result<()> 
     eventually(|| cluster.router().create("moved", &[&[1, 4]], &[]))?;
     fourth.stop();
     let fix = cluster_fix(&address, "is fenced")?;
-    follow(&fix, "kelda broker decommission", &format!("-b {address}"))?;
+    // The disk of the machine that runs the test may be nearly full.
+    follow(&fix, "kelda broker decommission", &format!("-b {address} --max-disk-percent 100"))?;
     await_healthy(&address).map(drop)
 }
 
