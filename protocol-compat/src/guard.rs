@@ -6,6 +6,7 @@
 //! in memory (up to 40 bytes for each byte of the frame were measured), so the elements of one request are bounded, too.
 
 use crate::api_table;
+use crate::hot::produce;
 use crate::schema::{self, Field, Kind, Schema};
 use crate::wire::{Decoded, Reader, WireError};
 
@@ -29,6 +30,24 @@ pub struct GuardError {
 /// The first field that does not follow the schema.
 pub fn check(api_key: i16, version: i16, body: &[u8]) -> Result<(), GuardError> {
     walk(schema::requests(), api_key, version, body, None).map(drop)
+}
+
+/// The number of array elements and unknown tags in the body of a request, which determines the
+/// size of its decoded form. For a malformed body, the number before the first error. For Fetch,
+/// the number of partitions that a body of this size can have.
+#[must_use]
+pub fn elements(api_key: i16, version: i16, body: &[u8]) -> usize {
+    let flexible = api_table::find(api_key).is_some_and(|row| row.is_flexible(version));
+    let mut reader = Reader::new(body, version, flexible).untrusted();
+    // The decoder reports errors.
+    let _ = match api_key {
+        0 => produce::skip_request(&mut reader),
+        1 => reader.charge("partitions", body.len() / if version < 9 { 16 } else { 28 }),
+        _ => schema::requests().get(&api_key).map_or(Ok(()), |fields| {
+            Walk { wanted: None, places: Vec::new() }.fields(&mut reader, fields, "message")
+        }),
+    };
+    reader.elements().min(ELEMENTS_MAX)
 }
 
 /// Looks through the body of an answer.

@@ -52,6 +52,7 @@ use crate::replica::waiters::Polls;
 use crate::replication::alter_partition::InSync;
 use crate::replication::follow::Following;
 use crate::replication::handover::Handover;
+use crate::runtime::budget::Account;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::placement::CoreId;
@@ -127,6 +128,7 @@ pub struct Core {
     pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
     pub(crate) alarms: Alarms,
+    pub(crate) memory: Rc<Account>,
     /// The newest ACLs, so that a revocation does not wait for earlier metadata to be applied.
     pub(crate) acls: RefCell<AclImage>,
     image: RefCell<Arc<MetadataImage>>,
@@ -156,6 +158,7 @@ impl Core {
         let slots = shared.config.max_incremental_fetch_session_cache_slots;
         Rc::new(Self {
             id,
+            memory: Account::new(Arc::clone(&shared.memory), shared.placement.count()),
             partitions: Partitions::default(),
             journals: Journals::new(id, &shared),
             coordinators: Coordinators::new(&shared.config),

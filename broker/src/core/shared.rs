@@ -28,6 +28,7 @@ use crate::net::limits::ConnectionLimits;
 use crate::partition::refused::RefusedBatches;
 use crate::quota::Quotas;
 use crate::quota::replication::Throttles;
+use crate::runtime::budget::{Budget, BudgetMetrics};
 use crate::runtime::clock::monotonic;
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::placement::{CoreId, Placement};
@@ -181,6 +182,7 @@ pub struct Shared {
     pub(crate) progress: Progress,
     pub(crate) history: History,
     pub(crate) clock: ClusterClock,
+    pub(crate) memory: Arc<Budget>,
 }
 
 /// What a broker is made of.
@@ -223,7 +225,13 @@ impl Shared {
             metadata_dir.map_or_else(|| Path::new(""), PathBuf::as_path),
             parts.directories.previous_broker_epoch().is_some(),
         );
+        let memory = parts.controller.memory().unwrap_or_else(|| Budget::of(&config));
+        let registered = BudgetMetrics::new(Arc::clone(&memory));
+        if let Err(error) = registered.and_then(|it| parts.metrics.register(it)) {
+            tracing::error!(%error, "failed to register the memory metrics");
+        }
         Self {
+            memory,
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::codes::Codes;
 use super::{Links, Said};
 use crate::core::Core;
+use crate::runtime::budget::Budget;
 
 /// Between two tries to find it.
 const RETRY: Duration = Duration::from_millis(20);
@@ -66,6 +67,11 @@ impl ActiveController {
     #[must_use]
     pub fn new(node: BrokerId, own: ControllerHandle, links: Option<Links>) -> Self {
         Self { node, own, links }
+    }
+
+    /// The node's memory budget, if the links have already created it.
+    pub(crate) fn memory(&self) -> Option<Arc<Budget>> {
+        self.links.as_ref().map(|links| Arc::clone(links.memory()))
     }
 
     /// This node's part of the quorum.

@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 use self::histories::{Histories, NOT_RESTORED, OTHER_HISTORY};
 use crate::net::dial::Destination;
 use crate::net::link::{Link, Then, frame};
+use crate::runtime::budget::Budget;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
 use crate::runtime::log_limiter::Quiet;
@@ -83,6 +84,7 @@ pub struct Links {
 #[derive(Debug)]
 struct Shared {
     speaker: Speaker,
+    memory: Arc<Budget>,
     book: Book,
     /// `controller.quorum.voters` says where the others are, whatever they say of themselves.
     is_fixed: bool,
@@ -201,6 +203,7 @@ impl Links {
         let observer = (!config.roles.controller).then(|| Arc::clone(&controller));
         let shared = Shared {
             speaker,
+            memory: Budget::of(&config),
             quorum: Roads { observer, ..roads(QUORUM_PATIENCE) },
             requests: roads(REQUEST_PATIENCE),
             heartbeats: roads(QUORUM_PATIENCE),
@@ -354,6 +357,10 @@ impl Links {
 
     pub(crate) fn config(&self) -> &BrokerConfig {
         &self.shared.config
+    }
+
+    pub(crate) fn memory(&self) -> &Arc<Budget> {
+        &self.shared.memory
     }
 
     pub(crate) fn security(&self) -> &Security {

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod bind;
+pub(crate) mod budget;
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
 pub(crate) mod disks;

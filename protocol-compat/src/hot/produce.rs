@@ -89,6 +89,29 @@ impl ProduceRequestView {
     }
 }
 
+/// Skips the topics and partitions of a request, so that the reader has counted them.
+pub(crate) fn skip_request(reader: &mut Reader<'_>) -> Result<(), WireError> {
+    if reader.version >= TRANSACTIONS_SINCE {
+        reader.nullable_str("transactional_id")?;
+    }
+    reader.take("acks and timeout_ms", 6)?;
+    for _ in 0..reader.count("topic_data", 3)? {
+        if reader.version >= TOPIC_IDS_SINCE {
+            reader.uuid("topic_id")?;
+        } else {
+            reader.str("name")?;
+        }
+        for _ in 0..reader.count("partition_data", 5)? {
+            reader.i32("index")?;
+            let size = reader.size("records", true)?;
+            reader.take("records", size.unwrap_or(0))?;
+            reader.no_tags("partition_data")?;
+        }
+        reader.no_tags("topic_data")?;
+    }
+    Ok(())
+}
+
 /// The answer for one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProducePartitionResponse {

@@ -211,6 +211,10 @@ impl<'a> Reader<'a> {
         Ok(Some(count))
     }
 
+    pub(crate) fn elements(&self) -> usize {
+        self.elements
+    }
+
     /// Counts elements against the limit for untrusted input.
     #[inline]
     pub(crate) fn charge(&mut self, field: &'static str, count: usize) -> Decoded<()> {

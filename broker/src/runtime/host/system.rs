@@ -25,6 +25,8 @@ pub(crate) use tokio::runtime::Handle as Spawner;
 pub(crate) use tokio::spawn;
 
 pub(crate) use crate::runtime::bind::bind;
+#[cfg(not(test))]
+pub(crate) use crate::runtime::budget::machine::memory_bytes;
 pub(crate) use crate::runtime::disks::disk_space;
 pub(crate) use crate::runtime::disks::engine;
 

@@ -1,5 +1,6 @@
 //! The metrics that all cores share.
 
+use prometheus::core::Collector;
 use prometheus::{
     Encoder, Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts,
     Registry, TextEncoder,
@@ -39,6 +40,10 @@ pub struct Metrics {
 }
 
 impl Metrics {
+    pub(crate) fn register(&self, families: impl Collector + 'static) -> prometheus::Result<()> {
+        self.registry.register(Box::new(families))
+    }
+
     /// All at 0, and what is known from the start.
     ///
     /// # Errors

@@ -15,6 +15,11 @@ pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
 pub(crate) use self::threads::*;
 
+/// A run must not depend on the memory of the machine.
+pub(crate) fn memory_bytes() -> usize {
+    4 << 30
+}
+
 #[derive(Debug)]
 enum Backend<R, S> {
     Real(R),
