@@ -132,6 +132,12 @@ bench-compaction:
 	$(CARGO) build --release --locked -p broker --bin kelda
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(CARGO) run --release --locked -p integration --bin compaction
 
+# The cost of each operation as the cluster grows: docs/bench/growth.md. GROWTH=NAME,... selects rows.
+.PHONY: bench-growth
+bench-growth: $(if $(KELDA_BIN),,build) setup-faults setup-clients
+	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin growth --test tidy
+	KELDA_BIN="$(RELEASE_BIN)" GROWTH='$(GROWTH)' "$(BUILD_DIR)/debug/growth"
+
 # The response times of the web console at PARTITIONS partitions, and its memory while unused.
 .PHONY: bench-console
 bench-console: setup-faults

@@ -292,22 +292,8 @@ impl Broker {
 
     /// CPU seconds that it has used.
     pub(crate) fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
-        Ok(cpu_seconds(&stat))
+        Ok(integration::usage::cpu_time(self.pid()?)?.as_secs_f64())
     }
-}
-
-/// The CPU time in the `stat` file of a process or thread.
-fn cpu_seconds(stat: &str) -> f64 {
-    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    times.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / 100.0
-}
-
-/// The CPU time of a JVM's JIT compiler threads; 0 for another process.
-pub(crate) fn compiler_cpu_seconds(pid: u32) -> f64 {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let stats = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("stat")));
-    stats.filter(|stat| stat.contains(" CompilerThre")).map(|stat| cpu_seconds(&stat)).sum()
 }
 
 impl Drop for Broker {

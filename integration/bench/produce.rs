@@ -3,9 +3,10 @@
 use anyhow::{Context, Result, bail};
 use integration::harness::http;
 use integration::scrape::Scrape;
+use integration::usage::compiler_cpu_seconds;
 use serde_json::Value;
 
-use crate::broker::{ADMIN, Kind, compiler_cpu_seconds};
+use crate::broker::{ADMIN, Kind};
 use crate::device;
 use crate::loads::Session;
 

@@ -13,6 +13,7 @@ pub mod history;
 pub mod load;
 pub mod many_partitions;
 pub mod scrape;
+pub mod usage;
 pub mod wire;
 
 #[doc(hidden)]

@@ -1,0 +1,84 @@
+//! One node with many more partitions than file descriptors.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use integration::harness::{Broker, build_kelda};
+use integration::wire::batch::read;
+use integration::wire::router::success;
+
+use super::Measured;
+use crate::counts::figure;
+use crate::meter::Meter;
+use crate::options::Options;
+use crate::partitions::{self, LIMIT, Partitions, TOPIC_MAX};
+use crate::rig::{self, PATIENT};
+use crate::sampler::settle;
+
+const DESCRIPTORS: u32 = 4096;
+/// The time that the checkpoints after the last write get.
+const REST: Duration = Duration::from_secs(6);
+const IDLE: Duration = Duration::from_secs(10);
+
+/// Lowers the hard limit too, because the broker raises its soft limit.
+fn limit_descriptors(node: &mut Broker) -> Result<()> {
+    let script = node.data().with_file_name("limited");
+    fs::write(&script, format!("#!/bin/sh\nulimit -n {DESCRIPTORS} && exec \"$KELDA\" \"$@\"\n"))?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    node.set_variable("KELDA", &build_kelda().to_string_lossy());
+    node.set_program(Some(script));
+    Ok(())
+}
+
+fn read_each(node: &Broker, all: &Partitions) -> Result<()> {
+    let mut client = node.connect().with_patience(LIMIT)?;
+    for topic in all.clone() {
+        let (expected, offsets) = (topic.1.len(), partitions::start_offsets(&[topic].into()));
+        let response = client.try_call(12, &partitions::fetch(&offsets))?;
+        let mut served = 0;
+        for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+            success("Fetch", partition.error_code)?;
+            served += usize::from(!read(&partition.records.unwrap_or_default()).1.is_empty());
+        }
+        ensure!(served == expected, "{served} of {expected} partitions returned their record");
+    }
+    Ok(())
+}
+
+fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, String)> {
+    let start = Instant::now();
+    Ok((work()?, figure(start.elapsed().as_secs_f64())))
+}
+
+pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
+    let mut cluster = rig::configure(1, &[&PATIENT]);
+    limit_descriptors(cluster.node(1))?;
+    cluster.start_all();
+    let (router, meter) = (rig::router(&cluster.nodes)?, Meter::of(&cluster.nodes));
+    let size = options.size(100_000);
+    let (all, created) = timed(|| partitions::create(&router, size, TOPIC_MAX, &[&[1]]))?;
+    println!("  created the partitions in {created} s");
+    let write = |topic| partitions::write(&router, [topic].into(), -1);
+    let ((), written) = timed(|| all.clone().into_iter().try_for_each(write))?;
+    println!("  wrote to each in {written} s");
+    let ((), read) = timed(|| read_each(&cluster.nodes[0], &all))?;
+    sleep(REST);
+    settle(&meter)?;
+    let (before, start) = (meter.cpu()?, Instant::now());
+    sleep(IDLE);
+    let idle = (meter.cpu()? - before).div_duration_f64(start.elapsed()) * 100.0;
+    let megabytes = |name| meter.sum("status", name).map(|kib| kib * 1024.0 / 1e6);
+    let detail = format!(
+        "peak {} MB; {} partitions created in {created} s, each written in {written} s and read \
+         in {read} s",
+        figure(megabytes("VmHWM")?),
+        figure(size.into()),
+    );
+    Ok(vec![
+        Measured { value: megabytes("VmRSS")?, detail },
+        Measured { value: idle, detail: format!("the mean of {} s", IDLE.as_secs()) },
+    ])
+}
