@@ -113,6 +113,7 @@ pub fn handle(
         is_answered: Cell::new(false),
         size_bytes,
         held_bytes,
+        charges: RefCell::new(connection.memory.take_request(held_bytes)),
         response: RefCell::new(ProduceResponse {
             partitions: request.partitions.iter().map(|part| unanswered(part.index)).collect(),
             topics: Vec::new(),

@@ -30,6 +30,7 @@ use crate::kraft::codes::Codes;
 use crate::kraft::envelope;
 use crate::net::connection::{CloseReason, Connection, Peer, PeerKind};
 use crate::net::context::{RequestContext, spec_of};
+use crate::net::cost::Cost;
 use crate::net::principal::Principal;
 use crate::net::{addresses, link};
 use crate::quota::{self, ClientLimits};
@@ -80,6 +81,15 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
     let request = admit_on(connection, header)?;
     if matches!(connection.kind.get(), PeerKind::Unknown | PeerKind::ClaimsBroker) {
         Box::pin(identify(core, connection, &request)).await?;
+    }
+    let cost = core.shared.costs.estimate(request.spec, request.version(), &body, || core.image());
+    if cost != Cost::default() {
+        if cost.element_bytes > core.shared.memory.decoded_bytes_max() && !connection.is_broker() {
+            let name = request.spec.wire.name;
+            let reason = format!("{name} request has too many elements for kelda.memory.bytes");
+            return Err(CloseReason::BadRequest(reason));
+        }
+        connection.memory.admit_handling(cost, connection.is_broker()).await;
     }
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));
@@ -216,6 +226,7 @@ impl BrokerCall<'_> {
     }
 
     pub(super) fn send(&self, frame: Bytes) {
+        self.core.shared.costs.record(self.header.api_key, frame.len());
         let place = self.connection.reserve();
         self.connection.complete(self.core, place, |queue| queue.push_bytes(frame));
     }

@@ -109,7 +109,8 @@ pub struct Core {
     pub connections: RefCell<HashMap<u64, Rc<Connection>>>,
     /// What programs the clients are.
     pub programs: Programs,
-    /// What requests that have come in part hold.
+    /// Released API that the broker no longer uses.
+    #[doc(hidden)]
     pub partials: Partials,
     /// Lines of the log about connections that were closed for what their peer did.
     pub closed_lines: Quiet,
@@ -228,7 +229,7 @@ impl Core {
         &self.shared.config
     }
 
-    /// Bytes of Produce requests at which connections wait with the next.
+    /// This core's even part of `queued.max.request.bytes`. The limit holds for all cores together.
     #[must_use]
     pub fn in_flight_max(&self) -> usize {
         self.config().queued_max_bytes.div_ceil(self.shared.placement.count())
@@ -333,6 +334,7 @@ impl Core {
         self.remote.flush(self);
         for connection in self.turn.take_connections() {
             connection.pump(self.now());
+            connection.check_unsent(self);
         }
     }
 
@@ -384,7 +386,7 @@ impl Core {
 }
 
 /// Bytes of the Produce requests of a core's connections that are held in memory: until their log has them, whether they are
-/// answered by then or not. At the bound (`queued.max.request.bytes`, shared by the cores) connections wait with the next one.
+/// answered by then or not.
 #[derive(Debug, Default)]
 pub struct InFlight {
     bytes: Cell<usize>,

@@ -24,6 +24,7 @@ use crate::log_dirs::Directories;
 use crate::log_dirs::cleaner::Cleaner;
 use crate::metrics::history::History;
 use crate::net::OpenSockets;
+use crate::net::cost::Costs;
 use crate::net::limits::ConnectionLimits;
 use crate::partition::refused::RefusedBatches;
 use crate::quota::Quotas;
@@ -183,6 +184,7 @@ pub struct Shared {
     pub(crate) history: History,
     pub(crate) clock: ClusterClock,
     pub(crate) memory: Arc<Budget>,
+    pub(crate) costs: Costs,
 }
 
 /// What a broker is made of.
@@ -232,6 +234,7 @@ impl Shared {
         }
         Self {
             memory,
+            costs: Costs::default(),
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),

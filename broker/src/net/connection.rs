@@ -20,10 +20,12 @@ use super::authenticator::{self, Authenticator, Verdict};
 use super::context::is_produce;
 use super::grants::Grants;
 use super::limits::Admitted;
+use super::memory::{self, ConnectionMemory, Eviction};
 use super::pending_produce::PendingProduce;
 use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
 use super::software::Software;
+use super::tls::STEP_BYTES;
 use super::transport::{QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
@@ -126,6 +128,8 @@ struct Sending {
     out: OutQueue,
     /// A task waits until the socket is writable.
     blocked: bool,
+    /// What a TLS session holds at most while the socket is full.
+    encrypted_bytes: usize,
     closed: bool,
 }
 
@@ -143,6 +147,7 @@ pub struct Connection {
     pub(crate) protocol: SecurityProtocol,
     pub(crate) grants: Grants,
     pub(crate) kind: Cell<PeerKind>,
+    pub(crate) memory: ConnectionMemory,
     /// Held for as long as the connection's task lives.
     admitted: RefCell<Option<Admitted>>,
     writer: QueueWriter,
@@ -175,6 +180,7 @@ struct Served {
 impl Drop for Served {
     fn drop(&mut self) {
         self.connection.shut();
+        self.connection.memory.clear();
         self.connection.admitted.take();
         self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);
@@ -208,6 +214,7 @@ impl Connection {
             principal: OnceCell::new(),
             login_deadline: Cell::new(login_deadline),
             protocol: listener.protocol(),
+            memory: ConnectionMemory::new(&core.memory, writer.has_tls()),
             writer,
             grants: Grants::default(),
             kind: Cell::new(PeerKind::Unknown),
@@ -292,8 +299,8 @@ impl Connection {
         {
             return reason;
         }
-        let mut part = core.partials.part(self.number);
         let limit = core.config().socket_request_max_bytes;
+        let limit = limit.min(core.shared.memory.request_bytes_max());
         loop {
             loop {
                 let limit = authenticator
@@ -309,24 +316,21 @@ impl Connection {
                         None => return reason,
                     },
                 };
-                part.set(input.buffered_bytes(), core.now());
+                self.memory.begin_request(&mut input, core.now());
                 self.has_more.set(input.buffered_bytes() > 0);
                 if let Some(authenticator) = authenticator.as_mut().filter(|it| !it.passes(&frame))
                 {
                     frame = match Box::pin(self.authenticate(core, authenticator, frame)).await {
                         Ok(Some(frame)) => frame,
-                        Ok(None) => continue,
+                        Ok(None) => {
+                            self.memory.end_request();
+                            continue;
+                        }
                         Err(reason) => return reason,
                     };
                 }
                 if self.is_crowded() {
                     self.wait_for_room().await;
-                }
-                // All other requests are handled one by one, whatever their disks do.
-                if core.in_flight.bytes() >= core.in_flight_max() && is_produce(&frame) {
-                    part.set_whole(frame.len() + input.buffered_bytes());
-                    core.in_flight.below(core.in_flight_max()).await;
-                    part.set(input.buffered_bytes(), core.now());
                 }
                 if let Some(until) = self.muted_until.take() {
                     tokio::select! {
@@ -334,25 +338,22 @@ impl Connection {
                         () = self.end.notified() => return CloseReason::Closed,
                     }
                 }
+                // Only Produce requests outlive the read buffer's charge.
+                if is_produce(&frame) && !self.memory.has_admitted() {
+                    self.memory.admit(frame.len(), true, false).await;
+                }
                 if let Err(reason) = core.handle_request(self, frame).await {
                     return reason;
                 }
+                self.memory.end_request();
                 if self.is_closed() {
                     return CloseReason::Closed;
                 }
             }
-            part.set_from_broker(matches!(
-                self.kind.get(),
-                PeerKind::ClaimsBroker | PeerKind::Broker
-            ));
-            part.set(input.buffered_bytes(), core.now());
-            let read = async {
-                part.go_on(core.in_flight_max(), || core.now()).await;
-                input.fill().await
-            };
+            let is_broker = self.is_broker() || self.kind.get() == PeerKind::ClaimsBroker;
             tokio::select! {
                 biased;
-                read = read => match read {
+                read = self.memory.fill(&mut input, is_broker) => match read {
                     Ok(0) => return CloseReason::Eof,
                     Ok(_) => {
                         core.read_clocks();
@@ -447,7 +448,46 @@ impl Connection {
     fn is_crowded(&self) -> bool {
         let sending = self.sending.borrow();
         !sending.closed
-            && (sending.out.len() >= OUT_BYTES_MAX || sending.replies.len() >= PLACES_MAX)
+            && (sending.out.len() + sending.replies.ready_bytes() >= OUT_BYTES_MAX
+                || sending.replies.len() >= PLACES_MAX
+                || self.memory.must_drain())
+    }
+
+    pub(crate) fn is_broker(&self) -> bool {
+        self.kind.get() == PeerKind::Broker
+    }
+
+    fn charge_unsent(&self, sending: &Sending) {
+        let is_encrypted = sending.blocked && self.writer.has_tls();
+        let encrypted = if is_encrypted { sending.encrypted_bytes } else { 0 };
+        let bytes = sending.out.memory_bytes() + sending.replies.ready_bytes() + encrypted;
+        self.memory.set_unsent(bytes, self.is_broker());
+    }
+
+    /// Sends with `send`, which returns whether the socket is full, and settles the memory.
+    fn send_with(
+        &self,
+        now: Instant,
+        send: impl FnOnce(&mut OutQueue) -> std::io::Result<bool>,
+    ) -> std::io::Result<bool> {
+        let mut sending = self.sending.borrow_mut();
+        sending.out.set_frugal(self.memory.is_response_memory_low());
+        sending.encrypted_bytes = sending.out.step_bytes(STEP_BYTES).min(sending.out.len());
+        sending.blocked = send(&mut sending.out)?;
+        self.memory.sent(sending.blocked, now);
+        self.charge_unsent(&sending);
+        self.last_active.set(now);
+        self.room.notify_waiters();
+        Ok(sending.blocked)
+    }
+
+    fn evict(&self, core: &Core, reason: Eviction) {
+        core.shared.metrics.closed.with_label_values(&["memory"]).inc();
+        if let Some(held_back) = core.closed_lines.line(core.now()) {
+            tracing::info!(peer = %self.peer.address, held_back, "connection closed: {reason}");
+        }
+        self.shut();
+        self.abort();
     }
 
     async fn wait_for_room(&self) {
@@ -496,54 +536,47 @@ impl Connection {
         if !out.is_empty() && !self.queued.replace(true) {
             core.turn.send_on(Rc::clone(self));
         }
+        self.charge_unsent(&sending);
     }
 
     /// Sends what is ready: called by the turn.
     pub fn pump(self: &Rc<Self>, now: Instant) {
         self.queued.set(false);
-        let mut sending = self.sending.borrow_mut();
-        if sending.blocked || sending.closed {
+        if self.sending.borrow().blocked || self.is_closed() {
             return;
         }
-        self.last_active.set(now);
-        match self.writer.send(&mut sending.out) {
-            Ok(Sent::All) => self.room.notify_waiters(),
-            Ok(Sent::Full) => {
-                sending.blocked = true;
+        match self.send_with(now, |out| Ok(self.writer.send(out)? == Sent::Full)) {
+            Ok(false) => {}
+            Ok(true) => {
                 let this = Rc::clone(self);
                 tokio::task::spawn_local(async move { this.send_when_writable().await });
             }
             Err(error) => {
                 tracing::debug!(peer = %self.peer.address, %error, "failed to send response");
-                drop(sending);
                 self.shut();
             }
         }
     }
 
+    /// Closes the connection if its socket is full and its responses cannot be kept.
+    pub(crate) fn check_unsent(&self, core: &Core) {
+        if self.sending.borrow().blocked && self.memory.is_overflowing() {
+            self.evict(core, Eviction::UnreadResponse);
+        }
+    }
+
     async fn send_when_writable(self: Rc<Self>) {
-        loop {
+        let resume = |out: &mut OutQueue| match self.writer.resume(out) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => Ok(true),
+            result => result.map(|()| false),
+        };
+        while !self.is_closed() {
             // A connection that is shut is writable, too.
             let ready = self.writer.writable().await;
-            self.last_active.set(monotonic());
-            let result =
-                ready.and_then(|()| self.writer.resume(&mut self.sending.borrow_mut().out));
-            match result {
-                Ok(()) => {
-                    self.sending.borrow_mut().blocked = false;
-                    self.room.notify_waiters();
-                    return;
-                }
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    self.room.notify_waiters();
-                }
-                Err(_) => {
-                    self.shut();
-                    return;
-                }
-            }
-            if self.is_closed() {
-                return;
+            match ready.and_then(|()| self.send_with(monotonic(), resume)) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(_) => return self.shut(),
             }
         }
     }
@@ -653,8 +686,22 @@ impl Connection {
         sending.replies.clear();
         sending.out = OutQueue::default();
         drop(sending);
+        self.memory.set_unsent(0, false);
         self.writer.shut_down();
         self.room.notify_waiters();
         self.end.notify_one();
+    }
+}
+
+/// Reports the core's charges, and closes the connections that keep others from their memory.
+/// Call about once a second.
+pub(crate) fn reclaim_memory(core: &Core) {
+    core.memory.flush();
+    if memory::is_any_needed(&core.shared.memory) {
+        for connection in core.connections.borrow().values() {
+            if let Some(reason) = connection.memory.eviction(core.now()) {
+                connection.evict(core, reason);
+            }
+        }
     }
 }

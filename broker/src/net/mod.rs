@@ -4,6 +4,7 @@ pub mod addresses;
 pub(crate) mod authenticator;
 pub mod connection;
 pub(crate) mod context;
+pub(crate) mod cost;
 pub(crate) mod dial;
 pub(crate) mod grants;
 mod handshakes;
@@ -12,8 +13,10 @@ pub(crate) mod leaders;
 pub mod limits;
 pub mod link;
 pub mod listener;
+pub(crate) mod memory;
 pub mod nodes;
 pub(crate) mod outbound;
+#[doc(hidden)]
 pub mod partial;
 pub(crate) mod pending_produce;
 pub(crate) mod principal;

@@ -1,11 +1,7 @@
-//! What requests that are not handled yet hold together, bounded for all connections of a core (`queued.max.request.bytes`):
-//! those that have come in part, and whole Produce requests that wait until there is room for their records.
+//! A bound on the incomplete requests of one thread. Above the bound, the request that began first
+//! goes on and the others wait.
 //!
-//! Above the bound the request that began first goes on and the others wait, as with Kafka's memory pool. A peer that sends the beginnings of
-//! large requests and no ends would hold all others up: while somebody waits, what has been coming for long is closed.
-//!
-//! Incomplete requests of other brokers have a second budget of the same size. A follower's Fetch
-//! must not wait for Produce requests that in turn wait for the follower.
+//! This is released API that the broker no longer uses: see `net::memory`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +29,6 @@ struct Held {
     connection: u64,
     bytes: usize,
     stage: Stage,
-    is_from_broker: bool,
 }
 
 /// The parts of one core's connections.
@@ -52,13 +47,12 @@ pub struct Part<'a> {
     partials: &'a Partials,
     connection: u64,
     number: Option<u64>,
-    is_from_broker: bool,
 }
 
 impl Partials {
     /// The part of a connection, as yet nothing.
     pub fn part(&self, connection: u64) -> Part<'_> {
-        Part { partials: self, connection, number: None, is_from_broker: false }
+        Part { partials: self, connection, number: None }
     }
 
     /// Bytes that are held.
@@ -80,11 +74,6 @@ impl Partials {
 }
 
 impl Part<'_> {
-    /// Selects the budget of the bytes that are counted next.
-    pub(super) fn set_from_broker(&mut self, is_from_broker: bool) {
-        self.is_from_broker = is_from_broker;
-    }
-
     /// So many bytes of a request have come; a small number is as good as none.
     pub fn set(&mut self, bytes: usize, now: Instant) {
         self.hold(bytes, Stage::Coming(now));
@@ -116,8 +105,7 @@ impl Part<'_> {
             (Some(before @ Stage::Coming(_)), Stage::Coming(_)) => before,
             _ => stage,
         };
-        let is_from_broker = self.is_from_broker && stage != Stage::Whole;
-        held.insert(number, Held { connection: self.connection, bytes, stage, is_from_broker });
+        held.insert(number, Held { connection: self.connection, bytes, stage });
         self.partials.total.set(self.partials.total.get() - before + bytes);
     }
 
@@ -125,10 +113,7 @@ impl Part<'_> {
         if self.number.is_none() || self.partials.total.get() <= limit {
             return true;
         }
-        let held = self.partials.held.borrow();
-        let rivals = || held.iter().filter(|(_, it)| it.is_from_broker || !self.is_from_broker);
-        self.number == rivals().next().map(|(number, _)| *number)
-            || self.is_from_broker && rivals().map(|(_, it)| it.bytes).sum::<usize>() <= limit
+        self.number == self.partials.held.borrow().keys().next().copied()
     }
 
     /// Waits until more of the request may be read. `now` tells the time.
@@ -183,20 +168,6 @@ mod tests {
         assert!(b.may_go_on(10 * MIB));
         drop(b);
         assert_eq!(partials.bytes(), 0);
-    }
-
-    #[test]
-    fn a_brokers_request_waits_only_for_those_of_other_brokers() {
-        let (partials, now) = (Partials::default(), Instant::now());
-        let (mut produce, mut a, mut b) = (partials.part(1), partials.part(2), partials.part(3));
-        produce.set_whole(20 * MIB);
-        for fetch in [&mut a, &mut b] {
-            fetch.set_from_broker(true);
-            fetch.set(4 * MIB, now);
-        }
-        assert!(a.may_go_on(10 * MIB) && b.may_go_on(10 * MIB));
-        b.set(7 * MIB, now);
-        assert!(a.may_go_on(10 * MIB) && !b.may_go_on(10 * MIB));
     }
 
     #[test]

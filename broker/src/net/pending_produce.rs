@@ -13,6 +13,7 @@ use storage::log::{AppendError, Appended};
 use super::connection::Connection;
 use super::context::PRODUCE;
 use super::leaders::name_leaders;
+use super::memory::RequestCharges;
 use super::replies::PlaceId;
 use crate::core::Core;
 use crate::quota::{self, ClientLimits};
@@ -86,6 +87,7 @@ pub struct PendingProduce {
     pub(crate) is_answered: Cell<bool>,
     pub(crate) size_bytes: usize,
     pub(crate) held_bytes: usize,
+    pub(crate) charges: RefCell<RequestCharges>,
     pub(crate) response: RefCell<ProduceResponse>,
 }
 
@@ -109,6 +111,7 @@ impl PendingProduce {
         self.remaining.set(remaining);
         if remaining == 0 {
             core.in_flight.remove(self.held_bytes);
+            self.charges.take();
             self.answer(core);
         }
     }

@@ -25,6 +25,8 @@ enum Slot {
 pub struct Replies {
     first: u64,
     slots: VecDeque<Slot>,
+    /// The memory of the responses that wait for earlier ones.
+    ready_bytes: usize,
 }
 
 impl Replies {
@@ -72,6 +74,7 @@ impl Replies {
             self.first += 1;
             while let Some(Slot::Ready(_)) = self.slots.front() {
                 if let Some(Slot::Ready(ready)) = self.slots.pop_front() {
+                    self.ready_bytes -= ready.memory_bytes();
                     out.append(ready);
                     self.first += 1;
                 }
@@ -80,8 +83,13 @@ impl Replies {
         {
             let mut ready = OutQueue::default();
             write(&mut ready);
+            self.ready_bytes += ready.memory_bytes();
             *slot = Slot::Ready(ready);
         }
+    }
+
+    pub(super) fn ready_bytes(&self) -> usize {
+        self.ready_bytes
     }
 
     /// Produce requests that still wait.
@@ -96,6 +104,7 @@ impl Replies {
     pub fn clear(&mut self) {
         self.first += self.slots.len() as u64;
         self.slots.clear();
+        self.ready_bytes = 0;
     }
 }
 

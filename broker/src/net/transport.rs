@@ -3,15 +3,16 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest, ReadBuf};
 
 use super::connection::{CloseReason, Peer};
+use super::context::is_produce;
 use super::tls::{self, STEP_BYTES, Tls};
 use crate::runtime::host::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
@@ -92,49 +93,113 @@ impl Reader {
         }
     }
 
-    pub(super) fn buffered_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
+    pub(crate) fn buffered_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
         self.input.next_frame(limit)
     }
 
     /// The size in the length field of the next frame, or 0 until that has arrived.
-    pub(super) fn claimed_size(&self) -> usize {
+    pub(crate) fn claimed_size(&self) -> usize {
         let length = self.input.buffer.first_chunk().map_or(0, |it| i32::from_be_bytes(*it));
         usize::try_from(length).unwrap_or(0)
     }
 
-    pub(super) fn buffered_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.input.buffer.len()
+    }
+
+    /// Whether the incomplete frame is a Produce request.
+    pub(super) fn is_produce(&self) -> bool {
+        self.input.buffer.get(4..).is_some_and(is_produce)
+    }
+
+    /// Frees the empty buffer, and waits until the socket may have bytes.
+    pub(super) async fn wait_idle(&mut self) -> io::Result<()> {
+        self.input.buffer = BytesMut::new();
+        if self.is_closed { Ok(()) } else { self.half.readable().await }
     }
 
     /// Reads once from the socket. Returns 0 at the end of the stream.
     pub(super) async fn fill(&mut self) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.input.read(&mut self.half).await };
-        let before = self.input.buffer.len();
-        if before == 0 {
-            self.input.buffer = BytesMut::new();
+        if self.input.buffer.is_empty() {
+            self.wait_idle().await?;
         }
-        while !self.is_closed && self.input.buffer.len() == before {
-            let read = poll_fn(|context| {
-                tls::with_scratch(|scratch| {
-                    let size = self.input.read_size();
-                    let mut records =
-                        ReadBuf::new(&mut scratch[..STEP_BYTES.min(size + TLS_OVERHEAD)]);
-                    ready!(Pin::new(&mut self.half).poll_read(context, &mut records))?;
-                    if records.filled().is_empty() {
-                        return Poll::Ready(Ok(true));
-                    }
-                    let buffer = &mut self.input.buffer;
-                    // A small request must not leave a large buffer behind.
-                    let size = if size > READ_BYTES_MIN { size } else { records.filled().len() };
-                    if buffer.capacity() - buffer.len() < size {
-                        buffer.reserve(size + TLS_OVERHEAD);
-                    }
-                    Poll::Ready(tls.decrypt(records.filled(), buffer, self.half.as_ref()))
-                })
-            });
-            self.is_closed = read.await?;
+        poll_fn(|context| self.poll_fill(context, self.input.read_size())).await
+    }
+
+    /// As [`Self::fill`], but reads only a small amount, whatever the earlier frames were.
+    pub(crate) async fn fill_small(&mut self) -> io::Result<usize> {
+        if self.input.buffer.is_empty() {
+            self.wait_idle().await?;
         }
-        Ok(self.input.buffer.len() - before)
+        poll_fn(|context| {
+            let read = self.poll_fill(context, READ_BYTES_MIN);
+            self.shrink(usize::MAX);
+            read
+        })
+        .await
+    }
+
+    /// As [`Self::fill`], for the rest of the incomplete frame, which is allocated at once.
+    pub(crate) async fn fill_frame(&mut self) -> io::Result<usize> {
+        let size = self.claimed_size() + 4;
+        let missing = size - self.input.buffer.len();
+        // The last TLS record may continue with the next frame.
+        let spare = if self.tls.is_some() { TLS_RECORD_BYTES + TLS_OVERHEAD } else { 0 };
+        if self.input.buffer.capacity() < size + spare {
+            self.input.reallocate(size + spare);
+        }
+        poll_fn(|context| self.poll_fill(context, missing)).await
+    }
+
+    /// How many bytes to ask for while the size of the next frames is only a guess.
+    pub(super) fn read_ahead_bytes(&self) -> usize {
+        let size = self.input.read_size();
+        if size > READ_AHEAD_BYTES_MAX { READ_BYTES_MIN } else { size }
+    }
+
+    /// Reads about `size` bytes at most: TLS may add the rest of one record.
+    pub(super) fn poll_fill(
+        &mut self,
+        context: &mut Context<'_>,
+        size: usize,
+    ) -> Poll<io::Result<usize>> {
+        let buffer = &mut self.input.buffer;
+        let Some(tls) = &self.tls else {
+            buffer.reserve(size);
+            return pin!(self.half.read_buf(&mut buffer.limit(size))).poll(context);
+        };
+        let before = buffer.len();
+        while !self.is_closed && buffer.len() == before {
+            self.is_closed = ready!(tls::with_scratch(|scratch| {
+                let mut records = ReadBuf::new(&mut scratch[..STEP_BYTES.min(size + TLS_OVERHEAD)]);
+                ready!(Pin::new(&mut self.half).poll_read(context, &mut records))?;
+                if records.filled().is_empty() {
+                    return Poll::Ready(Ok(true));
+                }
+                // A small request must not leave a large buffer behind.
+                let size = if size > READ_BYTES_MIN { size } else { records.filled().len() };
+                if buffer.capacity() - buffer.len() < size {
+                    buffer.reserve(size + TLS_OVERHEAD);
+                }
+                Poll::Ready(tls.decrypt(records.filled(), buffer, self.half.as_ref()))
+            }))?;
+        }
+        Poll::Ready(Ok(buffer.len() - before))
+    }
+
+    /// Replaces a buffer that is mostly unused, because a frame keeps all of its buffer alive.
+    /// The buffer keeps its room for a frame of which at least `begun` bytes have arrived.
+    pub(super) fn shrink(&mut self, begun: usize) {
+        let have = self.input.buffer.len();
+        let needed = if have >= begun { have.max(self.claimed_size()) } else { have };
+        if self.input.buffer.capacity() > 2 * needed + TLS_OVERHEAD {
+            self.detach();
+        }
+    }
+
+    /// Copies the buffered bytes, so that they do not keep the memory of earlier frames alive.
+    pub(crate) fn detach(&mut self) {
+        self.input.reallocate(self.input.buffer.len());
     }
 
     pub(super) fn tls(&self) -> Option<&Tls> {
@@ -232,6 +297,10 @@ impl QueueWriter {
         }
     }
 
+    pub(super) fn has_tls(&self) -> bool {
+        self.1.is_some()
+    }
+
     pub(super) async fn writable(&self) -> io::Result<()> {
         self.socket().writable().await
     }
@@ -257,6 +326,10 @@ impl QueueWriter {
 /// Room for the headers and tags of the TLS records in one read.
 const TLS_OVERHEAD: usize = 512;
 
+/// The most plaintext that one TLS record has.
+const TLS_RECORD_BYTES: usize = 16 << 10;
+/// After a larger frame, the next one is not assumed to be as large.
+const READ_AHEAD_BYTES_MAX: usize = 2 << 20;
 /// One flight of a typical handshake.
 const HANDSHAKE_READ_BYTES: usize = 8 << 10;
 
@@ -315,15 +388,10 @@ impl Input {
         }
     }
 
-    async fn read(&mut self, reader: &mut OwnedReadHalf) -> io::Result<usize> {
-        if self.buffer.is_empty() {
-            // An idle connection holds no buffer.
-            self.buffer = BytesMut::new();
-            reader.readable().await?;
-        }
-        let size = self.read_size();
-        self.buffer.reserve(size);
-        reader.read_buf(&mut (&mut self.buffer).limit(size)).await
+    fn reallocate(&mut self, capacity: usize) {
+        let mut buffer = BytesMut::with_capacity(capacity);
+        buffer.extend_from_slice(&self.buffer);
+        self.buffer = buffer;
     }
 }
 

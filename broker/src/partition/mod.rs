@@ -84,10 +84,14 @@ impl Incoming {
     }
 
     /// The batch to append, if there is anything. Costs CPU: for the pool.
-    fn finish(self) -> Result<Option<CheckedBatch>, BatchError> {
+    fn finish(self, max_decompressed_bytes: usize) -> Result<Option<CheckedBatch>, BatchError> {
+        let limited = |rules| ProduceRules { max_decompressed_bytes, ..rules };
         match self {
-            Self::Batch(batch) => finish(batch).map(Some),
-            Self::Messages { records, rules } => upgrade(&records, &rules),
+            Self::Batch(batch) => {
+                finish(CheckedBatch { unfinished: batch.unfinished.map(limited), ..batch })
+                    .map(Some)
+            }
+            Self::Messages { records, rules } => upgrade(&records, &limited(rules)),
         }
     }
 }
@@ -722,7 +726,8 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
         Incoming::Batch(batch) => batch.header.attributes.codec(),
         Incoming::Messages { .. } => None,
     };
-    let done = core.shared.pool.call_heavy(move || incoming.finish()).await;
+    let (max_bytes, job) = (core.config().socket_request_max_bytes, |it| incoming.finish(it));
+    let done = core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await;
     // Gone, if it was closed meanwhile: its queue has been answered.
     let Some(partition) = partition.upgrade() else { return };
     // Another leader was there meanwhile, and its producer has heard of it.

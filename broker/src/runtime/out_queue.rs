@@ -21,6 +21,10 @@ const SENDFILE_MIN: u32 = 4096;
 const SENDFILE_AMONG_MANY_MIN: u32 = 16 << 10;
 /// Up to so many bytes the socket is corked: what fits one segment of the loopback device.
 const CORK_MAX: usize = 64 << 10;
+/// A queue that held more than this frees its buffers once it is empty.
+const KEPT_BYTES_MAX: usize = 4 << 10;
+/// The most that a frugal queue reads ahead: one TLS record.
+const FRUGAL_BYTES: usize = 16 << 10;
 /// Bytes handed to one sendfile call.
 const SENDFILE_MAX: u32 = 1 << 20;
 
@@ -41,6 +45,13 @@ pub struct OutQueue {
     begun: bool,
     /// The socket holds back what is not a full segment.
     corked: bool,
+    /// The part of `queued` that is in files.
+    in_files: usize,
+    /// The most that was in memory since the queue was empty. A piece that is partly sent keeps
+    /// all of its memory, and so do its neighbours from the same buffer.
+    peak: usize,
+    /// Memory is scarce, so slices are read only just before they are sent.
+    is_frugal: bool,
 }
 
 /// How far sending got.
@@ -74,6 +85,7 @@ impl OutQueue {
         if len > 0 {
             self.seal_tail();
             self.queued += len as usize;
+            self.in_files += len as usize;
             self.pieces.push_back(Piece::File { file, pos, len });
         }
     }
@@ -87,6 +99,7 @@ impl OutQueue {
         if !other.pieces.is_empty() {
             self.seal_tail();
             self.queued += other.queued;
+            self.in_files += other.in_files;
             self.pieces.append(&mut other.pieces);
         }
         self.tail.extend_from_slice(&other.tail);
@@ -102,6 +115,20 @@ impl OutQueue {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty() && self.tail.is_empty()
+    }
+
+    /// An estimate of the memory that the queue keeps allocated.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.peak.max(self.len() - self.in_files + self.pieces.len() * size_of::<Piece>())
+    }
+
+    pub(crate) fn set_frugal(&mut self, is_frugal: bool) {
+        self.is_frugal = is_frugal;
+    }
+
+    /// The most that [`Self::take_into`] moves into a buffer of this size.
+    pub(crate) fn step_bytes(&self, buffer_bytes: usize) -> usize {
+        if self.is_frugal { buffer_bytes.min(FRUGAL_BYTES) } else { buffer_bytes }
     }
 
     fn seal_tail(&mut self) {
@@ -121,6 +148,7 @@ impl OutQueue {
     /// The connection or the file is broken; what was sent is unknown.
     pub fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<Sent> {
         self.seal_tail();
+        self.peak = self.memory_bytes();
         let begun = std::mem::replace(&mut self.begun, true);
         if !begun && self.queued <= CORK_MAX && self.has_bytes_after_a_slice() {
             self.cork(socket, true);
@@ -133,6 +161,7 @@ impl OutQueue {
                 }
                 Piece::File { file, pos, len } if *len < SENDFILE_MIN || file.fd().is_none() => {
                     let bytes = read_slice(file, *pos, *len)?;
+                    self.in_files -= bytes.len();
                     *first = Piece::Bytes(bytes);
                     continue;
                 }
@@ -146,8 +175,8 @@ impl OutQueue {
         if self.corked {
             self.cork(socket, false);
         }
-        if self.tail.capacity() > 1 << 20 {
-            self.tail = BytesMut::new();
+        if std::mem::take(&mut self.peak).max(self.tail.capacity()) > KEPT_BYTES_MAX {
+            *self = Self::default();
         }
         Ok(Sent::All)
     }
@@ -156,7 +185,9 @@ impl OutQueue {
     /// Returns the number of bytes. A queue that becomes empty releases its buffers.
     pub(crate) fn take_into(&mut self, out: &mut [u8]) -> io::Result<usize> {
         self.seal_tail();
-        let mut filled = 0;
+        self.peak = self.memory_bytes();
+        let step = self.step_bytes(out.len());
+        let (out, mut filled) = (&mut out[..step], 0);
         while filled < out.len()
             && let Some(piece) = self.pieces.front_mut()
         {
@@ -172,6 +203,7 @@ impl OutQueue {
                     read_exact(file, &mut room[..size as usize], *pos)?;
                     *pos += u64::from(size);
                     *len -= size;
+                    self.in_files -= size as usize;
                     (size as usize, *len as usize)
                 }
             };
@@ -182,7 +214,7 @@ impl OutQueue {
             }
         }
         if self.pieces.is_empty() {
-            *self = Self::default();
+            *self = Self { is_frugal: self.is_frugal, ..Self::default() };
         }
         Ok(filled)
     }
@@ -190,11 +222,14 @@ impl OutQueue {
     /// Reads the small slices at the front, so that one `sendmsg` covers many partitions.
     fn read_small_slices(&mut self) -> io::Result<()> {
         let below = if self.pieces.len() > 3 { SENDFILE_AMONG_MANY_MIN } else { SENDFILE_MIN };
-        for piece in self.pieces.iter_mut().take(PIECES_MAX) {
+        let count = if self.is_frugal { 2 } else { PIECES_MAX };
+        for piece in self.pieces.iter_mut().take(count) {
             match piece {
                 Piece::Bytes(_) => {}
                 Piece::File { file, pos, len } if *len < below => {
-                    *piece = Piece::Bytes(read_slice(file, *pos, *len)?)
+                    let bytes = read_slice(file, *pos, *len)?;
+                    self.in_files -= bytes.len();
+                    *piece = Piece::Bytes(bytes);
                 }
                 Piece::File { .. } => break,
             }
@@ -271,6 +306,7 @@ impl OutQueue {
                 *pos = offset;
                 *len -= sent_u32.min(*len);
                 self.queued -= sent;
+                self.in_files -= sent;
                 if *len == 0 {
                     self.pieces.pop_front();
                 }

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,19 @@ use crate::kraft::{Links, failure_detector};
 use crate::net::CloseReason;
 use crate::net::authenticator::{self, Authenticator, Verdict};
 use crate::net::link::FRAME_BYTES_MAX;
+use crate::net::memory::{FREE_BYTES, HOLD_MAX, Transfer};
 use crate::net::principal::Principal;
-use crate::net::transport::{self, Reader};
+use crate::net::transport::{self, Reader, Writer};
+use crate::runtime::budget::{Budget, Charge, Kind};
+use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 
 /// Responses that may wait for a peer to read them.
 const UNREAD_MAX: usize = 64;
+/// A request with its decoded form is charged as this many times its size.
+const REQUEST_EXPANSION: usize = 16;
+/// How often a stalled transfer checks whether its memory is needed.
+const MEMORY_CHECK: Duration = Duration::from_millis(250);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long a rejected peer has to read the error.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,14 +68,9 @@ async fn serve(
 ) -> Result<(), CloseReason> {
     let security = links.security().listener(&listener).ok_or(CloseReason::Closed)?;
     let peer = transport::accepted(&stream, address, listener)?;
-    let (reader, mut writer, authenticator) =
-        authenticator::accept(stream, peer.address, &security)?;
-    let (responses, mut unsent) = mpsc::channel::<Bytes>(UNREAD_MAX);
-    let mut writing = host::spawn(async move {
-        while let Some(frame) = unsent.recv().await
-            && writer.write(&frame).await.is_ok()
-        {}
-    });
+    let (reader, writer, authenticator) = authenticator::accept(stream, peer.address, &security)?;
+    let (responses, unsent) = mpsc::channel::<Bytes>(UNREAD_MAX);
+    let mut writing = host::spawn(write_responses(writer, unsent, Arc::clone(links.memory())));
     let protocol = security.protocol();
     let open = |principal| {
         Session::new(links.clone(), peer.clone(), principal, protocol, responses.clone())
@@ -104,6 +107,68 @@ async fn serve(
     ended
 }
 
+/// Sends responses until the peer is gone, or does not read them while their memory is needed.
+async fn write_responses(
+    mut writer: Writer,
+    mut unsent: mpsc::Receiver<Bytes>,
+    budget: Arc<Budget>,
+) {
+    let mut largest = 0;
+    while let Some(frame) = unsent.recv().await {
+        largest = frame.len().max(if unsent.is_empty() { 0 } else { largest });
+        let mut charge = budget.force(Kind::Replication, frame.len());
+        let began = monotonic();
+        let mut write = pin!(writer.write(&frame));
+        loop {
+            match timeout(MEMORY_CHECK, &mut write).await {
+                Ok(Ok(())) => break,
+                Ok(Err(_)) => return,
+                // The sizes of the queued responses are not known here.
+                Err(_) => charge.resize(charge.bytes().max(largest * (unsent.len() + 1))),
+            }
+            if monotonic() - began > HOLD_MAX && budget.is_exhausted(Kind::Replication) {
+                return;
+            }
+        }
+    }
+}
+
+/// Waits for the next frame. A frame that is not tiny is admitted before the rest of it is read.
+async fn read_request(
+    reader: &mut Reader,
+    budget: &Budget,
+    mut limit: impl FnMut(usize) -> usize,
+) -> Result<(Bytes, Option<Charge>), CloseReason> {
+    let mut admitted = None;
+    loop {
+        let size = reader.claimed_size();
+        if let Some(frame) = reader.buffered_frame(limit(size))? {
+            if admitted.is_some() {
+                reader.detach();
+            }
+            return Ok((frame, admitted.map(|(charge, _)| charge)));
+        }
+        if admitted.is_none() && reader.buffered_bytes() >= FREE_BYTES {
+            let charge = budget.charge(Kind::Controller, size * REQUEST_EXPANSION).await;
+            admitted = Some((charge, Transfer::new(monotonic())));
+        }
+        let count = match &mut admitted {
+            None => reader.fill_small().await?,
+            Some((_, transfer)) => {
+                if transfer.is_overdue(monotonic()) && budget.is_exhausted(Kind::Controller) {
+                    return Err(CloseReason::Closed);
+                }
+                let Ok(count) = timeout(MEMORY_CHECK, reader.fill_frame()).await else { continue };
+                transfer.advance(monotonic());
+                count?
+            }
+        };
+        if count == 0 {
+            return Err(CloseReason::Eof);
+        }
+    }
+}
+
 /// The receiving side of a connection.
 struct Input<'a> {
     reader: Reader,
@@ -129,12 +194,19 @@ impl Input<'_> {
 
     /// Handles one frame. Returns the principal if the frame completed the first login.
     async fn step(&mut self, session: &mut Session) -> Result<Option<Principal>, CloseReason> {
+        let budget = self.links.memory();
+        if budget.is_exhausted(Kind::Replication) {
+            // The peer must read its responses first.
+            drop(self.responses.reserve_many(UNREAD_MAX).await);
+        }
         let Some(authenticator) = &mut self.authenticator else {
-            return session.handle(self.reader.frame(FRAME_BYTES_MAX).await?).await.map(|()| None);
+            let (frame, _charge) =
+                read_request(&mut self.reader, budget, |_| FRAME_BYTES_MAX).await?;
+            return session.handle(frame).await.map(|()| None);
         };
         let limit = |size| authenticator.frame_limit(size, FRAME_BYTES_MAX);
-        let frame = match self.reader.request(limit).await {
-            Ok(frame) => frame,
+        let (frame, _charge) = match read_request(&mut self.reader, budget, limit).await {
+            Ok(request) => request,
             Err(reason) => return Err(authenticator.invalid_frame(reason).await),
         };
         let verdict = if authenticator.passes(&frame) {

@@ -90,7 +90,7 @@ async fn run_periodic(core: Rc<Core>) {
             core.journals.tick(&core);
             crate::replication::alter_partition::tick(&core);
             close_idle(&core);
-            close_overdue(&core);
+            crate::net::connection::reclaim_memory(&core);
         }
         let every = Duration::from_millis(core.config().log_retention_check_interval_ms);
         if now.duration_since(pruned) >= PRUNE_INTERVAL {
@@ -138,19 +138,6 @@ fn tick_logs(core: &Rc<Core>) {
         removed.extend(partition.removed());
     }
     host::tell_removed(core, removed);
-}
-
-/// Requests that have been coming for long, while others wait for the memory that they hold.
-fn close_overdue(core: &Rc<Core>) {
-    for number in core.partials.overdue(core.now()) {
-        let connection = core.connections.borrow().get(&number).map(Rc::clone);
-        if let Some(connection) = connection {
-            if let Some(held_back) = core.closed_lines.line(core.now()) {
-                tracing::info!(peer = %connection.peer.address, held_back, "connection closed: incomplete request timed out while request memory was exhausted");
-            }
-            connection.close();
-        }
-    }
 }
 
 /// Others lead by now. Clients hear who from any other broker, and ask one only when this one ends their connections.

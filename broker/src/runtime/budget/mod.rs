@@ -152,7 +152,10 @@ impl Budget {
 
     /// Waits for room, and charges bytes. The future can be cancelled.
     pub(crate) async fn charge(&self, kind: Kind, bytes: usize) -> Charge {
-        self.share(kind).charge(bytes).await
+        match self.try_charge(kind, bytes) {
+            Some(charge) => charge,
+            None => self.share(kind).wait_for(bytes).await,
+        }
     }
 
     /// Charges bytes that are already allocated, even above the limit.

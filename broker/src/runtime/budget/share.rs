@@ -102,10 +102,7 @@ impl Share {
         self.guard(bytes)
     }
 
-    pub(super) async fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        if let Some(charge) = self.try_charge(bytes) {
-            return charge;
-        }
+    pub(super) async fn wait_for(self: &Arc<Self>, bytes: usize) -> Charge {
         let (sender, granted) = oneshot::channel();
         let position = {
             let mut queue = self.lock();

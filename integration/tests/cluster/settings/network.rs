@@ -69,6 +69,12 @@ pub(super) fn cases() -> Vec<Case> {
             },
         )
         .given("queued.max.request.bytes=0"),
+        case("kelda.memory.bytes=50000000", |rig| {
+            rig.write(vec![record(400_000); 2])?;
+            equal(rig.metric("kelda_memory_budget_bytes"), 50e6)?;
+            rig.client().send_bytes(&10_000_001_i32.to_be_bytes())?;
+            equal(rig.client().is_closed_within(TIMEOUT)?, true)
+        }),
         case("max.request.partition.size.limit=2", |rig| {
             create_named(&mut rig.client(), "a", 3, &[]);
             let response = rig.call(0, &DescribeTopicPartitionsRequest::default());
