@@ -179,7 +179,7 @@ impl ConnectionMemory {
         } else if size > LARGE_BYTES.min(budget.bytes() / 32) {
             let fits = budget.used(Kind::Request) + size <= budget.limit(Kind::Request) / 2;
             (fits.then(try_request).flatten(), Kind::LargeRequest)
-        } else if size > SMALL_BYTES {
+        } else if size > SMALL_BYTES || is_produce && size > budget.limit(Kind::SmallProduce) {
             (None, Kind::Request)
         } else if is_produce {
             (try_request(), Kind::SmallProduce)
