@@ -38,6 +38,8 @@ pub struct TopicConfig {
 
 const COORDINATOR_TOPICS: [&str; 3] =
     ["__consumer_offsets", "__share_group_state", "__transaction_state"];
+/// A broker config that every log uses, although no topic config corresponds to it.
+const PRODUCER_ID_EXPIRATION: &str = "producer.id.expiration.ms";
 
 /// The current value of `kelda.retention.paused`.
 #[must_use]
@@ -83,6 +85,13 @@ impl TopicConfig {
     pub fn of_settings(settings: &Settings) -> Self {
         Sources { topic: None, broker: None, broker_default: None, settings }.read()
     }
+}
+
+/// Whether a broker config can change a topic's effective config.
+#[must_use]
+pub fn is_topic_default(name: &str) -> bool {
+    let mut synonyms = definition::topic().iter().flat_map(|it| &it.synonyms);
+    [RETENTION_PAUSED, PRODUCER_ID_EXPIRATION].contains(&name) || synonyms.any(|it| it.name == name)
 }
 
 /// The value that a topic config has by `settings` and dynamic broker configs: of several synonyms the strongest that is
@@ -173,7 +182,7 @@ impl<'a> Sources<'a> {
                 _ => Durability::Fsync,
             },
             zeros_ahead: true,
-            producer_id_expiration_ms: self.broker_number("producer.id.expiration.ms"),
+            producer_id_expiration_ms: self.broker_number(PRODUCER_ID_EXPIRATION),
         };
         TopicConfig {
             log,

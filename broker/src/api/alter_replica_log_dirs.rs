@@ -65,7 +65,7 @@ async fn start(
 ) -> Result<(), ErrorCode> {
     let known = core.partitions.topic_by_name(&topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let index = PartitionIndex(index);
-    let owner = core.shared.placement.owner(known.id, index);
+    let owner = core.owner_of(known.id, index);
     let started = core.on_core(owner, move |core| moves::start(core, &topic, index, to)).await;
     started.unwrap_or(Err(ErrorCode::RequestTimedOut))
 }

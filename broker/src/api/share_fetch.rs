@@ -284,7 +284,7 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
         let member = Arc::clone(&reader.member);
         let from = Rc::clone(core);
         let done = tokio::task::spawn_local(async move {
-            let owner = from.shared.placement.owner(place.0, place.1);
+            let owner = from.owner_of(place.0, place.1);
             from.on_core_async(owner, move |core| acquire::acknowledge(core, key, member, batches))
                 .await
         });
@@ -308,7 +308,7 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
 async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
     for place in places {
         let (key, member) = (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
-        let owner = core.shared.placement.owner(place.0, place.1);
+        let owner = core.owner_of(place.0, place.1);
         let _ = core.on_core(owner, move |core| acquire::release(core, &key, &member)).await;
     }
 }
@@ -320,7 +320,7 @@ pub fn connection_ended(core: &Rc<Core>, connection: u64) {
         for place in places {
             let (key, member) =
                 (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
-            let owner = core.shared.placement.owner(place.0, place.1);
+            let owner = core.owner_of(place.0, place.1);
             core.shared.mailbox(owner).answer(move |core| acquire::release(core, &key, &member));
         }
     }

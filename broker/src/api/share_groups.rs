@@ -203,7 +203,7 @@ async fn offsets_of(
     else {
         return unknown;
     };
-    let owner = core.shared.placement.owner(topic, index);
+    let owner = core.owner_of(topic, index);
     let end = core
         .on_core(owner, move |core| {
             let topic = core.partitions.topic_by_id(topic)?;

@@ -12,7 +12,6 @@ use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use controller::image::{PartitionImage, TopicImage};
 use controller::{MetadataDelta, MetadataImage};
 use kelda_config::dynamic;
-use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{TopicId, TopicPartition};
 use storage::log::Log;
 use storage::mutation::{Protection, Safeguard};
@@ -20,6 +19,7 @@ use storage::set_aside::Reason;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::task::JoinSet;
 
+use super::topic_configs::TopicConfigs;
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::mailbox::Mailbox;
@@ -103,30 +103,15 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     core.each_coordinator(|coordinators| coordinators.metadata_changed(core, &image, delta));
     if !delta.deleted_topics.is_empty() {
         delete_topics(core, &delta.deleted_topics).await;
+        delta.deleted_topics.keys().for_each(|id| core.shared.owners.release(*id));
         core.shared.deleted[core.id.index()].send_replace(image.offset().0);
     }
     if !delta.created_topics.is_empty() && !Safeguard::TopicIdentity.is_disabled() {
         wait_for_deletions(core).await;
     }
     super::unsynced::record(core, &image, delta).await;
-    for resource in &delta.changed_configs {
-        match resource.kind {
-            ConfigResourceKind::Topic => {
-                if let Some(topic) = core.partitions.topic_by_name(&resource.name) {
-                    configure(core, &image, &topic);
-                }
-            }
-            // Defaults of topics may have changed.
-            ConfigResourceKind::Broker => {
-                for topic in image.topics().iter() {
-                    if let Some(topic) = core.partitions.topic_by_id(topic.id()) {
-                        configure(core, &image, &topic);
-                    }
-                }
-            }
-            ConfigResourceKind::ClientMetrics | ConfigResourceKind::Group => {}
-        }
-    }
+    let mut configs = TopicConfigs::new(core, &image);
+    configs.apply(&before, delta.changed_configs.iter());
     let of_broker = |resource: &ConfigResource| resource.kind == ConfigResourceKind::Broker;
     if core.id == CoreId(0) && (delta.from_start || delta.changed_configs.iter().any(of_broker)) {
         configure_broker(core, &image).await;
@@ -159,16 +144,21 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
     let mut opening = JoinSet::new();
     for id in changed {
         let Some(topic_image) = image.topics().by_id(id) else { continue };
-        let topic = match core.partitions.topic_by_id(id) {
-            Some(topic) => topic,
-            None => {
-                let config = effective(core, &image, topic_image.name());
-                let topic = Rc::new(Topic::new(Arc::clone(topic_image.name()), id, config));
-                core.partitions.add_topic(Rc::clone(&topic));
-                topic
+        let known = core.partitions.topic_by_id(id);
+        let indexes = delta.changed_partitions.get(&id);
+        let partitions: Vec<_> = match indexes.filter(|_| known.is_some() && !delta.from_start) {
+            Some(indexes) => {
+                indexes.iter().filter_map(|it| Some((*it, topic_image.partition(*it)?))).collect()
             }
+            None => topic_image.partitions().collect(),
         };
-        for (index, partition) in topic_image.partitions() {
+        let topic = known.unwrap_or_else(|| {
+            let name = topic_image.name();
+            let topic = Rc::new(Topic::new(Arc::clone(name), id, configs.of(name)));
+            core.partitions.add_topic(Rc::clone(&topic));
+            topic
+        });
+        for (index, partition) in partitions {
             let is_held =
                 matches!(topic.place(index), Place::Offline) || topic.place(index).here().is_some();
             if is_held
@@ -206,10 +196,6 @@ async fn wait_for_deletions(core: &Core) {
     }
 }
 
-fn effective(core: &Core, image: &MetadataImage, topic: &str) -> Rc<TopicConfig> {
-    Rc::new(TopicConfig::effective(core.config(), image.configs(), topic))
-}
-
 /// Takes the broker's own dynamic configs.
 async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
     let (shared, image) = (Arc::clone(&core.shared), Arc::clone(image));
@@ -224,21 +210,6 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
     };
     if let Err(error) = core.shared.pool.call(read).await {
         tracing::debug!(%error, "failed to update connection limits");
-    }
-}
-
-fn configure(core: &Rc<Core>, image: &MetadataImage, topic: &Rc<Topic>) {
-    let config = effective(core, image, &topic.name);
-    topic.set_config(Rc::clone(&config));
-    for partition in topic.here() {
-        {
-            let mut replica = partition.replica.borrow_mut();
-            replica.set_min_isr(partition.min_isr());
-            replica.set_log_config(config.log.clone());
-        }
-        // A lower minimum ISR or durability can commit records that a coordinator waits for.
-        crate::partition::progress(core, &partition);
-        core.partitions.mark_dirty(core, &partition);
     }
 }
 
@@ -259,7 +230,7 @@ async fn delete_topics(core: &Rc<Core>, deleted: &BTreeMap<TopicId, Arc<TopicIma
             }
         }
         for (index, _) in image.partitions() {
-            if core.shared.placement.owner(*id, index) != core.id {
+            if core.shared.owners.get(*id, index) != Some(core.id) {
                 topic.set_place(index, Place::Absent);
                 continue;
             }

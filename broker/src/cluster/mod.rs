@@ -5,4 +5,5 @@ pub(crate) mod clocks;
 pub mod departed;
 pub mod register;
 pub mod suspects;
+mod topic_configs;
 mod unsynced;

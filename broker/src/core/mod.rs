@@ -5,6 +5,7 @@
 //! the busier the core, the larger each turn.
 
 pub(crate) mod alarms;
+pub(crate) mod events;
 pub mod mailbox;
 pub mod reactor;
 pub mod shared;

@@ -32,6 +32,7 @@ use crate::quota::replication::Throttles;
 use crate::runtime::budget::{Budget, BudgetMetrics};
 use crate::runtime::clock::monotonic;
 use crate::runtime::cluster_clock::ClusterClock;
+use crate::runtime::owners::Owners;
 use crate::runtime::placement::{CoreId, Placement};
 use crate::runtime::pool::Pool;
 use crate::runtime::stats::registry::Metrics;
@@ -177,6 +178,7 @@ pub struct Shared {
     /// For each core, the metadata offset of the last topic deletion whose directories it renamed.
     pub(crate) deleted: Vec<watch::Sender<i64>>,
     pub(crate) authorizer: Option<Authorizer>,
+    pub(crate) owners: Owners,
     pub(crate) assignments: Assignments,
     pub(crate) security: Arc<Security>,
     pub(crate) replicas: Replicas,
@@ -238,6 +240,7 @@ impl Shared {
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),
+            owners: Owners::new(Placement::new(cores)),
             deleted: mailboxes.iter().map(|_| watch::Sender::new(-1)).collect(),
             authorizer: Authorizer::of(&config),
             assignments: Assignments::default(),

@@ -15,12 +15,12 @@ use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
 use protocol_compat::batch::{BatchHeader, TimestampType};
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, TopicId};
-use storage::log::{LogSlice, ReadError};
+use storage::log::LogSlice;
 
 use super::offsets::LATEST;
 use crate::core::Core;
 use crate::net::nodes;
-use crate::partition::Partition;
+use crate::partition::{Partition, reader};
 
 /// A topic, a partition and an offset.
 pub(crate) type Position = (Arc<str>, PartitionIndex, Offset);
@@ -162,24 +162,15 @@ async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(us
     read.await.unwrap_or_default()
 }
 
-async fn slice(core: &Core, partition: &Partition, offset: Offset) -> Option<LogSlice> {
-    loop {
-        let read = {
-            let mut replica = partition.replica.borrow_mut();
-            let log = replica.log_mut();
-            // What retention took away before it was read is as old as what is left, at least.
-            let offset = offset.max(log.log_start_offset());
-            let end = log.high_watermark();
-            log.read(offset, 1, end, true)
-        };
-        match read {
-            Ok(slice) => return (slice.len as usize >= HEADER_BYTES).then_some(slice),
-            Err(ReadError::Cold(cold)) => {
-                core.shared.pool.call_long(move || cold.warm()).await.ok()?.ok()?;
-            }
-            Err(_) => return None,
-        }
-    }
+async fn slice(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Option<LogSlice> {
+    let first_batch = |partition: &Partition| {
+        let mut replica = partition.replica.borrow_mut();
+        let log = replica.log_mut();
+        // Records that retention has deleted were at least as old as the first one that is left.
+        log.read(offset.max(log.log_start_offset()), 1, log.high_watermark(), true)
+    };
+    let slice = reader::read(core, &Rc::downgrade(partition), first_batch).await.ok()?;
+    (slice.len as usize >= HEADER_BYTES).then_some(slice)
 }
 
 /// The time of the first record in the batch at the front of a slice. Blocks.

@@ -52,17 +52,16 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
 }
 
 fn note_positions(core: &Rc<Core>, call: u32) {
-    let partitions = core.partitions.all();
-    let mut replicas: Vec<_> =
-        partitions.iter().map(|partition| partition.replica.borrow_mut()).collect();
+    let unscanned = core.partitions.unscanned();
+    let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
     Pace::default().request(call, replicas.iter_mut().map(|replica| replica.log_mut()));
-    for (partition, replica) in partitions.iter().zip(&replicas) {
-        let log = replica.log();
-        if log.unscanned_bytes() > 0 {
+    for (partition, replica) in unscanned.iter().zip(replicas) {
+        if !replica.log().is_idle() {
             core.partitions.mark_dirty(core, partition);
         }
-        let positions = log.positions();
-        // Most of thousands of partitions are idle.
+    }
+    for partition in core.partitions.active() {
+        let positions = partition.replica.borrow().log().positions();
         if partition.noted.replace(Some(positions)) == Some(positions) {
             continue;
         }

@@ -3,6 +3,7 @@
 //! The shell carries out what a [`Log`](storage::log::Log) asks for: writes and syncs through the core's disk engine, jobs on
 //! the pool. Rules are in [`crate::replica`].
 
+mod active;
 pub mod append_queue;
 pub mod each_partition;
 mod first_sequences;
@@ -13,6 +14,7 @@ pub(crate) mod offline;
 pub(crate) mod outcome;
 pub mod place;
 pub(crate) mod read_error;
+pub(crate) mod reader;
 pub(crate) mod refused;
 mod reopen;
 mod repair;
@@ -44,6 +46,7 @@ use self::append_queue::{AppendQueue, Turn};
 use self::moves::Move;
 use self::outcome::{AppendTarget, refuse, reject, reject_records};
 use crate::core::Core;
+use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
 use crate::health::watchdog::DiskActivity;
 use crate::log_dirs::space::Space;
@@ -135,6 +138,8 @@ pub struct Partition {
     /// Where it is moving to.
     pub moving: RefCell<Option<Rc<Move>>>,
     dirty: Cell<bool>,
+    /// The ticks until the partition counts as idle.
+    active_ticks: Cell<u8>,
     /// Since when it leads; before that, since when its log is open.
     pub leads_since: Cell<Instant>,
     /// What was before this offset is removed, and groups have heard of it.
@@ -297,7 +302,9 @@ pub struct Partitions {
     by_id: RefCell<HashMap<TopicId, Rc<Topic>, FixedState>>,
     /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
     slots: RefCell<Vec<Option<Rc<Partition>>>>,
+    free_slots: RefCell<Vec<u32>>,
     dirty: RefCell<Vec<Rc<Partition>>>,
+    active: active::Active,
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,
@@ -372,7 +379,7 @@ impl Partitions {
         replica: Replica<(AppendTarget, Appended)>,
     ) -> Rc<Partition> {
         let mut slots = self.slots.borrow_mut();
-        let at = slots.iter().position(Option::is_none).unwrap_or(slots.len());
+        let at = self.free_slots.borrow_mut().pop().map_or(slots.len(), |slot| slot as usize);
         let log_start = replica.log().log_start_offset();
         let partition = Rc::new(Partition {
             topic: Rc::clone(topic),
@@ -387,6 +394,7 @@ impl Partitions {
             queue: RefCell::default(),
             moving: RefCell::default(),
             dirty: Cell::new(false),
+            active_ticks: Cell::new(0),
             leads_since: Cell::new(monotonic()),
             told_start: Cell::new(log_start),
             noted: Cell::default(),
@@ -406,8 +414,21 @@ impl Partitions {
         partition
     }
 
+    fn free_slot(&self, partition: &Partition) {
+        let slot = &mut self.slots.borrow_mut()[partition.slot as usize];
+        if slot.take_if(|it| std::ptr::eq(&**it, partition)).is_some() {
+            self.free_slots.borrow_mut().push(partition.slot);
+        }
+    }
+
     /// Notes that a partition's log may have work for the shell.
     pub fn mark_dirty(&self, core: &Core, partition: &Rc<Partition>) {
+        self.activate(partition);
+        self.poll_log(core, partition);
+    }
+
+    /// Makes the next turn ask a log for work. An idle partition stays idle unless it has some.
+    pub(crate) fn poll_log(&self, core: &Core, partition: &Rc<Partition>) {
         if !partition.dirty.replace(true) {
             self.dirty.borrow_mut().push(Rc::clone(partition));
             core.turn.wake();
@@ -495,7 +516,7 @@ impl Partitions {
             return false;
         }
         if let Some(partition) = failed.remove(&key) {
-            self.slots.borrow_mut()[partition.slot as usize] = None;
+            self.free_slot(&partition);
         }
         true
     }
@@ -539,10 +560,7 @@ impl Partitions {
     ) -> Option<storage::log::Log> {
         partition.topic.keep_leadership(&partition);
         partition.topic.set_place(partition.index, place_after);
-        core.following.leave((partition.topic.id, partition.index));
-        core.each_coordinator(|coordinators| coordinators.partition_lost(core, &partition));
-        core.shares.partition_lost(&partition);
-        core.entrances.refuse(core, &partition);
+        core.partition_event(&partition, PartitionEvent::Closed);
         // Nobody waits for what is unfinished: producers send it again.
         refuse_queue(core, &partition, ErrorCode::NotLeaderOrFollower);
         partition.replica.borrow_mut().log_mut().stop_cleaning();
@@ -561,7 +579,7 @@ impl Partitions {
             self.mark_dirty(core, &partition);
             notified.await;
         }
-        self.slots.borrow_mut()[partition.slot as usize] = None;
+        self.free_slot(&partition);
         let mut released = Vec::new();
         partition.replica.borrow_mut().fail(ErrorCode::NotLeaderOrFollower, &mut released);
         partition.stepped.notify_waiters();
@@ -593,11 +611,9 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
         let core = Rc::clone(core);
         tokio::task::spawn_local(async move { core.partitions.drain_failed(key).await });
     }
-    core.following.leave(key);
     deliver(core, released);
     refuse_queue(core, partition, ErrorCode::KafkaStorageError);
-    core.each_coordinator(|coordinators| coordinators.partition_lost(core, partition));
-    core.shares.partition_lost(partition);
+    core.partition_event(partition, PartitionEvent::Closed);
     partition.stepped.notify_waiters();
 }
 
@@ -763,7 +779,8 @@ pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     deliver_from(core, &mut released);
     core.give_released(released);
     if moved {
-        core.each_coordinator(|coordinators| coordinators.high_watermark_moved(core, partition));
+        core.partitions.activate(partition);
+        core.partition_event(partition, PartitionEvent::HighWatermarkMoved);
     }
 }
 

@@ -20,8 +20,7 @@ use storage::copy::{CopyError, LogCopy, STEP_BYTES};
 use storage::log::{LogSlice, ReadError};
 use tokio::sync::Semaphore;
 
-use super::read_error::report_io;
-use super::{Partition, Place, place};
+use super::{Partition, Place, place, reader};
 use crate::core::Core;
 use crate::kraft::assignments::assign;
 use crate::log_dirs;
@@ -204,23 +203,28 @@ async fn copy(
     };
     let mut copy = core.shared.pool.call(begin).await.map_err(|_| Ended::Stopping)??;
     loop {
-        let read = match partition.upgrade() {
-            _ if moving.is_cancelled.get() => Err(Ended::Cancelled),
-            _ if let Err(ended) = check_target(core, to) => Err(ended),
-            Some(partition) if !copy.follows(partition.replica.borrow().log()) => Err(Ended::Cut),
-            // No longer than this: a partition that is closed waits for all who hold it.
-            Some(partition) => Ok(next_slice(&partition, copy.end())),
-            None => Err(Ended::Gone),
+        let next = |partition: &Partition| match check_target(core, to) {
+            _ if moving.is_cancelled.get() => Ok(Err(Ended::Cancelled)),
+            Err(ended) => Ok(Err(ended)),
+            Ok(()) if !copy.follows(partition.replica.borrow().log()) => Ok(Err(Ended::Cut)),
+            Ok(()) => next_slice(partition, copy.end()).map(Ok),
         };
+        let read = reader::read(core, partition, next).await.unwrap_or_else(|code| {
+            Err(match partition.strong_count() {
+                0 => Ended::Gone,
+                _ if core.shared.is_stopping() => Ended::Stopping,
+                _ => CopyError::Source(code.name().to_owned()).into(),
+            })
+        });
         let step = match read {
             // The switch needs the controller, and the partition is closed until that responds.
-            Ok(Ok(None)) if core.shared.is_unheard() => {
+            Ok(None) if core.shared.is_unheard() => {
                 tokio::time::sleep(CONTROLLER_POLL).await;
                 Ok(())
             }
-            Ok(Ok(None)) => return Ok(copy),
-            Ok(Ok(Some(slice))) if !space.take_spare(slice.len.into()) => Err(Ended::NoSpace),
-            Ok(Ok(Some(slice))) => {
+            Ok(None) => return Ok(copy),
+            Ok(Some(slice)) if !space.take_spare(slice.len.into()) => Err(Ended::NoSpace),
+            Ok(Some(slice)) => {
                 let now = core.wall_clock();
                 rate.charge(monotonic(), slice.len.into());
                 let take = move || {
@@ -235,16 +239,6 @@ async fn copy(
                 wait(core, moving, &mut rate).await;
                 taken.map_err(Ended::from)
             }
-            Ok(Err(ReadError::Cold(cold))) => {
-                let warmed = core.shared.pool.call_long(move || cold.warm()).await;
-                let warmed = warmed.map_err(|_| Ended::Stopping)?;
-                warmed.or_else(|cause| {
-                    let (partition, text) =
-                        (partition.upgrade().ok_or(Ended::Gone)?, cause.to_string());
-                    report_io(core, &partition, cause).map_err(|_| CopyError::Source(text).into())
-                })
-            }
-            Ok(Err(error)) => Err(CopyError::Source(error.to_string()).into()),
             Err(ended) => Err(ended),
         };
         if let Err(mut ended) = step {
@@ -377,7 +371,7 @@ async fn switch(
 /// Begins again what the last process did not finish. Once all partitions are open.
 pub async fn resume(core: &Rc<Core>) {
     for (to, topic_id, index) in core.shared.directories.unfinished_moves() {
-        let owner = core.shared.placement.owner(topic_id, index);
+        let owner = core.owner_of(topic_id, index);
         let resumed = core.on_core(owner, move |core| {
             let topic = core.partitions.topic_by_id(topic_id);
             topic.map(|topic| start(core, &topic.name, index, to))

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use controller::image::PartitionImage;
 use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicPartition};
+use protocol_compat::ids::{DirectoryId, PartitionIndex, TopicId, TopicPartition};
 use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::task::JoinSet;
 
 use super::{Partition, Place, Topic, offline, reopen};
 use crate::core::Core;
+use crate::core::events::PartitionEvent;
 use crate::core::shared::BrokerState;
 use crate::health::replicas::Cause;
 use crate::log_dirs::{OpenError, OpenLog};
@@ -20,9 +21,21 @@ use crate::partition;
 use crate::replica::controlled::leads;
 use crate::replica::isr::Assignment;
 use crate::replica::{Replica, eligibility};
+use crate::runtime::placement::CoreId;
 
 /// A log with its log directory, or why it did not open.
 pub(super) type Opened = Result<(DirectoryId, Log), OpenError>;
+
+impl Core {
+    /// The core that owns a partition. Without a replica on this broker, any core can say so.
+    pub(crate) fn owner_of(&self, topic: TopicId, index: PartitionIndex) -> CoreId {
+        match self.partitions.topic_by_id(topic).map(|topic| topic.place(index)) {
+            Some(Place::Remote(owner)) => owner,
+            Some(Place::Online(_) | Place::Following(_) | Place::Opening) => self.id,
+            _ => self.shared.owners.get(topic, index).unwrap_or(self.id),
+        }
+    }
+}
 
 /// Sees to it that a partition is here what the metadata says.
 pub fn place(
@@ -42,7 +55,11 @@ pub fn place(
         }
         return;
     }
-    let owner = core.shared.placement.owner(topic.id, index);
+    let owner = match place {
+        Place::Remote(owner) => owner,
+        Place::Online(_) | Place::Following(_) => core.id,
+        _ => core.shared.owners.assign(topic.id, index, image.replicas.first().copied()),
+    };
     if owner != core.id {
         topic.set_place(index, Place::Remote(owner));
         return;
@@ -150,6 +167,7 @@ fn tell_directory(core: &Core, partition: &Partition, image: &PartitionImage) {
 /// Has a partition lead or follow.
 fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     let (me, topic, index) = (core.shared.node_id(), &partition.topic, partition.index);
+    core.partitions.activate(partition);
     partition.isr_count.set(image.isr.len());
     partition.replica_count.set(image.replicas.len());
     let mut replica = partition.replica.borrow_mut();
@@ -193,9 +211,8 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
         topic.set_place(index, Place::Online(Rc::clone(partition)));
         if is_news {
             partition.leads_since.set(core.now());
-            core.following.leave((topic.id, index));
             core.partitions.mark_dirty(core, partition);
-            core.each_coordinator(|coordinators| coordinators.partition_online(core, partition));
+            core.partition_event(partition, PartitionEvent::BecameLeader);
         }
         partition::progress(core, partition);
         return;
@@ -207,8 +224,7 @@ fn assume(core: &Rc<Core>, partition: &Rc<Partition>, image: &PartitionImage) {
     if has_led {
         partition::deliver(core, released);
         partition::refuse_queue(core, partition, ErrorCode::NotLeaderOrFollower);
-        core.each_coordinator(|coordinators| coordinators.partition_lost(core, partition));
-        core.shares.partition_lost(partition);
+        core.partition_event(partition, PartitionEvent::BecameFollower);
     }
     core.following.follow(core, (topic.id, index), image.leader.filter(|leader| *leader != me));
 }

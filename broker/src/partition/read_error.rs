@@ -42,7 +42,7 @@ pub(crate) async fn report_io_to_owner(
         }
     };
     // If the owner is overloaded, the next read of these bytes reports the error.
-    let _ = core.on_core(core.shared.placement.owner(topic, index), report).await;
+    let _ = core.on_core(core.owner_of(topic, index), report).await;
 }
 
 /// Fails the replica if a read found damage or a failing disk, so that another replica takes over.

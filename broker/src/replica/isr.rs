@@ -200,6 +200,12 @@ impl Isr {
         others.any(|follower| follower.advanced.is_some_and(is_recent))
     }
 
+    /// Whether the passing of time alone changes nothing: no proposal is open, and no member lags.
+    pub(super) fn is_at_rest(&self, log_end: Offset) -> bool {
+        let mut members = self.followers.iter().filter(|it| self.members.contains(&it.id));
+        matches!(self.proposal, Proposal::None) && members.all(|it| it.end >= Some(log_end))
+    }
+
     /// Time passes.
     pub fn tick(&mut self, now: Instant) {
         self.now = self.now.max(now);

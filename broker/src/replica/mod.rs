@@ -153,6 +153,7 @@ impl<T> Replica<T> {
                 true
             }
             Role::Leader { isr, .. } => {
+                isr.tick(now);
                 isr.update(assignment);
                 false
             }
@@ -488,6 +489,10 @@ impl<T> Replica<T> {
     #[must_use]
     pub fn is_followed_since(&self, then: Instant) -> bool {
         self.isr().is_none_or(|isr| isr.is_followed_since(then))
+    }
+
+    pub(crate) fn is_isr_at_rest(&self) -> bool {
+        self.isr().is_none_or(|isr| isr.is_at_rest(self.log.written()))
     }
 
     fn isr_and_ends(&mut self) -> Option<(&mut Isr, Ends)> {

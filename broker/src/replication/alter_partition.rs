@@ -1,7 +1,7 @@
 //! The shell of [`crate::replica::isr`]: tells the controller which replicas are in sync, many partitions at once.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -74,7 +74,10 @@ fn look(core: &Rc<Core>, partition: &Rc<Partition>) {
     if partition.replica.borrow_mut().wants_isr_change(lag_max) {
         core.in_sync.changed.borrow_mut().insert((partition.topic.id, partition.index));
         core.in_sync.news.notify_one();
+    } else if partition.replica.borrow().is_isr_at_rest() {
+        return;
     }
+    core.partitions.activate(partition);
 }
 
 /// Whether others may lead a partition by now: the controller is silent, and not all who are in sync follow this broker. Where they do,
@@ -89,7 +92,7 @@ pub fn is_doubtful(core: &Core, partition: &Partition) -> bool {
 
 /// Producers had better ask others about partitions that are doubtful.
 pub fn give_up(core: &Rc<Core>) {
-    for partition in core.partitions.all() {
+    for partition in core.partitions.active() {
         if is_doubtful(core, &partition) {
             let mut released = Vec::new();
             partition.replica.borrow_mut().give_up_commits(&mut released);
@@ -98,14 +101,17 @@ pub fn give_up(core: &Rc<Core>) {
     }
 }
 
-/// Looks for followers that have fallen behind. Once a second.
+/// Looks for followers that have fallen behind, in all active partitions.
 pub fn tick(core: &Rc<Core>) {
-    for partition in core.partitions.all() {
-        if partition.replica.borrow_mut().tick_isr(core.now()) {
-            // A replica that was about to join is waited for no longer.
-            partition::progress(core, &partition);
-            look(core, &partition);
-        }
+    core.partitions.active().iter().for_each(|partition| check_lag(core, partition));
+}
+
+/// Proposes to remove the followers that have fallen behind. Call about once a second.
+pub(crate) fn check_lag(core: &Rc<Core>, partition: &Rc<Partition>) {
+    if partition.replica.borrow_mut().tick_isr(core.now()) {
+        // The high watermark no longer waits for a replica that was about to join.
+        partition::progress(core, partition);
+        look(core, partition);
     }
 }
 
@@ -158,11 +164,13 @@ async fn propose(core: &Rc<Core>, changed: BTreeSet<Key>) {
     if response.error_code != 0 {
         tracing::warn!(code = response.error_code, "AlterPartition request failed");
     }
+    let answers = response.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| ((topic.topic_id, it.partition_index), it))
+    });
+    let answers: BTreeMap<_, _> = answers.collect();
     let mut taken = 0;
     for (key, is_more) in asked {
-        let topic = response.topics.iter().find(|topic| topic.topic_id == key.0.0);
-        let mut answers = topic.into_iter().flat_map(|topic| &topic.partitions);
-        let answer = answers.find(|answer| answer.partition_index == key.1.0);
+        let answer = answers.get(&(key.0.0, key.1.0)).copied();
         let counts = &core.counters.replication;
         let count = match answer.map(|answer| answer.error_code) {
             Some(0) if is_more => &counts.isr_expands,

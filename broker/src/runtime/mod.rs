@@ -10,6 +10,7 @@ pub(crate) mod host;
 pub mod log_limiter;
 pub mod logging;
 pub mod out_queue;
+pub(crate) mod owners;
 pub(crate) mod peer_failures;
 pub mod placement;
 pub mod pool;

@@ -1,4 +1,4 @@
-//! Which core owns a partition.
+//! The cores of a broker.
 
 use protocol_compat::ids::{PartitionIndex, TopicId};
 
@@ -38,7 +38,8 @@ impl Placement {
         usize::from(self.cores)
     }
 
-    /// The owner of a partition. Partitions of one topic go round the cores, starting anywhere.
+    /// Spreads a topic's partitions by index alone. The broker uses `runtime::owners` instead.
+    #[doc(hidden)]
     #[must_use]
     pub fn owner(self, topic: TopicId, partition: PartitionIndex) -> CoreId {
         let (high, low) = topic.0.as_u64_pair();
@@ -51,6 +52,10 @@ impl Placement {
     /// The core that a connection goes to.
     #[must_use]
     pub fn of_connection(self, number: u64) -> CoreId {
+        self.in_turn(number)
+    }
+
+    pub(super) fn in_turn(self, number: u64) -> CoreId {
         CoreId(u16::try_from(number % u64::from(self.cores)).expect("below the number of cores"))
     }
 }

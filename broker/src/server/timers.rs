@@ -86,9 +86,8 @@ async fn run_periodic(core: Rc<Core>) {
             // Half of it is this second's: a few seconds' mean.
             let ratio = idle.as_secs_f64() / since.as_secs_f64();
             counters.idle.set(f64::midpoint(counters.idle.get(), ratio));
-            tick_logs(&core);
+            tick_partitions(&core);
             core.journals.tick(&core);
-            crate::replication::alter_partition::tick(&core);
             close_idle(&core);
             crate::net::connection::reclaim_memory(&core);
         }
@@ -102,7 +101,7 @@ async fn run_periodic(core: Rc<Core>) {
             for partition in core.partitions.all() {
                 partition.check_clock(&core);
                 partition.replica.borrow_mut().log_mut().start_retention(core.wall_clock());
-                core.partitions.mark_dirty(&core, &partition);
+                core.partitions.poll_log(&core, &partition);
             }
         }
     }
@@ -129,14 +128,15 @@ fn expire_produces(core: &Rc<Core>) {
     }
 }
 
-fn tick_logs(core: &Rc<Core>) {
+fn tick_partitions(core: &Rc<Core>) {
     let mut removed = Vec::new();
-    for partition in core.partitions.all() {
+    core.partitions.tick(|partition| {
         partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
-        core.partitions.mark_dirty(core, &partition);
+        core.partitions.poll_log(core, partition);
         removed.extend(partition.removed());
-    }
+        crate::replication::alter_partition::check_lag(core, partition);
+    });
     host::tell_removed(core, removed);
 }
 

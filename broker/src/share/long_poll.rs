@@ -138,7 +138,7 @@ impl Fetch<'_> {
 
     async fn available(&self, at: usize, max_bytes: u32) -> Option<u32> {
         let take = self.take(at, max_bytes)?;
-        let owner = self.core.shared.placement.owner(take.key.topic, take.key.partition);
+        let owner = self.core.owner_of(take.key.topic, take.key.partition);
         let measure = move |core| async move { available_bytes(&core, &take).await };
         self.core.on_core_async(owner, measure).await.ok()?.ok()
     }
@@ -161,7 +161,7 @@ impl Fetch<'_> {
                 continue;
             }
             let ticket = self.waiting.as_ref().map(|(_, owner)| Arc::downgrade(owner));
-            let owner = self.core.shared.placement.owner(topic, take.key.partition);
+            let owner = self.core.owner_of(topic, take.key.partition);
             let taken = self.core.on_core_async(owner, move |core| async move {
                 try_take(&core, &take, ticket.as_ref(), is_first).await
             });
@@ -192,7 +192,7 @@ impl Drop for Fetch<'_> {
         unwatch(self.core, &planned, &PollFor { local, number });
         let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (topic, partition) in self.places {
-            let owner = shared.placement.owner(*topic, *partition);
+            let owner = self.core.owner_of(*topic, *partition);
             keys.entry(owner).or_default().push(key(&self.reader.group, *topic, partition.0));
         }
         for (owner, keys) in keys {

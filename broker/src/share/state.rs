@@ -313,7 +313,7 @@ const PRUNE_BYTES: u64 = 4 << 20;
 /// Cuts off what is needed no more: a snapshot of everything is written, and what stands before it goes.
 pub async fn prune(core: Rc<Core>) {
     let Some(topic) = core.partitions.topic_by_name(SHARE_STATE_TOPIC) else { return };
-    let here = core.partitions.all().into_iter().filter(|partition| partition.topic.id == topic.id);
+    let here = topic.here().into_iter();
     let large: Vec<_> = here
         .filter(|partition| {
             let replica = partition.replica.borrow();
@@ -371,7 +371,7 @@ pub async fn delete(core: &Rc<Core>, key: ShareKey) -> Result<(), ErrorCode> {
 }
 
 async fn forget(core: &Rc<Core>, key: ShareKey) {
-    let owner = core.shared.placement.owner(key.topic, key.partition);
+    let owner = core.owner_of(key.topic, key.partition);
     let _ = core.on_core(owner, move |core| core.shares.forget(&key)).await;
 }
 

@@ -355,8 +355,8 @@ impl<'a> Fetcher<'a> {
         if !self.core.shared.throttles.follower.is_used_up(self.core.now()) {
             return;
         }
-        let followed = self.feed.session.borrow().followed();
-        for place in followed {
+        let changed = self.feed.session.borrow().changed();
+        for place in changed {
             let partition = self.following(place);
             if let Some(partition) = partition.filter(|it| !held_back(self.core, it).is_zero()) {
                 // It may be closed meanwhile.

@@ -65,6 +65,11 @@ impl Session {
         self.followed.iter().copied().collect()
     }
 
+    /// The partitions that the next request lists. They include all that have just got records.
+    pub(super) fn changed(&self) -> Vec<Place> {
+        if self.id == 0 { &self.followed } else { &self.changed }.iter().copied().collect()
+    }
+
     /// Whether nothing is followed.
     #[must_use]
     pub fn is_empty(&self) -> bool {

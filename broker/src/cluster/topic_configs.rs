@@ -1,0 +1,84 @@
+//! Applies changed configs to a core's topics.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use controller::MetadataImage;
+use controller::image::configs::{ConfigMap, ConfigResource, ConfigResourceKind};
+use kelda_config::topic::{TopicConfig, is_topic_default};
+use kelda_coordinator::topics::is_internal;
+
+use crate::core::Core;
+use crate::partition::{self, Topic};
+
+/// The configs of one image. Topics with the same overrides share one config.
+pub(super) struct TopicConfigs<'a> {
+    core: &'a Rc<Core>,
+    image: &'a MetadataImage,
+    by_overrides: HashMap<Option<&'a ConfigMap>, Rc<TopicConfig>>,
+}
+
+impl<'a> TopicConfigs<'a> {
+    pub(super) fn new(core: &'a Rc<Core>, image: &'a MetadataImage) -> Self {
+        Self { core, image, by_overrides: HashMap::new() }
+    }
+
+    pub(super) fn of(&mut self, topic: &str) -> Rc<TopicConfig> {
+        let (broker, configs) = (self.core.config(), self.image.configs());
+        let read = || Rc::new(TopicConfig::effective(broker, configs, topic));
+        if is_internal(topic) {
+            return read();
+        }
+        Rc::clone(self.by_overrides.entry(configs.of_topic(topic)).or_insert_with(read))
+    }
+
+    /// Reconfigures the topics that the changes since `before` affect.
+    pub(super) fn apply<'r>(
+        &mut self,
+        before: &MetadataImage,
+        changed: impl Iterator<Item = &'r ConfigResource>,
+    ) {
+        let own =
+            [ConfigResource::broker(self.core.shared.node_id()), ConfigResource::broker_default()];
+        let mut has_new_defaults = false;
+        for resource in changed {
+            if resource.kind == ConfigResourceKind::Topic {
+                let topic = self.core.partitions.topic_by_name(&resource.name);
+                topic.iter().for_each(|topic| self.configure(topic));
+            } else if own.contains(resource) {
+                has_new_defaults |= !defaults(before, resource).eq(defaults(self.image, resource));
+            }
+        }
+        for topic in self.image.topics().iter().take_while(|_| has_new_defaults) {
+            let topic = self.core.partitions.topic_by_id(topic.id());
+            topic.iter().for_each(|topic| self.configure(topic));
+        }
+    }
+
+    fn configure(&mut self, topic: &Topic) {
+        let config = self.of(&topic.name);
+        if config == topic.config() {
+            return;
+        }
+        topic.set_config(Rc::clone(&config));
+        for partition in topic.here() {
+            {
+                let mut replica = partition.replica.borrow_mut();
+                replica.set_min_isr(partition.min_isr());
+                replica.set_log_config(config.log.clone());
+            }
+            // A lower minimum ISR or durability can commit records that a coordinator waits for.
+            partition::progress(self.core, &partition);
+            self.core.partitions.mark_dirty(self.core, &partition);
+        }
+    }
+}
+
+/// The dynamic configs of a broker that topics inherit.
+fn defaults<'a>(
+    image: &'a MetadataImage,
+    broker: &ConfigResource,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let all = image.configs().of(broker).into_iter().flatten();
+    all.map(|(name, value)| (&**name, &**value)).filter(|(name, _)| is_topic_default(name))
+}
