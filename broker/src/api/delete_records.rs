@@ -91,7 +91,7 @@ fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
                 return Err(ErrorCode::OffsetOutOfRange);
             }
             let start = log.advance_log_start(Offset(offset));
-            replica.follower_watchers().wake();
+            replica.announce();
             start
         };
         core.partitions.mark_dirty(&core, &partition);

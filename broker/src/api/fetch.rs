@@ -1,6 +1,6 @@
 //! Fetch (1), v0 to v18. KIP-74 (limits), KIP-227 (sessions), KIP-320 (epochs), KIP-516 (topic ids), KIP-951.
 //!
-//! Reads at once; where that gives too little, until there are enough bytes or `max_wait_ms` is over ([`read_enough`]).
+//! A request waits until it has `min_bytes`, or until `max_wait_ms` has passed: see [`crate::fetch`].
 //! Consumers from before version 4 read another format ([`read_messages`]).
 
 use std::rc::Rc;
@@ -11,16 +11,19 @@ use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_request::FetchRequest;
 use protocol_compat::hot::fetch_response::{Chunk, FetchPartitionResponse, FetchResponse, encode};
 use protocol_compat::hot::{TopicRef, TopicSpan};
+use protocol_compat::ids::{BrokerEpoch, BrokerId};
 
 use super::RequestHeader;
 use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 use crate::core::Core;
 use crate::fetch::assemble::{name_fetch_leaders, trim};
 use crate::fetch::closest::send_away;
-use crate::fetch::long_poll::read_enough;
+use crate::fetch::gather::Visits;
+use crate::fetch::incremental::{self, Incremental};
+use crate::fetch::long_poll::{Wait, read_without_session};
 use crate::fetch::messages::{BATCHES_SINCE, read_messages};
 use crate::fetch::read::{Read, ReadRules};
-use crate::fetch::session::{Context, Planned};
+use crate::fetch::session::{Context, Planned, Reader};
 use crate::net::addresses::is_inter_broker;
 use crate::net::connection::{CloseReason, Connection};
 use crate::net::context::FETCH;
@@ -63,29 +66,43 @@ pub async fn handle(
         // No session has this id.
         request.session_id = 0;
     }
-    let opened = core.sessions.borrow_mut().open(version, &request, core.now());
+    let reader = Reader {
+        connection: connection.number,
+        acl_version: access.map(|access| access.acl_version()),
+        version,
+        isolation_level: request.isolation_level,
+        follower: follower(&request),
+    };
     let mut withheld = None;
-    let (mut response, reads) = match opened {
-        Ok((context, planned)) => {
+    let (mut response, reads) = match incremental::open(core, version, &request, reader).await {
+        Ok((mut context, mut visits, session)) => {
             let most = limits.map_or(u32::MAX, |limits| limits.fetch_max_bytes(core.now()));
             let max_bytes = most.min(core.config().fetch_max_bytes);
-            let read = async |planned: &[Planned]| {
-                read(core, connection, version, &request, max_bytes, planned).await
+            let check = |visits: &mut Visits| {
+                let denied = access.map(|it| it.unreadable(claims_replica, &visits.planned));
+                denied.into_iter().flatten().for_each(|(at, code)| visits.deny(at, code));
             };
-            let reads = match access {
-                None => read(&planned).await,
-                Some(_) if claims_replica && !is_follower => {
-                    vec![Read::failed(ErrorCode::TopicAuthorizationFailed); planned.len()]
-                }
-                Some(access) => read_allowed(access, is_follower, &planned, read).await,
-            };
+            if !is_follower {
+                check(&mut visits);
+            }
+            let fetch = Fetch { core, connection, version, request: &request, max_bytes };
+            fetch.read(session.as_ref(), &mut visits).await;
+            // A request that waited for records gets none that it has since lost the right to read.
+            if access.map(|access| access.acl_version()) != reader.acl_version {
+                check(&mut visits);
+            }
             withheld = limits.and_then(|limits| {
-                let size_bytes = reads.iter().map(|read| u64::from(read.size_bytes())).sum();
+                let size_bytes = visits.reads.iter().map(|it| u64::from(it.size_bytes())).sum();
                 limits.admit_fetch(monotonic(), size_bytes).err()
             });
-            match withheld {
-                None => answer(core, connection, version, is_follower, context, &planned, reads),
-                Some(_) => (throttled(context), Vec::new()),
+            if withheld.is_some() {
+                (throttled(context), Vec::new())
+            } else {
+                if session.is_some_and(|session| !session.complete(core, &visits)) {
+                    context = Context::Sessionless;
+                }
+                let Visits { planned, reads, .. } = visits;
+                answer(core, connection, version, is_follower, context, &planned, reads)
             }
         }
         Err(code) => (empty(code), Vec::new()),
@@ -93,6 +110,7 @@ pub async fn handle(
     if access.is_some() && response.session_id != 0 {
         guard_session(core, connection, is_follower, &mut response);
     }
+    incremental::release_watches(core);
     let encode = |response: &FetchResponse| {
         encode(version, header.correlation_id, response)
             .map_err(|error| CloseReason::BadRequest(format!("Fetch v{version} response: {error}")))
@@ -181,84 +199,74 @@ fn empty(error_code: ErrorCode) -> FetchResponse {
     }
 }
 
-/// Reads the partitions that the sender may read, and fails the others.
-async fn read_allowed(
-    access: DataAccess<'_>,
-    is_follower: bool,
-    planned: &[Planned],
-    read: impl AsyncFn(&[Planned]) -> Vec<Read>,
-) -> Vec<Read> {
-    let acl_version = access.acl_version();
-    let errors = if is_follower { Vec::new() } else { access.unreadable(false, planned) };
-    let mut reads = if errors.is_empty() {
-        read(planned).await
-    } else {
-        let mut failed = vec![None; planned.len()];
-        for (at, code) in errors {
-            failed[at] = Some(Read::failed(code));
-        }
-        let allowed = planned.iter().zip(&failed).filter(|(_, failed)| failed.is_none());
-        let allowed: Vec<_> = allowed.map(|(planned, _)| planned.clone()).collect();
-        let mut reads =
-            if allowed.is_empty() { Vec::new() } else { read(&allowed).await }.into_iter();
-        failed.into_iter().filter_map(|failed| failed.or_else(|| reads.next())).collect()
-    };
-    // A request that waited for records gets none that it has since lost the right to read.
-    if access.acl_version() != acl_version {
-        for (at, code) in access.unreadable(is_follower, planned) {
-            if let Some(read) = reads.get_mut(at) {
-                *read = Read::failed(code);
-            }
-        }
-    }
-    reads
+fn follower(request: &FetchRequest) -> Option<(BrokerId, Option<BrokerEpoch>)> {
+    request.replica_id.filter(|id| id.0 >= 0).map(|id| (id, request.replica_epoch))
 }
 
-async fn read(
-    core: &Rc<Core>,
-    connection: &Rc<Connection>,
+/// A request that is being served.
+struct Fetch<'a> {
+    core: &'a Rc<Core>,
+    connection: &'a Connection,
     version: i16,
-    request: &FetchRequest,
+    request: &'a FetchRequest,
+    /// The broker's and the quota's limit on the response.
     max_bytes: u32,
-    planned: &[Planned],
-) -> Vec<Read> {
-    let max_bytes = u32::try_from(request.max_bytes).unwrap_or(0).min(max_bytes);
-    let rules = ReadRules {
-        read_committed: request.isolation_level == 1,
-        max_bytes,
-        follower: request.replica_id.filter(|id| id.0 >= 0).map(|id| (id, request.replica_epoch)),
-        from_any: version >= FOLLOWERS_SINCE,
-        is_again: false,
-        tells_commits: request.replica_id.is_some_and(|id| id.0 >= 0)
-            && core.config().reads_from_closest,
-    };
-    let min_bytes = u64::try_from(request.min_bytes).unwrap_or(0);
-    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let sent_away = match rules.follower {
-        None if rules.from_any => {
-            send_away(core, &connection.peer, &request.rack_id, planned, rules).await
-        }
-        _ => None,
-    };
-    let mut reads = if let Some(reads) = sent_away {
-        reads
-    } else if version < BATCHES_SINCE {
-        read_messages(core, version, planned, rules, min_bytes, wait).await
-    } else {
-        // What a follower has begun to follow meanwhile must not wait.
+}
+
+impl Fetch<'_> {
+    /// Reads the partitions that are not denied.
+    async fn read(&self, session: Option<&Incremental>, visits: &mut Visits) {
+        let Self { core, connection, version, request, .. } = *self;
+        let follower = follower(request);
+        let rules = ReadRules {
+            read_committed: request.isolation_level == 1,
+            max_bytes: u32::try_from(request.max_bytes).unwrap_or(0).min(self.max_bytes),
+            follower,
+            from_any: version >= FOLLOWERS_SINCE,
+            is_again: false,
+            tells_commits: follower.is_some() && core.config().reads_from_closest,
+        };
+        let wait = Wait {
+            min_bytes: u64::try_from(request.min_bytes).unwrap_or(0),
+            max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
+        };
+        // A follower's next request adds partitions, which must not wait.
         let until = async {
-            match rules.follower {
+            match follower {
                 Some(_) => connection.has_sent_more().await,
                 None => std::future::pending().await,
             }
         };
-        read_enough(core, planned, rules, min_bytes, wait, until).await
-    };
-    let limits = planned
-        .iter()
-        .map(|planned| u32::try_from(planned.partition.partition_max_bytes).unwrap_or(0));
-    trim(&mut reads, limits, max_bytes);
-    reads
+        if !self.convert_or_redirect(visits, rules, wait).await {
+            match session {
+                Some(session) => session.read(core, visits, rules, wait, until).await,
+                None => read_without_session(core, visits, rules, wait, until).await,
+            }
+        }
+        let limit = |it: &Planned| u32::try_from(it.partition.partition_max_bytes).unwrap_or(0);
+        trim(&mut visits.reads, visits.planned.iter().map(limit), rules.max_bytes);
+    }
+
+    /// Serves a consumer that needs an old message format or has a closer replica, if this is one.
+    async fn convert_or_redirect(&self, visits: &mut Visits, rules: ReadRules, wait: Wait) -> bool {
+        let Self { core, connection, version, request, .. } = *self;
+        let has_rack = rules.follower.is_none() && rules.from_any && !request.rack_id.is_empty();
+        if version >= BATCHES_SINCE && !(has_rack && core.config().reads_from_closest) {
+            return false;
+        }
+        let allowed = visits.allowed();
+        let planned: Vec<_> = allowed.iter().map(|at| visits.planned[*at].clone()).collect();
+        let reads = if planned.is_empty() {
+            None
+        } else if version < BATCHES_SINCE {
+            Some(read_messages(core, version, &planned, rules, wait.min_bytes, wait.max).await)
+        } else {
+            send_away(core, &connection.peer, &request.rack_id, &planned, rules).await
+        };
+        let Some(reads) = reads else { return false };
+        allowed.into_iter().zip(reads).for_each(|(at, read)| visits.reads[at] = read);
+        true
+    }
 }
 
 fn answer(

@@ -153,58 +153,57 @@ async fn fetch(
     let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
         topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
     });
-    let places = core.shares.sessions.borrow_mut().plan(&reader, added, forgotten)?;
+    let access_key = (connection.number, acl_version);
+    let mut round = long_poll::begin(core, &reader, access_key, added, forgotten).await?;
+    let mut places: Places = round.marked.iter().map(|it| it.place).collect();
     let denied: BTreeMap<Place, ErrorCode> =
         places.iter().filter_map(|place| Some((*place, check_topic(place.0).err()?))).collect();
-    // The response still reports the partitions that the session drops.
-    let drops_denied = denied.len() > UNREADABLE_IN_SESSION_MAX;
-    if drops_denied {
-        core.shares.sessions.borrow_mut().retain(&reader, |place| !denied.contains_key(place));
-    }
-    let filtered: Places;
-    let allowed = if denied.is_empty() {
-        &places
-    } else {
-        filtered = places.iter().filter(|place| !denied.contains_key(place)).copied().collect();
-        &filtered
-    };
+    round.marked.retain(|it| !denied.contains_key(&it.place));
     // A request that waits acquires no records that it has since lost the right to read.
     let recheck = |id: TopicId| {
+        let partitions = (id, PartitionIndex(i32::MIN))..=(id, PartitionIndex(i32::MAX));
+        if let Some((_, code)) = denied.range(partitions).next() {
+            return Err(*code);
+        }
         if access.map(|access| access.acl_version()) == acl_version {
             return Ok(());
         }
         check_group().and_then(|()| check_topic(id))
     };
     // Renewed locks are answered at once.
-    let taken = match request.max_records.min(request.max_bytes) {
-        ..=0 => Vec::new(),
+    let mut taken = match request.max_records.min(request.max_bytes) {
+        ..=0 => IndexMap::new(),
         _ => {
             let is_strict = modes.is_record_limit;
-            long_poll::fetch(core, &reader, allowed, request, is_strict, limits, &recheck).await
+            long_poll::fetch(core, &reader, round, request, is_strict, limits, &recheck).await
         }
     };
-    if taken.iter().any(|taken| taken.error == ErrorCode::GroupAuthorizationFailed) {
+    // The response still reports the partitions that the session drops.
+    if denied.len() > UNREADABLE_IN_SESSION_MAX {
+        let (added, forgotten) = (std::iter::empty(), denied.keys().copied());
+        let _ = core.shares.sessions.borrow_mut().update(&reader, added, forgotten);
+    }
+    if taken.values().any(|taken| taken.error == ErrorCode::GroupAuthorizationFailed) {
         return Err(ErrorCode::GroupAuthorizationFailed);
     }
     let mut answers = Vec::new();
-    let mut taken = taken.into_iter();
+    places.extend(taken.keys());
     for place in &places {
         let denial = denied.get(place).map(|code| Taken::nothing(*code));
-        let taken = denial.or_else(|| taken.next()).or_else(|| {
+        let taken = denial.or_else(|| taken.swap_remove(place)).or_else(|| {
             let is_unknown = core.partitions.topic_by_id(place.0).is_none();
             is_unknown.then(|| Taken::nothing(ErrorCode::UnknownTopicId))
         });
         let has_news = taken.as_ref().is_some_and(|taken| {
             let has_failed = taken.error != ErrorCode::None;
-            let is_due = (drops_denied && denied.contains_key(place))
-                || core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);
+            let is_due = core.shares.sessions.borrow_mut().report(&reader, *place, has_failed);
             is_due || taken.slice.is_some()
         });
         if has_news || acks.contains_key(place) {
             answers.push((*place, answer(*place, &acked, taken)));
         }
     }
-    // Of partitions that have left the session.
+    // The partitions that were not visited, or have left the session.
     for place in acks.keys().filter(|place| !places.contains(*place)) {
         answers.push((*place, answer(*place, &acked, None)));
     }
@@ -306,6 +305,7 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
 
 /// Gives back what a consumer has, on all cores.
 async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
+    long_poll::release_watches(core);
     for place in places {
         let (key, member) = (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
         let owner = core.owner_of(place.0, place.1);
@@ -316,6 +316,7 @@ async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
 /// A connection has ended, and with it the sessions of its consumers.
 pub fn connection_ended(core: &Rc<Core>, connection: u64) {
     let ended = core.shares.sessions.borrow_mut().connection_ended(connection);
+    long_poll::release_watches(core);
     for (reader, places) in ended {
         for place in places {
             let (key, member) =

@@ -1,7 +1,8 @@
 //! The rules of Produce, Fetch and ShareFetch, whose handlers have their own codecs.
 //!
 //! The connection caches the topics that it was allowed to use, so the number of ACLs does not
-//! affect these requests. Sessions store no decision: each request checks all of their topics.
+//! affect these requests. A request checks the partitions that it visits, and a session visits all
+//! of its partitions after an ACL has changed.
 
 use controller::acl::AclOperation::{self, ClusterAction, Read, Write};
 use controller::acl::ResourceType::{Group, Topic, TransactionalId};

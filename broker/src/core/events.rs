@@ -30,6 +30,7 @@ impl Core {
             }
             PartitionEvent::BecameFollower => self.leadership_ended(partition),
             PartitionEvent::Closed => {
+                partition.replica.borrow_mut().wake_all();
                 self.following.leave(key);
                 self.leadership_ended(partition);
                 self.entrances.refuse(self, partition);

@@ -1,36 +1,28 @@
-//! Trims what was read to what was asked for: every partition was read with its own limit, the answer has one of its own.
+//! Completes a Fetch response: applies its byte limits, and names the leaders of moved partitions.
 
 use std::rc::Rc;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_response::FetchResponse;
 
+use super::budget::Budget;
 use super::read::Read;
 use super::session::Planned;
 use crate::core::Core;
 use crate::net::connection::Peer;
 use crate::net::leaders::{add_endpoint, current_leader, topic_image};
 
-/// Cuts the slices so that all of them together have at most `max_bytes`, in the order of the request. Only the first
-/// batch of the answer may be larger than its partition's limit and than `max_bytes`, so that a consumer always gets on
-/// (KIP-74). A slice that would not hold a whole batch is left out.
+/// Shortens the slices to their partitions' limits, and all of them together to `max_bytes`, in the
+/// order of the request. Only the first batch of the response may exceed the limits (KIP-74).
 pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u32) {
-    let mut left = max_bytes;
-    let mut first = true;
+    let mut budget = Budget::new(max_bytes);
     for (read, limit) in reads.iter_mut().zip(limits) {
         let Some(slice) = &mut read.slice else { continue };
-        let mut allowed = slice.len.min(limit).min(left);
-        if allowed < slice.first_batch_size {
-            allowed = if first { slice.first_batch_size.min(slice.len) } else { 0 };
-        }
-        if allowed == 0 {
+        slice.len = budget.take(slice, limit);
+        if slice.len == 0 {
             read.slice = None;
             read.aborted.iter_mut().for_each(Vec::clear);
-            continue;
         }
-        slice.len = allowed;
-        first = false;
-        left = left.saturating_sub(allowed);
     }
 }
 

@@ -1,34 +1,42 @@
-//! Reading until there is enough to answer with.
+//! Waits until a Fetch request has enough bytes.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use protocol_compat::ErrorCode;
 use tokio::time::Instant;
 
-use super::read::{PollFor, Read, ReadRules, read, unwatch};
+use super::gather::{Visitor, Visits};
+use super::read::{PollFor, Read, ReadRules, unwatch};
 use super::session::Planned;
 use crate::core::Core;
 use crate::replica::waiters::{Poll, PollRef};
 
-/// With more partitions, a second read of all costs more than watches that turn out to be unneeded.
+/// With more partitions, a second visit of all costs more than watches that turn out to be unneeded.
 const PROBED_MAX: usize = 8;
 
-/// The watches of a long poll: over with it, also where its connection ends meanwhile.
+/// How long a request waits, and for how many bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    pub(crate) min_bytes: u64,
+    pub(crate) max: Duration,
+}
+
+/// A request without a session. Its watches end with it, also if its connection closes.
 struct Watching<'a> {
     core: &'a Rc<Core>,
-    planned: &'a [Planned],
+    visits: &'a mut Visits,
     poll: &'a PollFor,
 }
 
 impl Drop for Watching<'_> {
     fn drop(&mut self) {
-        unwatch(self.core, self.planned, self.poll);
+        unwatch(self.core, &self.visits.planned, self.poll);
     }
 }
 
-/// Reads all planned partitions; where that gives fewer than `min_bytes` and no error, watches them and reads those that have
-/// news until there are enough bytes, or `wait` or `until` is over.
+/// Reads the planned partitions until they have `min_bytes` or an error, `wait` has passed, or
+/// `until` completes.
 pub async fn read_enough(
     core: &Rc<Core>,
     planned: &[Planned],
@@ -37,53 +45,60 @@ pub async fn read_enough(
     wait: Duration,
     until: impl Future<Output = ()>,
 ) -> Vec<Read> {
-    let mut until = std::pin::pin!(until);
-    let mut reads = vec![Read::failed(ErrorCode::UnknownServerError); planned.len()];
-    let all = 0..u32::try_from(planned.len()).unwrap_or(u32::MAX);
-    let is_probed = wait.is_zero() || planned.len() <= PROBED_MAX;
-    if is_probed {
-        read(core, planned, all.clone(), rules, None, &mut reads).await;
-        if wait.is_zero() || planned.is_empty() || is_enough(&reads, min_bytes) {
-            return reads;
+    let mut visits = Visits::of(planned.to_vec());
+    read_without_session(core, &mut visits, rules, Wait { min_bytes, max: wait }, until).await;
+    visits.reads
+}
+
+/// As [`read_enough`].
+pub(crate) async fn read_without_session(
+    core: &Rc<Core>,
+    visits: &mut Visits,
+    rules: ReadRules,
+    wait: Wait,
+    until: impl Future<Output = ()>,
+) {
+    let (all, waits_with_records) = (visits.allowed(), wait.min_bytes > 1);
+    let mut visitor = Visitor { core, rules, poll: None, session: None, waits_with_records };
+    if wait.max.is_zero() || all.len() <= PROBED_MAX {
+        visits.visit(visitor, &all).await;
+        if wait.max.is_zero() || all.is_empty() || visits.is_enough(wait.min_bytes) {
+            return;
         }
+        visitor.rules.is_again = true;
     }
-    let rules = ReadRules { is_again: rules.is_again || is_probed, ..rules };
-    let deadline = Instant::now() + wait;
     let poll = Rc::new(Poll::default());
     let number = core.polls.register(&poll);
     let poll_for = PollFor { local: PollRef::Local(Rc::clone(&poll)), number };
-    let watching = Watching { core, planned, poll: &poll_for };
-    // Watching begins with a read in the same step, so that nothing is missed in between.
-    read(core, planned, all.clone(), rules, Some(&poll_for), &mut reads).await;
-    let rules = ReadRules { is_again: true, ..rules };
-    while !is_enough(&reads, min_bytes) {
-        let changed = tokio::select! {
-            biased;
-            changed = poll.changed() => changed,
-            () = tokio::time::sleep_until(deadline) => break,
-            () = &mut until => break,
-        };
-        match changed {
-            Some(numbers) => {
-                let numbers = numbers.into_iter();
-                read(core, planned, numbers, rules, Some(&poll_for), &mut reads).await;
-            }
-            None => {
-                read(core, planned, all.clone(), rules, Some(&poll_for), &mut reads).await;
-            }
-        }
-    }
-    drop(watching);
-    reads
+    let watching = Watching { core, visits, poll: &poll_for };
+    let visitor = Visitor { poll: Some(&poll_for), ..visitor };
+    let changed = |_: &mut Visits| Some(poll.take().into_iter().map(|at| at as usize).collect());
+    poll_until_enough(visitor, watching.visits, &poll, wait, until, changed).await;
 }
 
-fn is_enough(reads: &[Read], min_bytes: u64) -> bool {
-    let mut bytes = 0;
-    for read in reads {
-        if read.error != ErrorCode::None || read.diverging_epoch.is_some() || read.has_commits {
-            return true;
+/// Visits all partitions, and then those whose watches fire. `changed` returns their positions, or
+/// `None` to end the wait.
+pub(super) async fn poll_until_enough(
+    mut visitor: Visitor<'_>,
+    visits: &mut Visits,
+    poll: &Poll,
+    wait: Wait,
+    until: impl Future<Output = ()>,
+    mut changed: impl FnMut(&mut Visits) -> Option<Vec<usize>>,
+) {
+    let mut timeout = pin!(tokio::time::sleep_until(Instant::now() + wait.max));
+    let mut until = pin!(until);
+    let all = visits.allowed();
+    visits.visit(visitor, &all).await;
+    visitor.rules.is_again = true;
+    while !wait.max.is_zero() && !visits.is_enough(wait.min_bytes) {
+        tokio::select! {
+            biased;
+            () = &mut timeout => break,
+            () = poll.notified() => {}
+            () = &mut until => break,
         }
-        bytes += u64::from(read.size_bytes());
+        let Some(positions) = changed(visits) else { break };
+        visits.visit(visitor, &positions).await;
     }
-    bytes >= min_bytes
 }

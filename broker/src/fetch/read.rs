@@ -1,30 +1,24 @@
-//! Reading partitions, on this core and on others.
+//! The rules and the result of reading a partition, and the removal of watches.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
-use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::hot::fetch_response::{AbortedTransaction, EpochAndOffset};
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
-use storage::disk::File;
-use storage::log::{Cold, Log, LogSlice, ReadError};
+use storage::log::{Log, LogSlice};
 
+use super::gather::{Visitor, Visits};
 use super::session::Planned;
+use super::visit::limit;
 use crate::core::Core;
-use crate::partition::read_error::{report, report_io};
-use crate::partition::{Partition, Place, Topic};
+use crate::partition::Place;
 use crate::replica::waiters::PollRef;
-use crate::replication::alter_partition;
 use crate::runtime::placement::CoreId;
-use crate::runtime::stats::counters::Flow;
 
 #[doc(hidden)]
 pub use crate::partition::each_partition::{check_epoch, refusal};
-
-/// A slice shorter than this is sent without asking whether it is in memory: a tail consumer's always is.
-const PROBE_MIN: u32 = 32 << 10;
 
 /// How a request reads, the same for all of its partitions.
 #[derive(Clone, Copy, Debug)]
@@ -41,18 +35,6 @@ pub struct ReadRules {
     pub is_again: bool,
     /// Whether a follower hears at once what is committed, for the consumers that read there.
     pub tells_commits: bool,
-}
-
-impl ReadRules {
-    /// The place of a partition as such a reader may see it.
-    fn open(self, place: Place) -> Place {
-        match place {
-            Place::Following(partition) if self.from_any && self.follower.is_none() => {
-                Place::Online(partition)
-            }
-            place => place,
-        }
-    }
 }
 
 /// What reading one partition gave.
@@ -112,7 +94,7 @@ impl Read {
 
     /// Makes a follower empty its log. Any follower truncates to this diverging offset, and the
     /// missing high watermark tells a Kelda follower that it loses no committed record.
-    fn compacted_past(log: &Log, epoch: LeaderEpoch) -> Self {
+    pub(super) fn compacted_past(log: &Log, epoch: LeaderEpoch) -> Self {
         let end_offset = Offset((log.log_start_offset().0 - 1).max(0));
         let diverging_epoch = Some(EpochAndOffset { epoch, end_offset });
         Self { high_watermark: -1, diverging_epoch, ..Self::nothing_of(log) }
@@ -129,16 +111,8 @@ impl Read {
     }
 }
 
-/// A part of a request that one core owns.
-#[derive(Clone, Copy, Debug)]
-struct Part {
-    at: u32,
-    topic: TopicId,
-    index: PartitionIndex,
-    asked: FetchPartition,
-}
-
-/// Reads the planned partitions with these numbers into `reads`; with `poll`, watches them for news as well.
+/// Reads the planned partitions with these numbers into `reads`, each up to its own limit. With
+/// `poll`, each is also watched for its next change.
 pub async fn read(
     core: &Rc<Core>,
     planned: &[Planned],
@@ -147,72 +121,17 @@ pub async fn read(
     poll: Option<&PollFor>,
     reads: &mut [Read],
 ) {
-    let mut previous: Option<(&TopicRef, Rc<Topic>)> = None;
-    let mut remote: Vec<(CoreId, Vec<Part>)> = Vec::new();
-    for at in numbers {
-        let index = at as usize;
-        let (Some(planned), true) = (planned.get(index), index < reads.len()) else { continue };
-        let topic = match &planned.topic {
-            named if let Some((_, topic)) = previous.take_if(|(it, _)| *it == named) => Ok(topic),
-            TopicRef::Name(name) => {
-                core.partitions.topic_by_name(name).ok_or(ErrorCode::UnknownTopicOrPartition)
-            }
-            TopicRef::Id(id) => core.partitions.topic_by_id(*id).ok_or(ErrorCode::UnknownTopicId),
-        };
-        let topic = match topic {
-            Ok(topic) => topic,
-            Err(code) => {
-                reads[index] = Read::failed(code);
-                continue;
-            }
-        };
-        previous = Some((&planned.topic, Rc::clone(&topic)));
-        if !rules.is_again {
-            core.count(&topic, Flow::FetchRequests, 1);
-        }
-        let asked = planned.partition;
-        match rules.open(topic.place(asked.partition)) {
-            Place::Online(partition) => {
-                let watch = poll.map(|poll| (&poll.local, at));
-                reads[index] = read_partition(core, &partition, &asked, rules, watch).await;
-            }
-            Place::Remote(owner) => {
-                let part = Part { at, topic: topic.id, index: asked.partition, asked };
-                match remote.iter_mut().find(|(core, _)| *core == owner) {
-                    Some((_, list)) => list.push(part),
-                    None => remote.push((owner, vec![part])),
-                }
-            }
-            place => {
-                let code = refusal(&place, asked.current_leader_epoch);
-                reads[index] = Read::failed(code);
-            }
-        }
-    }
-    for (owner, parts) in remote {
-        let numbers: Vec<u32> = parts.iter().map(|part| part.at).collect();
-        let watch = poll.map(|poll| RemoteWatch { core: core.id, number: poll.number });
-        let read = core
-            .on_core_async(owner, move |core| async move {
-                let mut reads = Vec::with_capacity(parts.len());
-                for part in parts {
-                    reads.push(read_owned(&core, part, rules, watch).await);
-                }
-                reads
-            })
-            .await;
-        match read {
-            Ok(list) => {
-                for (at, read) in numbers.into_iter().zip(list) {
-                    reads[at as usize] = read;
-                }
-            }
-            Err(_) => {
-                for at in numbers {
-                    reads[at as usize] = Read::failed(ErrorCode::NotLeaderOrFollower);
-                }
-            }
-        }
+    let numbers: Vec<u32> =
+        numbers.filter(|at| (*at as usize) < planned.len().min(reads.len())).collect();
+    let chosen: Vec<_> = numbers.iter().map(|at| planned[*at as usize].clone()).collect();
+    let grants = chosen.iter().map(|it| Some(limit(&it.partition).min(rules.max_bytes)));
+    let round: Vec<_> = grants.enumerate().collect();
+    let mut visits = Visits::in_slots(chosen, numbers.clone());
+    visits
+        .run(Visitor { core, rules, poll, session: None, waits_with_records: true }, &round)
+        .await;
+    for (at, read) in numbers.into_iter().zip(visits.reads) {
+        reads[at as usize] = read;
     }
 }
 
@@ -225,50 +144,24 @@ pub struct PollFor {
     pub number: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct RemoteWatch {
-    core: CoreId,
-    number: u64,
-}
-
-async fn read_owned(
-    core: &Rc<Core>,
-    part: Part,
-    rules: ReadRules,
-    watch: Option<RemoteWatch>,
-) -> Read {
-    let Some(topic) = core.partitions.topic_by_id(part.topic) else {
-        return Read::failed(ErrorCode::UnknownTopicOrPartition);
-    };
-    match rules.open(topic.place(part.index)) {
-        Place::Online(partition) => {
-            let poll = watch.map(|watch| PollRef::Remote {
-                mailbox: core.shared.mailbox(watch.core).clone(),
-                core: watch.core,
-                number: watch.number,
-            });
-            let watch = poll.as_ref().map(|poll| (poll, part.at));
-            read_partition(core, &partition, &part.asked, rules, watch).await
-        }
-        place => Read::failed(refusal(&place, part.asked.current_leader_epoch)),
-    }
-}
-
-fn forget_poll(partition: &Partition, poll: &PollRef) {
-    let mut replica = partition.replica.borrow_mut();
-    replica.watchers().remove(poll);
-    replica.follower_watchers().remove(poll);
-}
-
-/// Stops watching: the poll is over.
+/// Removes the watches of a poll, and ends the poll.
 pub fn unwatch(core: &Rc<Core>, planned: &[Planned], poll: &PollFor) {
+    remove_watches(core, planned.iter().map(|it| (&it.topic, it.partition.partition)), poll);
+    core.polls.unregister(poll.number);
+}
+
+/// Removes a poll's watches from these partitions, with one message for each other core.
+pub(crate) fn remove_watches<'a>(
+    core: &Core,
+    partitions: impl Iterator<Item = (&'a TopicRef, PartitionIndex)>,
+    poll: &PollFor,
+) {
     let mut others: Vec<(CoreId, Vec<(TopicId, PartitionIndex)>)> = Vec::new();
-    for planned in planned {
-        let Some(topic) = core.partitions.topic(&planned.topic) else { continue };
-        let index = planned.partition.partition;
+    for (topic, index) in partitions {
+        let Some(topic) = core.partitions.topic(topic) else { continue };
         match topic.place(index) {
             Place::Online(partition) | Place::Following(partition) => {
-                forget_poll(&partition, &poll.local);
+                partition.replica.borrow_mut().unwatch(&poll.local);
             }
             Place::Remote(owner) => match others.iter_mut().find(|(core, _)| *core == owner) {
                 Some((_, list)) => list.push((topic.id, index)),
@@ -285,79 +178,11 @@ pub fn unwatch(core: &Rc<Core>, planned: &[Planned], poll: &PollFor) {
             for (topic, index) in list {
                 let Some(topic) = core.partitions.topic_by_id(topic) else { continue };
                 if let Some(partition) = topic.place(index).here() {
-                    forget_poll(partition, &poll);
+                    partition.replica.borrow_mut().unwatch(&poll);
                 }
             }
         });
     }
-    core.polls.unregister(poll.number);
-}
-
-async fn read_partition(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    asked: &FetchPartition,
-    rules: ReadRules,
-    watch: Option<(&PollRef, u32)>,
-) -> Read {
-    if let Err(code) = check_epoch(partition, asked.current_leader_epoch) {
-        return Read::failed(code);
-    }
-    if rules.follower.is_none() {
-        // A reader that takes the high watermark for the end must not end early. One that waited in vain goes on with it.
-        let _ = partition.high_watermark_known().await;
-    }
-    let mut read = read_warm(core, partition, asked, rules, watch).await;
-    if let Some(follower) = rules.follower
-        && read.error == ErrorCode::None
-        && read.diverging_epoch.is_none()
-        // A cold read takes long: another epoch may have begun.
-        && let Err(code) = check_epoch(partition, asked.current_leader_epoch)
-            .and_then(|()| alter_partition::fetched(core, partition, follower, asked))
-    {
-        read = Read::failed(code);
-    }
-    read
-}
-
-async fn read_warm(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    asked: &FetchPartition,
-    rules: ReadRules,
-    watch: Option<(&PollRef, u32)>,
-) -> Read {
-    let mut is_warmed = false;
-    loop {
-        let gets_records = !is_held_back(core, partition, rules);
-        let cold = match read_once(partition, asked, rules, watch, gets_records) {
-            // The slice is probed once, so that memory pressure cannot keep the read from ending.
-            Ok(read) => match read.slice.as_ref().filter(|slice| !is_warmed && is_cold(slice)) {
-                None => return read,
-                Some(slice) => {
-                    is_warmed = true;
-                    partition.replica.borrow().log().cold_slice(slice)
-                }
-            },
-            Err(ReadError::Cold(cold)) => cold,
-            Err(error) => return Read::failed(report(core, partition, &error)),
-        };
-        if let Err(code) = warm(core, partition, cold).await {
-            return Read::failed(code);
-        }
-    }
-}
-
-/// Whether a part of a slice is not in the page cache. Sending it would block the core.
-fn is_cold(slice: &LogSlice) -> bool {
-    slice.len >= PROBE_MIN && !File::is_cached(&*slice.file, slice.pos, slice.len)
-}
-
-/// Reads and verifies cold data on the pool. After `Ok` the caller repeats its read.
-async fn warm(core: &Rc<Core>, partition: &Rc<Partition>, cold: Cold) -> Result<(), ErrorCode> {
-    let warmed = core.shared.pool.call_long(move || cold.warm()).await;
-    let Err(cause) = warmed.map_err(|_| ErrorCode::NotLeaderOrFollower)? else { return Ok(()) };
-    report_io(core, partition, cause)
 }
 
 /// The bytes of a slice; fewer if the log was truncated meanwhile. Blocks.
@@ -366,97 +191,4 @@ pub(crate) fn bytes_of(slice: &LogSlice) -> std::io::Result<Bytes> {
     let count = slice.file.read_at(&mut bytes, slice.pos)?;
     bytes.truncate(count);
     Ok(bytes.into())
-}
-
-/// Whether a follower must wait for records: it is filled no faster than it may be.
-fn is_held_back(core: &Core, partition: &Partition, rules: ReadRules) -> bool {
-    let Some((follower, _)) = rules.follower else { return false };
-    let replica = partition.replica.borrow();
-    let is_in_sync = replica.isr().is_some_and(|isr| isr.members().contains(&follower));
-    let (throttled, own) = (partition.topic.config(), (partition.index, core.shared.node_id()));
-    let throttle = &core.shared.throttles.leader;
-    !throttle.wait(&throttled.throttled_leaders, own, is_in_sync, core.now()).is_zero()
-}
-
-fn read_once(
-    partition: &Partition,
-    asked: &FetchPartition,
-    rules: ReadRules,
-    watch: Option<(&PollRef, u32)>,
-    gets_records: bool,
-) -> Result<Read, ReadError> {
-    let mut replica = partition.replica.borrow_mut();
-    if replica.is_offline() {
-        return Ok(Read::failed(ErrorCode::KafkaStorageError));
-    }
-    if let Some((poll, at)) = watch {
-        let watchers =
-            if rules.follower.is_some() { replica.follower_watchers() } else { replica.watchers() };
-        watchers.add(poll, at);
-        if rules.tells_commits {
-            replica.watchers().add(poll, at);
-        }
-    }
-    let parted = match asked.last_fetched_epoch {
-        Some(epoch) => replica.parts_from(epoch, asked.fetch_offset),
-        None => Ok(None),
-    };
-    // An empty log has no last epoch, and its request is the one that begins a copy.
-    if let (Ok(None), Some((id, _))) = (parted, rules.follower)
-        && replica.has_compacted_past(id, Offset(asked.log_start_offset)..asked.fetch_offset)
-        && let Some(epoch) = asked.last_fetched_epoch
-    {
-        return Ok(Read::compacted_past(replica.log(), epoch));
-    }
-    let log = replica.log_mut();
-    let mut read = Read::nothing_of(log);
-    read.has_commits = rules.tells_commits
-        && asked.high_watermark.is_some_and(|known| known < log.high_watermark());
-    match parted {
-        Ok(None) => {}
-        Ok(parted) => {
-            read.diverging_epoch = parted;
-            return Ok(read);
-        }
-        Err(code) => return Ok(Read::failed(code)),
-    }
-    // During a truncation the files no longer match the log in memory.
-    if log.is_cutting() {
-        return Ok(read);
-    }
-    let end = match rules.follower {
-        // A throttled follower gets no records, but learns that its offset is out of range.
-        _ if !gets_records => asked.fetch_offset,
-        Some(_) => log.written(),
-        None if rules.read_committed => log.last_stable_offset(),
-        None => log.high_watermark(),
-    };
-    let max = u32::try_from(asked.partition_max_bytes).unwrap_or(0).min(rules.max_bytes);
-    let slice = log.read(asked.fetch_offset, max, end, true)?;
-    if rules.read_committed {
-        read.aborted = Some(aborted(log, asked.fetch_offset, &slice)?);
-    }
-    // A slice ends with its segment or at an index entry, and waiting would not extend it.
-    read.has_commits |= (1..max).contains(&slice.len) && log.offset_after(&slice)? < end;
-    read.slice = (slice.len > 0).then_some(slice);
-    Ok(read)
-}
-
-/// The aborted transactions that overlap a slice.
-fn aborted(
-    log: &mut Log,
-    from: Offset,
-    slice: &LogSlice,
-) -> Result<Vec<AbortedTransaction>, ReadError> {
-    if slice.len == 0 {
-        return Ok(Vec::new());
-    }
-    let list = log.aborted_transactions(from, log.offset_after(slice)?)?;
-    Ok(list
-        .into_iter()
-        .map(|aborted| AbortedTransaction {
-            producer_id: aborted.producer_id.0,
-            first_offset: aborted.first_offset.0,
-        })
-        .collect())
 }

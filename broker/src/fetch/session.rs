@@ -3,21 +3,25 @@
 //! A session belongs to the core of its connection. A client that reconnects to another core is answered
 //! FETCH_SESSION_ID_NOT_FOUND and makes a new one, as after a restart.
 
-use std::collections::{HashMap, HashSet};
+mod partitions;
+
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use indexmap::IndexMap;
-use kafka_protocol::protocol::StrBytes;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::fetch_request::{FetchPartition, FetchRequest};
 use protocol_compat::hot::fetch_response::FetchPartitionResponse;
-use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{BrokerEpoch, BrokerId};
 use protocol_compat::mentions::distinct;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
+use self::partitions::{Key, Partitions};
 use crate::net::principal::Principal;
+use crate::replica::waiters::FollowerSession;
+use crate::runtime::budget::{Budget, Charge, Kind};
 use crate::runtime::placement::CoreId;
 
 /// The epoch of a full request that may begin a session.
@@ -32,29 +36,6 @@ const EVICTION: Duration = Duration::from_secs(120);
 /// Partitions in all sessions of a core; clients with more go on without sessions.
 const PARTITIONS_MAX: usize = 500_000;
 
-/// How a topic is named; owned, so that a session holds no frame.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum TopicKey {
-    Name(StrBytes),
-    Id(TopicId),
-}
-
-impl TopicKey {
-    fn owned(topic: &TopicRef) -> Self {
-        match topic {
-            TopicRef::Name(name) => Self::Name(StrBytes::from_string(name.to_string())),
-            TopicRef::Id(id) => Self::Id(*id),
-        }
-    }
-
-    fn to_ref(&self) -> TopicRef {
-        match self {
-            Self::Name(name) => TopicRef::Name(name.clone()),
-            Self::Id(id) => TopicRef::Id(*id),
-        }
-    }
-}
-
 /// One partition to be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Planned {
@@ -64,70 +45,48 @@ pub struct Planned {
     pub partition: FetchPartition,
 }
 
-#[derive(Debug)]
-struct Cached {
-    partition: FetchPartition,
-    /// As in the last answer that contained the partition; -1 makes the next answer contain it.
-    high_watermark: i64,
-    log_start_offset: i64,
-    /// The last answer had records of it.
-    served: bool,
+/// What a partition's response depends on, besides the partition and what is asked of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Reader {
+    /// ACLs can depend on the client's address.
+    pub(crate) connection: u64,
+    pub(crate) acl_version: Option<[u64; 2]>,
+    pub(crate) version: i16,
+    pub(crate) isolation_level: i8,
+    pub(crate) follower: Option<(BrokerId, Option<BrokerEpoch>)>,
 }
 
 #[derive(Debug)]
-struct Session {
-    epoch: i32,
+pub(super) struct Session {
+    pub(super) epoch: i32,
     uses_topic_ids: bool,
-    partitions: IndexMap<(TopicKey, PartitionIndex), Cached>,
+    pub(super) partitions: Partitions,
     last_used: Instant,
     is_follower: bool,
     /// With an authorizer, the only principal that can use or close the session.
     owner: Option<Principal>,
+    reader: Option<Reader>,
+    /// The number of the poll that the session's watches report to.
+    pub(super) poll: Option<u64>,
+    pub(super) follower: Option<Arc<FollowerSession>>,
 }
 
 impl Session {
-    fn update(&mut self, request: &FetchRequest) {
-        for span in &request.topics {
-            let topic = TopicKey::owned(&span.topic);
-            for partition in request.partitions.get(span.partitions.clone()).unwrap_or_default() {
-                self.partitions
-                    .entry((topic.clone(), partition.partition))
-                    .and_modify(|cached| {
-                        cached.partition = *partition;
-                        if request.replica_id.is_some() {
-                            // A follower that asks anew may not have taken the last answer, and would never hear its high watermark.
-                            cached.high_watermark = -1;
-                        }
-                    })
-                    .or_insert(Cached {
-                        partition: *partition,
-                        high_watermark: -1,
-                        log_start_offset: -1,
-                        served: false,
-                    });
-            }
-        }
-        if !request.forgotten.is_empty() {
-            // All in one pass: taking one out of the order moves all that follow.
-            let mut forgotten = HashSet::new();
-            for topic in &request.forgotten {
-                let key = TopicKey::owned(&topic.topic);
-                forgotten.extend(topic.partitions.iter().map(|index| (key.clone(), *index)));
-            }
-            self.partitions.retain(|place, _| !forgotten.contains(place));
+    /// Marks every partition if the watches were set for another reader.
+    pub(super) fn set_reader(&mut self, reader: Reader, now: Instant) {
+        if self.reader.replace(reader) != Some(reader) {
+            self.partitions.mark_all();
+            self.follower = reader.follower.map(|(id, epoch)| FollowerSession::new(id, epoch, now));
         }
     }
+}
 
-    fn plan(&self) -> Vec<Planned> {
-        let planned = self.partitions.iter().map(|((topic, _), cached)| Planned {
-            topic: topic.to_ref(),
-            partition: FetchPartition {
-                high_watermark: Some(Offset(cached.high_watermark)),
-                ..cached.partition
-            },
-        });
-        planned.collect()
-    }
+/// Partitions that have left a session, but still have its watches.
+#[derive(Debug)]
+pub(super) struct Dropped {
+    pub(super) poll: u64,
+    pub(super) partitions: Vec<Key>,
+    pub(super) is_closed: bool,
 }
 
 /// The part that sessions play in one request.
@@ -151,6 +110,13 @@ pub struct Sessions {
     slots: usize,
     random: SplitMix64,
     evicted: u64,
+    /// The capacity of all sessions, in partitions.
+    capacity: usize,
+    size_bytes: usize,
+    /// What `size_bytes` may grow to for a consumer, and for a follower.
+    max_bytes: [usize; 2],
+    charge: Option<Charge>,
+    dropped: Vec<Dropped>,
 }
 
 impl Sessions {
@@ -164,10 +130,15 @@ impl Sessions {
             slots,
             random: SplitMix64::seed_from_u64(seed),
             evicted: 0,
+            capacity: 0,
+            size_bytes: 0,
+            max_bytes: [usize::MAX; 2],
+            charge: None,
+            dropped: Vec::new(),
         }
     }
 
-    /// What a request reads, and how its answer is made.
+    /// The partitions that a request must visit, and how its response is made.
     ///
     /// # Errors
     /// The code of an answer without topics: unknown session, wrong epoch, names mixed with ids.
@@ -178,7 +149,7 @@ impl Sessions {
         now: Instant,
     ) -> Result<(Context, Vec<Planned>), ErrorCode> {
         if request.session_epoch == INITIAL_EPOCH || request.session_epoch == FINAL_EPOCH {
-            self.sessions.remove(&request.session_id);
+            self.close(request.session_id);
             let context = if request.session_epoch == FINAL_EPOCH {
                 Context::Sessionless
             } else {
@@ -194,19 +165,48 @@ impl Sessions {
         if session.uses_topic_ids != (version >= TOPIC_IDS_VERSION) {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
-        session.update(request);
-        if !request.partitions.is_empty() && self.partition_count() > PARTITIONS_MAX {
-            self.sessions.remove(&id);
+        let before = (session.partitions.capacity(), session.partitions.size_bytes());
+        let partitions = session.partitions.update(request);
+        self.capacity += session.partitions.capacity() - before.0;
+        self.size_bytes += session.partitions.size_bytes() - before.1;
+        if let Some(poll) = session.poll.filter(|_| !partitions.is_empty()) {
+            self.dropped.push(Dropped { poll, partitions, is_closed: false });
+        }
+        let has_outgrown = session.partitions.size_bytes() > before.1
+            && self.size_bytes > self.max_bytes[usize::from(session.is_follower)];
+        if has_outgrown || self.capacity > PARTITIONS_MAX {
+            self.close(id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
-        let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if session.partitions.is_empty() {
-            self.sessions.remove(&id);
+        if session.partitions.len() == 0 {
+            self.close(id);
             return Ok((Context::Sessionless, plan(request)));
         }
         session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
         session.last_used = now;
-        Ok((Context::Incremental { id }, session.plan()))
+        let mut planned = Vec::new();
+        session.partitions.visit_marked(|_, it| planned.push(it));
+        Ok((Context::Incremental { id }, planned))
+    }
+
+    /// Charges the sessions to the memory budget, and learns how much room the other cores leave.
+    /// Consumers get three quarters of the share, so that followers always have sessions.
+    pub(super) fn account(&mut self, memory: &Arc<Budget>) {
+        let charge = self.charge.get_or_insert_with(|| memory.force(Kind::Session, 0));
+        if charge.bytes() != self.size_bytes {
+            charge.resize(self.size_bytes);
+        }
+        let limit = memory.limit(Kind::Session);
+        let others = memory.used(Kind::Session).saturating_sub(self.size_bytes);
+        self.max_bytes = [limit / 4 * 3, limit].map(|it| it.saturating_sub(others));
+    }
+
+    pub(super) fn get(&mut self, id: i32) -> Option<&mut Session> {
+        self.sessions.get_mut(&id)
+    }
+
+    pub(super) fn take_dropped(&mut self) -> Vec<Dropped> {
+        std::mem::take(&mut self.dropped)
     }
 
     /// Begins a session after a full request; 0 when there is no room.
@@ -218,29 +218,26 @@ impl Sessions {
         is_follower: bool,
         now: Instant,
     ) -> i32 {
-        let partitions = self.partition_count() + planned.len();
-        if planned.is_empty() || partitions > PARTITIONS_MAX || !self.make_room(is_follower, now) {
+        let size_bytes = Partitions::size_bytes_of(planned);
+        if planned.is_empty()
+            || self.capacity + planned.len() > PARTITIONS_MAX
+            || !self.make_room(size_bytes, is_follower, now)
+        {
             return 0;
         }
-        let mut session = Session {
+        let session = Session {
             epoch: 1,
             uses_topic_ids: version >= TOPIC_IDS_VERSION,
-            partitions: IndexMap::with_capacity(planned.len()),
+            partitions: Partitions::of(planned, answered),
             last_used: now,
             is_follower,
             owner: None,
+            reader: None,
+            poll: None,
+            follower: None,
         };
-        for (planned, answer) in planned.iter().zip(answered) {
-            let mut cached = Cached {
-                partition: planned.partition,
-                high_watermark: -1,
-                log_start_offset: -1,
-                served: false,
-            };
-            must_answer(&mut cached, answer);
-            let key = (TopicKey::owned(&planned.topic), planned.partition.partition);
-            session.partitions.insert(key, cached);
-        }
+        self.capacity += session.partitions.capacity();
+        self.size_bytes += session.partitions.size_bytes();
         let id = self.new_id();
         self.sessions.insert(id, session);
         id
@@ -259,28 +256,22 @@ impl Sessions {
     }
 
     pub(crate) fn close(&mut self, id: i32) {
-        self.sessions.remove(&id);
+        let Some(Session { partitions, poll, .. }) = self.sessions.remove(&id) else { return };
+        self.capacity -= partitions.capacity();
+        self.size_bytes -= partitions.size_bytes();
+        if let Some(poll) = poll {
+            self.dropped.push(Dropped {
+                poll,
+                partitions: partitions.into_keys(),
+                is_closed: true,
+            });
+        }
     }
 
-    /// Which of the answers an incremental answer contains, and remembers what it tells.
+    /// Which of the visited partitions an incremental response lists. The session remembers them.
     pub fn select(&mut self, id: i32, answers: &[FetchPartitionResponse]) -> Vec<bool> {
-        let Some(session) = self.sessions.get_mut(&id) else { return vec![true; answers.len()] };
-        let selected: Vec<bool> = session
-            .partitions
-            .values_mut()
-            .zip(answers)
-            .map(|(cached, answer)| must_answer(cached, answer))
-            .collect();
-        // Partitions that gave records go to the end, so that each has its turn at the front.
-        let mut served = 0;
-        for (cached, answer) in session.partitions.values_mut().zip(answers) {
-            cached.served = answer.records_size_bytes.unwrap_or(0) > 0;
-            served += usize::from(cached.served);
-        }
-        if served > 0 && served < session.partitions.len() {
-            session.partitions.sort_by(|_, a, _, b| a.served.cmp(&b.served));
-        }
-        selected
+        let selected = self.get(id).map(|session| session.partitions.select(answers));
+        selected.unwrap_or_else(|| vec![true; answers.len()])
     }
 
     /// None.
@@ -308,18 +299,18 @@ impl Sessions {
     }
 
     /// Followers need their sessions more than consumers do.
-    fn make_room(&mut self, for_follower: bool, now: Instant) -> bool {
-        if self.sessions.len() < self.slots {
-            return true;
-        }
+    fn make_room(&mut self, size_bytes: usize, for_follower: bool, now: Instant) -> bool {
+        let max_bytes = self.max_bytes[usize::from(for_follower)];
         let may_go = |session: &Session| {
             now.duration_since(session.last_used) > EVICTION || for_follower && !session.is_follower
         };
-        let going = self.sessions.iter().filter(|(_, session)| may_go(session));
-        let oldest = going.min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
-        let Some(oldest) = oldest else { return false };
-        self.evicted += 1;
-        self.sessions.remove(&oldest);
+        while self.sessions.len() >= self.slots || self.size_bytes + size_bytes > max_bytes {
+            let going = self.sessions.iter().filter(|(_, session)| may_go(session));
+            let oldest = going.min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
+            let Some(oldest) = oldest.filter(|_| size_bytes <= max_bytes) else { return false };
+            self.evicted += 1;
+            self.close(oldest);
+        }
         true
     }
 
@@ -342,28 +333,6 @@ fn plan(request: &FetchRequest) -> Vec<Planned> {
         }
     }
     distinct(planned, |planned| (planned.topic.clone(), planned.partition.partition))
-}
-
-/// Whether an incremental answer contains this partition: it has records, news or an error.
-fn must_answer(cached: &mut Cached, answer: &FetchPartitionResponse) -> bool {
-    let mut must = answer.records_size_bytes.unwrap_or(0) > 0;
-    if cached.high_watermark != answer.high_watermark {
-        cached.high_watermark = answer.high_watermark;
-        must = true;
-    }
-    if cached.log_start_offset != answer.log_start_offset {
-        cached.log_start_offset = answer.log_start_offset;
-        must = true;
-    }
-    if answer.preferred_read_replica >= 0 || answer.diverging_epoch.is_some() {
-        must = true;
-    }
-    if answer.error_code != ErrorCode::None {
-        // When the error is over, the partition is told again.
-        cached.high_watermark = -1;
-        must = true;
-    }
-    must
 }
 
 #[cfg(test)]

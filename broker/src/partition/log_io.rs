@@ -15,6 +15,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     if replica.is_offline() {
         return;
     }
+    replica.announce();
     let is_buffered = core.journals.buffer(partition, replica.log_mut());
     let ticket = u64::from(partition.slot) << 1;
     while let Some(io) = replica.log_mut().next_io() {

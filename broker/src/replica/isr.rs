@@ -189,8 +189,38 @@ impl Isr {
     /// Whether all other members have fetched since then. A replica without any has lost them, or never had one.
     #[must_use]
     pub fn is_followed_since(&self, then: Instant) -> bool {
-        let mut members = self.followers.iter().filter(|it| self.members.contains(&it.id));
-        members.all(|follower| follower.asked.is_some_and(|(at, _)| at >= then))
+        self.silent_since(then).next().is_none()
+    }
+
+    /// The other members whose last recorded fetch was before `then`.
+    pub(super) fn silent_since(&self, then: Instant) -> impl Iterator<Item = BrokerId> {
+        let members = self.followers.iter().filter(|it| self.members.contains(&it.id));
+        members.filter(move |it| it.asked.is_none_or(|(at, _)| at < then)).map(|it| it.id)
+    }
+
+    pub(super) fn partition_epoch(&self) -> i32 {
+        self.partition_epoch
+    }
+
+    /// Whether a follower is a member, and has last fetched at `end` in this broker epoch.
+    pub(super) fn is_member_at(
+        &self,
+        id: BrokerId,
+        epoch: Option<BrokerEpoch>,
+        end: Offset,
+    ) -> bool {
+        let is_it = |it: &Follower| (it.id, it.epoch, it.end) == (id, epoch, Some(end));
+        self.members.contains(&id) && self.followers.iter().any(is_it)
+    }
+
+    /// A follower has repeated its last fetch until `at`, and the log has not grown before that.
+    pub(super) fn fetched_again(&mut self, id: BrokerId, epoch: Option<BrokerEpoch>, at: Instant) {
+        let follower = self.followers.iter_mut().find(|it| (it.id, it.epoch) == (id, epoch));
+        if let Some(Follower { asked: Some((then, log_end)), end, caught_up, .. }) = follower
+            && *end >= Some(*log_end)
+        {
+            (*then, *caught_up) = (at.max(*then), at.max(*caught_up));
+        }
     }
 
     /// Whether a replica outside the ISR has made progress within this time.

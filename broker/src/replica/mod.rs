@@ -13,6 +13,7 @@ mod sim;
 #[cfg(test)]
 pub(crate) mod testkit;
 pub mod waiters;
+mod watches;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -86,8 +87,8 @@ pub struct Replica<T> {
     watchers: Watchers,
     /// Followers that wait for any.
     followers: Watchers,
-    /// What they were woken for.
-    told_written: Offset,
+    /// The state for which the watches last fired.
+    announced: Option<watches::Visible>,
     /// The directory failed: nothing is appended or read any more.
     offline: bool,
     /// How often records were dropped that the leader does not have.
@@ -102,7 +103,7 @@ impl<T> Replica<T> {
     #[must_use]
     pub fn new(log: Log) -> Self {
         let mut replica = Self {
-            told_written: log.written(),
+            announced: None,
             leader_epoch: LeaderEpoch(-1),
             role: Role::Follower {
                 high_watermark: log.high_watermark(),
@@ -191,6 +192,7 @@ impl<T> Replica<T> {
         if has_led {
             self.release_all(ErrorCode::NotLeaderOrFollower, released);
         }
+        self.announce();
     }
 
     /// Whether it is the leader.
@@ -356,13 +358,7 @@ impl<T> Replica<T> {
         let written = self.waiting_written.passed(self.log.crash_safe());
         let waiters = written.chain(self.waiting_committed.passed(self.log.high_watermark()));
         released.extend(waiters.map(|waiter| Released { waiter, result: Ok(()) }));
-        if moved {
-            self.watchers.wake();
-        }
-        if self.log.written() > self.told_written {
-            self.told_written = self.log.written();
-            self.followers.wake();
-        }
+        self.announce();
         moved
     }
 
@@ -384,8 +380,7 @@ impl<T> Replica<T> {
         self.waiting_written.drain(&mut waiters);
         self.waiting_committed.drain(&mut waiters);
         released.extend(waiters.into_iter().map(|waiter| Released { waiter, result: Err(code) }));
-        self.watchers.wake();
-        self.followers.wake();
+        self.wake_all();
     }
 
     /// Long polls over this partition.
@@ -483,12 +478,6 @@ impl<T> Replica<T> {
             Role::Leader { isr, .. } => Some(isr),
             Role::Follower { .. } => None,
         }
-    }
-
-    /// Whether all others in sync have asked this leader for more since then. A replica that leads nothing has none.
-    #[must_use]
-    pub fn is_followed_since(&self, then: Instant) -> bool {
-        self.isr().is_none_or(|isr| isr.is_followed_since(then))
     }
 
     pub(crate) fn is_isr_at_rest(&self) -> bool {

@@ -3,8 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{BrokerEpoch, BrokerId, Offset};
 use tokio::sync::Notify;
 
 use crate::core::mailbox::Mailbox;
@@ -50,10 +53,7 @@ impl<T> AppendWaiters<T> {
     }
 }
 
-/// Above this many a poll reads all of its partitions again instead of those that changed.
-const CHANGED_MAX: usize = 64;
-
-/// A long poll's side of its watches: which of its partitions have news.
+/// The partitions of a request or a session whose watches have fired.
 #[derive(Debug, Default)]
 pub struct Poll {
     changed: RefCell<Vec<u32>>,
@@ -61,24 +61,60 @@ pub struct Poll {
 }
 
 impl Poll {
-    /// Tells that the partition with this number in the poll has news.
+    /// Records that the partition with this number has changed.
     pub fn wake(&self, index: u32) {
-        let mut changed = self.changed.borrow_mut();
-        if changed.len() <= CHANGED_MAX && !changed.contains(&index) {
-            changed.push(index);
-        }
-        self.notify.notify_one();
+        self.changed.borrow_mut().push(index);
+        self.notify();
     }
 
-    /// Waits for news and gives the numbers of the partitions that have some; `None` is many.
+    /// Waits for changes, and returns the numbers of their partitions. It is never `None`.
     pub async fn changed(&self) -> Option<Vec<u32>> {
-        loop {
-            let changed = std::mem::take(&mut *self.changed.borrow_mut());
-            if !changed.is_empty() {
-                return (changed.len() <= CHANGED_MAX).then_some(changed);
-            }
-            self.notify.notified().await;
+        while self.changed.borrow().is_empty() {
+            self.notified().await;
         }
+        Some(self.take())
+    }
+
+    /// The numbers of the partitions that have changed since the last call, in ascending order.
+    pub(crate) fn take(&self) -> Vec<u32> {
+        let mut changed = self.changed.take();
+        changed.sort_unstable();
+        changed.dedup();
+        changed
+    }
+
+    /// Waits until [`Self::take`] may return something.
+    pub(crate) async fn notified(&self) {
+        self.notify.notified().await;
+    }
+
+    pub(crate) fn notify(&self) {
+        self.notify.notify_one();
+    }
+}
+
+/// The time of the last request in a follower's fetch session. Its idle partitions share it, so a
+/// request need not visit them to show that the follower is alive.
+#[derive(Debug)]
+pub(crate) struct FollowerSession {
+    pub(super) id: BrokerId,
+    pub(super) epoch: Option<BrokerEpoch>,
+    start: Instant,
+    last_micros: AtomicU64,
+}
+
+impl FollowerSession {
+    pub(crate) fn new(id: BrokerId, epoch: Option<BrokerEpoch>, now: Instant) -> Arc<Self> {
+        Arc::new(Self { id, epoch, start: now, last_micros: AtomicU64::new(0) })
+    }
+
+    pub(crate) fn fetched(&self, now: Instant) {
+        let micros = now.saturating_duration_since(self.start).as_micros();
+        self.last_micros.store(u64::try_from(micros).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(super) fn last(&self) -> Instant {
+        self.start + Duration::from_micros(self.last_micros.load(Ordering::Relaxed))
     }
 }
 
@@ -114,57 +150,74 @@ impl PollRef {
 struct Watch {
     poll: PollRef,
     index: u32,
-    /// A remote poll was told and has not read since.
-    told: Cell<bool>,
+    session: Option<Arc<FollowerSession>>,
 }
 
-/// Who wants to hear of news of one partition.
+/// The polls that wait for the next change of one partition. Each watch fires once.
 #[derive(Debug, Default)]
 pub struct Watchers {
-    watches: Vec<Watch>,
+    watches: RefCell<Vec<Watch>>,
 }
 
 impl Watchers {
-    /// Adds a poll, or notes that it has read. `index` is the partition's number in the poll.
+    /// Adds a watch, unless it exists. `index` is the partition's number in the poll.
     pub fn add(&mut self, poll: &PollRef, index: u32) {
-        match self.watches.iter().find(|watch| watch.index == index && watch.poll.is(poll)) {
-            Some(watch) => watch.told.set(false),
-            None => {
-                self.watches.push(Watch { poll: poll.clone(), index, told: Cell::new(false) });
-            }
+        self.add_follower(poll, index, None);
+    }
+
+    /// As [`Self::add`]. The requests of `session` count as fetches while the watch lasts.
+    pub(crate) fn add_follower(
+        &mut self,
+        poll: &PollRef,
+        index: u32,
+        session: Option<&Arc<FollowerSession>>,
+    ) {
+        let (watches, session) = (self.watches.get_mut(), session.cloned());
+        match watches.iter_mut().find(|watch| watch.index == index && watch.poll.is(poll)) {
+            Some(watch) => watch.session = session,
+            None => watches.push(Watch { poll: poll.clone(), index, session }),
         }
     }
 
-    /// Takes a poll away.
-    pub fn remove(&mut self, poll: &PollRef) {
-        self.watches.retain(|watch| !watch.poll.is(poll));
+    pub(super) fn sessions(&self) -> impl Iterator<Item = Arc<FollowerSession>> {
+        let session = |at| self.watches.borrow().get(at).and_then(|it: &Watch| it.session.clone());
+        (0..self.len()).filter_map(session)
     }
 
-    /// Wakes all.
+    /// Removes the watches of a poll.
+    pub fn remove(&mut self, poll: &PollRef) {
+        self.watches.get_mut().retain(|watch| !watch.poll.is(poll));
+    }
+
+    /// Fires and removes all watches.
     pub fn wake(&self) {
-        for watch in &self.watches {
-            match &watch.poll {
-                PollRef::Local(poll) => poll.wake(watch.index),
+        for Watch { poll, index, .. } in self.watches.borrow_mut().drain(..) {
+            match poll {
+                PollRef::Local(poll) => poll.wake(index),
                 PollRef::Remote { mailbox, number, .. } => {
-                    if !watch.told.replace(true) {
-                        let (number, index) = (*number, watch.index);
-                        mailbox.answer(move |core| core.polls.wake(number, index));
-                    }
+                    mailbox.answer(move |core| core.polls.wake(number, index));
                 }
             }
         }
     }
 
-    /// None.
+    /// Whether no watch is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.watches.is_empty()
+        self.len() == 0
     }
 
-    /// Polls that watch.
+    /// The watches that are set.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.watches.len()
+        self.watches.borrow().len()
+    }
+}
+
+/// The replica is gone, so its sessions must look for the next one.
+impl Drop for Watchers {
+    fn drop(&mut self) {
+        self.wake();
     }
 }
 
@@ -187,6 +240,10 @@ impl Polls {
     /// Forgets a poll.
     pub fn unregister(&self, number: u64) {
         self.polls.borrow_mut().remove(&number);
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<Rc<Poll>> {
+        self.polls.borrow().get(&number).cloned()
     }
 
     fn wake(&self, number: u64, index: u32) {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kelda_coordinator::group::share::config::{allows_renewal, is_read_committed};
 use kelda_coordinator::share::ShareKey;
@@ -15,7 +16,7 @@ use protocol_compat::hot::fetch_request::FetchPartition;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::log::LogSlice;
 
-use super::queue::Ticket;
+use super::queue::{Ahead, Ticket};
 use super::state::{Held, open, open_for};
 use super::wake;
 use crate::core::Core;
@@ -30,6 +31,9 @@ use crate::runtime::placement::CoreId;
 
 /// Bytes of a slice that are read at once to find its batches.
 const WALK_BYTES: usize = 16 << 10;
+
+/// A request that is ahead may no longer read the partition, so it gets only this long for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What a consumer wants of one partition.
 #[derive(Clone, Debug)]
@@ -75,7 +79,7 @@ fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partit
 
 /// Gives a consumer records that nobody has.
 pub async fn take(core: Rc<Core>, take: Take) -> Taken {
-    try_take(&core, &take, None, true).await.unwrap_or_else(Taken::nothing)
+    try_take(&core, &take, None, true).await.map_or_else(Taken::nothing, |(taken, _)| taken)
 }
 
 /// Loads the share partition and registers the request's long poll with the log.
@@ -105,29 +109,45 @@ fn load_in_background(core: &Rc<Core>, key: &ShareKey) -> Result<(), ErrorCode> 
 }
 
 /// Acquires records in queue order. Only the first records of a response (`is_first`) may exceed
-/// `take.max_bytes`.
+/// `take.max_bytes`. Also returns whether the partition has nothing more until its watch fires.
 pub(super) async fn try_take(
     core: &Rc<Core>,
     take: &Take,
-    ticket: Option<&Ticket>,
+    ticket: Option<&Arc<Ticket>>,
     is_first: bool,
-) -> Result<Taken, ErrorCode> {
+) -> Result<(Taken, bool), ErrorCode> {
+    let nothing = Taken::nothing(ErrorCode::None);
     if !is_first && !core.shares.held.borrow().contains_key(&take.key) {
         // A response that has records does not wait for the share coordinator.
         load_in_background(core, &take.key)?;
-        return Ok(Taken::nothing(ErrorCode::None));
+        return Ok((nothing, false));
     }
     let (partition, held) = watch(core, take).await?;
-    let is_next = held.queue.borrow_mut().admit(ticket);
-    let nothing = Taken::nothing(ErrorCode::None);
-    let Some(from) = fetch_offset(core, &partition, &held) else { return Ok(nothing) };
-    if !is_next {
-        held.has_yielded.set(true);
-        return Ok(nothing);
+    ticket.iter().for_each(|ticket| held.queue.borrow_mut().join(ticket));
+    let Some(from) = fetch_offset(core, &partition, &held) else {
+        return Ok((nothing, is_at_rest(core, &partition, &held)));
+    };
+    if let Some(ahead) = held.queue.borrow().ahead_of(ticket) {
+        if !held.has_yielded.replace(true) {
+            tokio::task::spawn_local(pass_turn(Rc::clone(core), Rc::clone(&held), ahead));
+        }
+        return Ok((nothing, false));
     }
     let read = read_batches(core, &partition, &held, take, from).await?;
     let fits = |read: &Batches| is_first || read.ends.first() <= Some(&take.max_bytes);
-    Ok(read.filter(fits).and_then(|read| acquire(core, &held, take, from, read)).unwrap_or(nothing))
+    let taken = read.filter(fits).and_then(|read| acquire(core, &held, take, from, read));
+    Ok((taken.unwrap_or(nothing), false))
+}
+
+/// Whether the group has been given every record. A limit on its locks is no such state, because
+/// a config can raise it.
+fn is_at_rest(core: &Core, partition: &Partition, held: &Held) -> bool {
+    let replica = partition.replica.borrow();
+    let next = held.machine.borrow().next_offset(&held.limits(core));
+    next >= Some(replica.log().high_watermark().0)
+        && replica.leads()
+        && !replica.is_offline()
+        && !held.has_failed()
 }
 
 /// The bytes that wait for the group, or `take.max_bytes` if one read does not return them all.
@@ -138,11 +158,13 @@ pub(super) async fn available_bytes(core: &Rc<Core>, take: &Take) -> Result<u32,
     Ok(read.map_or(0, |read| if read.has_more { take.max_bytes } else { read.slice.len }))
 }
 
-/// Wakes the requests that yielded to a request which has now completed.
-pub(super) fn pass_turn(core: &Core, key: &ShareKey) {
-    if core.shares.held.borrow().get(key).is_some_and(|held| held.has_yielded.take()) {
-        wake(core, key);
+/// Wakes the requests that have yielded, once the request ahead of them has had its turn.
+async fn pass_turn(core: Rc<Core>, held: Rc<Held>, ahead: Ahead) {
+    if tokio::time::timeout(TURN_TIMEOUT, ahead.completed()).await.is_err() {
+        held.queue.borrow_mut().remove(&ahead);
     }
+    held.has_yielded.set(false);
+    wake(&core, &held.key);
 }
 
 /// The offset to read at, if the log has records that the group may acquire.

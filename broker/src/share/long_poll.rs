@@ -5,36 +5,91 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use kafka_protocol::messages::ShareFetchRequest;
 use kelda_coordinator::share_partition::{Acquired, Wanted};
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
-use protocol_compat::hot::fetch_request::FetchPartition;
-use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{PartitionIndex, TopicId};
 use tokio::time::Instant;
 
-use super::acquire::{Take, Taken, available_bytes, pass_turn, try_take};
-use super::session::{Places, Reader};
+use super::acquire::{Take, Taken, available_bytes, try_take};
+use super::marks::Access;
+use super::queue::Ticket;
+use super::session::{Dropped, Marked, Reader};
 use super::state::key;
 use crate::core::Core;
-use crate::fetch::read::{PollFor, unwatch};
-use crate::fetch::session::Planned;
+use crate::fetch::read::{PollFor, remove_watches};
 use crate::quota::ClientLimits;
 use crate::replica::waiters::{Poll, PollRef};
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::Flow;
 
-/// Returns the outcome for each of `places`. A throttled client acquires nothing, so that the
-/// records stay available to the other members.
+type Place = (TopicId, PartitionIndex);
+
+/// One request of a session.
+pub(crate) struct Round {
+    /// The partitions to visit.
+    pub(crate) marked: Vec<Marked>,
+    /// The number of the latest mark that the request knows.
+    seen: u64,
+    has_unvisited: bool,
+    poll: Rc<Poll>,
+    number: u64,
+    ticket: Arc<Ticket>,
+}
+
+/// Applies a request's changes to its session, and selects the partitions that may have records.
+pub(crate) async fn begin(
+    core: &Rc<Core>,
+    reader: &Reader,
+    access: Access,
+    added: impl Iterator<Item = Place>,
+    forgotten: impl Iterator<Item = Place>,
+) -> Result<Round, ErrorCode> {
+    core.drain_mailbox().await;
+    let mut sessions = core.shares.sessions.borrow_mut();
+    let session = sessions.get(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+    let number = *session.poll.get_or_insert_with(|| core.polls.register(&Rc::default()));
+    let poll = core.polls.get(number).unwrap_or_default();
+    session.mark(poll.take());
+    sessions.account(&core.shared.memory);
+    sessions.update(reader, added, forgotten)?;
+    let session = sessions.get(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+    let marked = session.begin_visits(access, core.now());
+    let (has_unvisited, ticket) = (marked.len() < session.len(), Arc::clone(&session.ticket));
+    drop(sessions);
+    release_watches(core);
+    let seen = marked.iter().map(|it| it.number).max().unwrap_or(0);
+    Ok(Round { marked, seen, has_unvisited, poll, number, ticket })
+}
+
+/// Removes the watches of the partitions that sessions have dropped.
+pub(crate) fn release_watches(core: &Core) {
+    core.shares.sessions.borrow_mut().account(&core.shared.memory);
+    let dropped = core.shares.sessions.borrow_mut().take_dropped();
+    for Dropped { poll: number, places, is_closed } in dropped {
+        let mailbox = core.shared.mailbox(core.id).clone();
+        let poll = PollFor { local: PollRef::Remote { mailbox, core: core.id, number }, number };
+        let places: Vec<_> = places.iter().map(|(id, index)| (TopicRef::Id(*id), *index)).collect();
+        remove_watches(core, places.iter().map(|(topic, index)| (topic, *index)), &poll);
+        if is_closed {
+            core.polls.unregister(number);
+        }
+    }
+}
+
+/// Returns the outcome for each partition that was visited. A throttled client acquires nothing,
+/// so that the records stay available to the other members.
 pub(crate) async fn fetch(
     core: &Rc<Core>,
     reader: &Reader,
-    places: &Places,
+    round: Round,
     request: &ShareFetchRequest,
     is_strict: bool,
     quota: Option<&ClientLimits>,
     check_access: &dyn Fn(TopicId) -> Result<(), ErrorCode>,
-) -> Vec<Taken> {
+) -> IndexMap<Place, Taken> {
     let max_bytes = u32::try_from(request.max_bytes)
         .unwrap_or(0)
         .min(core.config().fetch_max_bytes)
@@ -42,34 +97,43 @@ pub(crate) async fn fetch(
         .max(1);
     let min_bytes = u32::try_from(request.min_bytes).unwrap_or(0).min(max_bytes);
     let (records_max, batch_size) = (request.max_records.into(), request.batch_size.into());
+    let unvisited = |it: &Marked| (it.place, (*it, Taken::nothing(ErrorCode::None)));
     let mut fetch = Fetch {
         core,
         reader,
-        places,
+        visits: round.marked.iter().map(unvisited).collect(),
+        round,
         quota,
         check_access,
         max_bytes,
         size_bytes: 0,
         wanted: Wanted { records_max, is_strict, batch_size },
-        taken: places.iter().map(|_| Taken::nothing(ErrorCode::None)).collect(),
-        waiting: None,
     };
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let may_wait = !wait.is_zero() && min_bytes > 0 && !places.is_empty();
-    if !may_wait || min_bytes == 1 {
-        fetch.acquire(0..places.len()).await;
+    let has_partitions = fetch.round.has_unvisited || !fetch.visits.is_empty();
+    let deadline =
+        (!wait.is_zero() && min_bytes > 0 && has_partitions).then(|| Instant::now() + wait);
+    if let Some(deadline) = deadline.filter(|_| min_bytes > 1 && !fetch.is_complete()) {
+        fetch.wait_for_bytes(min_bytes, deadline).await;
     }
-    if may_wait && !fetch.is_complete() {
-        fetch.wait(min_bytes, Instant::now() + wait).await;
+    fetch.acquire((0..fetch.visits.len()).collect()).await;
+    if let Some(deadline) = deadline.filter(|_| !fetch.is_complete()) {
+        fetch.round.ticket.begin_wait();
+        while !fetch.is_complete()
+            && let Some(changed) = fetch.changed(deadline).await
+        {
+            fetch.acquire(changed).await;
+        }
     }
-    std::mem::take(&mut fetch.taken)
+    fetch.visits.drain(..).map(|(place, (_, taken))| (place, taken)).collect()
 }
 
 /// A request in progress.
 struct Fetch<'a> {
     core: &'a Rc<Core>,
     reader: &'a Reader,
-    places: &'a Places,
+    round: Round,
+    visits: IndexMap<Place, (Marked, Taken)>,
     quota: Option<&'a ClientLimits>,
     /// Called before each acquisition, because the ACLs may change while the request waits.
     check_access: &'a dyn Fn(TopicId) -> Result<(), ErrorCode>,
@@ -78,9 +142,6 @@ struct Fetch<'a> {
     size_bytes: u32,
     /// The records that the request may still acquire.
     wanted: Wanted,
-    taken: Vec<Taken>,
-    /// The number of the long poll, and the owner of its queue ticket.
-    waiting: Option<(u64, Arc<()>)>,
 }
 
 impl Fetch<'_> {
@@ -90,49 +151,46 @@ impl Fetch<'_> {
 
     fn is_complete(&self) -> bool {
         self.size_bytes > 0
-            || self.taken.iter().any(|taken| taken.error != ErrorCode::None)
+            || self.visits.values().any(|(_, taken)| taken.error != ErrorCode::None)
             || self.is_throttled()
     }
 
-    async fn wait(&mut self, min_bytes: u32, deadline: Instant) {
-        let poll = Rc::new(Poll::default());
-        self.waiting = Some((self.core.polls.register(&poll), Arc::new(())));
-        let count = self.places.len();
-        let all = || (0..count).collect::<Vec<_>>();
-        let changed = async || {
-            let indexes = tokio::time::timeout_at(deadline, poll.changed()).await.ok()?;
-            let indexes = indexes.map(|list| list.into_iter().map(|at| at as usize).collect());
-            (Instant::now() < deadline).then(|| indexes.unwrap_or_else(all))
-        };
+    /// Waits for watches to fire, and returns the positions of their partitions in `visits`.
+    async fn changed(&mut self, deadline: Instant) -> Option<Vec<usize>> {
+        let fired = tokio::time::timeout_at(deadline, self.round.poll.changed()).await.ok()??;
+        let mut sessions = self.core.shares.sessions.borrow_mut();
+        let session = sessions.get(self.reader).filter(|it| it.poll == Some(self.round.number))?;
+        session.mark(fired);
+        let marked = session.marked_after(self.round.seen);
+        let positions = marked.into_iter().map(|it| {
+            self.round.seen = self.round.seen.max(it.number);
+            self.visits.insert_full(it.place, (it, Taken::nothing(ErrorCode::None))).0
+        });
+        (Instant::now() < deadline).then(|| positions.collect())
+    }
+
+    async fn wait_for_bytes(&mut self, min_bytes: u32, deadline: Instant) {
         let mut sizes = BTreeMap::new();
-        let mut next = (min_bytes > 1).then(all);
-        while let Some(indexes) = next {
-            for at in indexes {
+        let mut next = Some((0..self.visits.len()).collect::<Vec<_>>());
+        while let Some(positions) = next {
+            for at in positions {
                 // An error ends the wait, and the acquisition reports it.
-                sizes.insert(
-                    at,
-                    u64::from(self.available(at, min_bytes).await.unwrap_or(min_bytes)),
-                );
+                let bytes = self.available(at, min_bytes).await.unwrap_or(min_bytes);
+                sizes.insert(at, u64::from(bytes));
             }
             let is_enough = sizes.values().sum::<u64>() >= u64::from(min_bytes);
-            next = if is_enough { None } else { changed().await };
-        }
-        let mut next = Some(all());
-        while let Some(indexes) = next {
-            self.acquire(indexes).await;
-            next = if self.is_complete() { None } else { changed().await };
+            next = if is_enough { None } else { self.changed(deadline).await };
         }
     }
 
     fn take(&self, at: usize, max_bytes: u32) -> Option<Take> {
-        let (topic, partition) = self.places.get_index(at)?;
-        let index = u32::try_from(at).ok()?;
+        let ((topic, partition), (marked, _)) = self.visits.get_index(at)?;
         Some(Take {
             key: key(&self.reader.group, *topic, partition.0),
             member: Arc::clone(&self.reader.member),
             max_bytes,
             wanted: self.wanted,
-            watch: self.waiting.as_ref().map(|(number, _)| (self.core.id, *number, index)),
+            watch: Some((self.core.id, self.round.number, u32::try_from(marked.position).ok()?)),
         })
     }
 
@@ -144,29 +202,34 @@ impl Fetch<'_> {
     }
 
     /// Acquires from one partition after the other. Each gets an equal share of the byte limit.
-    async fn acquire(&mut self, indexes: impl IntoIterator<Item = usize>) {
-        let count = u32::try_from(self.places.len()).unwrap_or(u32::MAX).max(1);
+    async fn acquire(&mut self, indexes: Vec<usize>) {
+        let count = u32::try_from(indexes.len()).unwrap_or(u32::MAX).max(1);
         for at in indexes {
             let max_bytes =
                 self.max_bytes.div_ceil(count).min(self.max_bytes.saturating_sub(self.size_bytes));
             if self.wanted.records_max <= 0 || max_bytes == 0 || self.is_throttled() {
                 return;
             }
-            let (Some(take), Some(out)) = (self.take(at, max_bytes), self.taken.get_mut(at)) else {
-                continue;
-            };
+            let Some(take) = self.take(at, max_bytes) else { continue };
+            let (marked, out) = &mut self.visits[at];
             let (topic, is_first) = (take.key.topic, self.size_bytes == 0);
             if let Err(code) = (self.check_access)(topic) {
                 *out = Taken::nothing(code);
                 continue;
             }
-            let ticket = self.waiting.as_ref().map(|(_, owner)| Arc::downgrade(owner));
+            let ticket = Arc::clone(&self.round.ticket);
             let owner = self.core.owner_of(topic, take.key.partition);
             let taken = self.core.on_core_async(owner, move |core| async move {
-                try_take(&core, &take, ticket.as_ref(), is_first).await
+                try_take(&core, &take, Some(&ticket), is_first).await
             });
             let taken = taken.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower));
-            *out = taken.unwrap_or_else(Taken::nothing);
+            let is_at_rest;
+            (*out, is_at_rest) = taken.unwrap_or_else(|code| (Taken::nothing(code), false));
+            let mut sessions = self.core.shares.sessions.borrow_mut();
+            let session = sessions.get(self.reader).filter(|it| it.poll == Some(self.round.number));
+            if let Some(session) = session.filter(|_| is_at_rest) {
+                session.set_at_rest(*marked);
+            }
             let Some(slice) = &out.slice else { continue };
             self.wanted.records_max -= out.acquired.iter().map(Acquired::count).sum::<i64>();
             self.size_bytes = self.size_bytes.saturating_add(slice.len);
@@ -180,39 +243,9 @@ impl Fetch<'_> {
     }
 }
 
-/// Ends the long poll, also when the connection closes during it.
+/// Ends the wait, also when the connection closes during it.
 impl Drop for Fetch<'_> {
     fn drop(&mut self) {
-        let Some((number, ticket)) = self.waiting.take() else { return };
-        drop(ticket);
-        let shared = &self.core.shared;
-        let mailbox = shared.mailbox(self.core.id).clone();
-        let local = PollRef::Remote { mailbox, core: self.core.id, number };
-        let planned: Vec<_> = self.places.iter().map(planned).collect();
-        unwatch(self.core, &planned, &PollFor { local, number });
-        let mut keys = BTreeMap::<_, Vec<_>>::new();
-        for (topic, partition) in self.places {
-            let owner = self.core.owner_of(*topic, *partition);
-            keys.entry(owner).or_default().push(key(&self.reader.group, *topic, partition.0));
-        }
-        for (owner, keys) in keys {
-            shared
-                .mailbox(owner)
-                .answer(move |core| keys.iter().for_each(|key| pass_turn(core, key)));
-        }
+        self.round.ticket.end_wait();
     }
-}
-
-fn planned(place: &(TopicId, PartitionIndex)) -> Planned {
-    let partition = FetchPartition {
-        partition: place.1,
-        current_leader_epoch: None,
-        fetch_offset: Offset(0),
-        last_fetched_epoch: None,
-        log_start_offset: -1,
-        partition_max_bytes: 0,
-        replica_directory_id: None,
-        high_watermark: None,
-    };
-    Planned { topic: TopicRef::Id(place.0), partition }
 }

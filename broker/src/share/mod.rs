@@ -11,6 +11,7 @@
 pub mod acquire;
 pub mod dead_letter_queue;
 pub(crate) mod long_poll;
+mod marks;
 mod queue;
 pub(crate) mod remote;
 pub mod session;
@@ -143,6 +144,12 @@ impl Shares {
             held.fail(ErrorCode::FencedStateEpoch);
         }
     }
+}
+
+/// Drops a share partition whose state was reset or deleted, and makes its sessions load it again.
+pub(crate) fn reset(core: &Core, key: &ShareKey) {
+    core.shares.forget(key);
+    wake(core, key);
 }
 
 /// Tells consumers that wait for records of a partition that there may be some for them.

@@ -4,10 +4,15 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use indexmap::IndexSet;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{PartitionIndex, TopicId};
+
+use super::marks::{Access, Marks};
+use super::queue::Ticket;
+use crate::runtime::budget::{Budget, Charge, Kind};
 
 /// A consumer of a group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -18,11 +23,28 @@ pub struct Reader {
     pub member: Arc<str>,
 }
 
-/// Partitions, in the order in which they were named.
+/// Partitions in the order in which they were added. The last takes the place of a removed one.
 pub type Places = IndexSet<(TopicId, PartitionIndex)>;
 
+/// A partition that a request must visit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Marked {
+    pub(crate) place: (TopicId, PartitionIndex),
+    /// The position in the session, which the partition's watch reports.
+    pub(super) position: usize,
+    pub(super) number: u64,
+}
+
+/// Partitions that have left a session, but still have the watches of its poll.
 #[derive(Debug)]
-struct Session {
+pub(super) struct Dropped {
+    pub(super) poll: u64,
+    pub(super) places: Places,
+    pub(super) is_closed: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
     /// Of the next request.
     epoch: i32,
     connection: u64,
@@ -31,17 +53,60 @@ struct Session {
     unreported: Places,
     /// Where the next fetch begins, so that no partition starves.
     turn: usize,
+    marks: Marks,
+    /// The number of the poll that the session's watches report to.
+    pub(super) poll: Option<u64>,
+    pub(super) ticket: Arc<Ticket>,
+}
+
+impl Session {
+    pub(super) fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// The watch of a removed partition may still fire, which costs at most one visit.
+    pub(super) fn mark(&mut self, positions: Vec<u32>) {
+        let known =
+            positions.into_iter().map(|at| at as usize).filter(|at| *at < self.places.len());
+        known.for_each(|position| self.marks.set(position));
+    }
+
+    /// The partitions that were marked after the mark with the number `seen`.
+    pub(super) fn marked_after(&self, seen: u64) -> Vec<Marked> {
+        let marked = |(position, number)| Marked { place: self.places[position], position, number };
+        self.marks.after(seen, self.turn).map(marked).collect()
+    }
+
+    /// The partitions of a new request. Each request begins with another one.
+    pub(super) fn begin_visits(&mut self, access: Access, now: Instant) -> Vec<Marked> {
+        self.marks.refresh(self.places.len(), access, now);
+        let marked = self.marked_after(0);
+        self.turn = marked.first().map_or(0, |first| first.position + 1);
+        marked
+    }
+
+    /// Lets a partition wait for its watch, unless it has been marked again.
+    pub(super) fn set_at_rest(&mut self, marked: Marked) {
+        self.marks.clear(marked.position, marked.number);
+    }
 }
 
 /// The sessions of one core.
 #[derive(Debug, Default)]
 pub struct Sessions {
     sessions: HashMap<Reader, Session>,
+    partition_count: usize,
+    charge: Option<Charge>,
+    /// The partitions that fit the memory budget.
+    affordable: Option<usize>,
+    dropped: Vec<Dropped>,
 }
 
 /// Partitions in all sessions of a core.
 const PLACES_MAX: usize = 500_000;
 
+/// The memory of a partition in a session, with its mark and its watch.
+const PLACE_BYTES: usize = 256;
 /// The epoch that begins a session.
 pub const INITIAL_EPOCH: i32 = 0;
 /// The epoch that ends it.
@@ -57,7 +122,7 @@ impl Sessions {
     /// Partitions in all of them.
     #[must_use]
     pub fn partition_count(&self) -> usize {
-        self.sessions.values().map(|session| session.places.len()).sum()
+        self.partition_count
     }
 
     /// Whether there is none.
@@ -80,7 +145,11 @@ impl Sessions {
             places: Places::new(),
             unreported: Places::new(),
             turn: 0,
+            marks: Marks::default(),
+            poll: None,
+            ticket: Arc::default(),
         };
+        let _ = self.end(reader);
         self.sessions.insert(reader.clone(), session);
         Ok(())
     }
@@ -108,21 +177,8 @@ impl Sessions {
         added: impl Iterator<Item = (TopicId, PartitionIndex)>,
         forgotten: impl Iterator<Item = (TopicId, PartitionIndex)>,
     ) -> Result<Places, ErrorCode> {
-        let mut all: usize = self.sessions.values().map(|session| session.places.len()).sum();
-        let session = self.sessions.get_mut(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
-        for place in added {
-            if all >= PLACES_MAX {
-                return Err(ErrorCode::ShareSessionLimitReached);
-            }
-            if session.places.insert(place) {
-                session.unreported.insert(place);
-                all += 1;
-            }
-        }
-        for place in forgotten {
-            session.places.shift_remove(&place);
-            session.unreported.swap_remove(&place);
-        }
+        self.update(reader, added, forgotten)?;
+        let session = self.get(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
         let count = session.places.len().max(1);
         let turn = session.turn % count;
         session.turn = turn + 1;
@@ -130,16 +186,53 @@ impl Sessions {
         Ok(back.chain(front).copied().collect())
     }
 
-    /// Removes the partitions that `keep` rejects from a session.
-    pub(crate) fn retain(
+    /// Adds and removes partitions.
+    pub(crate) fn update(
         &mut self,
         reader: &Reader,
-        keep: impl Fn(&(TopicId, PartitionIndex)) -> bool,
-    ) {
-        if let Some(session) = self.sessions.get_mut(reader) {
-            session.places.retain(&keep);
-            session.unreported.retain(&keep);
+        added: impl Iterator<Item = (TopicId, PartitionIndex)>,
+        forgotten: impl Iterator<Item = (TopicId, PartitionIndex)>,
+    ) -> Result<(), ErrorCode> {
+        let session = self.sessions.get_mut(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+        for place in added {
+            let max = self.affordable.unwrap_or(PLACES_MAX).min(PLACES_MAX);
+            if self.partition_count >= max && !session.places.contains(&place) {
+                return Err(ErrorCode::ShareSessionLimitReached);
+            }
+            if let (position, true) = session.places.insert_full(place) {
+                session.unreported.insert(place);
+                session.marks.set(position);
+                self.partition_count += 1;
+            }
         }
+        let mut places = Places::new();
+        for place in forgotten {
+            let Some((position, _)) = session.places.swap_remove_full(&place) else { continue };
+            session.unreported.swap_remove(&place);
+            session.marks.swapped(position, session.places.len());
+            self.partition_count -= 1;
+            places.insert(place);
+        }
+        if let Some(poll) = session.poll.filter(|_| !places.is_empty()) {
+            self.dropped.push(Dropped { poll, places, is_closed: false });
+        }
+        Ok(())
+    }
+
+    /// Charges the sessions to the memory budget. A quarter of the share is left to followers.
+    pub(super) fn account(&mut self, memory: &Arc<Budget>) {
+        let charge = self.charge.get_or_insert_with(|| memory.force(Kind::Session, 0));
+        charge.resize(self.partition_count * PLACE_BYTES);
+        let room = (memory.limit(Kind::Session) / 4 * 3).saturating_sub(memory.used(Kind::Session));
+        self.affordable = Some(self.partition_count + room / PLACE_BYTES);
+    }
+
+    pub(super) fn get(&mut self, reader: &Reader) -> Option<&mut Session> {
+        self.sessions.get_mut(reader)
+    }
+
+    pub(super) fn take_dropped(&mut self) -> Vec<Dropped> {
+        std::mem::take(&mut self.dropped)
     }
 
     /// Records a partition's outcome, and returns whether the response must list the partition
@@ -163,6 +256,10 @@ impl Sessions {
     /// There is none.
     pub fn end(&mut self, reader: &Reader) -> Result<Places, ErrorCode> {
         let session = self.sessions.remove(reader).ok_or(ErrorCode::ShareSessionNotFound)?;
+        self.partition_count -= session.places.len();
+        if let Some(poll) = session.poll {
+            self.dropped.push(Dropped { poll, places: session.places.clone(), is_closed: true });
+        }
         Ok(session.places)
     }
 

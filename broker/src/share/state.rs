@@ -68,6 +68,7 @@ impl Held {
         }
         drop(held);
         self.fail(code);
+        super::wake(core, &self.key);
     }
 
     /// Evicts this copy if the state was reset or deleted through another broker, and returns
@@ -372,7 +373,7 @@ pub async fn delete(core: &Rc<Core>, key: ShareKey) -> Result<(), ErrorCode> {
 
 async fn forget(core: &Rc<Core>, key: ShareKey) {
     let owner = core.owner_of(key.topic, key.partition);
-    let _ = core.on_core(owner, move |core| core.shares.forget(&key)).await;
+    let _ = core.on_core(owner, move |core| super::reset(core, &key)).await;
 }
 
 /// Names a partition to a group.

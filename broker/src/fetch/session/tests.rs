@@ -1,6 +1,7 @@
 use super::*;
+use kafka_protocol::protocol::StrBytes;
 use protocol_compat::hot::TopicSpan;
-use protocol_compat::ids::{BrokerId, Offset};
+use protocol_compat::ids::{Offset, PartitionIndex};
 
 fn partition(index: i32) -> FetchPartition {
     FetchPartition {

@@ -28,6 +28,7 @@ use crate::net::link::{frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
+use crate::runtime::budget::Kind;
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: (i16, i16) = (2, 9);
@@ -177,6 +178,7 @@ impl<'a> Fetcher<'a> {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
             };
+            let _charge = self.core.memory.force(Kind::FollowerFetch, answer.len());
             self.since = Instant::now();
             if std::mem::take(&mut self.is_late) {
                 self.core.shared.suspects.remove(self.feed.leader);
@@ -244,7 +246,7 @@ impl<'a> Fetcher<'a> {
             replica_epoch: BrokerEpoch(self.core.shared.broker_epoch()),
             max_wait_ms: config.replica_fetch_wait_max_ms,
             min_bytes: config.replica_fetch_min_bytes,
-            max_bytes: config.replica_fetch_response_max_bytes,
+            max_bytes: config.replica_fetch_response_max_bytes.min(self.affordable_bytes()),
             partition_max_bytes: config.replica_fetch_max_bytes,
             session_id: plan.session_id,
             session_epoch: plan.session_epoch,
@@ -253,6 +255,14 @@ impl<'a> Fetcher<'a> {
         };
         let body = fetch.encode().map_err(io::Error::other)?;
         self.send((FETCH, VERSION), &body, What::Records).await
+    }
+
+    /// This fetcher's part of the memory budget. Every core fetches from every other broker.
+    fn affordable_bytes(&self) -> i32 {
+        let shared = &self.core.shared;
+        let fetchers = shared.placement.count() * self.core.following.leader_count();
+        let bytes = shared.memory.limit(Kind::FollowerFetch) / fetchers.max(1);
+        i32::try_from(bytes).unwrap_or(i32::MAX)
     }
 
     async fn take(&mut self, answer: FollowerAnswer) -> io::Result<()> {

@@ -78,6 +78,10 @@ impl Following {
         feed.add(place);
     }
 
+    fn leader_count(&self) -> usize {
+        self.leaders.borrow().values().filter(|feed| !feed.session.borrow().is_empty()).count()
+    }
+
     /// Lists a partition in the next request, so that its leader learns its log start offset.
     pub(crate) fn touch(&self, place: Place) {
         self.leaders.borrow().values().for_each(|feed| feed.session.borrow_mut().touch(place));

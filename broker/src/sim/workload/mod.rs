@@ -3,6 +3,7 @@
 mod admin;
 mod groups;
 mod records;
+mod sessions;
 mod topics;
 mod transactions;
 
@@ -101,6 +102,7 @@ impl Workload {
             workload.spawn(records::Producer::new(log));
         }
         workload.spawn(records::Reader);
+        workload.spawn(sessions::SessionReader::default());
         workload.spawn(transactions::TransactionalProducer::default());
         workload.spawn(groups::Member::default());
         workload.spawn(topics::Churn);

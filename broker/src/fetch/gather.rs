@@ -1,0 +1,222 @@
+//! Collects the partitions of one Fetch request from the cores that own them.
+//!
+//! All cores work concurrently. In the first round a partition reads the disk only if its whole
+//! limit is certain to fit the response. The others report their offsets and what they have in
+//! memory. Further rounds give the room that is left to the partitions that were deferred.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::hot::TopicRef;
+use tokio::sync::oneshot;
+
+use super::budget::Budget;
+use super::read::{PollFor, Read, ReadRules};
+use super::session::Planned;
+use super::visit::{Part, State, Watch, failed, limit, visit_all};
+use crate::core::Core;
+use crate::partition::{Place, Topic};
+use crate::replica::waiters::{FollowerSession, PollRef};
+use crate::runtime::placement::CoreId;
+use crate::runtime::stats::counters::Flow;
+
+/// The partitions that may read the disk in one round, and in one response. Each holds a file open
+/// until the response is sent.
+const ROUND_GRANTS_MAX: usize = 64;
+const RESPONSE_GRANTS_MAX: usize = 256;
+
+/// How a request visits its partitions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Visitor<'a> {
+    pub(super) core: &'a Rc<Core>,
+    pub(super) rules: ReadRules,
+    pub(super) poll: Option<&'a PollFor>,
+    /// See [`Watch`].
+    pub(super) session: Option<&'a Arc<FollowerSession>>,
+    pub(super) waits_with_records: bool,
+}
+
+/// The partitions that a request has visited, in the order of the response.
+#[derive(Debug, Default)]
+pub(crate) struct Visits {
+    pub(crate) planned: Vec<Planned>,
+    pub(crate) reads: Vec<Read>,
+    pub(super) states: Vec<State>,
+    /// What each partition's watch reports.
+    slots: Vec<u32>,
+}
+
+/// A position in [`Visits`], and the bytes that are reserved for it.
+type Grant = (usize, Option<u32>);
+
+impl Visits {
+    /// Partitions whose watches report their positions.
+    pub(crate) fn of(planned: Vec<Planned>) -> Self {
+        let slots = (0..).take(planned.len()).collect();
+        Self::in_slots(planned, slots)
+    }
+
+    pub(super) fn in_slots(planned: Vec<Planned>, slots: Vec<u32>) -> Self {
+        let (read, state) = failed(ErrorCode::UnknownServerError);
+        Self { reads: vec![read; slots.len()], states: vec![state; slots.len()], planned, slots }
+    }
+
+    pub(super) fn push(&mut self, planned: Planned, slot: u32) {
+        let (read, state) = failed(ErrorCode::UnknownServerError);
+        self.planned.push(planned);
+        self.slots.push(slot);
+        self.reads.push(read);
+        self.states.push(state);
+    }
+
+    /// Fails a partition. Unlike other errors, a denial does not end the wait for the others.
+    pub(crate) fn deny(&mut self, at: usize, code: ErrorCode) {
+        (self.reads[at], self.states[at]) = (Read::failed(code), State::Denied);
+    }
+
+    /// The positions of the partitions that are not denied.
+    pub(crate) fn allowed(&self) -> Vec<usize> {
+        (0..self.states.len()).filter(|at| self.states[*at] != State::Denied).collect()
+    }
+
+    /// Whether the response should be sent without waiting for more records.
+    pub(super) fn is_enough(&self, min_bytes: u64) -> bool {
+        let mut bytes = 0;
+        for (read, state) in self.reads.iter().zip(&self.states) {
+            let has_failed = read.error != ErrorCode::None && *state != State::Denied;
+            let is_full = *state == State::Deferred;
+            if has_failed || is_full || read.diverging_epoch.is_some() || read.has_commits {
+                return true;
+            }
+            bytes += u64::from(read.size_bytes());
+        }
+        bytes >= min_bytes
+    }
+
+    /// Visits the partitions at these positions, and reads no more than the response has room for.
+    pub(super) async fn visit(&mut self, visitor: Visitor<'_>, positions: &[usize]) {
+        let (mut budget, mut granted) = (Budget::new(visitor.rules.max_bytes), 0);
+        let allowed = positions.iter().filter(|at| self.states[**at] != State::Denied);
+        let first_round = allowed.enumerate().map(|(count, at)| {
+            let grant = budget.reserve(limit(&self.planned[*at].partition), false);
+            (*at, grant.filter(|_| count < ROUND_GRANTS_MAX))
+        });
+        let mut round: Vec<Grant> = first_round.collect();
+        let mut visitor = visitor;
+        while !round.is_empty() && granted < RESPONSE_GRANTS_MAX {
+            self.run(visitor, &round).await;
+            granted += round.iter().filter(|(_, grant)| grant.is_some()).count();
+            visitor.rules.is_again = true;
+            round = self.next_round(visitor.rules.max_bytes);
+        }
+    }
+
+    fn next_round(&self, max_bytes: u32) -> Vec<Grant> {
+        let (mut budget, mut round) = (Budget::new(max_bytes), Vec::new());
+        for (at, (read, state)) in self.reads.iter().zip(&self.states).enumerate() {
+            let limit = limit(&self.planned[at].partition);
+            if let Some(slice) = &read.slice {
+                budget.take(slice, limit);
+            } else if *state == State::Deferred {
+                match budget.reserve(limit, round.is_empty()) {
+                    Some(share) if round.len() < ROUND_GRANTS_MAX => round.push((at, Some(share))),
+                    _ => break,
+                }
+            }
+        }
+        round
+    }
+
+    /// Runs one round: one message to each other core that owns any of these partitions.
+    pub(super) async fn run(&mut self, visitor: Visitor<'_>, round: &[Grant]) {
+        let Visitor { core, rules, poll, session, waits_with_records } = visitor;
+        let (mut own, mut responses) = (None, Vec::new());
+        for (owner, positions, parts) in self.by_owner(core, round, rules) {
+            if owner == core.id {
+                own = Some((positions, parts));
+                continue;
+            }
+            let (sender, response) = oneshot::channel();
+            let (from, number, session) = (core.id, poll.map(|it| it.number), session.cloned());
+            // A refused request drops the sender.
+            let _ = core.shared.mailbox(owner).request(move |core| {
+                let watch = number.map(|number| {
+                    let mailbox = core.shared.mailbox(from).clone();
+                    let poll = PollRef::Remote { mailbox, core: from, number };
+                    Watch { poll, session, waits_with_records }
+                });
+                run_now(Rc::clone(core), async move |core| {
+                    let _ = sender.send(visit_all(&core, &parts, rules, watch.as_ref()).await);
+                });
+            });
+            responses.push((positions, response));
+        }
+        if let Some((positions, parts)) = own {
+            let session = session.cloned();
+            let watch =
+                poll.map(|it| Watch { poll: it.local.clone(), session, waits_with_records });
+            self.store(&positions, visit_all(core, &parts, rules, watch.as_ref()).await);
+        }
+        for (positions, response) in responses {
+            let unreachable = |_| vec![failed(ErrorCode::NotLeaderOrFollower); positions.len()];
+            self.store(&positions, response.await.unwrap_or_else(unreachable));
+        }
+    }
+
+    fn store(&mut self, positions: &[usize], results: Vec<(Read, State)>) {
+        for (at, result) in positions.iter().zip(results) {
+            (self.reads[*at], self.states[*at]) = result;
+        }
+    }
+
+    /// Groups partitions by their cores, and fails those of unknown topics.
+    fn by_owner(
+        &mut self,
+        core: &Core,
+        round: &[Grant],
+        rules: ReadRules,
+    ) -> Vec<(CoreId, Vec<usize>, Vec<Part>)> {
+        let mut groups: Vec<(CoreId, Vec<usize>, Vec<Part>)> = Vec::new();
+        let mut previous: Option<(&TopicRef, Option<Rc<Topic>>)> = None;
+        for &(at, grant) in round {
+            let Planned { topic: name, partition: asked } = &self.planned[at];
+            previous.take_if(|(it, _)| *it != name);
+            let (_, topic) = previous.get_or_insert_with(|| (name, core.partitions.topic(name)));
+            let Some(topic) = topic else {
+                (self.reads[at], self.states[at]) = failed(match name {
+                    TopicRef::Name(_) => ErrorCode::UnknownTopicOrPartition,
+                    TopicRef::Id(_) => ErrorCode::UnknownTopicId,
+                });
+                continue;
+            };
+            if !rules.is_again {
+                core.count(topic, Flow::FetchRequests, 1);
+            }
+            let owner =
+                if let Place::Remote(it) = topic.place(asked.partition) { it } else { core.id };
+            let group = groups.iter().position(|it| it.0 == owner).unwrap_or_else(|| {
+                groups.push((owner, Vec::new(), Vec::new()));
+                groups.len() - 1
+            });
+            groups[group].1.push(at);
+            groups[group].2.push(Part {
+                topic: topic.id,
+                asked: *asked,
+                slot: self.slots[at],
+                grant,
+            });
+        }
+        groups
+    }
+}
+
+/// Runs a task up to its first wait, and spawns only the rest. Its watches are then set before the
+/// next message in the mailbox, which may remove them.
+fn run_now(core: Rc<Core>, task: impl AsyncFnOnce(Rc<Core>) + 'static) {
+    let mut task = Box::pin(task(core));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    if task.as_mut().poll(&mut context).is_pending() {
+        tokio::task::spawn_local(task);
+    }
+}

@@ -1,0 +1,295 @@
+//! The part of a Fetch request that runs on the core of its partitions.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use protocol_compat::ErrorCode;
+use protocol_compat::hot::fetch_request::FetchPartition;
+use protocol_compat::hot::fetch_response::AbortedTransaction;
+use protocol_compat::ids::{Offset, TopicId};
+use storage::log::{Log, LogSlice, ReadError};
+use tokio::task::JoinSet;
+
+use super::budget::Budget;
+use super::read::{Read, ReadRules};
+use crate::core::Core;
+use crate::partition::each_partition::{check_epoch, refusal};
+use crate::partition::read_error::report;
+use crate::partition::{Partition, Place, reader};
+use crate::replica::Replica;
+use crate::replica::waiters::{FollowerSession, PollRef};
+use crate::replication::alter_partition;
+
+/// Where a visit leaves a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum State {
+    /// The client has everything, and a watch fires at the next change.
+    AtRest,
+    /// The next request must visit the partition again.
+    Active,
+    /// Records are available, but were not read for lack of a share of the response.
+    Deferred,
+    /// The client may not read the partition.
+    Denied,
+}
+
+/// One partition of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Part {
+    pub(super) topic: TopicId,
+    pub(super) asked: FetchPartition,
+    /// What the partition's watch reports.
+    pub(super) slot: u32,
+    /// The bytes that are reserved for the partition. Without them the disk is not read.
+    pub(super) grant: Option<u32>,
+}
+
+/// The poll that a visit leaves watches for.
+#[derive(Clone, Debug)]
+pub(super) struct Watch {
+    pub(super) poll: PollRef,
+    pub(super) session: Option<Arc<FollowerSession>>,
+    /// Whether the request may go on waiting although a partition has records.
+    pub(super) waits_with_records: bool,
+}
+
+pub(super) fn limit(asked: &FetchPartition) -> u32 {
+    u32::try_from(asked.partition_max_bytes).unwrap_or(0)
+}
+
+/// Visits partitions of this core. Reads from the disk run concurrently.
+pub(super) async fn visit_all(
+    core: &Rc<Core>,
+    parts: &[Part],
+    rules: ReadRules,
+    watch: Option<&Watch>,
+) -> Vec<(Read, State)> {
+    // Other cores use the same budget, so this is only an upper bound.
+    let mut budget = Budget::new(rules.max_bytes);
+    let (mut results, mut cold) = (Vec::with_capacity(parts.len()), None);
+    for (at, part) in parts.iter().enumerate() {
+        let partition = match open(core, part, rules) {
+            Ok(partition) => partition,
+            Err(code) => {
+                results.push(failed(code));
+                continue;
+            }
+        };
+        if rules.follower.is_none() {
+            // A consumer takes the high watermark for the end. After a timeout it gets the old one.
+            let _ = partition.high_watermark_known().await;
+        }
+        let max_bytes = part.grant.or_else(|| budget.offer(limit(&part.asked)));
+        let (read, state) = visit(core, &partition, part, max_bytes, rules, watch);
+        if let Some(slice) = &read.slice {
+            budget.take(slice, limit(&part.asked));
+        }
+        if state == State::Deferred && part.grant.is_some() {
+            let (core, part, watch) = (Rc::clone(core), *part, watch.cloned());
+            cold.get_or_insert_with(JoinSet::new).spawn_local(async move {
+                (at, read_cold(&core, partition, &part, rules, watch.as_ref()).await)
+            });
+            results.push(failed(ErrorCode::UnknownServerError));
+        } else {
+            results.push((read, state));
+        }
+    }
+    while let Some(cold) = &mut cold
+        && let Some(joined) = cold.join_next().await
+    {
+        if let Ok((at, read)) = joined {
+            results[at] = (read, State::Active);
+        }
+    }
+    results
+}
+
+pub(super) fn failed(code: ErrorCode) -> (Read, State) {
+    (Read::failed(code), State::Active)
+}
+
+fn open(core: &Core, part: &Part, rules: ReadRules) -> Result<Rc<Partition>, ErrorCode> {
+    let topic = core.partitions.topic_by_id(part.topic);
+    let believed = part.asked.current_leader_epoch;
+    match topic.ok_or(ErrorCode::UnknownTopicOrPartition)?.place(part.asked.partition) {
+        Place::Online(partition) => check_epoch(&partition, believed).map(|()| partition),
+        Place::Following(partition) if rules.from_any && rules.follower.is_none() => {
+            check_epoch(&partition, believed).map(|()| partition)
+        }
+        place => Err(refusal(&place, believed)),
+    }
+}
+
+/// Reads what is in memory, up to `max_bytes`, and records a follower's position.
+fn visit(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    part: &Part,
+    max_bytes: Option<u32>,
+    rules: ReadRules,
+    watch: Option<&Watch>,
+) -> (Read, State) {
+    let attempt = |max_bytes| read_once(core, partition, part, max_bytes, rules, watch);
+    let result = match attempt(max_bytes) {
+        Ok((read, _)) if read.slice.as_ref().is_some_and(reader::is_evicted) => attempt(None),
+        Err(ReadError::Cold(_)) => attempt(None),
+        result => result,
+    };
+    let (read, mut state) = result.unwrap_or_else(|error| failed(report(core, partition, &error)));
+    let is_accepted = read.error == ErrorCode::None && read.diverging_epoch.is_none();
+    if let Some(follower @ (id, epoch)) = rules.follower.filter(|_| is_accepted) {
+        // A request reports a position once: the ISR may have dropped the follower since.
+        if !rules.is_again
+            && let Err(code) = alter_partition::fetched(core, partition, follower, &part.asked)
+        {
+            return failed(code);
+        }
+        // The follower's watch fires for records, but not for the high watermark.
+        if state == State::AtRest
+            && (read.high_watermark < part.asked.fetch_offset.0
+                || !partition.replica.borrow().has_caught_up(id, epoch))
+        {
+            state = State::Active;
+        }
+    }
+    (read, state)
+}
+
+async fn read_cold(
+    core: &Rc<Core>,
+    partition: Rc<Partition>,
+    part: &Part,
+    rules: ReadRules,
+    watch: Option<&Watch>,
+) -> Read {
+    let weak = Rc::downgrade(&partition);
+    drop(partition);
+    let mut is_reloaded = false;
+    let attempt = |partition: &Partition| {
+        let (read, _) = read_once(core, partition, part, part.grant, rules, watch)?;
+        // A slice is reloaded once, so that memory pressure cannot keep the read from ending.
+        let slice = read.slice.as_ref().filter(|_| !is_reloaded);
+        let Some(cold) = slice.and_then(|it| reader::reload(partition.replica.borrow().log(), it))
+        else {
+            return Ok(read);
+        };
+        is_reloaded = true;
+        Err(ReadError::Cold(cold))
+    };
+    reader::read(core, &weak, attempt).await.unwrap_or_else(Read::failed)
+}
+
+/// Whether the replication quota withholds records from a follower.
+fn is_throttled(core: &Core, partition: &Partition, rules: ReadRules) -> bool {
+    let Some((follower, _)) = rules.follower else { return false };
+    let replica = partition.replica.borrow();
+    let is_in_sync = replica.isr().is_some_and(|isr| isr.members().contains(&follower));
+    let (throttled, own) = (partition.topic.config(), (partition.index, core.shared.node_id()));
+    let throttle = &core.shared.throttles.leader;
+    !throttle.wait(&throttled.throttled_leaders, own, is_in_sync, core.now()).is_zero()
+}
+
+/// Reads a partition and sets its watch in one step, so that no change falls between the two.
+/// Without `max_bytes`, only the log's offsets are read.
+fn read_once(
+    core: &Core,
+    partition: &Partition,
+    Part { asked, slot, .. }: &Part,
+    max_bytes: Option<u32>,
+    rules: ReadRules,
+    watch: Option<&Watch>,
+) -> Result<(Read, State), ReadError> {
+    let is_throttled = is_throttled(core, partition, rules);
+    let mut replica = partition.replica.borrow_mut();
+    if let Some(read) = rejection(&mut replica, asked, rules) {
+        return Ok((read, State::Active));
+    }
+    let (log, from) = (replica.log_mut(), asked.fetch_offset);
+    let mut read = Read::nothing_of(log);
+    read.has_commits =
+        rules.tells_commits && asked.high_watermark.is_some_and(|it| it < log.high_watermark());
+    let end = match rules.follower {
+        Some(_) => log.written(),
+        None if rules.read_committed => log.last_stable_offset(),
+        None => log.high_watermark(),
+    };
+    let mut state = if from >= end && watch.is_some() { State::AtRest } else { State::Active };
+    // During a truncation the files no longer match the log in memory.
+    if log.is_cutting() {
+        state = State::Active;
+    } else if let Some(max_bytes) = max_bytes.filter(|_| !is_throttled) {
+        let slice = log.read(from, max_bytes, end, true)?;
+        if rules.read_committed {
+            read.aborted = Some(aborted(log, from, &slice)?);
+        }
+        // A slice ends with its segment or at an index entry, and waiting would not extend it.
+        let limit = limit(asked).min(rules.max_bytes);
+        read.has_commits |= (1..limit).contains(&slice.len) && log.offset_after(&slice)? < end;
+        read.slice = (slice.len > 0).then_some(slice);
+    } else {
+        // This checks that the offset is in range.
+        log.read(from, 0, from, true)?;
+        read.aborted = rules.read_committed.then(Vec::new);
+        if from < end && !is_throttled {
+            state = State::Deferred;
+        }
+    }
+    let is_idle = read.slice.is_none() && state != State::Deferred;
+    if let Some(Watch { poll, session, .. }) = watch.filter(|it| is_idle || it.waits_with_records) {
+        if rules.follower.is_some() {
+            replica.follower_watchers().add_follower(poll, *slot, session.as_ref());
+        }
+        if rules.follower.is_none() || rules.tells_commits {
+            replica.watchers().add(poll, *slot);
+        }
+    }
+    Ok((read, state))
+}
+
+/// The response to a request that does not match the replica's state, epoch or history.
+fn rejection<T>(
+    replica: &mut Replica<T>,
+    asked: &FetchPartition,
+    rules: ReadRules,
+) -> Option<Read> {
+    if replica.is_offline() {
+        return Some(Read::failed(ErrorCode::KafkaStorageError));
+    }
+    // Another epoch may have begun while the request waited.
+    let parted = replica.check_epoch(asked.current_leader_epoch).and_then(|()| {
+        asked.last_fetched_epoch.map_or(Ok(None), |it| replica.parts_from(it, asked.fetch_offset))
+    });
+    match (parted, rules.follower) {
+        (Err(code), _) => Some(Read::failed(code)),
+        (Ok(None), None) => None,
+        // An empty log has no last epoch, and its request is the one that begins a copy.
+        (Ok(None), Some((id, _))) => {
+            let range = Offset(asked.log_start_offset)..asked.fetch_offset;
+            let is_obsolete = replica.has_compacted_past(id, range);
+            let epoch = asked.last_fetched_epoch.filter(|_| is_obsolete)?;
+            Some(Read::compacted_past(replica.log(), epoch))
+        }
+        (Ok(diverging_epoch), _) => {
+            Some(Read { diverging_epoch, ..Read::nothing_of(replica.log()) })
+        }
+    }
+}
+
+/// The aborted transactions that overlap a slice.
+fn aborted(
+    log: &mut Log,
+    from: Offset,
+    slice: &LogSlice,
+) -> Result<Vec<AbortedTransaction>, ReadError> {
+    if slice.len == 0 {
+        return Ok(Vec::new());
+    }
+    let list = log.aborted_transactions(from, log.offset_after(slice)?)?;
+    Ok(list
+        .into_iter()
+        .map(|aborted| AbortedTransaction {
+            producer_id: aborted.producer_id.0,
+            first_offset: aborted.first_offset.0,
+        })
+        .collect())
+}
