@@ -1,6 +1,10 @@
 //! The high watermark and the waiters of one replica.
 
+use std::rc::Rc;
+use std::sync::Arc;
+
 use super::testkit::{lead, open, run};
+use super::waiters::{FollowerSession, Poll, PollRef};
 use super::*;
 use crate::runtime::clock::monotonic;
 
@@ -180,5 +184,59 @@ fn a_reopened_leader_waits_for_a_replica_that_its_metadata_does_not_list_yet() {
         assert!(replica.fetched(BrokerId(2), None, Offset(1), now));
         run(&mut replica);
         assert_eq!(replica.log().high_watermark(), Offset(1));
+    }
+}
+
+/// A leader whose follower 2 has fetched at the log end, and then keeps a watch and a session.
+fn idle_leader(start: Instant) -> (Replica<()>, Rc<Poll>, Arc<FollowerSession>) {
+    let mut replica = open(&SimDisk::new(1), "/t-0");
+    replica.lead(LeaderEpoch(1), BrokerId(1), assignment(&[1, 2], &[1, 2], 0), start);
+    assert!(replica.fetched(BrokerId(2), None, Offset(0), start));
+    run(&mut replica);
+    let (poll, session) = (Rc::<Poll>::default(), FollowerSession::new(BrokerId(2), None, start));
+    let watch = PollRef::Local(Rc::clone(&poll));
+    replica.follower_watchers().add_follower(&watch, 7, Some(&session));
+    assert!(replica.is_isr_at_rest() && replica.has_caught_up(BrokerId(2), None));
+    (replica, poll, session)
+}
+
+#[test]
+fn the_requests_of_a_session_keep_an_idle_follower_in_the_isr() {
+    let (start, lag_max) = (monotonic(), Duration::from_secs(30));
+    let later = start + Duration::from_secs(600);
+    for is_alive in [true, false] {
+        let (mut replica, poll, session) = idle_leader(start);
+        if is_alive {
+            session.fetched(later);
+        }
+        assert_eq!(replica.is_followed_since(later), is_alive);
+        append(&mut replica);
+        run(&mut replica);
+        assert_eq!(poll.take(), [7]);
+        replica.tick_isr(later + Duration::from_secs(1));
+        assert_eq!(replica.wants_isr_change(lag_max), !is_alive);
+        // The session's later requests say nothing about a partition that has changed.
+        session.fetched(later + 2 * lag_max);
+        replica.tick_isr(later + 2 * lag_max);
+        assert!(replica.wants_isr_change(lag_max) && !replica.is_isr_at_rest());
+    }
+}
+
+#[test]
+fn every_change_of_role_or_isr_fires_a_followers_watch() {
+    let changes: [fn(&mut Replica<()>); 5] = [
+        |it| _ = it.lead(LeaderEpoch(2), BrokerId(1), assignment(&[1, 2], &[1, 2], 1), monotonic()),
+        |it| _ = it.lead(LeaderEpoch(1), BrokerId(1), assignment(&[1, 2], &[1], 1), monotonic()),
+        |it| it.follow(LeaderEpoch(2), &mut Vec::new()),
+        |it| it.fail(ErrorCode::KafkaStorageError, &mut Vec::new()),
+        |it| *it = open(&SimDisk::new(2), "/t-0"),
+    ];
+    for change in changes {
+        let (mut replica, poll, _) = idle_leader(monotonic());
+        replica.announce();
+        assert_eq!(poll.take(), [0; 0]);
+        change(&mut replica);
+        replica.announce();
+        assert_eq!(poll.take(), [7]);
     }
 }

@@ -9,5 +9,6 @@ mod recovery;
 mod replicas;
 mod replication;
 mod restore;
+mod sessions;
 mod settings;
 mod voters;
