@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protocol_compat::ids::{Offset, TopicPartition};
@@ -56,9 +57,14 @@ const FILES: [&str; 4] = [
     CLEANER_CHECKPOINT,
 ];
 
+/// How many partitions each call of [`Checkpoints::write_due`] pays for.
+const PARTITIONS_PER_CALL: usize = 1000;
+/// How many partitions each changed partition pays for.
+const PARTITIONS_PER_CHANGE: usize = 4;
+
 /// The offset checkpoints of one directory, for all its partitions, also those that no core has opened.
 ///
-/// Cores note positions at any time; [`Checkpoints::write`] brings them to the disk, about every 5 s for the high
+/// Cores note positions at any time; [`Checkpoints::write_due`] brings them to the disk, about every 5 s for the high
 /// watermarks' sake. Older values are safe: a restart scans more, and begins with a lower watermark.
 #[derive(Debug)]
 pub struct Checkpoints {
@@ -70,6 +76,10 @@ pub struct Checkpoints {
     /// The highest positions that the files may hold, counting a running or failed write.
     on_disk: Mutex<BTreeMap<TopicPartition, LogPositions>>,
     durable: DurableOffsets,
+    /// Whether `positions` may differ from the files.
+    is_stale: AtomicBool,
+    /// The calls of [`Checkpoints::write_due`] since the files were written.
+    calls: AtomicUsize,
     /// The journals that this process has listed. The lock is held while the list is written.
     pub(crate) journals: Mutex<Vec<String>>,
 }
@@ -115,8 +125,9 @@ impl Checkpoints {
         }
         let durable = DurableOffsets::read(fs.clone(), &dir)?;
         let (on_disk, positions) = (Mutex::new(positions.clone()), Mutex::new(positions));
-        let (files, journals) = Default::default();
-        Ok(Self { fs, dir, positions, files, on_disk, durable, journals })
+        let (files, calls, journals) = Default::default();
+        let is_stale = AtomicBool::new(true);
+        Ok(Self { fs, dir, positions, files, on_disk, durable, is_stale, calls, journals })
     }
 
     pub(crate) fn durable(&self) -> &DurableOffsets {
@@ -155,11 +166,16 @@ impl Checkpoints {
         if let Some(positions) = self.positions().get_mut(partition) {
             *positions = positions.at_most(recovery_point, end);
         }
-        let on_disk = lock(&self.on_disk).get(partition).copied();
-        if on_disk.is_some_and(|it| it != it.at_most(recovery_point, end)) {
-            self.write()?;
+        let is_higher = || {
+            let on_disk = lock(&self.on_disk).get(partition).copied();
+            on_disk.is_some_and(|it| it != it.at_most(recovery_point, end))
+        };
+        if !is_higher() {
+            return Ok(());
         }
-        Ok(())
+        // Logs that are truncated together share one write.
+        let mut files = lock(&self.files);
+        if is_higher() { self.write_files(&mut *files) } else { Ok(()) }
     }
 
     /// The current positions, which are about to be written.
@@ -184,12 +200,15 @@ impl Checkpoints {
 
     /// Notes the positions of a partition.
     pub fn note(&self, partition: TopicPartition, positions: LogPositions) {
-        self.positions().insert(partition, positions);
+        if self.positions().insert(partition, positions) != Some(positions) {
+            self.is_stale.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Forgets a partition that left the directory.
     pub fn forget(&self, partition: &TopicPartition) {
         self.positions().remove(partition);
+        self.is_stale.store(true, Ordering::SeqCst);
         self.durable.forget(partition);
     }
 
@@ -213,7 +232,36 @@ impl Checkpoints {
     /// # Errors
     /// A failing disk.
     pub fn write(&self) -> Result<(), DirectoryFailed> {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_files(&mut *lock(&self.files))
+    }
+
+    /// The periodic write, whose cost follows the changes. Kafka's files list every partition, so a
+    /// large directory with few changes replaces them only now and then, and syncs Kelda's record
+    /// of the changes in between. Blocks: for a pool thread.
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn write_due(&self) -> Result<(), DirectoryFailed> {
+        let calls = self.calls.fetch_add(1, Ordering::Relaxed) + 1;
+        match self.durable.changed_logs() {
+            None => self.write(),
+            Some(0) if !self.is_stale.load(Ordering::SeqCst) => Ok(()),
+            Some(changed) => {
+                let paid = calls * PARTITIONS_PER_CALL + changed * PARTITIONS_PER_CHANGE;
+                let is_paid = self.positions().len() <= paid;
+                if is_paid { self.write() } else { self.durable.sync_changes() }
+            }
+        }
+    }
+
+    fn write_files(&self, files: &mut [Option<Vec<u8>>]) -> Result<(), DirectoryFailed> {
+        self.is_stale.store(false, Ordering::SeqCst);
+        self.replace_files(files).inspect_err(|_| self.is_stale.store(true, Ordering::SeqCst))?;
+        self.calls.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn replace_files(&self, files: &mut [Option<Vec<u8>>]) -> Result<(), DirectoryFailed> {
         let mut wanted = FILES.map(|_| OffsetCheckpoint::new());
         let all = self.begin_write();
         self.durable.write_synced()?;
@@ -258,14 +306,16 @@ impl Checkpoints {
 pub struct Pace {
     /// Bytes that all logs of a core together may leave unscanned.
     pub total_bytes: u64,
-    /// No log is checkpointed for less than this...
+    /// No log is checkpointed for less than this, unless the total is exceeded...
     pub log_bytes_min: u64,
-    /// ... unless so many calls of [`Pace::request`] have passed.
+    /// ... or so many calls of [`Pace::request`] have passed.
     pub idle_calls: u32,
 }
 
 /// How many logs below the threshold are checkpointed after [`Pace::idle_calls`].
 const SMALL_LOGS_MAX: usize = 128;
+/// How many logs below the threshold are checkpointed at a time while the total is exceeded.
+const EXCESS_LOGS_MAX: usize = 1024;
 
 impl Default for Pace {
     fn default() -> Self {
@@ -277,15 +327,29 @@ impl Pace {
     /// Asks the logs of a core for the checkpoints that are due; how many. Call about once a second with a counter of the
     /// calls.
     pub fn request<'a>(&self, call: u32, logs: impl Iterator<Item = &'a mut Log>) -> usize {
-        let mut dirty: Vec<&mut Log> = logs.filter(|log| log.unscanned_bytes() > 0).collect();
+        let logs = logs.map(|log| (log.unscanned_bytes(), log));
+        let mut dirty: Vec<(u64, &mut Log)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);
         let threshold = share.max(self.log_bytes_min);
-        // A checkpoint takes several syncs, so the largest logs take turns.
-        dirty.sort_by_cached_key(|log| std::cmp::Reverse(log.unscanned_bytes()));
-        let large = dirty.partition_point(|log| log.unscanned_bytes() >= threshold);
+        let large = dirty.iter().filter(|(bytes, _)| *bytes >= threshold).count();
         let small = if call.is_multiple_of(self.idle_calls.max(1)) { SMALL_LOGS_MAX } else { 0 };
-        dirty.truncate(large + small);
-        dirty.iter_mut().for_each(|log| log.request_checkpoint());
+        let mut left: u64 = dirty.iter().map(|it| it.0).filter(|bytes| *bytes < threshold).sum();
+        // Going well below the total leaves room for what arrives until the next call.
+        let target = if left > self.total_bytes { self.total_bytes / 2 } else { left };
+        if large + small == 0 && left == target {
+            return 0;
+        }
+        // A checkpoint takes several syncs, so the largest logs take turns.
+        dirty.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let mut excess = 0;
+        for (bytes, _) in dirty[large..].iter().take(EXCESS_LOGS_MAX) {
+            if left <= target {
+                break;
+            }
+            (left, excess) = (left - bytes, excess + 1);
+        }
+        dirty.truncate(large + small.max(excess));
+        dirty.iter_mut().for_each(|(_, log)| log.request_checkpoint());
         dirty.len()
     }
 }

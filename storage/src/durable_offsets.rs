@@ -2,15 +2,16 @@
 //!
 //! Recovery needs it to tell damage to acknowledged records from an unfinished write. One file is
 //! replaced and synced with Kafka's checkpoints. A second file holds the changes since then; it is
-//! overwritten in place and never synced. Every line states something that was already true when
+//! overwritten in place, and synced only in place of a checkpoint that is postponed.
+//! Every line states something that was already true when
 //! it was written, so a lost line weakens detection and never causes a false alarm.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 
@@ -43,8 +44,19 @@ pub(crate) struct SharedOffsets {
     generation: AtomicU64,
     offsets: [AtomicI64; 4],
     journaled: AtomicI64,
-    /// Shared by all logs of the directory.
-    changed: Arc<AtomicBool>,
+    /// Set once the log is registered.
+    partition: OnceLock<TopicPartition>,
+    /// Whether the log is in `changes`.
+    is_listed: AtomicBool,
+    changes: Arc<Changes>,
+}
+
+/// The logs of a directory whose offsets changed recently. Each adds itself once.
+#[derive(Debug, Default)]
+struct Changes {
+    /// Whether the unsynced file is out of date.
+    any: AtomicBool,
+    logs: Mutex<Vec<TopicPartition>>,
 }
 
 impl SharedOffsets {
@@ -89,9 +101,12 @@ impl SharedOffsets {
     }
 
     fn touch(&self) {
-        // Reading first keeps the cache line shared between cores.
-        if !self.changed.load(SeqCst) {
-            self.changed.store(true, SeqCst);
+        if !self.is_listed.load(SeqCst)
+            && let Some(partition) = self.partition.get()
+        {
+            self.is_listed.store(true, SeqCst);
+            lock(&self.changes.logs).push(partition.clone());
+            self.changes.any.store(true, SeqCst);
         }
     }
 }
@@ -116,6 +131,30 @@ struct State {
     logs: BTreeMap<TopicPartition, Arc<SharedOffsets>>,
     /// The contents of the synced file, once this process has written it.
     synced: Option<BTreeMap<TopicPartition, Recorded>>,
+    /// With [`Changes::logs`], the logs that may differ from the synced file.
+    changed: BTreeSet<TopicPartition>,
+    /// A log was removed, which only the synced file can state.
+    has_removals: bool,
+}
+
+impl State {
+    /// Call before reading the offsets: a log that changes afterwards lists itself again.
+    fn collect(&mut self, changes: &Changes) {
+        let listed = std::mem::take(&mut *lock(&changes.logs));
+        for partition in listed {
+            if let Some(shared) = self.logs.get(&partition) {
+                shared.is_listed.store(false, SeqCst);
+                self.changed.insert(partition);
+            }
+        }
+    }
+
+    /// The offsets of a log, if they differ from the synced file.
+    fn unsynced(&self, partition: &TopicPartition) -> Option<Recorded> {
+        let recorded = self.logs.get(partition)?.get();
+        let synced = self.synced.as_ref().and_then(|all| all.get(partition));
+        (synced != Some(&recorded)).then_some(recorded)
+    }
 }
 
 /// The two files of one log directory.
@@ -124,7 +163,7 @@ pub(crate) struct DurableOffsets {
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
     state: Mutex<State>,
-    changed: Arc<AtomicBool>,
+    changes: Arc<Changes>,
     unsynced: Mutex<Option<FileRef>>,
 }
 
@@ -152,8 +191,8 @@ impl DurableOffsets {
             }
         }
         let state = Mutex::new(State { run, sequence: highest, ..State::default() });
-        let (changed, unsynced) = Default::default();
-        let this = Self { fs, dir: dir.to_owned(), state, changed, unsynced };
+        let (changes, unsynced) = Default::default();
+        let this = Self { fs, dir: dir.to_owned(), state, changes, unsynced };
         for (partition, (_, recorded)) in newest {
             this.register(partition, this.share(recorded));
         }
@@ -166,13 +205,19 @@ impl DurableOffsets {
             generation: AtomicU64::new(recorded.generation),
             offsets: recorded.offsets.to_array().map(AtomicI64::new),
             journaled: AtomicI64::new(recorded.journaled.0),
-            changed: Arc::clone(&self.changed),
+            partition: OnceLock::new(),
+            is_listed: AtomicBool::new(false),
+            changes: Arc::clone(&self.changes),
         })
     }
 
     pub(crate) fn register(&self, partition: TopicPartition, offsets: Arc<SharedOffsets>) {
-        lock(&self.state).logs.insert(partition, offsets);
-        self.changed.store(true, SeqCst);
+        offsets.partition.get_or_init(|| partition.clone());
+        let mut state = lock(&self.state);
+        offsets.is_listed.store(false, SeqCst);
+        state.changed.insert(partition.clone());
+        state.logs.insert(partition, offsets);
+        self.changes.any.store(true, SeqCst);
     }
 
     /// Adds what a journal says about the current generation of a log.
@@ -205,7 +250,8 @@ impl DurableOffsets {
     }
 
     pub(crate) fn forget(&self, partition: &TopicPartition) {
-        lock(&self.state).logs.remove(partition);
+        let mut state = lock(&self.state);
+        state.has_removals |= state.logs.remove(partition).is_some();
     }
 
     /// Takes over what another log directory recorded about a log that was moved here by hand.
@@ -228,14 +274,24 @@ impl DurableOffsets {
     }
 
     pub(crate) fn has_changed(&self) -> bool {
-        self.changed.load(SeqCst)
+        self.changes.any.load(SeqCst)
+    }
+
+    /// How many logs may differ from the synced file; `None` if that file must be replaced.
+    pub(crate) fn changed_logs(&self) -> Option<usize> {
+        let mut state = lock(&self.state);
+        state.collect(&self.changes);
+        (state.synced.is_some() && !state.has_removals).then(|| state.changed.len())
     }
 
     /// Replaces the synced file if anything changed. The caller serializes calls.
     pub(crate) fn write_synced(&self) -> Result<(), DirectoryFailed> {
         let mut state = lock(&self.state);
+        state.collect(&self.changes);
+        let had_removals = std::mem::take(&mut state.has_removals);
         let all = state.logs.iter().map(|(partition, it)| (partition.clone(), it.get())).collect();
         if state.synced.as_ref() == Some(&all) {
+            state.changed.clear();
             return Ok(());
         }
         state.sequence = state.sequence.saturating_add(1);
@@ -245,25 +301,41 @@ impl DurableOffsets {
         drop(state);
         text.extend(all.iter().map(|(partition, it)| encode_line(sequence, partition, it)));
         let path = self.dir.join(OFFSETS_CHECKPOINT);
-        small_files::replace(&*self.fs, &path, text.into_bytes())
-            .map_err(|cause| failed("writing of", &path, cause))?;
-        lock(&self.state).synced = Some(all);
+        let written = small_files::replace(&*self.fs, &path, text.into_bytes());
+        let mut state = lock(&self.state);
+        if let Err(cause) = written {
+            state.has_removals |= had_removals;
+            return Err(failed("writing of", &path, cause));
+        }
+        state.synced = Some(all);
+        let mut changed = std::mem::take(&mut state.changed);
+        changed.retain(|partition| state.unsynced(partition).is_some());
+        state.changed = changed;
         Ok(())
+    }
+
+    /// Makes the changes since the synced file durable, until the next write overwrites them.
+    pub(crate) fn sync_changes(&self) -> Result<(), DirectoryFailed> {
+        if self.has_changed() {
+            self.write_unsynced()?;
+        }
+        let Some(file) = lock(&self.unsynced).clone() else { return Ok(()) };
+        let synced = file.sync_data().and_then(|()| self.fs.sync_dir(&self.dir));
+        synced.map_err(|cause| failed("sync of", &self.dir.join(DURABLE_OFFSETS), cause))
     }
 
     /// Writes the offsets that differ from the synced file.
     pub(crate) fn write_unsynced(&self) -> Result<(), DirectoryFailed> {
         let mut file = lock(&self.unsynced);
-        self.changed.store(false, SeqCst);
+        self.changes.any.store(false, SeqCst);
         let mut state = lock(&self.state);
+        state.collect(&self.changes);
         state.sequence = state.sequence.saturating_add(1);
-        let mut text = String::new();
-        for (partition, shared) in &state.logs {
-            let recorded = shared.get();
-            if state.synced.as_ref().and_then(|all| all.get(partition)) != Some(&recorded) {
-                text += &encode_line(state.sequence, partition, &recorded);
-            }
-        }
+        let line = |name| Some(encode_line(state.sequence, name, &state.unsynced(name)?));
+        let text: String = match state.synced {
+            Some(_) => state.changed.iter().filter_map(line).collect(),
+            None => state.logs.keys().filter_map(line).collect(),
+        };
         drop(state);
         let path = self.dir.join(DURABLE_OFFSETS);
         let write = || -> io::Result<()> {
@@ -277,7 +349,7 @@ impl DurableOffsets {
             Ok(())
         };
         write().or_else(|cause| {
-            self.changed.store(true, SeqCst);
+            self.changes.any.store(true, SeqCst);
             let is_full = cause.kind() == io::ErrorKind::StorageFull;
             let error = failed("writing of", &path, cause);
             if is_full || error.is_shortage() { Ok(()) } else { Err(error) }

@@ -9,7 +9,9 @@
 //! engine for kernels that refuse io_uring, and a simulated disk with faults.
 
 mod cachestat;
+pub(crate) mod empty;
 mod eventfd;
+pub(crate) mod open_files;
 pub mod plain;
 pub mod probe;
 pub mod sim;
@@ -28,6 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Timestamp;
 
+pub use open_files::OpenFiles;
 pub use probe::{EngineReport, EngineSetting, open_engine};
 
 /// An open file. Positioned reads and writes only; there is no cursor.
@@ -143,6 +146,11 @@ pub trait FileSystem: Send + Sync + Debug {
     /// What the disk reports.
     fn open_synchronous(&self, path: &Path) -> io::Result<FileRef> {
         Ok(Arc::new(synchronous::Synchronous(self.open(path, OpenMode::Truncate)?)))
+    }
+
+    /// The cache that bounds the open segment files. Without one they stay open while in use.
+    fn open_files(&self) -> Option<&Arc<OpenFiles>> {
+        None
     }
 
     /// Entries of a directory, ordered by name. Names that are not UTF-8 are left out.

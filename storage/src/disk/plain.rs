@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use bytes::{Buf, Bytes};
@@ -20,7 +20,7 @@ use rustix::fs::{Advice, AtFlags, FallocateFlags, FlockOperation, StatxFlags, fa
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::cachestat::cached_pages;
-use super::{DirEntry, File, FileRef, FileSystem, OpenMode};
+use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
 use crate::format::journal::{BLOCK, aligned_start};
 
 mod engine;
@@ -62,6 +62,12 @@ impl PlainFs {
 impl FileSystem for PlainFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         Ok(Arc::new(PlainFile::open(path, mode)?))
+    }
+
+    fn open_files(&self) -> Option<&Arc<OpenFiles>> {
+        // The limit on descriptors is that of the process.
+        static CACHE: LazyLock<Arc<OpenFiles>> = LazyLock::new(Arc::default);
+        Some(&CACHE)
     }
 
     fn open_uncached(&self, path: &Path) -> io::Result<FileRef> {

@@ -3,6 +3,10 @@
 //! Kafka's formats have no checksums outside record batches and producer snapshots, and no list of
 //! segments. Where a manifest exists it overrides `partition.metadata`, `leader-epoch-checkpoint`
 //! and the offset checkpoints, which Kelda still writes for Kafka.
+//!
+//! The first line is a complete manifest. Each later line adds or extends one segment's entry and
+//! raises the offsets. No line withdraws anything, so a reader may stop after any line: a torn or
+//! damaged line only makes recovery scan more, and so does a release that reads only the first.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +17,8 @@ use super::checked_line::{self, Fields};
 use super::epoch_checkpoint::EpochEntry;
 
 const VERSION: u32 = 0;
+/// Starts a later line. It is no version, so no release takes such a line for a first one.
+const ADDITION: &str = "segment";
 
 /// Length and CRC-32C of an index file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +57,28 @@ pub(crate) struct SegmentEntry {
     pub(crate) max_timestamp: Option<(Timestamp, Offset)>,
     /// Of the offset index, the time index and the transaction index.
     pub(crate) indexes: [Checksum; 3],
+}
+
+impl SegmentEntry {
+    fn encode(&self, base: Offset) -> String {
+        let Self { end, size, max_timestamp, indexes } = self;
+        let (timestamp, offset) = max_timestamp.unwrap_or((Timestamp(-1), Offset(0)));
+        let mut text = format!(" {base} {end} {size} {timestamp} {offset}");
+        for Checksum { len, crc } in indexes {
+            text += &format!(" {len} {}", crc.map_or(-1, i64::from));
+        }
+        text
+    }
+
+    fn parse(fields: &mut Fields<'_>) -> Option<(Offset, Self)> {
+        let (base, end, size) = (fields.offset()?, fields.offset()?, fields.take()?);
+        let (timestamp, offset) = (Timestamp(fields.take()?), fields.offset()?);
+        let mut checksum =
+            || Some(Checksum { len: fields.take()?, crc: fields.take::<i64>()?.try_into().ok() });
+        let indexes = [checksum()?, checksum()?, checksum()?];
+        let max_timestamp = (timestamp.0 >= 0).then_some((timestamp, offset));
+        Some((base, Self { end, size, max_timestamp, indexes }))
+    }
 }
 
 /// What the batch header fields outside the CRC must be.
@@ -157,20 +185,34 @@ impl Manifest {
             text += &format!(" {epoch} {start_offset}");
         }
         text += &format!(" {}", segments.len());
-        for (base, SegmentEntry { end, size, max_timestamp, indexes }) in segments {
-            let (timestamp, offset) = max_timestamp.unwrap_or((Timestamp(-1), Offset(0)));
-            text += &format!(" {base} {end} {size} {timestamp} {offset}");
-            for Checksum { len, crc } in indexes {
-                text += &format!(" {len} {}", crc.map_or(-1, i64::from));
-            }
-        }
+        text.extend(segments.iter().map(|(base, entry)| entry.encode(*base)));
         text.extend(name_crc.map(|crc| format!(" {crc}")));
         checked_line::encode(&text).into_bytes()
     }
 
-    /// `None` if the file is damaged or has an unknown version.
+    /// The line that adds an entry, with the current offsets.
+    pub(crate) fn encode_addition(&self, base: Offset, entry: &SegmentEntry) -> Vec<u8> {
+        let text = format!("{ADDITION} {}{}", self.offsets.encode(), entry.encode(base));
+        checked_line::encode(&text).into_bytes()
+    }
+
+    /// `None` if the first line is damaged or has an unknown version.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let mut fields = checked_line::parse(bytes).next()?;
+        let lines = bytes.split(|byte| *byte == b'\n');
+        let mut lines = lines.map_while(|line| checked_line::parse(line).next());
+        let mut manifest = Self::parse_first(lines.next()?)?;
+        let additions = lines.map_while(|mut fields| {
+            fields.take::<String>().filter(|word| word == ADDITION)?;
+            Some((Offsets::parse(&mut fields)?, SegmentEntry::parse(&mut fields)?))
+        });
+        for (offsets, (base, entry)) in additions {
+            manifest.offsets = offsets;
+            manifest.segments.insert(base, entry);
+        }
+        Some(manifest)
+    }
+
+    fn parse_first(mut fields: Fields<'_>) -> Option<Self> {
         fields.take::<u32>().filter(|version| *version == VERSION)?;
         let mut manifest = Self::new(fields.take()?);
         manifest.generation = fields.take()?;
@@ -182,14 +224,8 @@ impl Manifest {
             manifest.rules.epochs.push(EpochEntry { epoch, start_offset });
         }
         for _ in 0..fields.take::<usize>()? {
-            let (base, end, size) = (fields.offset()?, fields.offset()?, fields.take()?);
-            let (timestamp, offset) = (Timestamp(fields.take()?), fields.offset()?);
-            let mut checksum = || {
-                Some(Checksum { len: fields.take()?, crc: fields.take::<i64>()?.try_into().ok() })
-            };
-            let indexes = [checksum()?, checksum()?, checksum()?];
-            let max_timestamp = (timestamp.0 >= 0).then_some((timestamp, offset));
-            manifest.segments.insert(base, SegmentEntry { end, size, max_timestamp, indexes });
+            let (base, entry) = SegmentEntry::parse(&mut fields)?;
+            manifest.segments.insert(base, entry);
         }
         manifest.name_crc = fields.take();
         Some(manifest)

@@ -101,6 +101,10 @@ pub struct Journal<O> {
     is_idle: bool,
     is_busy: bool,
     busy_bytes: u64,
+    /// The bounds on memory: see [`Journal::limit_memory`].
+    buffers_bytes: usize,
+    frame_bytes_max: usize,
+    frames_max: usize,
     has_failed: bool,
     stats: JournalStats,
 }
@@ -123,15 +127,27 @@ impl<O> Journal<O> {
             is_idle: false,
             is_busy: false,
             busy_bytes: max_bytes / BUSY_DIVISOR,
+            buffers_bytes: BUFFERS_BYTES,
+            frame_bytes_max: FRAME_BYTES_MAX,
+            frames_max: FRAMES_MAX,
             has_failed: false,
             stats: JournalStats::default(),
         }
     }
 
+    /// Gives half of `bytes` to the logs' write buffers and half to frames, of which there are at
+    /// least two of 64 KiB.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.buffers_bytes = BUFFERS_BYTES.min(bytes / 2);
+        self.frame_bytes_max =
+            (bytes / 4).clamp(SMALL_FRAME_BYTES, FRAME_BYTES_MAX) / BLOCK * BLOCK;
+        self.frames_max = (bytes / 2 / self.frame_bytes_max).clamp(2, FRAMES_MAX);
+    }
+
     /// Takes what a log has staged and leaves the write to its segment for later, if that is
     /// worthwhile. Call before [`Log::next_io`]. Returns whether [`Log::written`] has advanced.
     pub fn buffer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
-        let limit = (BUFFERS_BYTES / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
+        let limit = (self.buffers_bytes / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
         let is_buffered = self.is_busy && log.buffer_staged(limit);
         if is_buffered {
             self.append(log, owner);
@@ -167,12 +183,14 @@ impl<O> Journal<O> {
     fn push(&mut self, entry: &Entry, batches: &[Bytes], bytes: u32) -> Option<()> {
         if !self.queued.back().is_some_and(|frame| frame.builder.has_room(bytes)) {
             let size = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + bytes as usize;
-            if self.in_flight.len() + self.queued.len() == FRAMES_MAX || size > FRAME_BYTES_MAX {
+            if self.in_flight.len() + self.queued.len() >= self.frames_max
+                || size > self.frame_bytes_max
+            {
                 return None;
             }
             let (position, room) = self.regions.start_frame(self.next_sequence(), size)?;
             let memory = self.spare_memory.pop().unwrap_or_default();
-            let builder = FrameBuilder::new(memory, room.min(FRAME_BYTES_MAX));
+            let builder = FrameBuilder::new(memory, room.min(self.frame_bytes_max));
             self.queued.push_back(Queued { position, builder, owners: Vec::new() });
         }
         let frame = self.queued.back_mut()?;

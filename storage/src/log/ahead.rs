@@ -47,10 +47,11 @@ impl Log {
         if !wanted || self.ahead.busy || self.ahead.refused {
             return None;
         }
-        let (base, file) = (self.writing.0, self.writing.1.clone());
+        let base = self.writing.0;
         let limit = u64::from(self.config.segment_bytes);
         let segment = self.segment_mut(base)?;
         let range = next_range(u64::from(segment.written), segment.reserved, limit)?;
+        let file = segment.files.log()?;
         segment.reserved = range.end;
         segment.overallocated = true;
         self.ahead.busy = true;

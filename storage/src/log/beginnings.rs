@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, Timestamp};
 
+use super::files::SegmentFiles;
 use super::log::Log;
-use super::segment::SegmentFiles;
 use crate::format::names::LOG_SUFFIX;
 
 /// The first offset of a segment, or the end of the log.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::DirectoryFailed;
+use super::files::SegmentFiles;
 use super::jobs::Outcome;
-use super::segment::SegmentFiles;
 use super::verify::Extent;
 use crate::disk::FileRef;
 
@@ -39,6 +39,8 @@ pub enum LogIo {
 pub(super) enum Slot {
     /// The write's: nothing is written meanwhile.
     Front,
+    /// The sync's.
+    Sync,
     /// The background's.
     Back,
     /// That of space for later appends.

@@ -10,8 +10,9 @@ use protocol_compat::ids::{Offset, Timestamp};
 
 use super::DirectoryFailed;
 use super::clean::Cleaner;
+use super::files::SegmentFiles;
 use super::load::Loaded;
-use super::segment::{IndexBytes, SavedEntries, SegmentFiles};
+use super::segment::{IndexBytes, SavedEntries};
 use super::tracker::Tracker;
 use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::format::manifest::{HeaderRules, SegmentEntry};
@@ -27,7 +28,9 @@ use crate::small_files;
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// The files of the next segment exist, with space for so many bytes.
-    Rolled(FileRef, u64),
+    Rolled(u64),
+    /// A sync on a pool thread ended.
+    Synced(io::Result<()>),
     /// Space was taken ahead, or refused.
     Reserved(bool),
     /// Indexes and producers are durable up to `upto`.
@@ -72,7 +75,7 @@ pub(super) fn roll(files: &SegmentFiles, reserve: u64) -> Result<Outcome, Direct
     // Nothing in the segment may count as durable before its name is.
     files.fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;
     let reserved = reserve > 0 && log.reserve(0, reserve).is_ok();
-    Ok(Outcome::Rolled(log, if reserved { reserve } else { 0 }))
+    Ok(Outcome::Rolled(if reserved { reserve } else { 0 }))
 }
 
 /// Makes the files of a new segment; their names are not durable yet.
@@ -162,8 +165,7 @@ impl Settle {
 
 pub(super) fn sync_segments(segments: &[Arc<SegmentFiles>]) -> Result<(), DirectoryFailed> {
     segments.iter().try_for_each(|files| {
-        let synced = files.open_log().and_then(|file| file.sync_data());
-        synced.map_err(|cause| failed("sync of", &files.path(LOG_SUFFIX), cause))
+        files.sync().map_err(|cause| failed("sync of", &files.path(LOG_SUFFIX), cause))
     })
 }
 
@@ -213,11 +215,8 @@ impl Save {
         let mut is_synced = false;
         // A log that nobody wrote to costs a clean stop nothing.
         if let (Some(tracker), Some(indexes), Offset(1..)) = (&files.tracker, indexes, upto.upto) {
-            is_synced = tracker.lock()?.update(|manifest| {
-                let entry = SegmentEntry { end: upto.upto, size, max_timestamp, indexes };
-                manifest.segments.insert(files.base, entry);
-                manifest.offsets.flushed = manifest.offsets.flushed.max(entry.end);
-            })?;
+            let entry = SegmentEntry { end: upto.upto, size, max_timestamp, indexes };
+            is_synced = tracker.lock()?.add_segment(files.base, entry)?;
         }
         if is_written && !is_synced {
             fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;

@@ -106,12 +106,10 @@ impl Log {
         let tracker = self.tracker.clone().filter(|_| is_needed)?;
         let buffer = std::mem::take(&mut self.buffer);
         let pins = std::mem::take(&mut self.journaled.pins);
-        let (file, flushed) = (self.writing.1.clone(), self.written);
+        let (files, flushed) = (self.writing.1.clone(), self.written);
         Some(LogJob::new("last sync", Slot::Back, move || {
-            buffer
-                .write_to(&*file)
-                .map_err(|cause| failed("write to", &tracker.home.dir, cause))?;
-            file.sync_data().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
+            buffer.write().map_err(|cause| failed("write to", &tracker.home.dir, cause))?;
+            files.sync().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
             tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
             pins.into_iter().for_each(|(_, pin)| pin.release());
             Ok(Outcome::Settled)

@@ -15,12 +15,13 @@ use protocol_compat::ids::{Offset, Timestamp};
 use super::clean;
 use super::epochs::Epochs;
 use super::evidence::{self, Doubt, Evidence};
+use super::files::SegmentFiles;
 use super::jobs::{self, Unsynced, failed};
 use super::producers::Producers;
 use super::provenance;
 use super::reindex::{IndexKind, Reindexer};
 use super::scan::{Scanner, Step};
-use super::segment::{Index, IndexPoint, MemoryIndex, SavedEntries, Segment, SegmentFiles};
+use super::segment::{Index, IndexPoint, MemoryIndex, SavedEntries, Segment};
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
@@ -226,6 +227,10 @@ impl Loader<'_> {
             && let Some(active) = segments.last_mut()
         {
             active.overallocated = true;
+        }
+        if let Some(Segment { files, .. }) = segments.last() {
+            let opened = files.open_log();
+            opened.map_err(|cause| self.failed("opening of", &files.path(LOG_SUFFIX), cause))?;
         }
         self.report.segments = u32::try_from(segments.len()).unwrap_or(u32::MAX);
         Ok(Loaded {

@@ -16,13 +16,15 @@ use super::ahead::Ahead;
 use super::clean::Compaction;
 use super::epochs::Epochs;
 use super::evidence::Evidence;
+use super::files::SegmentFiles;
 use super::jobs::Unsynced;
 use super::journaled::Journaled;
 use super::load::{self, Loaded};
 use super::producers::Producers;
 use super::read::{Boundary, Hints};
 use super::retention::Graveyard;
-use super::segment::{SavedEntries, Segment, SegmentFiles};
+use super::sealed::Sealed;
+use super::segment::{SavedEntries, Segment};
 use super::staging::Staging;
 use super::tracker::Tracker;
 use super::truncate::Cut;
@@ -31,13 +33,16 @@ use super::{
     AppendError, DirectoryFailed, EpochEnd, LogConfig, LogError, OpenArgs, ProducerView,
     RecoveryReport,
 };
-use crate::disk::{FileRef, FileSystem};
+use crate::disk::FileSystem;
+use crate::disk::open_files::Lease;
 use crate::format::manifest::Offsets;
 use crate::format::producer_snapshot::ProducerEntry;
 use crate::mutation::Safeguard;
 
 /// Ticks between looks for idle files.
 const IDLE_TICKS: u32 = 120;
+/// The most segments that one such look visits.
+const IDLE_SEGMENTS_MAX: usize = 256;
 /// Between looks for producers to forget, of which there may be a million: as long as in Apache Kafka.
 const EXPIRY_MS_MAX: i64 = 600_000;
 
@@ -84,8 +89,9 @@ pub struct Log {
     pub(super) config: LogConfig,
     /// In order; appends go to the last. Those behind [`Self::writing`] have no files yet.
     pub(super) segments: Vec<Segment>,
-    /// Base of the segment that is written to, and its file.
-    pub(super) writing: (Offset, FileRef),
+    pub(super) sealed: Sealed,
+    /// Base of the segment that is written to, and its files.
+    pub(super) writing: (Offset, Arc<SegmentFiles>),
     pub(super) staging: Staging,
     pub(super) producers: Producers,
     /// See [`Log::set_restore_epoch`].
@@ -97,6 +103,8 @@ pub struct Log {
     /// `partition.metadata`, where it is to be written before the next append.
     pub(super) identity: Option<Vec<u8>>,
     pub(super) snapshots: BTreeSet<Offset>,
+    /// Every snapshot below this offset is at the base of a segment.
+    pub(super) tidy_snapshots_end: Offset,
     /// Maintains the manifest of a log that was opened through a log directory.
     pub(super) tracker: Option<Arc<Tracker>>,
     /// The manifest must be written before the next append.
@@ -123,6 +131,10 @@ pub struct Log {
     pub(super) front: Front,
     /// Position that the sync in flight reaches.
     pub(super) syncing: Option<Offset>,
+    /// Lets the disk engine hold the file of that sync.
+    pub(super) sync_lease: Option<Lease>,
+    /// The last sync lacked a descriptor. It is retried with the next work, not at once.
+    pub(super) is_sync_deferred: bool,
     /// The least and the greatest position asked to be durable and not yet so.
     pub(super) sync_wanted: Option<(Offset, Offset)>,
     pub(super) background_busy: bool,
@@ -153,6 +165,8 @@ pub struct Log {
     /// When idle producers were last looked for.
     expired_at: Timestamp,
     ticks: u32,
+    /// The number of the segment at which the next look for idle files starts.
+    idle_cursor: usize,
 }
 
 impl Log {
@@ -186,7 +200,7 @@ impl Log {
         let dir: Arc<Path> = dir.into();
         let loaded = load::load(fs.clone(), dir.clone(), &config, args, evidence, tracker)?;
         let report = loaded.report.clone();
-        Ok((Self::with(fs, dir, config, loaded, args.now)?, report))
+        Ok((Self::with(fs, dir, config, loaded, args.now), report))
     }
 
     fn with(
@@ -195,18 +209,26 @@ impl Log {
         config: LogConfig,
         mut loaded: Loaded,
         now: Timestamp,
-    ) -> Result<Self, DirectoryFailed> {
+    ) -> Self {
+        loaded.segments.shrink_to_fit();
         loaded.producers.high_watermark_moved(loaded.log_start);
         let active = loaded.segments.last().expect("a log has a segment");
-        let writing = (active.base, open_active(active)?);
+        let writing = (active.base, Arc::clone(&active.files));
         let end = active.end;
         let tracker = active.files.tracker.clone();
         let durable = loaded.recovery_point;
-        Ok(Self {
+        for segment in loaded.segments.iter().rev().take_while(|it| it.end > durable) {
+            segment.files.set_dirty(true);
+        }
+        let is_needless =
+            |offset: &&Offset| loaded.segments.binary_search_by_key(*offset, |it| it.base).is_err();
+        let tidy_snapshots_end = loaded.snapshots.iter().find(is_needless).copied().unwrap_or(end);
+        Self {
             fs,
             dir,
             config,
             size_bytes: loaded.segments.iter().map(|segment| u64::from(segment.size)).sum(),
+            sealed: Sealed::of(&loaded.segments),
             segments: loaded.segments,
             writing,
             staging: Staging::default(),
@@ -217,6 +239,7 @@ impl Log {
             names: loaded.names,
             identity: None,
             snapshots: loaded.snapshots,
+            tidy_snapshots_end,
             tracker,
             manifest_dirty: loaded.manifest_dirty,
             contiguous_from: loaded.contiguous_from,
@@ -234,6 +257,8 @@ impl Log {
             buffer: WriteBuffer::default(),
             front: Front::Idle,
             syncing: None,
+            sync_lease: None,
+            is_sync_deferred: false,
             sync_wanted: (durable < end).then_some((durable, end)),
             background_busy: false,
             ahead: Ahead::default(),
@@ -254,17 +279,18 @@ impl Log {
             now,
             expired_at: now,
             ticks: 0,
-        })
+            idle_cursor: 0,
+        }
     }
 
     /// Takes over what a truncation left.
-    pub(super) fn reload(&mut self, loaded: Loaded) -> Result<(), DirectoryFailed> {
+    pub(super) fn reload(&mut self, loaded: Loaded) {
         let high_watermark = self.high_watermark;
         let (fs, dir) = (self.fs.clone(), self.dir.clone());
         let graveyard = std::mem::take(&mut self.graveyard).reloaded();
         let identity = self.identity.take();
         let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
-        let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now)?;
+        let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now);
         new.journaled.is_enabled = self.journaled.is_enabled;
         new.rewrites = self.rewrites + 1;
         // An earlier segment that a later truncation reaches may have been lent as well.
@@ -275,7 +301,6 @@ impl Log {
         (self.graveyard, self.compaction) = (graveyard, compaction);
         self.high_watermark = high_watermark.clamp(self.log_start, self.written);
         self.producers.high_watermark_moved(self.high_watermark);
-        Ok(())
     }
 
     /// The batches by which this log recognises retries, for [`Log::adopt`].
@@ -496,7 +521,8 @@ impl Log {
         self.log_start
     }
 
-    /// Timed work: `flush.ms`, producer expiry, removal of deleted files, closing of idle files. Call about once a second.
+    /// Timed work: `flush.ms`, producer expiry, removal of deleted files, closing of idle files.
+    /// Call about once a second while [`Log::needs_tick`], and every few minutes otherwise.
     pub fn tick(&mut self, now: Timestamp) {
         self.now = now;
         // A wall clock that was set back must not postpone a flush or an expiry.
@@ -513,17 +539,27 @@ impl Log {
             self.expired_at = now;
             self.producers.expire(self.expiry_time(now), expiration_ms);
         }
+        if self.flushed < self.written && self.writing.1.has_failed() {
+            // The sync reports the failure.
+            self.want_sync(self.written);
+        }
         self.ticks += 1;
         if self.ticks >= IDLE_TICKS {
             self.ticks = 0;
-
-            let sealed = self.segments.len().saturating_sub(1);
-            for segment in &self.segments[..sealed] {
-                if segment.base < self.writing.0 {
-                    segment.files.close_if_idle();
-                }
-            }
+            let sealed = self.sealed.timeline.all();
+            let from = if self.idle_cursor < sealed.len() { self.idle_cursor } else { 0 };
+            self.idle_cursor = sealed.len().min(from + IDLE_SEGMENTS_MAX);
+            sealed[from..self.idle_cursor].iter().for_each(|it| it.files.close_if_idle());
         }
+    }
+
+    /// Whether timed work is pending that must not wait for minutes.
+    #[must_use]
+    pub fn needs_tick(&self) -> bool {
+        let awaits_flush = self.config.flush_ms.is_some() && self.durable() < self.staged;
+        let has_failed = self.flushed < self.written && self.writing.1.has_failed();
+        self.dead.is_none()
+            && (!self.buffer.is_empty() || self.sync_wanted.is_some() || awaits_flush || has_failed)
     }
 
     /// Bytes that a restart after a crash would have to scan now.
@@ -617,15 +653,4 @@ impl Log {
     pub(super) fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {
         self.segment_index(base).map(|at| &mut self.segments[at])
     }
-}
-
-/// The open file of the active segment.
-pub(super) fn open_active(segment: &Segment) -> Result<FileRef, DirectoryFailed> {
-    segment.files.open_log().map_err(|cause| {
-        super::jobs::failed(
-            "opening of",
-            &segment.files.path(crate::format::names::LOG_SUFFIX),
-            cause,
-        )
-    })
 }

@@ -1,5 +1,6 @@
 //! Searches by timestamp, which read segments: a [`LookupJob`] is made on the core and run on a pool thread.
 
+use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 
@@ -7,14 +8,19 @@ use bytes::Bytes;
 use protocol_compat::batch::{self, BatchHeader, TimestampType};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
+use super::files::SegmentFiles;
 use super::jobs::failed;
 use super::log::Log;
 use super::reindex::IndexKind;
-use super::segment::{Segment, SegmentFiles};
+use super::scan::{Scanner, Step, find_batch};
+use super::sealed::{Summary, Timeline};
+use super::segment::Segment;
 use super::verify::{Extent, Verifier};
 use super::{Damage, Lookup, ReadError, TimestampOffset};
+use crate::disk::OpenMode;
 use crate::format::names::LOG_SUFFIX;
-use crate::format::{offset_index, time_index};
+use crate::format::offset_index::{self, OffsetIndexEntry};
+use crate::format::time_index::{self, TimeIndexEntry};
 
 /// Most bytes that a batch may decompress to when it is searched.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -22,7 +28,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 const WINDOW_BYTES: usize = 32 << 10;
 
 /// A segment as it was when the job was made.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct View {
     files: Arc<SegmentFiles>,
     base: Offset,
@@ -38,8 +44,9 @@ pub struct LookupJob {
     lookup: Lookup,
     log_start: Offset,
     end: Offset,
-    /// Segments that may hold the record, in the order of the search.
-    views: Vec<View>,
+    sealed: Timeline,
+    /// The segments after the sealed ones.
+    recent: Vec<View>,
     /// Whether the files hold all that the views describe.
     written: Result<(), super::DirectoryFailed>,
 }
@@ -48,32 +55,24 @@ impl Log {
     /// A search for a record by timestamp below `end`; earliest and latest need none, they are positions.
     #[must_use]
     pub fn lookup(&self, lookup: Lookup, end: Offset) -> LookupJob {
-        let end = end.min(self.written);
-        let holds = |segment: &&Segment| {
-            segment.base < end && segment.end > self.log_start && segment.written > 0
-        };
-        let mut views: Vec<View> = self
-            .segments
-            .iter()
-            .filter(holds)
-            .filter(|segment| match (lookup, segment.max_timestamp) {
-                (Lookup::AtLeast(target), Some((max, _))) => max >= target,
-                (Lookup::MaxTimestamp, Some(_)) => true,
-                (_, None) => false,
-            })
-            .map(|segment| View::of(segment, lookup, self.written))
-            .collect();
-        if lookup == Lookup::MaxTimestamp {
-            // The largest first, of equal ones the oldest: mostly the first segment answers.
-            views.sort_by_key(|view| {
-                (std::cmp::Reverse(view.max_timestamp.map(|(max, _)| max)), view.base)
-            });
+        let recent = self.segments[self.sealed.len()..].iter();
+        LookupJob {
+            lookup,
+            log_start: self.log_start,
+            end: end.min(self.written),
+            sealed: self.sealed.timeline.clone(),
+            recent: recent.map(|segment| View::of(segment, lookup, self.written)).collect(),
+            written: self.write_buffered(),
         }
-        LookupJob { lookup, log_start: self.log_start, end, views, written: self.write_buffered() }
     }
 }
 
 impl View {
+    fn of_sealed(summary: &Summary) -> Self {
+        let Summary { extent, max_timestamp, .. } = *summary;
+        Self { files: summary.files.clone(), base: extent.base, extent, max_timestamp, start: None }
+    }
+
     fn of(segment: &Segment, lookup: Lookup, log_end: Offset) -> Self {
         let start = segment.memory().map(|index| {
             let relative = match lookup {
@@ -96,8 +95,82 @@ impl View {
         }
     }
 
-    /// Where to begin, from the index files: a wrong answer of theirs costs time, not truth, as 0 is right always.
+    /// The offset of the largest timestamp, counted from the base.
+    fn newest_relative(&self) -> u32 {
+        let relative = |(_, offset): (_, Offset)| u32::try_from(offset.0 - self.base.0).ok();
+        self.max_timestamp.and_then(relative).unwrap_or(0)
+    }
+
+    /// The last entry of an index file that `is_before` selects, by binary search.
+    fn last_entry<const BYTES: usize, T>(
+        &self,
+        kind: IndexKind,
+        parse: fn(&[u8], usize) -> Option<T>,
+        is_before: impl Fn(&T) -> bool,
+    ) -> io::Result<Option<T>> {
+        let file = self.files.fs.open(&self.files.path(kind.suffix()), OpenMode::Read)?;
+        let (mut low, mut high, mut found) = (0, file.size()? / BYTES as u64, None);
+        while low < high {
+            let (middle, mut bytes) = (low.midpoint(high), [0; BYTES]);
+            file.read_at(&mut bytes, middle * BYTES as u64)?;
+            match parse(&bytes, 0).filter(&is_before) {
+                Some(entry) => (low, found) = (middle + 1, Some(entry)),
+                None => high = middle,
+            }
+        }
+        Ok(found)
+    }
+
+    /// Where to begin, from index files whose checksums matched earlier. The files may have changed
+    /// since, so each entry must match its batch; `None` if one does not, or a read fails.
+    fn search_files(&self, lookup: Lookup) -> Option<u32> {
+        let is_checked = |kind| self.files.is_checked(kind).then_some(());
+        is_checked(IndexKind::Offset)?;
+        let (relative, timestamp) = match lookup {
+            Lookup::AtLeast(target) => {
+                is_checked(IndexKind::Time)?;
+                let entry = self.last_entry::<{ time_index::ENTRY_BYTES }, _>(
+                    IndexKind::Time,
+                    TimeIndexEntry::parse,
+                    |entry| entry.timestamp < target,
+                );
+                let Some(entry) = entry.ok()? else { return Some(0) };
+                (entry.relative_offset, Some(entry.timestamp))
+            }
+            Lookup::MaxTimestamp => (self.newest_relative(), None),
+        };
+        let point = self.last_entry::<{ offset_index::ENTRY_BYTES }, _>(
+            IndexKind::Offset,
+            OffsetIndexEntry::parse,
+            |entry| entry.relative_offset <= relative,
+        );
+        let Some(point) = point.ok()? else { return Some(0) };
+        let (file, size) = (self.files.open_log().ok()?, u64::from(self.extent.size));
+        let Step::Batch(indexed) = Scanner::header_at(&*file, point.position.into(), size).ok()?
+        else {
+            return None;
+        };
+        if indexed.last_offset() != self.base.checked_add(point.relative_offset.into())? {
+            return None;
+        }
+        if let Some(timestamp) = timestamp {
+            let offset = self.base.checked_add(relative.into())?;
+            let batch = match indexed.last_offset() == offset {
+                true => indexed,
+                false => find_batch(&*file, point.position.into(), size, offset).ok()??.1,
+            };
+            if (batch.last_offset(), batch.max_timestamp) != (offset, timestamp) {
+                return None;
+            }
+        }
+        Some(if self.files.is_pinned() { 0 } else { point.position })
+    }
+
+    /// Where to begin, from the index files. Their first use reads them whole, for their checksums.
     fn start_from_files(&self, lookup: Lookup) -> io::Result<u32> {
+        if let Some(start) = self.search_files(lookup) {
+            return Ok(start);
+        }
         let read = |kind| self.files.read_index(kind);
         let relative = match lookup {
             Lookup::AtLeast(target) => {
@@ -105,9 +178,7 @@ impl View {
                 let after = times.partition_point(|entry| entry.timestamp < target);
                 after.checked_sub(1).map_or(0, |at| times[at].relative_offset)
             }
-            Lookup::MaxTimestamp => self
-                .max_timestamp
-                .map_or(0, |(_, offset)| u32::try_from(offset.0 - self.base.0).unwrap_or(0)),
+            Lookup::MaxTimestamp => self.newest_relative(),
         };
         let points = offset_index::parse_rising(&read(IndexKind::Offset)?);
         if self.files.is_pinned() {
@@ -126,28 +197,56 @@ impl LookupJob {
     /// Corrupt data, or what the disk reports.
     pub fn run(self) -> Result<Option<TimestampOffset>, ReadError> {
         self.written.clone().map_err(ReadError::Directory)?;
+        match self.lookup {
+            Lookup::AtLeast(target) => self.first_of_all(target),
+            Lookup::MaxTimestamp => self.largest_of_all(),
+        }
+    }
+
+    /// These sealed segments and the recent ones, where they have visible records with timestamps.
+    fn views<'a>(&'a self, sealed: &'a [Summary]) -> impl Iterator<Item = View> + 'a {
+        let sealed = &sealed[sealed.partition_point(|it| it.extent.end <= self.log_start)..];
+        let all = sealed.iter().map(View::of_sealed).chain(self.recent.iter().cloned());
+        all.take_while(|view| view.base < self.end).filter(|view| {
+            view.extent.end > self.log_start && view.extent.size > 0 && view.max_timestamp.is_some()
+        })
+    }
+
+    fn first_of_all(&self, target: Timestamp) -> Result<Option<TimestampOffset>, ReadError> {
+        let views = self.views(self.sealed.reaching(target));
+        let mut views = views.filter(|view| view.max_timestamp.is_some_and(|it| it.0 >= target));
+        views.find_map(|view| self.first(&view, target).transpose()).transpose()
+    }
+
+    fn largest_of_all(&self) -> Result<Option<TimestampOffset>, ReadError> {
+        let Some(newest) = self.sealed.newest() else { return self.largest_of(&[]) };
+        let found = self.largest_of(std::slice::from_ref(newest))?;
+        // Another sealed segment matters only if the record with that timestamp is not visible.
+        let is_final = match (found, newest.largest()) {
+            (_, None) => true,
+            (None, _) => false,
+            (Some(it), Some(max)) => {
+                it.timestamp > max || (it.timestamp == max && it.offset < newest.extent.end)
+            }
+        };
+        if is_final { Ok(found) } else { self.largest_of(self.sealed.all()) }
+    }
+
+    fn largest_of(&self, sealed: &[Summary]) -> Result<Option<TimestampOffset>, ReadError> {
+        let mut views: Vec<View> = self.views(sealed).collect();
+        // The largest first, of equal ones the oldest: mostly the first segment answers.
+        views.sort_by_key(|view| (Reverse(view.max_timestamp.map(|(max, _)| max)), view.base));
         let mut best: Option<TimestampOffset> = None;
-        for view in &self.views {
+        for view in &views {
             if let (Some(best), Some((max, _))) = (&best, view.max_timestamp)
                 && max <= best.timestamp
             {
                 break;
             }
-            match self.lookup {
-                Lookup::AtLeast(target) => {
-                    let found = self.first(view, target)?;
-                    if found.is_some() {
-                        return Ok(found);
-                    }
-                }
-                Lookup::MaxTimestamp => {
-                    let found = self.largest(view)?;
-                    if let Some(found) = found
-                        && best.is_none_or(|best| found.timestamp > best.timestamp)
-                    {
-                        best = Some(found);
-                    }
-                }
+            if let Some(found) = self.largest(view)?
+                && best.is_none_or(|best| found.timestamp > best.timestamp)
+            {
+                best = Some(found);
             }
         }
         Ok(best)

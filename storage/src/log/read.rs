@@ -18,6 +18,7 @@ use super::log::Log;
 use super::segment::{Index, Segment};
 use super::{AbortedTransaction, Cold, Damage, DirectoryFailed, LogSlice, ReadError};
 use crate::disk::FileRef;
+use crate::disk::empty::EmptyFile;
 use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
 use crate::unreadable;
@@ -26,7 +27,7 @@ use crate::unreadable;
 const HINTS: usize = 8;
 /// Bytes read at a time while walking headers.
 const WALK_BYTES: usize = 4096;
-/// What is brought into memory at a time for a cold reader.
+/// The most that is brought into memory for a cold reader before the size of its slice is known.
 const COLD_BYTES: u32 = 1 << 20;
 
 /// A smaller slice has every batch that fits, because a partial batch at its end costs little.
@@ -46,6 +47,8 @@ pub(super) struct Boundary {
 pub(super) struct Hints {
     list: [Option<Boundary>; HINTS],
     next: usize,
+    /// Base of the segment of the last slice.
+    last_segment: Offset,
 }
 
 impl Hints {
@@ -82,7 +85,8 @@ impl Found {
 impl Log {
     /// The bytes from the batch that holds `from` up to `end` (an exclusive offset: high watermark, last
     /// stable offset or log end), at most `max_bytes`; with `min_one_batch` the first batch is whole even
-    /// when it is larger. Empty when `from` is at or past `end`: what is staged is not out of range, for a follower of the leader
+    /// when it is larger, and without it such a slice may be empty.
+    /// Empty when `from` is at or past `end`: what is staged is not out of range, for a follower of the leader
     /// before may have it already. Never waits for a read from the disk.
     ///
     /// # Errors
@@ -104,10 +108,12 @@ impl Log {
         self.stop_buffering().map_err(ReadError::Directory)?;
         let end = end.min(self.written);
         if from >= end {
-            return Ok(self.empty_slice());
+            return Ok(empty_slice());
         }
-        let Some((at, file, found)) = self.locate(from)? else {
-            return Ok(self.empty_slice());
+        let (at, file, found) = match self.locate(from) {
+            Ok(Some(located)) => located,
+            Ok(None) => return Ok(empty_slice()),
+            Err(error) => return read_ahead(error, from, max_bytes, min_one_batch),
         };
         let segment = &self.segments[at];
         let end_position = if end == self.written || segment.end <= end {
@@ -123,7 +129,7 @@ impl Log {
         let first_batch_size = u32::try_from(found.header.batch_size()).unwrap_or(u32::MAX);
         if available < first_batch_size {
             // The batch goes past `end`: it is not to be seen yet.
-            return Ok(self.empty_slice());
+            return Ok(empty_slice());
         }
         let mut next = Some(end).filter(|_| available <= max_bytes);
         let mut len = available.min(max_bytes);
@@ -150,6 +156,7 @@ impl Log {
             let position = u32::try_from(found.position).unwrap_or(0) + len;
             self.hints.put(from, Boundary { offset: next, segment: segment.base, position });
         }
+        self.hints.last_segment = segment.base;
         self.has_lent_uncommitted |= end > self.high_watermark && self.tracker.is_some();
         Ok(LogSlice { file, pos: found.position, len, first_batch_size })
     }
@@ -157,8 +164,7 @@ impl Log {
     /// The work that reads and verifies a slice that is not in the page cache.
     #[must_use]
     pub fn cold_slice(&self, slice: &LogSlice) -> Cold {
-        let holds = |segment: &&Segment| segment.files.is_log(&slice.file);
-        match self.segments.iter().rfind(holds).filter(|_| self.tracker.is_some()) {
+        match self.segment_of(slice).filter(|_| self.tracker.is_some()) {
             Some(segment) => evicted(segment, self.written, slice.pos, slice.len),
             None => Cold::Range { file: Arc::clone(&slice.file), pos: slice.pos, len: slice.len },
         }
@@ -171,8 +177,11 @@ impl Log {
         (cause.kind() != io::ErrorKind::NotFound).then(|| failed("reading of", &self.dir, cause))
     }
 
-    fn empty_slice(&self) -> LogSlice {
-        LogSlice { file: self.writing.1.clone(), pos: 0, len: 0, first_batch_size: 0 }
+    /// The segment of a slice, which is usually the last one that was read.
+    fn segment_of(&self, slice: &LogSlice) -> Option<&Segment> {
+        let last = self.segment_index(self.hints.last_segment).map(|at| &self.segments[at]);
+        let mut candidates = last.into_iter().chain(self.segments.iter().rev());
+        (slice.len > 0).then(|| candidates.find(|it| it.files.is_log(&slice.file)))?
     }
 
     /// The batch that holds or follows `offset`, with its segment.
@@ -234,7 +243,7 @@ impl Log {
     /// # Errors
     /// Cold, corrupt, or a failing disk.
     pub fn offset_after(&self, slice: &LogSlice) -> Result<Offset, ReadError> {
-        let Some(segment) = self.segments.iter().rfind(|it| it.files.is_log(&slice.file)) else {
+        let Some(segment) = self.segment_of(slice) else {
             return Ok(self.written);
         };
         let end = slice.pos + u64::from(slice.len);
@@ -269,7 +278,8 @@ impl Log {
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
         let mut list = Vec::new();
         let first = self.segments.partition_point(|segment| segment.base <= from);
-        for segment in &self.segments[first.saturating_sub(1)..] {
+        for at in self.sealed.with_aborted(&self.segments, first.saturating_sub(1)) {
+            let segment = &self.segments[at];
             let on_disk;
             let aborted = match &segment.index {
                 Index::Memory(index) => index.aborted.as_slice(),
@@ -297,6 +307,39 @@ impl Log {
     }
 }
 
+fn empty_slice() -> LogSlice {
+    LogSlice { file: Arc::new(EmptyFile), pos: 0, len: 0, first_batch_size: 0 }
+}
+
+/// Widens the verification that the search for `offset` needs to what the read can return, which
+/// saves the reader a second visit to the pool. Nothing is verified for a batch that cannot fit.
+fn read_ahead(
+    mut error: ReadError,
+    offset: Offset,
+    max_bytes: u32,
+    min_one_batch: bool,
+) -> Result<LogSlice, ReadError> {
+    if let ReadError::Cold(Cold::Open(ColdFile { files, what })) = &mut error
+        && let ColdPart::Batches { extent, from, upto } = what
+    {
+        let mut bytes = [0; BATCH_OVERHEAD_BYTES];
+        if !min_one_batch
+            && let Some(file) = files.log()
+            && file.is_cached(*from, 1)
+            && file.read_at_nowait(&mut bytes, *from).is_ok_and(|count| count == bytes.len())
+            && let Ok(header) = BatchHeader::parse(&bytes)
+            && header.base_offset == offset
+            && let Ok(size) = u32::try_from(header.batch_size())
+            && size > max_bytes
+            && *from + u64::from(size) <= u64::from(extent.size)
+        {
+            return Ok(LogSlice { first_batch_size: size, ..empty_slice() });
+        }
+        *upto = (*upto).max(*from + u64::from(max_bytes.min(COLD_BYTES)));
+    }
+    Err(error)
+}
+
 fn cold(segment: &Segment, what: ColdPart) -> ReadError {
     ReadError::Cold(Cold::Open(ColdFile { files: segment.files.clone(), what }))
 }
@@ -310,6 +353,7 @@ fn floor_position(segment: &Segment, offset: Offset) -> Result<u64, ReadError> {
     let relative = segment.relative(offset);
     match segment.memory() {
         Some(index) => Ok(index.floor(relative).map_or(0, |point| u64::from(point.position))),
+        None if relative == 0 => Ok(0),
         None => search_index_file(segment, &|entry| entry.relative_offset > relative),
     }
 }
@@ -448,7 +492,7 @@ fn corrupt(segment: &Segment, suffix: &str, position: u64, what: String) -> Read
 }
 
 fn verification(segment: &Segment, log_end: Offset, from: u64, upto: u64) -> Cold {
-    let upto = upto.max(from + u64::from(COLD_BYTES));
+    let upto = upto.max(from + 1);
     let what = ColdPart::Batches { extent: segment.extent(log_end), from, upto };
     Cold::Open(ColdFile { files: segment.files.clone(), what })
 }

@@ -6,8 +6,9 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::Damage;
+use super::files::SegmentFiles;
 use super::producers::Producers;
-use super::segment::{IndexBytes, SavedEntries, Segment, SegmentFiles};
+use super::segment::{IndexBytes, SavedEntries, Segment};
 use super::verify::{Extent, Verifier};
 use crate::format::manifest::{Checksum, SegmentEntry};
 use crate::format::names::{
@@ -212,6 +213,7 @@ impl SegmentFiles {
             self.rebuild_indexes()?;
             bytes = self.read_unchecked(kind)?;
         }
+        self.set_checked(kind);
         Ok(bytes.unwrap_or_default())
     }
 
@@ -246,6 +248,10 @@ impl SegmentFiles {
         let entry = derived.entry;
         let replaced = derived.write(self)?;
         self.indexes_rebuilt(entry.counts());
+        let known = locked.manifest().segments.get(&self.base);
+        if entry.counts().aborted > 0 && known.is_none_or(|it| it.counts().aborted == 0) {
+            tracker.count_rebuilt_transaction_index();
+        }
         locked.update(|manifest| {
             manifest.segments.insert(self.base, entry);
         })?;

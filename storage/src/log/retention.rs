@@ -9,6 +9,7 @@ use super::LogJob;
 use super::io::Slot;
 use super::jobs::{self, Outcome};
 use super::log::Log;
+use super::sealed::Sealed;
 use super::segment::{Index, Segment};
 
 /// Segments that left the log and whose files are still there.
@@ -156,6 +157,7 @@ impl Log {
             self.snapshots.remove(&segment.base);
             self.graveyard.fresh.push(segment.base);
         }
+        self.sealed = Sealed::of(&self.segments);
         let first = self.segments[0].base;
         if first > self.log_start {
             self.log_start = first;

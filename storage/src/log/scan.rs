@@ -50,6 +50,8 @@ pub(super) struct Scanner<'a> {
     whole_from: u64,
     /// Bytes read at a time when whole batches are wanted.
     whole_window: usize,
+    /// Nothing is read ahead beyond this position.
+    ahead_end: u64,
     window: Vec<u8>,
     window_start: u64,
     /// Size of the last batch: tells how far to read ahead.
@@ -66,7 +68,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads the one header at `position`, without reading ahead.
     pub(super) fn header_at(file: &'a dyn File, position: u64, end: u64) -> io::Result<Step> {
-        Self { last_size: usize::MAX, ..Self::headers(file, position, end) }.step()
+        Self { ahead_end: position, ..Self::headers(file, position, end) }.step()
     }
 
     /// Walks whole batches, verifying checksums.
@@ -91,11 +93,17 @@ impl<'a> Scanner<'a> {
             end,
             whole_from,
             whole_window: WHOLE_WINDOW_BYTES,
+            ahead_end: end,
             window: Vec::new(),
             window_start: position,
             last_size: 0,
             last_position: position,
         }
+    }
+
+    /// Reads only the batches that are asked for from `position` on.
+    pub(super) fn stop_reading_ahead_at(&mut self, position: u64) {
+        self.ahead_end = position;
     }
 
     /// Where the next batch begins.
@@ -195,9 +203,15 @@ impl<'a> Scanner<'a> {
         if have < need as u64 {
             // Bounded by what the file holds: a wild length has been refused before.
             let left = usize::try_from(self.end - self.position).unwrap_or(usize::MAX);
-            self.window.resize(need.max(ahead).min(left), 0);
+            let useful = usize::try_from(self.ahead_end.saturating_sub(self.position));
+            let ahead = ahead.min(useful.unwrap_or(usize::MAX));
+            // The start of the batch is not read twice.
+            let kept = usize::try_from(have).unwrap_or(0);
+            self.window.drain(..self.window.len() - kept);
+            self.window.resize(need.max(ahead).min(left).max(kept), 0);
             self.window_start = self.position;
-            let mut read = self.file.read_at(&mut self.window, self.position);
+            let rest = self.file.read_at(&mut self.window[kept..], self.position + have);
+            let mut read = rest.map(|count| kept + count);
             if read.as_ref().is_err_and(unreadable::is_media_error) {
                 // The unreadable block may lie beyond this batch.
                 self.window.truncate(need);

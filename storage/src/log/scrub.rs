@@ -7,11 +7,12 @@ use protocol_compat::ids::Offset;
 
 use super::DirectoryFailed;
 use super::epochs::Epochs;
+use super::files::SegmentFiles;
 use super::jobs::failed;
 use super::log::Log;
 use super::reindex::IndexKind;
-use super::segment::SegmentFiles;
 use super::verify::{Extent, Verifier};
+use crate::format::manifest::Manifest;
 use crate::format::names::{
     EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST, PARTITION_METADATA, SNAPSHOT_SUFFIX,
 };
@@ -170,7 +171,8 @@ impl ScrubJob {
         if found != Ok(relevant(manifest.rules.epochs.clone())) {
             wrong.push((EPOCH_CHECKPOINT, epoch_checkpoint::encode(&manifest.rules.epochs)));
         }
-        let mut rebuilt = u32::from(read(MANIFEST)? != manifest.encode() && locked.invalidate());
+        let found = Manifest::parse(&read(MANIFEST)?).map(|it| it.encode());
+        let mut rebuilt = u32::from(found != Some(manifest.encode()) && locked.invalidate());
         for (name, text) in wrong {
             let path = dir.join(name);
             tracing::warn!(path = %path.display(), "rebuilding a damaged or missing file");

@@ -1,24 +1,16 @@
 //! One segment: a run of batches in a `.log` file, its indexes, and what the log must know of it without reading.
 
-use std::io;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogConfig;
-use super::reindex::IndexKind;
-use super::tracker::Tracker;
-use super::verify::{Extent, Unverified};
-use crate::disk::{FileRef, FileSystem, OpenMode};
-use crate::durable_offsets::lock;
-use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TXN_INDEX_SUFFIX};
+use super::files::SegmentFiles;
+use super::verify::Extent;
+use crate::format::offset_index;
 use crate::format::time_index::{self, TimeIndexEntry};
-use crate::format::txn_index::{self, AbortedTxn};
-use crate::format::{FormatError, offset_index};
+use crate::format::txn_index::AbortedTxn;
 
 /// The base offset of an [`IndexPoint`] that was read from a file, which does not hold it.
 const UNKNOWN: u32 = u32::MAX;
@@ -376,209 +368,6 @@ impl Segment {
             if let Some(index) = self.memory_mut() {
                 index.add_time(timestamp, relative);
             }
-        }
-    }
-}
-
-/// The files of a segment, opened when they are needed.
-///
-/// A mutex, as a pool thread opens files for a log that stays with its core; it is held for no IO but opening.
-#[derive(Debug)]
-pub(super) struct SegmentFiles {
-    pub(super) fs: Arc<dyn FileSystem>,
-    pub(super) dir: Arc<Path>,
-    pub(super) base: Offset,
-    pub(super) tracker: Option<Arc<Tracker>>,
-    open: Mutex<Open>,
-    unverified: Mutex<Unverified>,
-    /// The end of the last unverified range, so that reads of the tail take no lock.
-    unverified_end: AtomicU64,
-    /// Retention or a truncation is about to remove or change the files.
-    is_retired: AtomicBool,
-    /// The entries of the index files, if they were rebuilt while the log was open.
-    rebuilt: Mutex<Option<SavedEntries>>,
-}
-
-#[derive(Debug, Default)]
-struct Open {
-    log: Option<FileRef>,
-    index: Option<FileRef>,
-    aborted: Option<Arc<[AbortedTxn]>>,
-    used: bool,
-    /// Another segment has the names by now, or soon.
-    pinned: bool,
-}
-
-impl SegmentFiles {
-    pub(super) fn new(
-        fs: Arc<dyn FileSystem>,
-        dir: Arc<Path>,
-        base: Offset,
-        tracker: Option<Arc<Tracker>>,
-    ) -> Arc<Self> {
-        let (open, unverified, unverified_end, is_retired, rebuilt) = Default::default();
-        Arc::new(Self {
-            fs,
-            dir,
-            base,
-            tracker,
-            open,
-            unverified,
-            unverified_end,
-            is_retired,
-            rebuilt,
-        })
-    }
-
-    /// New handles for a segment of the same log.
-    pub(super) fn sibling(&self, base: Offset) -> Arc<Self> {
-        Self::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone())
-    }
-
-    pub(super) fn retire(&self) {
-        self.is_retired.store(true, Ordering::SeqCst);
-    }
-
-    /// Whether the files under these names may no longer be this segment's.
-    pub(super) fn is_obsolete(&self) -> bool {
-        self.is_retired.load(Ordering::SeqCst) || lock(&self.open).pinned
-    }
-
-    /// The first position in `range` that must be verified before it is served.
-    pub(super) fn first_unverified(&self, range: &Range<u64>) -> Option<u64> {
-        if range.start >= self.unverified_end.load(Ordering::Acquire) {
-            return None;
-        }
-        lock(&self.unverified).first_in(range)
-    }
-
-    pub(super) fn edit_unverified(&self, edit: impl FnOnce(&mut Unverified)) {
-        let mut ranges = lock(&self.unverified);
-        edit(&mut ranges);
-        self.unverified_end.store(ranges.end(), Ordering::Release);
-    }
-
-    pub(super) fn rebuilt(&self) -> Option<SavedEntries> {
-        *lock(&self.rebuilt)
-    }
-
-    /// Makes readers use the new index files.
-    pub(super) fn indexes_rebuilt(&self, entries: SavedEntries) {
-        let mut open = self.open();
-        if !open.pinned {
-            (open.index, open.aborted) = (None, None);
-            *lock(&self.rebuilt) = Some(entries);
-        }
-    }
-
-    pub(super) fn path(&self, suffix: &str) -> PathBuf {
-        self.dir.join(names::file_name(self.base, suffix))
-    }
-
-    fn open(&self) -> MutexGuard<'_, Open> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.used = true;
-        open
-    }
-
-    /// The records, if open.
-    pub(super) fn log(&self) -> Option<FileRef> {
-        self.open().log.clone()
-    }
-
-    /// The offset index, if open, and its number of entries, which is `points` unless it was rebuilt.
-    pub(super) fn index(&self, points: u32) -> Option<(FileRef, u32)> {
-        let open = self.open();
-        let rebuilt = self.rebuilt().and_then(|entries| u32::try_from(entries.points).ok());
-        Some((open.index.clone()?, rebuilt.unwrap_or(points)))
-    }
-
-    /// The aborted transactions, if read.
-    pub(super) fn aborted(&self) -> Option<Arc<[AbortedTxn]>> {
-        self.open().aborted.clone()
-    }
-
-    pub(super) fn is_log(&self, file: &FileRef) -> bool {
-        lock(&self.open).log.as_ref().is_some_and(|log| Arc::ptr_eq(log, file))
-    }
-
-    /// Closes the offset index if reopening it would verify it. Returns whether it did.
-    pub(super) fn close_index(&self) -> bool {
-        let mut open = self.open();
-        self.tracker.is_some() && !open.pinned && open.index.take().is_some()
-    }
-
-    pub(super) fn set_log(&self, file: FileRef) {
-        self.open().log = Some(file);
-    }
-
-    /// Opens the records. Blocks.
-    pub(super) fn open_log(&self) -> io::Result<FileRef> {
-        let mut open = self.open();
-        if let Some(file) = &open.log {
-            return Ok(file.clone());
-        }
-        let file = self.fs.open(&self.path(LOG_SUFFIX), OpenMode::ReadWrite)?;
-        open.log = Some(file.clone());
-        Ok(file)
-    }
-
-    /// Opens the offset index. Blocks.
-    pub(super) fn open_index(&self) -> io::Result<FileRef> {
-        if self.tracker.is_some() && self.open().index.is_none() {
-            self.read_index(IndexKind::Offset)?;
-        }
-        let mut open = self.open();
-        if let Some(file) = &open.index {
-            return Ok(file.clone());
-        }
-        let file = self.fs.open(&self.path(INDEX_SUFFIX), OpenMode::Read)?;
-        open.index = Some(file.clone());
-        Ok(file)
-    }
-
-    /// Reads the aborted transactions. Blocks.
-    pub(super) fn read_aborted(&self) -> io::Result<Arc<[AbortedTxn]>> {
-        let bytes = self.read_index(IndexKind::Transaction)?;
-        if self.is_obsolete() {
-            return self.aborted().ok_or_else(|| io::ErrorKind::NotFound.into());
-        }
-        let list = txn_index::parse(&bytes).map_err(|FormatError(text)| {
-            let path = self.path(TXN_INDEX_SUFFIX);
-            io::Error::new(io::ErrorKind::InvalidData, format!("{}: {text}", path.display()))
-        })?;
-        let list: Arc<[AbortedTxn]> = list.into();
-        self.open().aborted = Some(list.clone());
-        Ok(list)
-    }
-
-    /// Opens all that readers may ask for and keeps it open: the names are about to be another segment's. Blocks.
-    pub(super) fn pin(&self) -> io::Result<()> {
-        loop {
-            self.open_log()?;
-            self.open_index()?;
-            self.read_aborted()?;
-            // A rebuild of the indexes closes them again.
-            let mut open = self.open();
-            if open.log.is_some() && open.index.is_some() && open.aborted.is_some() {
-                open.pinned = true;
-                return Ok(());
-            }
-        }
-    }
-
-    /// Whether the names may be another segment's.
-    pub(super) fn is_pinned(&self) -> bool {
-        self.open().pinned
-    }
-
-    /// Closes the files if nothing asked for them since the last call.
-    pub(super) fn close_if_idle(&self) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.used || open.pinned {
-            open.used = false;
-        } else {
-            *open = Open::default();
         }
     }
 }

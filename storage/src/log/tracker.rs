@@ -2,6 +2,9 @@
 //!
 //! Jobs add a statement to the manifest after it has become true on disk, and remove it before
 //! they make it false. Everything that takes the lock may block and is for pool threads.
+//!
+//! A segment's entry is appended to the file. Every other change replaces the file, so each prefix
+//! of its lines is true: see [`crate::format::manifest`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +17,7 @@ use super::DirectoryFailed;
 use super::evidence::{self, Evidence};
 use super::jobs::failed;
 use crate::checkpointer::Checkpoints;
-use crate::disk::FileSystem;
+use crate::disk::{FileSystem, OpenMode};
 use crate::durable_offsets::{Recorded, SharedOffsets, lock};
 use crate::format::manifest::{
     GENERATION_STEP_END, HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation,
@@ -62,10 +65,28 @@ impl Home {
 #[derive(Debug)]
 struct State {
     manifest: Manifest,
+    /// A copy of the manifest's rules that readers share.
+    rules: Arc<HeaderRules>,
+    /// `None` until this process has replaced the file, which may end in a torn line.
+    file: Option<FileSize>,
     /// The file differs from `manifest`.
     is_dirty: bool,
     /// The directory may belong to another log now.
     is_detached: bool,
+}
+
+impl State {
+    fn share_rules(&mut self) {
+        if *self.rules != self.manifest.rules {
+            self.rules = Arc::new(self.manifest.rules.clone());
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FileSize {
+    first_line: u64,
+    appended: u64,
 }
 
 #[derive(Debug)]
@@ -73,6 +94,7 @@ pub(crate) struct Tracker {
     pub(crate) home: Home,
     pub(crate) offsets: Arc<SharedOffsets>,
     state: Mutex<State>,
+    rebuilt_transaction_indexes: AtomicU64,
 }
 
 /// Exclusive access to the manifest and to the files that it describes.
@@ -96,8 +118,9 @@ impl Tracker {
         let name = names::partition_dir(&home.partition.topic, home.partition.partition);
         manifest.name_crc.get_or_insert_with(|| evidence::name_crc(&name));
         let is_dirty = evidence.manifest.as_ref() != Some(&manifest);
-        let state = State { manifest, is_dirty, is_detached: false };
-        Arc::new(Self { home, offsets, state: Mutex::new(state) })
+        let rules = Arc::new(manifest.rules.clone());
+        let state = Mutex::new(State { manifest, rules, file: None, is_dirty, is_detached: false });
+        Arc::new(Self { home, offsets, state, rebuilt_transaction_indexes: AtomicU64::new(0) })
     }
 
     /// Makes the log directory record this log's offsets.
@@ -119,8 +142,24 @@ impl Tracker {
         Ok(Locked { tracker: self, state })
     }
 
-    pub(super) fn rules(&self) -> HeaderRules {
-        lock(&self.state).manifest.rules.clone()
+    pub(super) fn rules(&self) -> Arc<HeaderRules> {
+        Arc::clone(&lock(&self.state).rules)
+    }
+
+    /// Makes the next update leave a file of one line, all of which earlier releases read.
+    pub(super) fn stop_appending(&self) {
+        let mut state = lock(&self.state);
+        state.is_dirty |= state.file.take().is_some_and(|size| size.appended > 0);
+    }
+
+    /// Notes that a rebuild found aborted transactions in a segment that was known to have none.
+    pub(super) fn count_rebuilt_transaction_index(&self) {
+        self.rebuilt_transaction_indexes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Never blocks.
+    pub(super) fn rebuilt_transaction_indexes(&self) -> u64 {
+        self.rebuilt_transaction_indexes.load(Ordering::SeqCst)
     }
 
     pub(super) fn entry(&self, base: Offset) -> Option<SegmentEntry> {
@@ -145,6 +184,7 @@ impl Tracker {
         self.offsets.set(offsets.truncated(end));
         state.is_dirty |= manifest != state.manifest;
         state.manifest = manifest;
+        state.share_rules();
         state.is_dirty
     }
 
@@ -230,23 +270,74 @@ impl Locked<'_> {
         &mut self,
         edit: impl FnOnce(&mut Manifest),
     ) -> Result<bool, DirectoryFailed> {
-        let Tracker { home, offsets, .. } = self.tracker;
         let State { manifest, is_dirty, .. } = &mut *self.state;
         let before = manifest.clone();
         edit(manifest);
         *is_dirty |= *manifest != before;
+        self.state.share_rules();
+        self.replace_if_dirty()
+    }
+
+    /// Durably records a segment, or a longer prefix of one. Returns as [`Locked::update`] does.
+    pub(super) fn add_segment(
+        &mut self,
+        base: Offset,
+        entry: SegmentEntry,
+    ) -> Result<bool, DirectoryFailed> {
+        let Tracker { home, offsets, .. } = self.tracker;
+        let State { manifest, file, is_dirty, .. } = &mut *self.state;
+        let is_known = manifest.segments.insert(base, entry) == Some(entry);
+        if is_known && manifest.offsets.flushed >= entry.end {
+            return self.replace_if_dirty();
+        }
+        manifest.offsets.flushed = manifest.offsets.flushed.max(entry.end);
+        // The file is replaced when it has doubled, so the cost of that is constant per line.
+        let was_dirty = std::mem::replace(is_dirty, true);
+        if let Some(size) = file.as_mut().filter(|it| !was_dirty && it.appended < it.first_line) {
+            manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
+            let (path, line) = (home.dir.join(MANIFEST), manifest.encode_addition(base, &entry));
+            let len = line.len() as u64;
+            if append(&*home.fs, &path, size.first_line + size.appended, line)
+                .map_err(|cause| failed("writing of", &path, cause))?
+            {
+                size.appended += len;
+                *is_dirty = false;
+                offsets.raise(manifest.offsets);
+            }
+        }
+        self.replace_if_dirty()
+    }
+
+    fn replace_if_dirty(&mut self) -> Result<bool, DirectoryFailed> {
+        let Tracker { home, offsets, .. } = self.tracker;
+        let State { manifest, file, is_dirty, .. } = &mut *self.state;
         if !*is_dirty {
             return Ok(false);
         }
         manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
-        let path = home.dir.join(MANIFEST);
-        small_files::replace(&*home.fs, &path, manifest.encode())
+        let (path, line) = (home.dir.join(MANIFEST), manifest.encode());
+        let size = FileSize { first_line: line.len() as u64, appended: 0 };
+        small_files::replace(&*home.fs, &path, line)
             .map_err(|cause| failed("writing of", &path, cause))?;
-        *is_dirty = false;
+        (*is_dirty, *file) = (false, Some(size));
         offsets.raise(manifest.offsets);
         offsets.set_generation(manifest.generation);
         Ok(true)
     }
+}
+
+/// Durably appends to a file of `size` bytes. Returns false if the file is missing, has another
+/// size or has an unreadable block, so that it must be replaced.
+fn append(fs: &dyn FileSystem, path: &Path, size: u64, line: Vec<u8>) -> io::Result<bool> {
+    let file = match fs.open(path, OpenMode::ReadWrite) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        opened => opened?,
+    };
+    if file.size()? != size || file.read_at(&mut [0], size - 1).is_err() {
+        return Ok(false);
+    }
+    file.write_all_at(&[line.into()], size)?;
+    file.sync_data().map(|()| true)
 }
 
 /// A step that differs between processes, so that none repeats a generation that a crash undid.

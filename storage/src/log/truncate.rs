@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use protocol_compat::ids::Offset;
 
 use super::evidence::{self, Evidence};
+use super::files::SegmentFiles;
 use super::jobs::{self, failed};
 use super::load::{self, Loaded};
 use super::scan::{Scanner, Step};
-use super::segment::SegmentFiles;
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};

@@ -3,19 +3,23 @@
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START};
 use protocol_compat::ids::{LeaderEpoch, Offset};
+use rustix::fs::Advice;
 
 use super::Damage;
+use super::files::SegmentFiles;
 use super::scan::{Scanner, Step, read_pieces};
-use super::segment::SegmentFiles;
 use crate::disk::File;
 use crate::format::manifest::{Checksum, HeaderRules};
 use crate::format::names::LOG_SUFFIX;
 
 /// A reader's batches are checksummed in pieces that stay in the CPU cache.
 const WINDOW_BYTES: usize = 256 << 10;
+/// A reader that asks for less is one of many, and the kernel must not read ahead for it.
+const SEQUENTIAL_BYTES_MIN: u64 = 256 << 10;
 /// The unit in which a failed sync loses data.
 const SECTOR_BYTES: usize = 512;
 
@@ -69,7 +73,7 @@ pub(super) struct Verifier<'a> {
     file: &'a dyn File,
     scanner: Scanner<'a>,
     path: PathBuf,
-    rules: HeaderRules,
+    rules: Arc<HeaderRules>,
     extent: Extent,
     /// The offset after the previous batch; unknown at a start within the segment.
     previous: Option<Offset>,
@@ -120,6 +124,7 @@ impl<'a> Verifier<'a> {
 
     /// Verifies every batch that starts before `upto`. Returns the position after the last one.
     pub(super) fn run_to(mut self, upto: u64) -> io::Result<u64> {
+        self.scanner.stop_reading_ahead_at(upto);
         while self.position() < upto {
             if self.next_batch()?.is_none() {
                 return Ok(u64::from(self.extent.size));
@@ -221,8 +226,10 @@ impl SegmentFiles {
     pub(super) fn verify(&self, extent: Extent, range: Range<u64>) -> io::Result<()> {
         let file = self.open_log()?;
         if let Some(fd) = file.fd() {
-            // The kernel then reads further ahead while the records are sent.
-            let _ = rustix::fs::fadvise(fd, 0, None, rustix::fs::Advice::Sequential);
+            // For a large read, the kernel reads further ahead while the records are sent.
+            let is_large = range.end.saturating_sub(range.start) >= SEQUENTIAL_BYTES_MIN;
+            let advice = if is_large { Advice::Sequential } else { Advice::Random };
+            let _ = rustix::fs::fadvise(fd, 0, None, advice);
         }
         let verifier = Verifier::new(&*file, self, extent, range.start).with_window(WINDOW_BYTES);
         let verified = match verifier.run_to(range.end) {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::ahead::STEP_MAX;
+use super::files::SegmentFiles;
 use super::io::Slot;
 use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced, failed};
 use super::log::{Front, Log, PendingSave};
-use super::segment::{Index, SegmentFiles};
+use super::segment::Index;
 use super::staging::Unit;
-use super::truncate::Truncation;
+use super::truncate::{Cut, Truncation};
 use super::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone, OpenArgs, zeros};
-use crate::disk::FileRef;
 use crate::format::manifest::HeaderRules;
 use crate::format::names::LOG_SUFFIX;
 
@@ -61,6 +61,7 @@ impl Log {
             return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || settle.run())));
         }
         if can_write {
+            let Some(file) = self.writing.1.log_for_write() else { return Some(self.open_job()) };
             let mut unit = self.staging.pop()?;
             let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
             if self.is_journaling() {
@@ -70,11 +71,7 @@ impl Log {
             }
             self.buffer.prepend_to(&mut unit);
             self.front = Front::Write { end: unit.end, segment: unit.segment, bytes };
-            return Some(LogIo::Write {
-                file: self.writing.1.clone(),
-                pos: u64::from(unit.position),
-                chunks: unit.chunks,
-            });
+            return Some(LogIo::Write { file, pos: u64::from(unit.position), chunks: unit.chunks });
         }
         let next = self.segments.iter().rev().take_while(|segment| !segment.created).last()?;
         if self.journaled.is_pinned() {
@@ -99,6 +96,17 @@ impl Log {
             jobs::sync_segments(&unsynced)?;
             jobs::roll(&files, reserve)
         })))
+    }
+
+    /// Reopens the segment that is written to. The outcome does not hold the file, so that the
+    /// outcomes that wait for a busy core cannot exhaust the descriptors.
+    fn open_job(&mut self) -> LogIo {
+        let files = Arc::clone(&self.writing.1);
+        self.front = Front::Job;
+        LogIo::Job(LogJob::new("open", Slot::Front, move || match files.open_log() {
+            Ok(_) => Ok(Outcome::Settled),
+            Err(cause) => Err(failed("opening of", &files.path(LOG_SUFFIX), files.explain(cause))),
+        }))
     }
 
     /// The unsynced full segments in the range where the manifest allows gaps. They must be durable
@@ -164,30 +172,43 @@ impl Log {
         if self.syncing.is_some() || self.written <= self.flushed || !is_written {
             return None;
         }
-        let (target, file) = self.oldest_unsynced()?;
+        if std::mem::take(&mut self.is_sync_deferred) {
+            return None;
+        }
+        let (target, files) = self.oldest_unsynced();
         self.syncing = Some(target);
-        Some(LogIo::Sync { file })
+        if let Some((file, lease)) = files.log().and_then(|file| Some((file, files.lease()?))) {
+            self.sync_lease = Some(lease);
+            return Some(LogIo::Sync { file });
+        }
+        // A job holds no descriptor while it waits for its turn.
+        Some(LogIo::Job(LogJob::new("sync", Slot::Sync, move || {
+            Ok(Outcome::Synced(files.sync().map_err(|cause| match cause.kind() {
+                io::ErrorKind::NotFound => files.explain(cause),
+                _ => cause,
+            })))
+        })))
     }
 
-    /// The file that holds the first data which is not durable, and up to where a sync of it reaches.
-    fn oldest_unsynced(&mut self) -> Option<(Offset, FileRef)> {
+    /// The segment that holds the first data which is not durable, and up to where a sync of it reaches.
+    fn oldest_unsynced(&self) -> (Offset, Arc<SegmentFiles>) {
         let at = self.segments.partition_point(|segment| segment.base <= self.flushed);
         // Segments may have been deleted before they were synced: then the first one that is left.
         let segment = &self.segments[at.saturating_sub(1)];
-        if segment.base == self.writing.0 {
-            return Some((self.written, self.writing.1.clone()));
-        }
-        // Open since it was written or verified, except where a sync comes minutes later.
-        match segment.files.open_log() {
-            Ok(file) => Some((segment.end, file)),
-            Err(cause) => {
-                let error = failed("opening of", &segment.files.path(LOG_SUFFIX), cause);
-                // Without descriptors it is asked again with the next work.
-                if !error.is_shortage() {
-                    self.die(error);
-                }
-                None
-            }
+        let end = if segment.base == self.writing.0 { self.written } else { segment.end };
+        (end, Arc::clone(&segment.files))
+    }
+
+    /// Spares the cache the sync of a segment that a sync up to `target` has covered completely.
+    fn mark_synced(&self, target: Offset) {
+        let at = self.segments.partition_point(|segment| segment.base < target);
+        let Some(segment) = at.checked_sub(1).map(|at| &self.segments[at]) else { return };
+        let is_covered = match segment.base == self.writing.0 {
+            true => self.written == target && !matches!(self.front, Front::Write { .. }),
+            false => segment.end == target,
+        };
+        if is_covered {
+            segment.files.set_dirty(false);
         }
     }
 
@@ -237,7 +258,7 @@ impl Log {
     /// Snapshots before `upto` that stand at no segment's base: those of earlier checkpoints.
     fn needless_snapshots(&self, upto: Offset) -> Vec<Offset> {
         self.snapshots
-            .range(..upto)
+            .range(self.tidy_snapshots_end.min(upto)..upto)
             .copied()
             .filter(|offset| self.segment_index(*offset).is_none())
             .collect()
@@ -271,8 +292,15 @@ impl Log {
         let created = self.segments.iter().filter(|segment| segment.created);
         let segments = created.map(|segment| segment.extent(self.written)).collect();
         let (tracker, high_watermark) = (self.tracker.clone(), self.high_watermark_before_cut);
+        // The reloaded log has new handles, which know nothing of a failed writeback.
+        let unsynced = self.segments.iter().rev().take_while(|it| it.end > self.flushed);
+        let unsynced: Vec<_> = unsynced
+            .filter(|it| tracker.is_some() && matches!(cut, Cut::To(end) if it.base < end))
+            .map(|it| Arc::clone(&it.files))
+            .collect();
         let work = Truncation { fs, dir, tracker, config, args, cut, segments, high_watermark };
         Some(LogIo::Job(LogJob::new("truncate", Slot::Front, move || {
+            jobs::sync_segments(&unsynced)?;
             work.run().map(|loaded| Outcome::Reloaded(Box::new(loaded)))
         })))
     }
@@ -313,15 +341,18 @@ impl Log {
             debug_assert!(false, "no sync was out");
             return Ok(());
         };
+        self.sync_lease = None;
         if let Err(cause) = result {
-            let path = self.dir.clone();
-            return Err(self.die(failed("sync of data in", &path, cause)));
+            let error = failed("sync of data in", &self.dir, cause);
+            self.is_sync_deferred = error.is_shortage();
+            return if self.is_sync_deferred { Ok(()) } else { Err(self.die(error)) };
         }
         if self.dead.is_some() {
             // The kernel has told the failure to another call: that this one went well says nothing.
             return Ok(());
         }
         self.flushed = self.flushed.max(target);
+        self.mark_synced(target);
         self.advance_durable();
         self.publish_offsets();
         if let Some((low, high)) = self.sync_wanted {
@@ -341,18 +372,19 @@ impl Log {
             Slot::Front => self.front = Front::Idle,
             Slot::Back => self.background_busy = false,
             Slot::Ahead => self.ahead.busy = false,
-            Slot::Clean => {}
+            Slot::Sync | Slot::Clean => {}
         }
         let outcome = done.result.map_err(|error| self.die(error))?;
         match outcome {
             Outcome::Reserved(taken) => self.ahead.refused |= !taken,
-            Outcome::Rolled(file, reserved) => {
+            Outcome::Synced(result) => self.sync_done(result)?,
+            Outcome::Rolled(reserved) => {
                 let first = self.segments.partition_point(|segment| segment.created);
                 if let Some(segment) = self.segments.get_mut(first) {
                     segment.created = true;
                     segment.reserved = reserved;
                     segment.overallocated = reserved > 0;
-                    self.writing = (segment.base, file);
+                    self.writing = (segment.base, Arc::clone(&segment.files));
                 }
             }
             Outcome::Saved(saved) => self.saved(saved),
@@ -362,7 +394,7 @@ impl Log {
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
             Outcome::Reloaded(loaded) => {
                 self.cut = None;
-                self.reload(*loaded).map_err(|error| self.die(error))?;
+                self.reload(*loaded);
             }
         }
         Ok(())
@@ -373,6 +405,7 @@ impl Log {
             self.snapshots.remove(&offset);
         }
         self.snapshots.extend(saved.snapshot);
+        self.tidy_snapshots_end = saved.upto;
         if let Some(segment) = self.segment_mut(saved.segment) {
             if saved.sealed {
                 segment.index = Index::of_files(saved.entries);
@@ -385,6 +418,7 @@ impl Log {
             self.recovery_mark = saved.mark;
         }
         if saved.sealed {
+            self.sealed.extend(&self.segments);
             self.retention_after_seal();
         }
     }
@@ -468,8 +502,10 @@ impl Log {
             }
             for segment in self.segments.iter().filter(|segment| segment.end > self.flushed) {
                 let path = segment.files.path(LOG_SUFFIX);
-                let sync = || segment.files.open_log()?.sync_data();
-                sync().map_err(|cause| failed("sync of", &path, cause))?;
+                segment.files.sync().map_err(|cause| failed("sync of", &path, cause))?;
+            }
+            if let Some(tracker) = &self.tracker {
+                tracker.stop_appending();
             }
             let old_snapshots = self.needless_snapshots(self.staged);
             let active = self.segments.last_mut().expect("a log has a segment");

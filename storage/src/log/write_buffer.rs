@@ -14,7 +14,8 @@ use super::segment::Segment;
 use super::staging::Unit;
 use super::verify::Extent;
 use super::{DirectoryFailed, Log, LogIo};
-use crate::disk::File;
+use crate::disk::FileRef;
+use crate::disk::open_files::Lease;
 
 /// The most appends that one write takes.
 const CHUNKS_MAX: usize = 128;
@@ -25,6 +26,8 @@ const TICKS_AFTER_READ: u8 = 2;
 pub(super) struct WriteBuffer {
     chunks: Vec<Bytes>,
     bytes: usize,
+    /// The segment, which stays open while there are chunks.
+    file: Option<(FileRef, Lease)>,
     /// The offset and the segment position of the first chunk.
     start: Offset,
     position: u32,
@@ -41,7 +44,7 @@ impl WriteBuffer {
     }
 
     pub(super) fn clear(&mut self) {
-        (self.chunks, self.bytes) = (Vec::new(), 0);
+        (self.chunks, self.bytes, self.file) = (Vec::new(), 0, None);
     }
 
     pub(super) fn tick(&mut self) {
@@ -58,8 +61,9 @@ impl WriteBuffer {
     }
 
     /// Blocks like an inline append.
-    pub(super) fn write_to(&self, file: &dyn File) -> io::Result<()> {
-        if self.is_empty() { Ok(()) } else { file.write_all_at(&self.chunks, self.position.into()) }
+    pub(super) fn write(&self) -> io::Result<()> {
+        let Some((file, _)) = &self.file else { return Ok(()) };
+        file.write_all_at(&self.chunks, self.position.into())
     }
 }
 
@@ -88,7 +92,8 @@ impl Log {
             && self.front == Front::Idle
             && self.sync_wanted.is_none()
             && self.refusal().is_none()
-            && self.can_write_staged();
+            && self.can_write_staged()
+            && self.hold_file_for_buffer();
         let Some(mut unit) = is_allowed.then(|| self.staging.pop()).flatten() else { return false };
         let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
         self.keep_for_journal(&unit, bytes);
@@ -102,6 +107,15 @@ impl Log {
         true
     }
 
+    /// Returns false if the segment is closed, or too many logs hold their files already.
+    fn hold_file_for_buffer(&mut self) -> bool {
+        if self.buffer.file.is_none() {
+            let files = &self.writing.1;
+            self.buffer.file = files.lease().and_then(|it| Some((files.log_for_write()?, it)));
+        }
+        self.buffer.file.is_some()
+    }
+
     pub(super) fn is_buffer_due(&self) -> bool {
         self.sync_wanted.is_some()
             || self.buffer.idle_ticks > 1
@@ -112,10 +126,7 @@ impl Log {
 
     /// The write that empties the buffer. No other write may be in flight.
     pub(super) fn next_buffered_write(&mut self) -> Option<LogIo> {
-        if self.buffer.is_empty() {
-            return None;
-        }
-        let (segment, file) = self.writing.clone();
+        let (segment, file) = (self.writing.0, self.buffer.file.as_ref()?.0.clone());
         self.front = Front::Write { end: self.written, segment, bytes: 0 };
         let (pos, chunks) = (self.buffer.position.into(), self.buffer.chunks.clone());
         Some(LogIo::Write { file, pos, chunks })
@@ -123,7 +134,7 @@ impl Log {
 
     /// Writes the buffer at once. A write in flight may have the same bytes, which is harmless.
     pub(super) fn write_buffered(&self) -> Result<(), DirectoryFailed> {
-        self.buffer.write_to(&*self.writing.1).map_err(|cause| failed("write to", &self.dir, cause))
+        self.buffer.write().map_err(|cause| failed("write to", &self.dir, cause))
     }
 
     /// Completes the segment for a reader. Later appends go through the disk engine, which keeps

@@ -51,7 +51,7 @@ pub use engine::SimEngine;
 use self::image::{SECTOR, SyncPoint};
 use self::names::{Ino, Tree};
 use self::rng::Rng;
-use super::{DirEntry, File, FileRef, FileSystem, OpenMode};
+use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
 
 /// Largest file: keeps a wild position from taking all memory.
 const FILE_BYTES_MAX: u64 = 1 << 32;
@@ -134,6 +134,7 @@ impl fmt::Debug for Preemption {
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
+    open_files: Arc<OpenFiles>,
 }
 
 impl SimDisk {
@@ -159,6 +160,7 @@ impl SimDisk {
                 preemption: None,
                 transfers: None,
             })),
+            open_files: Arc::default(),
         }
     }
 
@@ -340,6 +342,10 @@ impl FileSystem for SimDisk {
             path: path.to_owned(),
             writable: mode != OpenMode::Read,
         }))
+    }
+
+    fn open_files(&self) -> Option<&Arc<OpenFiles>> {
+        Some(&self.open_files)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {

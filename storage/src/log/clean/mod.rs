@@ -18,7 +18,6 @@ mod transactions;
 mod work;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,6 +31,7 @@ use super::io::Slot;
 use super::jobs::Outcome;
 use super::log::Log;
 use super::read::Hints;
+use super::sealed::Sealed;
 use super::segment::{Index, Segment};
 use super::{LogIo, LogJob};
 use crate::format::manifest::SegmentEntry;
@@ -398,11 +398,7 @@ impl Log {
             }
             swap::replace(&*fs, &dir, &bases)?;
             if let Some(locked) = &mut locked {
-                locked.update(|manifest| {
-                    manifest
-                        .segments
-                        .insert(base, SegmentEntry { end, size, max_timestamp, indexes });
-                })?;
+                locked.add_segment(base, SegmentEntry { end, size, max_timestamp, indexes })?;
             }
             Ok(Outcome::Cleaner(Cleaner::Replaced))
         }))
@@ -416,9 +412,14 @@ impl Log {
                 let part = |segment: &&Segment| segment.base < filter.mapped_to;
                 let facts: Vec<Facts> =
                     self.segments.iter().take_while(part).map(Facts::of).collect();
-                let bases =
-                    |group: Range<usize>| facts[group].iter().map(|segment| segment.base).collect();
-                running.groups = plan::group(&facts, &self.config).into_iter().map(bases).collect();
+                // The swap pins two files of each segment of a group.
+                let cache = self.writing.1.cache();
+                let max = cache.map_or(usize::MAX, |cache| (cache.capacity() / 8).max(2));
+                let groups = plan::group(&facts, &self.config).into_iter();
+                running.groups = groups
+                    .flat_map(|group| facts[group].chunks(max))
+                    .map(|group| group.iter().map(|segment| segment.base).collect())
+                    .collect();
                 running.phase = Phase::Clean(filter);
             }
             Cleaner::Group(Some(cleaned), rest) => running.phase = Phase::Replace(cleaned, rest),
@@ -488,6 +489,7 @@ impl Log {
         let delay_ms = self.config.file_delete_delay_ms;
         self.graveyard.renamed(bases, Timestamp(self.now.0.saturating_add(delay_ms)));
         self.segments.splice(first..first + bases.len(), [segment]);
+        self.sealed = Sealed::of(&self.segments);
         self.rewrites += 1;
         // They say where in the old files batches begin.
         self.hints = Hints::default();

@@ -19,9 +19,9 @@ use crate::disk::FileRef;
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index;
 use crate::format::txn_index::AbortedTxn;
+use crate::log::files::SegmentFiles;
 use crate::log::jobs::{Outcome, failed};
 use crate::log::reindex::IndexKind;
-use crate::log::segment::SegmentFiles;
 use crate::log::verify::{Extent, Verifier};
 use crate::log::{Damage, DirectoryFailed};
 

@@ -14,6 +14,7 @@ use super::compaction::{Pairs, order};
 use super::node::{Fallible, NOW, Node, ROOT, config, formatted};
 use super::power_loss::{Dice, seeds};
 use super::testkit::{DIR, marker};
+use crate::disk::FileSystem;
 use crate::disk::sim::{Call, Fault, PowerLoss, SimDisk};
 use crate::log::{CleanupPolicy, Durability, LogConfig, OfflineDir};
 
@@ -87,6 +88,9 @@ impl Workload {
             }
         }
         self.log_start.1 = self.log_start.1.max(node.log.log_start_offset());
+        if self.dice.chance(20) {
+            node.disk.open_files().expect("a cache").shrink_to(0);
+        }
         node.log.run_blocking()?;
         if self.dice.chance(70) {
             let is_fsync = self.config.durability == Durability::Fsync;
@@ -173,6 +177,9 @@ fn run(seed: u64) {
     for _ in 0..8 {
         let tool = OfflineDir::read(Arc::new(disk.clone()), ROOT.as_ref()).expect("opened");
         assert_eq!(tool.inspect(DIR.as_ref()).expect("read").damage, []);
+        if work.dice.chance(50) {
+            disk.open_files().expect("a cache").set_capacity(4);
+        }
         let mut node = Node::start(&disk, work.config.clone()).expect("no damage");
         work.check(&mut node);
         work.arm(&disk, 200);

@@ -333,7 +333,17 @@ fn run(seed: u64) {
         let mut process = world.start(cores, bytes).expect("no record is lost or damaged");
         process.check_segments();
         process.world.arm(400);
-        let ended = (0..120).try_for_each(|_| process.step()).and_then(|()| process.stop());
+        let cache = Arc::clone(process.world.disk.open_files().expect("a cache"));
+        if process.world.dice.chance(50) {
+            cache.set_capacity(4);
+        }
+        let step = |_| {
+            if process.world.dice.chance(10) {
+                cache.shrink_to(0);
+            }
+            process.step()
+        };
+        let ended = (0..120).try_for_each(step).and_then(|()| process.stop());
         world.crash(ended);
         while world.dice.chance(30) {
             world.arm(24);

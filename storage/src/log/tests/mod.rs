@@ -7,6 +7,7 @@ mod compaction_model;
 mod copy_model;
 mod damage;
 mod directory_crash;
+mod growth;
 mod journal_crash;
 mod node;
 mod power_loss;
