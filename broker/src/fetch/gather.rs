@@ -97,10 +97,12 @@ impl Visits {
     /// Visits the partitions at these positions, and reads no more than the response has room for.
     pub(super) async fn visit(&mut self, visitor: Visitor<'_>, positions: &[usize]) {
         let (mut budget, mut granted) = (Budget::new(visitor.rules.max_bytes), 0);
+        let cache = visitor.core.shared.fs.open_files();
+        let files_max = cache.map_or(usize::MAX, |cache| cache.files_per_response());
         let allowed = positions.iter().filter(|at| self.states[**at] != State::Denied);
         let first_round = allowed.enumerate().map(|(count, at)| {
             let grant = budget.reserve(limit(&self.planned[*at].partition), false);
-            (*at, grant.filter(|_| count < ROUND_GRANTS_MAX))
+            (*at, grant.filter(|_| count < ROUND_GRANTS_MAX.min(files_max)))
         });
         let mut round: Vec<Grant> = first_round.collect();
         let mut visitor = visitor;
@@ -109,6 +111,10 @@ impl Visits {
             granted += round.iter().filter(|(_, grant)| grant.is_some()).count();
             visitor.rules.is_again = true;
             round = self.next_round(visitor.rules.max_bytes);
+            if !round.is_empty() {
+                let held = self.reads.iter().filter(|read| read.slice.is_some()).count();
+                round.truncate(files_max.saturating_sub(held));
+            }
         }
     }
 

@@ -5,6 +5,7 @@
 pub mod cleaner;
 pub(crate) mod confirm;
 mod cordon;
+pub(crate) mod descriptors;
 mod maintenance;
 pub(crate) mod replicas;
 pub(crate) mod set_aside;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use controller::bootstrap::NodeIdentity;
 use controller::image::topics::{DIRECTORY_WITHDRAWN, is_directory};
@@ -49,6 +50,8 @@ pub struct Directories {
     unreadable: Vec<PathBuf>,
     /// Partitions that were there at the start, once [`Directories::set_strays_aside`] has been asked those that the metadata knows.
     found: Vec<(DirectoryId, FoundPartition)>,
+    /// Positions in `found`, ordered by partition. Built when the first log is opened.
+    found_by_name: OnceLock<Vec<usize>>,
     /// Told when one fails.
     failed: Notify,
     reconciled_offset: i64,
@@ -212,6 +215,7 @@ impl Directories {
             list,
             unreadable,
             found,
+            found_by_name: OnceLock::new(),
             failed: Notify::new(),
             reconciled_offset: -1,
             outdated_epoch: None,
@@ -342,10 +346,9 @@ impl Directories {
             // Somebody has moved it by hand, or the controller's word on a move did not come.
             return Ok(self.holder(&partition, request.topic_id).unwrap_or(assigned));
         }
-        let found = self.found.iter().find(|(_, found)| {
+        let name = TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
+        let found = self.found_as(&name).find(|(_, found)| {
             found.kind == PartitionDirKind::Current
-                && *found.partition.topic == *request.topic
-                && found.partition.partition == request.index
                 // Another topic had the name before.
                 && found.topic_id.is_none_or(|id| id == request.topic_id)
         });
@@ -357,6 +360,22 @@ impl Directories {
             .filter(online)
             .min_by_key(|it| (it.is_cordoned(), it.partitions.load(Ordering::Relaxed)))
             .ok_or(OpenError::AllOffline)
+    }
+
+    /// The directories of this name that were there at the start.
+    fn found_as<'a>(
+        &'a self,
+        name: &'a TopicPartition,
+    ) -> impl Iterator<Item = &'a (DirectoryId, FoundPartition)> {
+        let name_at = |at: &usize| self.found.get(*at).map(|(_, found)| &found.partition);
+        let order = self.found_by_name.get_or_init(|| {
+            let mut order: Vec<usize> = (0..self.found.len()).collect();
+            order.sort_by_key(name_at);
+            order
+        });
+        let first = order.partition_point(|at| name_at(at) < Some(name));
+        let rest = order[first..].iter().filter_map(|at| self.found.get(*at));
+        rest.take_while(move |(_, found)| found.partition == *name)
     }
 
     /// Marks partitions of deleted topics, whose logs were dropped, so that [`Directories::remove`] or the next start removes
@@ -608,7 +627,7 @@ impl Directories {
     fn write_checkpoints(&self) -> Vec<(DirectoryId, DirectoryFailed)> {
         let online = self.list.iter().filter(|directory| !directory.is_offline());
         let write = |directory: &Directory| {
-            directory.log_dir.checkpoints().write().err().map(|error| (directory.id(), error))
+            directory.log_dir.checkpoints().write_due().err().map(|error| (directory.id(), error))
         };
         online.filter_map(write).collect()
     }

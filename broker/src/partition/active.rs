@@ -33,6 +33,7 @@ impl Partition {
         replica.is_offline()
             || log.is_idle()
                 && !awaits_flush
+                && !log.needs_tick()
                 && !replica.is_waited_for()
                 && replica.is_isr_at_rest()
                 && self.noted.get() == Some(log.positions())

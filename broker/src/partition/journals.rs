@@ -13,6 +13,8 @@ use super::{Partition, progress};
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::health::watchdog::DiskActivity;
+use crate::log_dirs::Directory;
+use crate::runtime::budget::Kind;
 use crate::runtime::placement::CoreId;
 
 /// A ticket holds a write id in this many bits, and above them the journal's index plus one.
@@ -38,10 +40,16 @@ impl Journals {
     pub(crate) fn new(core: CoreId, shared: &Shared) -> Self {
         let total = shared.config.settings.int("kelda.journal.bytes").unsigned_abs();
         let max_bytes = total / shared.placement.count() as u64;
+        let journals = shared.placement.count() * shared.directories.all().count().max(1);
+        let new_journal = |directory: &Directory| {
+            let mut journal = directory.new_journal(max_bytes);
+            journal.limit_memory(shared.memory.limit(Kind::WriteBuffer) / journals);
+            journal
+        };
         let hosted = shared.directories.all().filter(|_| total > 0).map(|directory| Hosted {
             directory: directory.id(),
             activity: shared.progress.disk(core, directory.id()),
-            journal: RefCell::new(directory.new_journal(max_bytes)),
+            journal: RefCell::new(new_journal(directory)),
         });
         Self(hosted.collect())
     }

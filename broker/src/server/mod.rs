@@ -35,6 +35,7 @@ use crate::core::mailbox::mailbox;
 use crate::core::reactor::CoreThread;
 use crate::core::shared::{BrokerState, Parts, Shared};
 use crate::log_dirs::Directories;
+use crate::log_dirs::descriptors::Descriptors;
 use crate::net::listener;
 use crate::partition::{Partition, Place};
 use crate::replication::handover;
@@ -211,6 +212,7 @@ impl Server {
             (0..core_count(&config)).map(|_| mailbox()).unzip();
         let metrics =
             Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
+        let descriptors = Descriptors::new(&*fs, &metrics).map_err(io::Error::other)?;
         let controller = controller_config(&config, &identity, metrics.quorum.observer());
         let publisher = apply::publisher(mailboxes.clone());
         let member = member::join_with(
@@ -271,7 +273,7 @@ impl Server {
         let mut server =
             Self { shared, threads, pool: pool_threads, admin, member, heartbeats: None };
         let served = tokio::select! {
-            served = server.serve(sockets, controller) => Some(served),
+            served = server.serve(sockets, controller, descriptors) => Some(served),
             () = server.shared.controller.own().stopped() => Some(Err(QUORUM_STOPPED.to_owned())),
             () = &mut stop => None,
         };
@@ -303,8 +305,12 @@ impl Server {
         &self,
         sockets: Vec<(Arc<str>, BoundListener)>,
         controller: ControllerConfig,
+        descriptors: Option<Descriptors>,
     ) -> Result<(), String> {
         self.on_first_core(move |core| async move {
+            if let Some(descriptors) = descriptors {
+                tokio::task::spawn_local(descriptors.run(Rc::clone(&core)));
+            }
             register::register(&core.shared).await?;
             if core.shared.is_stopping() {
                 return Ok(());

@@ -83,7 +83,9 @@ pub(super) fn descriptors(directories: &[PathBuf], process: Option<&Process>) ->
     });
     let entries = directories.iter().flat_map(fs::read_dir).flatten().flatten();
     let partitions = entries.filter(|entry| entry.path().is_dir()).count() as u64;
-    judge_descriptors(&subject, limit, open.unwrap_or(partitions * FILES_PER_PARTITION))
+    // The cache of open files takes at most half of the limit.
+    let needed = (partitions * FILES_PER_PARTITION).min(limit / 2);
+    judge_descriptors(&subject, limit, open.unwrap_or(needed))
 }
 
 fn judge_descriptors(subject: &str, limit: u64, needed: u64) -> Finding {
