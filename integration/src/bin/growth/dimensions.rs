@@ -1,11 +1,11 @@
 //! The columns of the matrix: the ways in which a cluster can be large.
 
-use anyhow::{Result, ensure};
-use integration::wire::requests::{produce_request, text};
+use anyhow::Result;
+use integration::wire::requests::{metadata_request, produce_request, text};
 use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::unique;
-use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
+use kafka_protocol::messages::{InitProducerIdRequest, MetadataRequest, TransactionalId};
 
 use crate::groups::commit_request;
 use crate::history::History;
@@ -143,10 +143,18 @@ fn add_producers(rig: &mut Rig, count: i32) -> Result<()> {
 }
 
 fn add_connections(rig: &mut Rig, count: i32) -> Result<()> {
-    for _ in 0..count {
-        let mut client = rig.connect()?;
-        ensure!(client.metadata_has_brokers(), "a connection is not served");
-        rig.connections.push(client);
+    let request = metadata_request(&[], false);
+    // Batches stay below the listen backlog.
+    for batch in Vec::from_iter(0..count).chunks(50) {
+        let mut pending = Vec::new();
+        for _ in batch {
+            let mut client = rig.connect()?;
+            pending.push((client.send(12, &request)?, client));
+        }
+        for (id, mut client) in pending {
+            client.receive::<MetadataRequest>(12, id)?;
+            rig.connections.push(client);
+        }
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ fn measure_dimension(dimension: &Dimension, sizes: [i32; 3], cells: &mut [Cell])
             rig.set_durability(mode)?;
             let mut sampler = Sampler::new(rig.meter().with_perf_counters(), Effort::CELL)?;
             for cell in cells.iter_mut().filter(|cell| cell.mode == mode) {
-                let cost = isolated(|| measure(&cell.operation, &mut rig, &mut sampler));
+                let cost = isolated(|| confirmed(cell, &mut rig, &mut sampler));
                 let text = cost.as_ref().map_or_else(|error| format!("failed: {error:#}"), line);
                 println!("{} {size} {mode} {}: {text}", dimension.name, cell.operation);
                 cell.record(step, cost.ok());
@@ -61,6 +61,22 @@ fn measure_dimension(dimension: &Dimension, sizes: [i32; 3], cells: &mut [Cell])
         smaller = Some((rig, size));
     }
     Ok(())
+}
+
+/// Measures again if a count seems to grow, and keeps the lower values: a periodic job can
+/// coincide with most samples of one measurement.
+fn confirmed(cell: &Cell, rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
+    let mut cost = measure(&cell.operation, rig, sampler)?;
+    let grows = |small| Count::ALL.iter().any(|count| count.grows(small, &cost));
+    if cell.costs[0].as_ref().is_some_and(grows) {
+        for (count, again) in measure(&cell.operation, rig, sampler)? {
+            // A second measurement reuses the memory of the first.
+            if count != Count::MemoryKib {
+                cost.entry(count).and_modify(|first| *first = first.min(again));
+            }
+        }
+    }
+    Ok(cost)
 }
 
 fn measure(name: &str, rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {

@@ -8,9 +8,9 @@ use anyhow::Result;
 use crate::counts::{Count, Counts, divided, median};
 use crate::meter::Meter;
 
-const IDLE_SLICES: usize = 15;
-const IDLE_SLICE: Duration = Duration::from_millis(60);
-const QUIET_SLICE: Duration = Duration::from_millis(8);
+const IDLE_SLICES: usize = 25;
+const IDLE_SLICE: Duration = Duration::from_millis(30);
+const QUIET_SLICE: Duration = Duration::from_millis(5);
 
 /// How long to measure.
 #[derive(Clone, Copy)]
@@ -20,8 +20,13 @@ pub(crate) struct Effort {
 }
 
 impl Effort {
-    pub(crate) const CELL: Self = Self { samples: 3, duration: Duration::from_millis(30) };
+    pub(crate) const CELL: Self = Self { samples: 3, duration: Duration::from_millis(20) };
     pub(crate) const TARGET: Self = Self { samples: 7, duration: Duration::from_millis(150) };
+
+    /// A sample of a slow operation lasts longer, or one timer would outweigh its few repetitions.
+    fn is_spent(self, repetitions: u32, start: Instant) -> bool {
+        start.elapsed() >= self.duration * if repetitions < 10 { 3 } else { 1 }
+    }
 }
 
 pub(crate) struct Sampler {
@@ -88,7 +93,7 @@ impl Sampler {
         let mut samples = Vec::new();
         for _ in 0..self.effort.samples {
             let (before, start, mut done) = (self.meter.totals()?, Instant::now(), 0);
-            while done == 0 || (done < repetitions && start.elapsed() < self.effort.duration) {
+            while done == 0 || (done < repetitions && !self.effort.is_spent(done, start)) {
                 operation()?;
                 done += 1;
             }

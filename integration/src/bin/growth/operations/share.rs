@@ -1,5 +1,7 @@
 //! A share consumer whose session includes the idle partitions.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use integration::wire::Client;
 use integration::wire::requests::{text, topic_name};
@@ -16,6 +18,7 @@ use crate::rig::{Rig, TOPIC};
 use crate::sampler::Sampler;
 
 const ACCEPT: i8 = 1;
+const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
 struct Consumer {
     client: Client,
@@ -104,8 +107,10 @@ pub(super) fn fetch(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
         Ok(consumer.poll()?.contains(&offset))
     };
     // The consumer first receives what other operations wrote.
-    let is_at_tail = (0..1000).map(|_| deliver()).find(|it| !matches!(it, Ok(false)));
-    is_at_tail.context("the share consumer did not reach the end of the log")??;
+    let start = Instant::now();
+    while !deliver()? {
+        ensure!(start.elapsed() < CATCH_UP_MAX, "the share consumer did not reach the log's end");
+    }
     let cost = sampler.measure(|| {
         ensure!(deliver()?, "ShareFetch did not return the record");
         Ok(())
