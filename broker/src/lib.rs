@@ -28,3 +28,4 @@ pub mod telemetry;
 
 #[doc(hidden)]
 pub use compat::*;
+pub use runtime::budget::set_allocator_purge;

@@ -17,5 +17,6 @@ fn main() -> std::process::ExitCode {
             std::env::set_var("KRB5_CONFIG", file)
         };
     }
+    broker::set_allocator_purge(memory::purge);
     broker::cli::main()
 }

@@ -20,3 +20,13 @@ extern "C" fn without_huge_pages() {
     // SAFETY: this option takes numbers and touches no memory of ours.
     let _ = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
 }
+
+/// Returns the allocator's free memory to the operating system.
+pub(crate) fn purge() {
+    // SAFETY: mimalloc is linked as the global allocator. It declares this function with this
+    // signature, and any thread may call it.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}

@@ -89,7 +89,8 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
             let reason = format!("{name} request has too many elements for kelda.memory.bytes");
             return Err(CloseReason::BadRequest(reason));
         }
-        connection.memory.admit_handling(cost, connection.is_broker()).await;
+        let is_produce = request.spec.api == Api::Produce;
+        connection.memory.admit_handling(cost, is_produce, connection.is_broker()).await;
     }
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));

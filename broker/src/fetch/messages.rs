@@ -86,8 +86,21 @@ async fn convert(
             max_bytes: (*room).min(limit(planned) as usize),
             max_decompressed_bytes: core.config().socket_request_max_bytes,
         };
-        let job = move || bytes_of(&slice).map(|bytes| messages(&slice, &bytes, &wanted));
-        let set = match core.shared.pool.call_heavy(job).await {
+        let (size, max_bytes) = (slice.len as usize, wanted.max_decompressed_bytes);
+        let job = move |max_decompressed_bytes| {
+            let wanted = DowngradeRules { max_decompressed_bytes, ..wanted };
+            let bytes = match bytes_of(&slice) {
+                Ok(bytes) => bytes,
+                Err(cause) => return Ok(Err(cause)),
+            };
+            match messages(&slice, &bytes, &wanted) {
+                // Only an outer error is retried with a higher limit.
+                Err(error) if error.code != ErrorCode::UnsupportedCompressionType => Err(error),
+                result => Ok(Ok(result)),
+            }
+        };
+        let done = core.shared.memory.convert_stored(&core.shared.pool, size, max_bytes, job).await;
+        let set = match done.map(|result| result.unwrap_or_else(|error| Ok(Err(error)))) {
             Ok(Ok(Ok(set))) => set,
             Ok(Err(cause)) => {
                 if let Some(topic) = core.partitions.topic(&planned.topic) {

@@ -190,6 +190,9 @@ impl ConnectionMemory {
             Some(charge) => charge,
             None => self.wait_for(queue, size).await,
         };
+        if size > LARGE_BYTES {
+            budget.purge_if_scarce();
+        }
         self.request.borrow_mut().frame = Some(charge);
     }
 
@@ -213,7 +216,12 @@ impl ConnectionMemory {
     }
 
     /// Waits until the request may be decoded and answered. Brokers do not wait.
-    pub(crate) async fn admit_handling(&self, cost: Cost, is_broker: bool) {
+    pub(crate) async fn admit_handling(&self, mut cost: Cost, is_produce: bool, is_broker: bool) {
+        // Producers fill `Kind::Request` in normal operation. A JoinGroup or a long poll leaves
+        // that share, so that their back-pressure does not close its connection.
+        let frame = self.request.borrow().frame.as_ref().map(|it| (it.kind(), it.bytes()));
+        let moved = frame.filter(|(kind, _)| *kind == Kind::Request && !is_produce);
+        cost.decoded_bytes += moved.map_or(0, |(_, bytes)| bytes);
         let decoded = if is_broker {
             self.account.force(Kind::Replication, cost.decoded_bytes)
         } else if cost.decoded_bytes <= CHEAP_BYTES && cost.response_bytes <= CHEAP_BYTES {
@@ -228,7 +236,11 @@ impl ConnectionMemory {
             }
             self.wait_for(Kind::Decoded, cost.decoded_bytes).await
         };
-        self.request.borrow_mut().decoded = Some(decoded);
+        let mut request = self.request.borrow_mut();
+        request.decoded = Some(decoded);
+        if let Some(frame) = request.frame.as_mut().filter(|_| moved.is_some()) {
+            frame.resize(0);
+        }
     }
 
     /// Hands the charges of a Produce request to its deferred response.
@@ -347,4 +359,85 @@ pub(super) fn is_any_needed(budget: &Budget) -> bool {
     use Kind::{BrokerRequest, Decoded, ReadBuffer, Replication, Request, Response, SmallRequest};
     let kinds = [Request, SmallRequest, BrokerRequest, Response, Decoded, ReadBuffer, Replication];
     kinds.into_iter().any(|kind| is_needed(budget, kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::sync::Arc;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    /// [`Kind::Request`] admits one request of this size.
+    const SIZE: usize = 1 << 20;
+    const MOMENT: Duration = Duration::from_millis(1);
+
+    fn connections() -> [ConnectionMemory; 2] {
+        let account = Account::new(Arc::new(Budget::new(100 << 20, true, SIZE / 2)), 1);
+        [(); 2].map(|()| ConnectionMemory::new(&account, false))
+    }
+
+    fn is_ready(future: Pin<&mut impl Future>) -> bool {
+        future.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn an_incomplete_request_is_closed_only_while_another_waits() {
+        let ([holder, other], now) = (connections(), monotonic());
+        assert!(is_ready(pin!(holder.admit(SIZE, true, false))));
+        let mut transfer = Transfer::new(now);
+        holder.stage.set(Stage::Receiving(transfer));
+        assert_eq!(holder.eviction(now + 10 * HOLD_MAX), None, "nobody waits");
+
+        let mut waiter = pin!(other.admit(SIZE, true, false));
+        assert!(!is_ready(waiter.as_mut()));
+        assert!(is_any_needed(holder.budget()));
+        assert_eq!(holder.eviction(now + SILENCE_MAX), None);
+        assert_eq!(holder.eviction(now + SILENCE_MAX + MOMENT), Some(Eviction::IncompleteRequest));
+        assert_eq!(other.eviction(now + 10 * HOLD_MAX), None, "a waiter is not closed");
+
+        transfer.advance(now + HOLD_MAX);
+        holder.stage.set(Stage::Receiving(transfer));
+        assert_eq!(holder.eviction(now + HOLD_MAX), None);
+        assert_eq!(holder.eviction(now + HOLD_MAX + MOMENT), Some(Eviction::IncompleteRequest));
+
+        holder.clear();
+        assert!(is_ready(waiter));
+        other.clear();
+        assert_eq!(other.budget().used(Kind::Request), 0);
+    }
+
+    #[test]
+    fn an_unread_response_is_closed_only_while_another_waits() {
+        let ([holder, other], now) = (connections(), monotonic());
+        holder.set_unsent(holder.budget().limit(Kind::Response), false);
+        holder.sent(true, now);
+        let late = now + SILENCE_MAX + MOMENT;
+        assert_eq!(holder.eviction(late), None, "nobody waits");
+
+        let cost = Cost { response_bytes: SIZE, ..Cost::default() };
+        let mut waiter = pin!(other.admit_handling(cost, false, false));
+        assert!(!is_ready(waiter.as_mut()));
+        assert_eq!(holder.eviction(now + SILENCE_MAX), None);
+        assert_eq!(holder.eviction(late), Some(Eviction::UnreadResponse));
+        holder.clear();
+        assert!(is_ready(waiter));
+    }
+
+    #[test]
+    fn back_pressure_on_producers_does_not_close_a_waiting_join_group() {
+        let ([member, producer], now) = (connections(), monotonic());
+        assert!(is_ready(pin!(member.admit(SIZE, false, false))));
+        member.stage.set(Stage::Handling(now));
+        let cost = Cost { element_bytes: 512, decoded_bytes: 512, ..Cost::default() };
+        assert!(is_ready(pin!(member.admit_handling(cost, false, false))));
+        assert_eq!(member.budget().used(Kind::Decoded), SIZE + 512);
+
+        assert!(is_ready(pin!(producer.admit(SIZE, true, false))));
+        let next = ConnectionMemory::new(&producer.account, false);
+        let mut waiter = pin!(next.admit(SIZE, true, false));
+        assert!(!is_ready(waiter.as_mut()));
+        assert_eq!(member.eviction(now + 10 * HOLD_MAX), None);
+    }
 }

@@ -55,6 +55,9 @@ async fn run_periodic(core: Rc<Core>) {
         core.shared.progress.tick(core.id);
         core.read_clocks();
         let now = core.now();
+        if core.id == CoreId(0) {
+            core.shared.memory.purge_if_scarce();
+        }
         if core.shared.is_unheard() {
             crate::replication::alter_partition::give_up(&core);
         }

@@ -143,6 +143,7 @@ async fn deliver(
         batch_bytes_max: topic.config().max_message_bytes,
         has_copies: copies_dead_letters(&image, &key.group),
         unfolded_bytes_max: core.config().socket_request_max_bytes,
+        skips_unreadable: true,
     };
 
     loop {
@@ -166,13 +167,23 @@ async fn deliver(
             slice = read.slice;
         }
         let (letters, now) = (letters.clone(), core.wall_clock());
-        let written = core.shared.pool.call_heavy(move || {
+        let size = slice.as_ref().map_or(0, |slice| slice.len as usize);
+        let max_bytes = letters.unfolded_bytes_max;
+        let job = move |limit| {
+            let letters = Letters {
+                unfolded_bytes_max: limit,
+                skips_unreadable: limit == max_bytes,
+                ..letters
+            };
             // A record that is no longer in the log gets a letter that says where it was.
-            let bytes = slice.as_ref().map(bytes_of).transpose();
-            bytes.map(|bytes| letters.write(from, &bytes.unwrap_or_default(), now))
-        });
-        let (batches, end) = match written.await.map_err(|_| Undelivered::Stopping)? {
-            Ok(written) => written?,
+            match slice.as_ref().map(bytes_of).transpose() {
+                Ok(bytes) => letters.write(from, &bytes.unwrap_or_default(), now).map(Ok),
+                Err(cause) => Ok(Err(cause)),
+            }
+        };
+        let written = core.shared.memory.convert_stored(&core.shared.pool, size, max_bytes, job);
+        let (batches, end) = match written.await.map_err(|_| Undelivered::Stopping)?? {
+            Ok(written) => written,
             Err(cause) => {
                 report_io_to_owner(core, key.topic, key.partition, cause).await;
                 return Err(Undelivered::Unreadable);
@@ -241,6 +252,9 @@ struct Letters {
     batch_bytes_max: usize,
     /// Of what one batch of the log may unfold to.
     unfolded_bytes_max: usize,
+    /// Whether a batch that cannot be decompressed gets letters without copies. Otherwise it is an
+    /// error, and the caller retries with a higher limit.
+    skips_unreadable: bool,
     /// Whether a letter includes the key and value of its record.
     has_copies: bool,
 }
@@ -254,7 +268,7 @@ impl Letters {
         log: &Bytes,
         now: Timestamp,
     ) -> Result<(Vec<Bytes>, i64), BatchError> {
-        let (found, end) = self.read(log, from);
+        let (found, end) = self.read(log, from)?;
         let end = end.unwrap_or(i64::MAX).min(self.dead.last + 1).min(from + LETTERS_MAX);
         let numbers = [self.key.partition.0.to_string(), self.dead.delivery_count.to_string()];
         let mut full = Vec::new();
@@ -299,22 +313,36 @@ impl Letters {
     }
 
     /// The records of a piece of a log that letters are about, and what follows the piece; `None` where it has nothing.
-    fn read(&self, log: &Bytes, from: i64) -> (BTreeMap<i64, Record>, Option<i64>) {
+    fn read(
+        &self,
+        log: &Bytes,
+        from: i64,
+    ) -> Result<(BTreeMap<i64, Record>, Option<i64>), BatchError> {
         let mut found = BTreeMap::new();
-        let mut end = None;
+        let (mut end, mut held_bytes) = (None, 0);
         for batch in BatchIter::new(log).map_while(Result::ok) {
             end = Some(batch.header.next_offset().0);
             let bytes = log.slice(batch.position..batch.position + batch.bytes.len());
             if batch.header.attributes.is_control() || !self.has_copies {
                 continue;
             }
-            let Ok(list) = records(&bytes, self.unfolded_bytes_max) else { continue };
-            let wanted = from..=self.dead.last;
-            let list =
-                list.map_while(Result::ok).filter(|record| wanted.contains(&record.offset.0));
-            found.extend(list.map(|record| (record.offset.0, record)));
+            let list = match records(&bytes, self.unfolded_bytes_max) {
+                Ok(list) => list,
+                Err(_) if self.skips_unreadable => continue,
+                Err(error) => return Err(error),
+            };
+            for record in list.map_while(Result::ok) {
+                held_bytes += record.key.iter().chain(&record.value).map(Bytes::len).sum::<usize>();
+                if (from..=self.dead.last).contains(&record.offset.0) {
+                    found.insert(record.offset.0, record);
+                }
+            }
+            // Each record keeps its decompressed batch in memory.
+            if !found.is_empty() && held_bytes >= self.unfolded_bytes_max / 2 {
+                break;
+            }
         }
-        (found, end.filter(|end| *end > from))
+        Ok((found, end.filter(|end| *end > from)))
     }
 }
 
@@ -344,6 +372,7 @@ mod tests {
             dead: DeadBatch { first, last, delivery_count: 2, cause: Cause::Rejected },
             batch_bytes_max,
             unfolded_bytes_max: 1 << 20,
+            skips_unreadable: true,
             has_copies: true,
         }
     }
@@ -394,6 +423,17 @@ mod tests {
         let rest = read(&batches);
         assert_eq!((next, rest.len()), (15, 2));
         assert!(rest.iter().all(|letter| letter.key.is_none() && letter.value.is_none()));
+    }
+
+    #[test]
+    fn one_step_copies_a_bounded_amount_of_records() {
+        let piece = Bytes::from([log(0, &[600]), log(1, &[600])].concat());
+        let letters = Letters { unfolded_bytes_max: 1000, ..letters(0, 1, 1 << 20) };
+        for offset in [0, 1] {
+            let (batches, next) = letters.write(offset, &piece, Timestamp(7)).expect("written");
+            let [letter] = &read(&batches)[..] else { panic!("one letter") };
+            assert_eq!((letter.value.as_ref().map(Bytes::len), next), (Some(600), offset + 1));
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ mod share;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kelda_config::BrokerConfig;
 
@@ -29,6 +29,14 @@ use super::pool::{Pool, PoolStopped};
 const DEFAULT_PERCENT: usize = 40;
 /// A conversion holds the decoder's window, the decompressed records and its output.
 const CONVERSION_COPIES: usize = 3;
+
+static PURGE: OnceLock<fn()> = OnceLock::new();
+
+/// Registers the function that makes the program's allocator return its free memory to the
+/// operating system. The broker calls it while much of `kelda.memory.bytes` is in use.
+pub fn set_allocator_purge(purge: fn()) {
+    PURGE.get_or_init(|| purge);
+}
 
 /// What memory is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -163,6 +171,16 @@ impl Budget {
         self.share(kind).force(bytes)
     }
 
+    /// The allocator keeps freed memory for a second. That saves page faults, but under a heavy
+    /// load it doubles the resident size, so it ends once a third of the budget is in use.
+    pub(crate) fn purge_if_scarce(&self) {
+        if let Some(purge) = PURGE.get()
+            && self.shares.iter().map(|share| share.used()).sum::<usize>() > self.bytes / 3
+        {
+            purge();
+        }
+    }
+
     fn strict_limit(&self, divisor: usize) -> usize {
         if self.is_strict { self.bytes / divisor } else { usize::MAX }
     }
@@ -187,11 +205,26 @@ impl Budget {
         max_bytes: usize,
         job: impl FnOnce(usize) -> Result<T, E> + Clone + Send + 'static,
     ) -> Result<Result<T, E>, PoolStopped> {
-        let max_bytes = max_bytes.min(self.strict_limit(32));
-        let mut limit = input_bytes.saturating_mul(12).saturating_add(1 << 20).min(max_bytes);
+        self.convert_stored(pool, input_bytes, max_bytes.min(self.strict_limit(32)), job).await
+    }
+
+    /// As [`Self::convert`], for records of a log. They stay readable under any budget: a job that
+    /// needs more than the share runs alone.
+    pub(crate) async fn convert_stored<T: Send + 'static, E: Send + 'static>(
+        &self,
+        pool: &Pool,
+        input_bytes: usize,
+        max_bytes: usize,
+        job: impl FnOnce(usize) -> Result<T, E> + Clone + Send + 'static,
+    ) -> Result<Result<T, E>, PoolStopped> {
+        let likely = input_bytes.saturating_mul(12).saturating_add(1 << 20);
+        let mut limit = likely.min(self.bytes / 32).min(max_bytes);
         loop {
             let bytes = limit.saturating_mul(CONVERSION_COPIES).saturating_add(input_bytes);
             let (charge, job) = (self.charge(Kind::Conversion, bytes).await, job.clone());
+            if bytes > self.bytes / 16 {
+                self.purge_if_scarce();
+            }
             let run = move || {
                 let _charge = charge;
                 job(limit)
