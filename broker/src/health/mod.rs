@@ -8,14 +8,32 @@ pub(crate) mod stall;
 pub(crate) mod watchdog;
 
 use kelda_client::clock::wall_clock;
+use kelda_client::escape;
 use kelda_config::topic::is_retention_paused;
 use kelda_exposition::text::{Kind, Labels, Text};
 
-use crate::core::shared::Shared;
+use crate::core::shared::{BrokerState, Shared};
 use crate::runtime::clock::monotonic;
 
 /// The number of partitions that a health response names for each kind of problem.
 const LISTED_MAX: usize = 20;
+
+/// Describes the process that has registered with this broker's `node.id` after it, if one has.
+/// The controller rejects this process until the session of that one ends.
+pub(crate) fn displaced(shared: &Shared) -> Option<String> {
+    let (image, id) = (shared.controller.image(), shared.node_id());
+    let other = image.broker(id).filter(|it| {
+        it.incarnation_id != shared.incarnation
+            && it.epoch.0 > shared.broker_epoch()
+            && shared.state.get() == BrokerState::Running
+    })?;
+    let at =
+        other.endpoints.first().map(|it| format!(", at {}:{}", escape::line(&it.host), it.port));
+    Some(format!(
+        "not ready: another process has taken over node.id {id}{}",
+        at.unwrap_or_default()
+    ))
+}
 
 /// Problems that do not stop the broker from serving its other partitions, one a line.
 pub(crate) fn problems(shared: &Shared) -> Vec<String> {
@@ -24,20 +42,17 @@ pub(crate) fn problems(shared: &Shared) -> Vec<String> {
     let mut lines: Vec<_> =
         failed.map(|path| format!("log directory {} is offline", path.display())).collect();
 
-    let offline = shared.replicas.all_offline();
-    let listed = offline.iter().take(LISTED_MAX);
-    lines.extend(listed.map(|it| format!("replica {} is offline: {}", it.name, it.reason)));
-    if offline.len() > LISTED_MAX {
-        lines.push(format!("{} more replicas are offline", offline.len() - LISTED_MAX));
+    let (listed, offline) = shared.replicas.first_offline(LISTED_MAX);
+    lines.extend(listed.iter().map(|it| format!("replica {} is offline: {}", it.name, it.reason)));
+    if offline > LISTED_MAX {
+        lines.push(format!("{} more replicas are offline", offline - LISTED_MAX));
     }
 
     let image = shared.controller.image();
-    let partitions = image.topics().iter().flat_map(|topic| {
-        topic.partitions().map(|(index, partition)| (topic.name(), index, partition))
-    });
-    let mut leaderless = partitions
-        .filter(|(.., it)| it.leader.is_none() && it.replicas.contains(&shared.node_id()));
+    let mut leaderless =
+        image.topics().leaderless().filter(|(.., it)| it.replicas.contains(&shared.node_id()));
     for (topic, index, partition) in leaderless.by_ref().take(LISTED_MAX) {
+        let topic = topic.name();
         let [elr, last_known] = [&partition.elr, &partition.last_known_elr]
             .map(|ids| ids.iter().map(|id| id.0).collect::<Vec<_>>());
         lines.push(format!(

@@ -68,8 +68,10 @@ impl Replicas {
         self.state().offline.get(&key).cloned()
     }
 
-    pub(super) fn all_offline(&self) -> Vec<Offline> {
-        self.state().offline.values().cloned().collect()
+    /// At most `count` offline replicas, and the number of all.
+    pub(super) fn first_offline(&self, count: usize) -> (Vec<Offline>, usize) {
+        let offline = &self.state().offline;
+        (offline.values().take(count).cloned().collect(), offline.len())
     }
 
     /// Forgets a replica that was opened or removed.

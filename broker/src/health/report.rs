@@ -20,7 +20,8 @@ const EXPIRY_WARNING_SECONDS: i64 = 14 * 24 * 3600;
 pub(crate) fn encode(shared: &Shared) -> String {
     let stall = shared.progress.stall().map(|stall| format!("stalled: {stall}"));
     let cut_off = || "cut off: no controller or other broker is reachable".to_owned();
-    let mut problems = Vec::from_iter(stall.or_else(|| shared.is_cut_off().then(cut_off)));
+    let outage = stall.or_else(|| super::displaced(shared));
+    let mut problems = Vec::from_iter(outage.or_else(|| shared.is_cut_off().then(cut_off)));
     problems.extend(super::problems(shared));
     json!({"node": shared.node_id().0, "problems": problems, "warnings": warnings(shared)})
         .to_string()

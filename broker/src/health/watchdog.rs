@@ -58,6 +58,12 @@ impl Progress {
         self.disks.get(&directory).map(|cores| Arc::clone(&cores[core.index()])).unwrap_or_default()
     }
 
+    /// Whether any core has a write, a sync or a job in flight in a log directory.
+    pub(crate) fn is_busy(&self, directory: DirectoryId) -> bool {
+        let mut cores = self.disks.get(&directory).into_iter().flatten();
+        cores.any(|it| [&it.writes, &it.syncs, &it.jobs].into_iter().any(Activity::is_pending))
+    }
+
     /// Describes the current stall.
     pub(crate) fn stall(&self) -> Option<String> {
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clone()

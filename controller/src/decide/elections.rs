@@ -67,16 +67,24 @@ pub(crate) const BALANCED_MAX: usize = 1_000;
 /// Gives brokers back what they should lead, as the first of its replicas.
 pub(crate) fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
     let avoided = &maintenance::brokers(context.image);
-    let elected = context.image.topics().iter().flat_map(|topic| {
-        let lacking = topic.partitions().filter(|(_, partition)| {
-            preferred_leader(context, partition, avoided).is_some_and(|preferred| {
-                partition.leader != Some(preferred)
-                    && partition.isr.contains(&preferred)
-                    && !context.just_back.contains(&preferred)
-            })
-        });
-        lacking
-            .filter_map(|(index, _)| change_of(context, topic, index, Election::Preferred, avoided))
+    let topics = context.image.topics();
+    // Only maintenance mode moves leadership away from a first replica.
+    let candidates: Box<dyn Iterator<Item = _>> = if avoided.is_empty() {
+        Box::new(topics.displaced())
+    } else {
+        Box::new(topics.iter().flat_map(|topic| {
+            topic.partitions().map(move |(index, partition)| (&**topic, index, &**partition))
+        }))
+    };
+    let lacking = candidates.filter(|(.., partition)| {
+        preferred_leader(context, partition, avoided).is_some_and(|preferred| {
+            partition.leader != Some(preferred)
+                && partition.isr.contains(&preferred)
+                && !context.just_back.contains(&preferred)
+        })
+    });
+    let elected = lacking.filter_map(|(topic, index, _)| {
+        change_of(context, topic, index, Election::Preferred, avoided)
     });
     elected.take(BALANCED_MAX).collect()
 }
@@ -94,11 +102,10 @@ pub(crate) fn is_unclean(record: &MetadataRecord) -> bool {
 
 /// Elects such replicas where nobody leads and that is allowed.
 pub(crate) fn unclean(context: &Context<'_>) -> Vec<MetadataRecord> {
-    let elected = context.image.topics().iter().flat_map(|topic| {
-        let leaderless = topic.partitions().filter(|(_, partition)| partition.leader.is_none());
-        let allowed = leaderless.filter(|_| context.unclean_election(topic.name()));
-        allowed.filter_map(|(index, _)| change_of(context, topic, index, Election::Online, &[]))
-    });
+    let leaderless = context.image.topics().leaderless();
+    let allowed = leaderless.filter(|(topic, ..)| context.unclean_election(topic.name()));
+    let elected = allowed
+        .filter_map(|(topic, index, _)| change_of(context, topic, index, Election::Online, &[]));
     elected.collect()
 }
 

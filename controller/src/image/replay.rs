@@ -363,6 +363,9 @@ impl Replay {
         topics.by_name.remove(&topic.name);
         topics.deleted.push(id);
         topics.partition_count -= topic.partitions.len();
+        for index in topic.partitions.keys() {
+            topics.classify(&(Arc::clone(&topic.name), *index), None);
+        }
         let resource = ConfigResource::topic(&topic.name);
         if self.image.configs.resources.remove(&resource).is_some() {
             self.delta.changed_configs.insert(resource);
@@ -416,8 +419,9 @@ impl Replay {
         // The other map holds the same topic: dropped first, so that the change below copies nothing of it.
         topics.by_name.remove(&name);
         let changed = Arc::make_mut(topic);
-        let added = changed.partitions.insert(index, partition).is_none();
+        let added = changed.partitions.insert(index, Arc::clone(&partition)).is_none();
         let topic = Arc::clone(topic);
+        topics.classify(&(Arc::clone(&name), index), Some(&partition));
         topics.by_name.insert(name, topic);
         self.delta.changed_partitions.entry(id).or_default().insert(index);
         Ok(added)

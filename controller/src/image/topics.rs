@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId, Uuid};
 
 /// A replica of a broker that registered without log directories, or of before directories were known (Kafka's
@@ -133,7 +133,13 @@ pub struct TopicsImage {
     pub(crate) by_id: OrdMap<TopicId, Arc<TopicImage>>,
     pub(crate) partition_count: usize,
     pub(crate) deleted: DeletedTopics,
+    /// The partitions that have no leader.
+    leaderless: PartitionSet,
+    /// The partitions that their first replica does not lead.
+    displaced: PartitionSet,
 }
+
+type PartitionSet = OrdSet<(Arc<str>, PartitionIndex)>;
 
 /// The latest topic deletions that this process replayed. Snapshots do not hold them, so they do
 /// not count when images are compared.
@@ -158,6 +164,62 @@ impl PartialEq for DeletedTopics {
 }
 
 impl TopicsImage {
+    /// Updates the sets of partitions after one was changed, or removed (`None`).
+    pub(super) fn classify(
+        &mut self,
+        key: &(Arc<str>, PartitionIndex),
+        partition: Option<&PartitionImage>,
+    ) {
+        let is_leaderless = partition.is_some_and(|it| it.leader.is_none());
+        let is_displaced = partition.is_some_and(|it| it.leader.as_ref() != it.replicas.first());
+        for (set, belongs) in
+            [(&mut self.leaderless, is_leaderless), (&mut self.displaced, is_displaced)]
+        {
+            // A change copies nodes that older images share, even if it has no effect.
+            match (set.contains(key), belongs) {
+                (false, true) => drop(set.insert(key.clone())),
+                (true, false) => drop(set.remove(key)),
+                _ => {}
+            }
+        }
+    }
+
+    fn members<'a>(
+        &'a self,
+        set: &'a PartitionSet,
+    ) -> impl Iterator<Item = (&'a TopicImage, PartitionIndex, &'a PartitionImage)> {
+        set.iter().filter_map(|(name, index)| {
+            let topic = self.by_name(name)?;
+            Some((&**topic, *index, &**topic.partition(*index)?))
+        })
+    }
+
+    /// The partitions that have no leader, in order. Visits no other partition.
+    pub fn leaderless(
+        &self,
+    ) -> impl Iterator<Item = (&TopicImage, PartitionIndex, &PartitionImage)> {
+        self.members(&self.leaderless)
+    }
+
+    /// The number of partitions that have no leader.
+    #[must_use]
+    pub fn leaderless_count(&self) -> usize {
+        self.leaderless.len()
+    }
+
+    /// The partitions that their first replica does not lead, in order.
+    pub(crate) fn displaced(
+        &self,
+    ) -> impl Iterator<Item = (&TopicImage, PartitionIndex, &PartitionImage)> {
+        self.members(&self.displaced)
+    }
+
+    /// The number of partitions that their first replica does not lead.
+    #[must_use]
+    pub fn displaced_count(&self) -> usize {
+        self.displaced.len()
+    }
+
     /// Topics that this process saw deleted. A topic that is merely unknown is not among them.
     pub fn deleted(&self) -> impl Iterator<Item = TopicId> {
         self.deleted.0.iter().copied()
