@@ -375,6 +375,17 @@ impl<S: Shard> Runtime<S> {
         self.shards.values().map(|slot| &slot.shard)
     }
 
+    /// The partitions whose shards serve.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionIndex> {
+        self.shards.keys().copied()
+    }
+
+    /// The shard of a partition, if it serves.
+    #[must_use]
+    pub fn shard(&self, partition: PartitionIndex) -> Option<&S> {
+        self.shards.get(&partition).map(|slot| &slot.shard)
+    }
+
     /// The shards that serve, to tell them what changes no records.
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
         self.shards.values_mut().map(|slot| &mut slot.shard)

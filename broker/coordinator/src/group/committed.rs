@@ -71,13 +71,26 @@ impl<V> ByPartition<V> {
         self.0.keys()
     }
 
+    /// Every topic of every group.
+    pub(super) fn topics(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &Partitions<V>)> {
+        let groups = self.0.iter();
+        groups.flat_map(|(group, all)| all.iter().map(move |(topic, it)| (group, topic, it)))
+    }
+
+    /// The topics of a group, in order.
+    pub(super) fn topics_of(
+        &self,
+        group: &str,
+    ) -> impl Iterator<Item = (&Arc<str>, &Partitions<V>)> {
+        self.0.get(group).into_iter().flatten()
+    }
+
     /// Those of a group, in order.
     pub(super) fn of_group(
         &self,
         group: &str,
     ) -> impl Iterator<Item = (&Arc<str>, PartitionIndex, &V)> {
-        let topics = self.0.get(group).into_iter().flatten();
-        topics.flat_map(|(topic, partitions)| {
+        self.topics_of(group).flat_map(|(topic, partitions)| {
             partitions.iter().map(move |(partition, value)| (topic, *partition, value))
         })
     }

@@ -40,31 +40,34 @@ pub(super) type Gone = BTreeMap<(TopicId, PartitionIndex), Vec<(Arc<str>, Offset
 
 impl GroupShard {
     /// Tells groups what they have lost.
-    pub fn records_removed(&mut self, now: Now, removed: &[Removed]) {
+    pub fn records_removed<'a>(&mut self, now: Now, removed: &'a [Removed]) {
         let mut lost: BTreeMap<(Arc<str>, &str), (usize, u64)> = BTreeMap::new();
         let mut topics: BTreeMap<&str, &Removed> = BTreeMap::new();
+        let mut add = |group: &Arc<str>, removed: &'a Removed, offset: Offset| {
+            let unread = removed.unread(offset);
+            if unread > 0 {
+                let (partitions, records) =
+                    lost.entry((Arc::clone(group), &*removed.topic)).or_default();
+                *partitions += 1;
+                *records += unread;
+            }
+        };
+        let mut current: BTreeMap<&str, Vec<&Removed>> = BTreeMap::new();
         for removed in removed {
-            let mut add = |group: &Arc<str>, offset: Offset| {
-                let unread = removed.unread(offset);
-                if unread > 0 {
-                    let (partitions, records) =
-                        lost.entry((Arc::clone(group), &*removed.topic)).or_default();
-                    *partitions += 1;
-                    *records += unread;
-                }
-            };
             topics.insert(&removed.topic, removed);
             if let Some(gone) = self.gone.remove(&(removed.topic_id, removed.partition)) {
-                gone.iter().for_each(|(group, offset)| add(group, *offset));
-                continue;
+                gone.iter().for_each(|(group, offset)| add(group, removed, *offset));
+            } else if self.topics.id(&removed.topic) == Some(removed.topic_id) {
+                // Otherwise another topic has the name by now.
+                current.entry(&removed.topic).or_default().push(removed);
             }
-            // Another topic may have the name by now.
-            if self.topics.id(&removed.topic) != Some(removed.topic_id) {
-                continue;
-            }
-            for (group, partitions) in self.offsets.of_topic(&removed.topic) {
+        }
+        // One pass over the groups, however many partitions have lost records.
+        for (group, topic, partitions) in self.offsets.topics().take_while(|_| !current.is_empty())
+        {
+            for removed in current.get(&**topic).into_iter().flatten() {
                 if let Some(value) = partitions.get(&removed.partition) {
-                    add(group, value.offset);
+                    add(group, removed, value.offset);
                 }
             }
         }

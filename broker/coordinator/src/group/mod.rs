@@ -27,6 +27,8 @@ mod subscription;
 pub mod timeline;
 mod timers;
 pub mod topics;
+mod views;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +43,6 @@ use protocol_compat::ids::{PartitionIndex, ProducerId};
 use super::shard::{
     CoordinatorRecord, Effects, InTransaction, Now, ReplayContext, ReplayError, Shard, Token,
 };
-use crate::view::GroupView;
 use classic::ClassicGroup;
 use committed::Committed;
 use consumer::{Beat, Consumer, Due, MatchTopics};
@@ -261,24 +262,6 @@ impl GroupShard {
         self.timelines.of(group)
     }
 
-    /// What metrics tell of each group.
-    pub fn views(&self) -> impl Iterator<Item = GroupView> {
-        self.groups.values().map(|group| {
-            let offsets = self.offsets.of_group(group.id());
-            GroupView {
-                id: Arc::clone(group.id()),
-                kind: group.kind(),
-                state: group.state(),
-                members: group.member_count(),
-                past: self.timelines.past(group.id()),
-                offsets: offsets
-                    .filter(|(topic, _, value)| self.is_current(topic, value))
-                    .map(|(topic, index, value)| (Arc::clone(topic), index, value.offset))
-                    .collect(),
-            }
-        })
-    }
-
     /// Puts a group where another or none was, or takes it away; gives what was there.
     fn put_group(&mut self, id: Arc<str>, group: Option<Group>) -> Option<Group> {
         self.members += group.as_ref().map_or(0, Group::member_count);
@@ -352,11 +335,17 @@ impl GroupShard {
 
     /// After a group was touched: its next deadline, and whether it is still worth keeping.
     fn settle(&mut self, id: &str) {
-        let Some(group) = self.groups.get(id) else {
+        let Some(group) = self.groups.get_mut(id) else {
             self.deadlines.remove(id);
             return;
         };
-        match group.next_deadline() {
+        let deadline = match group {
+            Group::Classic(group) if self.is_loaded => group.watched_deadline(),
+            Group::Classic(_) | Group::Consumer(_) | Group::Share(_) | Group::Streams(_) => {
+                group.next_deadline()
+            }
+        };
+        match deadline {
             Some(deadline) => {
                 self.deadlines.insert(Arc::clone(group.id()), deadline);
             }
@@ -640,11 +629,10 @@ impl Shard for GroupShard {
         delta: &MetadataDelta,
         fx: &mut Fx,
     ) {
-        self.topics.update(image, Some(delta));
+        let changed = self.topics.advance(image, delta);
         if !delta.created_topics.is_empty() {
             self.topics_created = image.offset().0;
         }
-        let changed = topics::changed(image, delta);
         if !changed.is_empty() {
             for group in self.groups.values_mut() {
                 match group {

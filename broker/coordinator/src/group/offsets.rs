@@ -182,8 +182,13 @@ impl GroupShard {
     /// Whether an offset belongs to the topic that now has this name. The offsets of a deleted topic
     /// stay in the log if no coordinator was active during the deletion.
     pub(super) fn is_current(&self, topic: &str, value: &OffsetValue) -> bool {
-        let ids = value.topic_id.zip(self.topics.id(topic));
-        !self.deleted_topics.contains_key(topic) && ids.is_none_or(|(then, now)| then == now)
+        self.is_current_in(topic)(value)
+    }
+
+    /// [`Self::is_current`] for many offsets of one topic.
+    pub(super) fn is_current_in(&self, topic: &str) -> impl Fn(&OffsetValue) -> bool + use<> {
+        let (id, is_deleted) = (self.topics.id(topic), self.deleted_topics.contains_key(topic));
+        move |value| !is_deleted && value.topic_id.zip(id).is_none_or(|(then, now)| then == now)
     }
 
     pub(super) fn fetch_offsets(&self, request: OffsetFetch) -> FetchedOffsets {

@@ -12,6 +12,7 @@ use super::classic::text;
 use super::testkit::Story;
 use super::*;
 
+mod cost;
 mod sim;
 mod transactions;
 

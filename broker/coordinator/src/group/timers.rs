@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use super::deadlines::Deadlines;
 use super::timeline::Silence;
+
+/// When a late member is reported again, if its removal has failed.
+const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 struct MemberTimers {
@@ -35,13 +39,15 @@ impl MemberTimers {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     members: BTreeMap<Arc<str>, MemberTimers>,
-    /// Nothing is due before. Heartbeats only make deadlines later, so it is looked at anew when it has come.
-    next: Option<Instant>,
+    /// A lower bound for the first deadline of each member. Heartbeats only make deadlines later.
+    order: Deadlines,
 }
 
 impl Timers {
-    fn note(&mut self, deadline: Instant) {
-        self.next = Some(self.next.map_or(deadline, |next| next.min(deadline)));
+    fn note(&mut self, id: &str, deadline: Instant) {
+        if let Some((id, _)) = self.members.get_key_value(id) {
+            self.order.lower(id, deadline);
+        }
     }
 
     /// A member is there: its session begins, if it has none.
@@ -49,20 +55,21 @@ impl Timers {
         if !self.members.contains_key(id) {
             let timers = MemberTimers { session, revoke: None, join: None, sync: None };
             self.members.insert(Arc::clone(id), timers);
-            self.note(session);
+            self.note(id, session);
         }
     }
 
     /// A member has gone.
     pub(super) fn forget(&mut self, id: &str) {
         self.members.remove(id);
+        self.order.remove(id);
     }
 
     /// A member was heard of.
     pub(super) fn touch(&mut self, id: &str, until: Instant) {
         if let Some(timers) = self.members.get_mut(id) {
             timers.session = until;
-            self.note(until);
+            self.note(id, until);
         }
     }
 
@@ -71,7 +78,7 @@ impl Timers {
         let Some(timers) = self.members.get_mut(id) else { return };
         timers.revoke = until;
         if let Some(until) = until {
-            self.note(until);
+            self.note(id, until);
         }
     }
 
@@ -79,7 +86,7 @@ impl Timers {
     pub(super) fn await_join(&mut self, id: &str, until: Instant) {
         if let Some(timers) = self.members.get_mut(id) {
             let deadline = *timers.join.get_or_insert(until);
-            self.note(deadline);
+            self.note(id, deadline);
         }
     }
 
@@ -88,7 +95,7 @@ impl Timers {
         if let Some(timers) = self.members.get_mut(id) {
             timers.join = None;
             timers.sync = Some(until);
-            self.note(until);
+            self.note(id, until);
         }
     }
 
@@ -102,24 +109,13 @@ impl Timers {
     /// When something may be due.
     #[must_use]
     pub(super) fn next(&self) -> Option<Instant> {
-        self.next
+        self.order.first()
     }
 
     /// The members that are out of time, and for what.
     pub(super) fn expired(&mut self, now: Instant) -> Vec<(Arc<str>, Silence)> {
-        if self.next.is_none_or(|next| next > now) {
-            return Vec::new();
-        }
-        let mut late = Vec::new();
-        self.next = None;
-        for (id, timers) in &self.members {
-            let (at, silence) = timers.first();
-            if at <= now {
-                late.push((Arc::clone(id), silence));
-            } else {
-                self.next = Some(self.next.map_or(at, |next| next.min(at)));
-            }
-        }
-        late
+        let late = self.order.take_due(now, |id| Some(self.members.get(id)?.first().0));
+        late.iter().for_each(|id| self.order.insert(Arc::clone(id), now + RETRY));
+        late.into_iter().map(|id| (Arc::clone(&id), self.members[&id].first().1)).collect()
     }
 }

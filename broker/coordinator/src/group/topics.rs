@@ -18,14 +18,47 @@ impl Topics {
     /// Takes newer metadata.
     pub fn update(&mut self, image: &Arc<MetadataImage>, delta: Option<&MetadataDelta>) {
         match delta {
-            Some(delta) => {
-                for name in changed(image, delta) {
-                    self.hashes.remove(&name);
-                }
-            }
-            None => self.hashes.clear(),
+            Some(delta) => drop(self.advance(image, delta)),
+            None => *self = Self { image: Arc::clone(image), hashes: BTreeMap::new() },
         }
-        self.image = Arc::clone(image);
+    }
+
+    /// Takes the next image, and returns the topics whose hashes may differ in it. A change of a
+    /// leader or an ISR affects no hash, so a failover makes no group look at its topics.
+    pub(super) fn advance(
+        &mut self,
+        image: &Arc<MetadataImage>,
+        delta: &MetadataDelta,
+    ) -> Vec<Arc<str>> {
+        let old = std::mem::replace(&mut self.image, Arc::clone(image));
+        let mut names = Vec::from_iter(delta.deleted_topics.values().map(|it| it.name()).cloned());
+        let created = delta.created_topics.iter().filter_map(|id| image.topics().by_id(*id));
+        names.extend(created.map(|topic| Arc::clone(topic.name())));
+        for (id, indexes) in &delta.changed_partitions {
+            let Some((old, new)) = old.topics().by_id(*id).zip(image.topics().by_id(*id)) else {
+                continue;
+            };
+            let has_moved = |index: &_| {
+                let [old, new] = [old, new].map(|it| it.partition(*index).map(|it| &it.replicas));
+                old != new
+            };
+            if old.partition_count() != new.partition_count()
+                || self.hashes.contains_key(new.name()) && indexes.iter().any(has_moved)
+            {
+                names.push(Arc::clone(new.name()));
+            }
+        }
+        let has_other_rack = |id: &_| {
+            let [old, new] = [&old, image].map(|it| it.broker(*id)?.rack.as_deref());
+            old != new
+        };
+        if delta.changed_brokers.iter().any(has_other_rack) {
+            names.extend(self.hashes.keys().cloned());
+        }
+        for name in &names {
+            self.hashes.remove(name);
+        }
+        names
     }
 
     /// All metadata.
@@ -130,6 +163,39 @@ mod tests {
     use protocol_compat::ids::{Offset, Uuid};
 
     use super::*;
+
+    #[test]
+    fn replicas_and_racks_change_a_topic_and_its_isr_does_not() {
+        let topic_id = Uuid::from_u128(1_000);
+        let partition = |partition_id, replicas: &[i32], isr: &[i32]| {
+            MetadataRecord::Partition(PartitionRecord {
+                partition_id,
+                topic_id,
+                leader: isr[0],
+                isr: isr.to_vec(),
+                replicas: replicas.to_vec(),
+                ..PartitionRecord::default()
+            })
+        };
+        let rack = RegisterBrokerRecord { rack: Some("a".into()), ..Default::default() };
+        let (mut replay, mut topics) = (Replay::default(), Topics::default());
+        let name: Arc<str> = "t".into();
+        for (record, is_changed) in [
+            (MetadataRecord::Topic(TopicRecord { name: "t".into(), topic_id }), true),
+            (partition(0, &[0, 1], &[0, 1]), true),
+            (partition(0, &[0, 1], &[1]), false),
+            (MetadataRecord::RegisterBroker(rack), true),
+            (partition(0, &[2, 1], &[1]), true),
+            (partition(1, &[1], &[1]), true),
+        ] {
+            let before = topics.hash([&name].into_iter());
+            replay.apply(Offset(0), &record).expect("a record that fits");
+            let (image, delta) = replay.finish().expect("whole");
+            let changed = topics.advance(&Arc::new(image), &delta);
+            assert_eq!(changed.contains(&name), is_changed, "{record:?}");
+            assert_eq!(topics.hash([&name].into_iter()) != before, is_changed, "{record:?}");
+        }
+    }
 
     /// What Kafka 4.4's own library (hash4j 0.22) makes of the same topics.
     #[test]

@@ -178,6 +178,7 @@ impl GroupShard {
             State::PreparingRebalance => {
                 let joined = group.members.values().filter(|member| member.joining.is_some());
                 known.is_some_and(|member| member.joining.is_some())
+                    || group.members.len() - usize::from(known.is_some()) < self.config.size_max
                     || joined.count() < self.config.size_max
             }
             State::CompletingRebalance | State::Stable => {
@@ -294,6 +295,7 @@ impl GroupShard {
             group.instances.insert(Arc::clone(instance), Arc::clone(&member_id));
         }
         group.members.insert(Arc::clone(&member_id), join.member(now, timeout));
+        group.invited.watch.note(&member_id, now.clock + timeout);
         self.members += 1;
         let joined = Happening::Joined {
             member: Arc::clone(&member_id),
@@ -317,10 +319,7 @@ impl GroupShard {
         fx: &mut Fx,
     ) {
         let Some(group) = classic_mut(&mut self.groups, id) else { return };
-        let Some((place, old_id, mut member)) = group.members.shift_remove_full(old) else {
-            return;
-        };
-        let before = member.clone();
+        let Some(mut member) = group.members.get(old).cloned() else { return };
         let fenced = ErrorCode::FencedInstanceId;
         if let Some(token) = member.joining.take() {
             fx.replies.push((token, join_failed(old, fenced)));
@@ -342,8 +341,9 @@ impl GroupShard {
         if let Some(instance) = &join.instance_id {
             group.instances.insert(Arc::clone(instance), Arc::clone(new));
         }
-        let place = place.min(group.members.len());
-        group.members.shift_insert(place, Arc::clone(new), member);
+        let Some((old_id, before)) = group.replace_member(old, Arc::clone(new), member) else {
+            return;
+        };
         let instance = join.instance_id.clone().unwrap_or_default();
         let returned = Happening::Returned {
             member: Arc::clone(new),
@@ -352,8 +352,7 @@ impl GroupShard {
             host: Arc::clone(&join.client_host),
         };
         self.timelines.tell(now, &group.id, returned);
-        let is_same = group.select_protocol() == group.protocol;
-        if group.state == State::Stable && is_same {
+        if group.state == State::Stable && group.select_protocol() == group.protocol {
             let skips = join.version >= SKIP_ASSIGNMENT_SINCE;
             let mut response = group.joined(new, skips && was_leader);
             if skips {
@@ -390,8 +389,9 @@ impl GroupShard {
         let Some(group) = classic_mut(&mut self.groups, id).filter(|_| result.is_err()) else {
             return;
         };
-        let Some(place) = group.members.get_index_of(new) else { return };
-        group.members.shift_remove_index(place);
+        if !group.members.contains_key(new) {
+            return;
+        }
         if group.is_leader(new) {
             group.leader = Some(Arc::clone(&old));
         }
@@ -401,7 +401,7 @@ impl GroupShard {
         // What it waited for was answered when it was replaced.
         (member.joining, member.syncing) = (None, None);
         member.deadline = now.clock + member.session_timeout;
-        group.members.shift_insert(place, old, member);
+        group.replace_member(new, old, member);
     }
 
     pub(super) fn rebalance_or_complete(
@@ -459,10 +459,10 @@ impl GroupShard {
     }
 
     pub(super) fn complete_if_all_joined(&mut self, now: Now, id: &str, fx: &mut Fx) {
-        let ready = classic(&self.groups, id).is_some_and(|group| {
+        let ready = classic_mut(&mut self.groups, id).is_some_and(|group| {
             group.state == State::PreparingRebalance
                 && group.join_timer.is_none_or(|timer| timer.initial_left.is_none())
-                && group.all_joined()
+                && group.awaits_nobody()
         });
         if ready {
             self.complete_join(now, id, fx);

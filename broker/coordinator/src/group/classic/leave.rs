@@ -101,7 +101,7 @@ impl GroupShard {
         let Some(group) = classic_mut(&mut self.groups, id) else { return };
         let unused = group.invited.expire(now.clock);
         self.invited -= unused;
-        let silent = group.silent_members(now.clock);
+        let silent = group.take_silent(now.clock);
         for (member, after) in &silent {
             self.members -= usize::from(drop_member(group, member, fx));
             let (member, after_ms) = (Arc::clone(member), millis(*after));
@@ -167,7 +167,8 @@ impl GroupShard {
 
 /// Takes a member out of a group and answers what it waits for; whether it was there.
 pub(super) fn drop_member(group: &mut ClassicGroup, id: &str, fx: &mut Fx) -> bool {
-    let Some(mut member) = group.members.shift_remove(id) else { return false };
+    let Some(mut member) = group.members.swap_remove(id) else { return false };
+    group.invited.watch.forget(id);
     if let Some(instance) = &member.instance_id
         && group.instances.get(instance).is_some_and(|current| **current == *id)
     {
@@ -180,12 +181,8 @@ pub(super) fn drop_member(group: &mut ClassicGroup, id: &str, fx: &mut Fx) -> bo
         fx.replies.push((token, sync_failed(ErrorCode::UnknownMemberId)));
     }
     if group.is_leader(id) {
-        group.leader = group
-            .members
-            .iter()
-            .find(|(_, member)| member.joining.is_some())
-            .or_else(|| group.members.first())
-            .map(|(id, _)| Arc::clone(id));
+        // The end of the rebalance replaces this one too, unless it has joined.
+        group.leader = group.members.first().map(|(id, _)| Arc::clone(id));
     }
     true
 }

@@ -10,6 +10,7 @@ mod invited;
 mod join;
 mod leave;
 mod sync;
+mod watch;
 
 pub(crate) use join::{join_failed, sync_failed};
 
@@ -28,7 +29,7 @@ use super::api::OffsetCommit;
 use super::kind::{Expiry, Readers};
 use super::records::{GroupValue, MemberValue, group_record};
 use super::subscription::Subscription;
-use super::{Fx, GroupResponse};
+use super::{Fx, GroupResponse, visits};
 use crate::shard::{Now, Token};
 use invited::Invited;
 
@@ -102,6 +103,17 @@ impl Member {
     fn is_waiting(&self) -> bool {
         self.joining.is_some() || self.syncing.is_some()
     }
+
+    /// `None` while the member needs no heartbeats.
+    fn session_end(&self) -> Option<Instant> {
+        visits::count();
+        (self.is_new || !self.is_waiting()).then_some(self.deadline)
+    }
+
+    fn knows(&self, protocol: &str) -> bool {
+        visits::count();
+        self.protocols.iter().any(|(name, _)| **name == *protocol)
+    }
 }
 
 /// The time until which a rebalance waits for members.
@@ -130,7 +142,7 @@ pub struct ClassicGroup {
     pub generation: i32,
     /// The member that assigns.
     pub leader: Option<Arc<str>>,
-    /// Members in the order in which they came.
+    /// Members in the order in which they came; the last takes the position of one that leaves.
     pub members: IndexMap<Arc<str>, Member>,
     /// Static members.
     pub instances: BTreeMap<Arc<str>, Arc<str>>,
@@ -229,6 +241,7 @@ impl ClassicGroup {
 
     /// Begins all sessions anew.
     pub fn begin_sessions(&mut self, now: Instant) {
+        self.invited.watch.reset();
         for member in self.members.values_mut() {
             member.deadline = now + member.session_timeout;
         }
@@ -320,6 +333,7 @@ impl ClassicGroup {
 
     /// Takes back the requests that wait for something, answered with `code`.
     pub fn give_up(&mut self, code: ErrorCode, out: &mut Vec<(Token, GroupResponse)>) {
+        self.invited.watch.reset();
         for (id, member) in &mut self.members {
             if let Some(token) = member.joining.take() {
                 out.push((token, join_failed(id, code)));
@@ -334,6 +348,7 @@ impl ClassicGroup {
     pub fn become_state(&mut self, state: State, wall: i64) {
         self.state = state;
         self.state_since = wall;
+        self.invited.watch.reset();
     }
 
     /// Whether a member is the leader.
@@ -348,22 +363,29 @@ impl ClassicGroup {
         if self.members.is_empty() {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
+        // The members have an assignor in common, which is among those of any one of them.
+        let covers = |(_, member): (_, &Member)| {
+            let is_offered = |(known, _): &(_, _)| protocols.iter().any(|(name, _)| name == known);
+            !member.protocols.is_empty() && member.protocols.iter().all(is_offered)
+        };
         self.protocol_type.as_deref() == Some(protocol_type)
-            && protocols.iter().any(|(name, _)| self.everyone_knows(name))
+            && (self.members.first().into_iter().chain(self.members.last()).any(covers)
+                || protocols.iter().any(|(name, _)| self.everyone_knows(name)))
     }
 
     fn everyone_knows(&self, protocol: &str) -> bool {
-        self.members
-            .values()
-            .all(|member| member.protocols.iter().any(|(name, _)| **name == *protocol))
+        self.members.values().all(|member| member.knows(protocol))
     }
 
     /// The assignor that most members like best of those that all know; the leader's order decides a tie.
     #[must_use]
     pub fn select_protocol(&self) -> Option<Arc<str>> {
         let mut votes: IndexMap<Arc<str>, usize> = IndexMap::new();
+        let mut common: BTreeMap<&str, bool> = BTreeMap::new();
         for member in self.members.values() {
-            let best = member.protocols.iter().find(|(name, _)| self.everyone_knows(name));
+            let mut protocols = member.protocols.iter();
+            let best = protocols
+                .find(|(name, _)| *common.entry(name).or_insert_with(|| self.everyone_knows(name)));
             if let Some((name, _)) = best {
                 *votes.entry(Arc::clone(name)).or_default() += 1;
             }
@@ -425,29 +447,30 @@ impl ClassicGroup {
 
     /// Begins a session anew: something was heard of the member.
     pub fn touch(&mut self, member: &str, now: Instant) {
-        if let Some(member) = self.members.get_mut(member) {
-            member.deadline = now + member.session_timeout;
+        let Some((_, id, member)) = self.members.get_full_mut(member) else { return };
+        let before = std::mem::replace(&mut member.deadline, now + member.session_timeout);
+        if member.deadline < before {
+            self.invited.watch.note(id, member.deadline);
         }
     }
 
     /// When something is due next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let sessions = self
-            .members
-            .values()
-            .filter(|member| member.is_new || !member.is_waiting())
-            .map(|member| member.deadline);
-        let timer = self.join_timer.map(|timer| timer.deadline);
-        sessions.chain(self.invited.next_deadline()).chain(timer).chain(self.sync_deadline).min()
+        self.members.values().filter_map(Member::session_end).chain(self.timers()).min()
+    }
+
+    /// The deadlines other than those of sessions.
+    fn timers(&self) -> impl Iterator<Item = Instant> {
+        let join = self.join_timer.map(|timer| timer.deadline);
+        [self.invited.next_deadline(), join, self.sync_deadline].into_iter().flatten()
     }
 
     /// Members that are taken for dead now, and after how long a silence.
     #[must_use]
     pub fn silent_members(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
-        let silent = self.members.iter().filter(|(_, member)| {
-            member.deadline <= now && (member.is_new || !member.is_waiting())
-        });
+        let silent =
+            self.members.iter().filter(|(_, it)| it.session_end().is_some_and(|at| at <= now));
         silent.map(|(id, member)| (Arc::clone(id), member.session_timeout)).collect()
     }
 }

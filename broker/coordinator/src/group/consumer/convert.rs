@@ -157,6 +157,7 @@ impl ConsumerGroup {
         group.generation = generation;
         group.protocol_type = Some("consumer".into());
         group.become_state(State::Stable, now.wall.0);
+        let leaving = std::collections::BTreeSet::from_iter(leaving);
         for (id, member) in self.members().filter(|(id, _)| !leaving.contains(id)) {
             let Some(classic) = &member.metadata.classic else { continue };
             let millis = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));

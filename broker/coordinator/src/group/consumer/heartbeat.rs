@@ -441,13 +441,7 @@ impl ConsumerGroup {
     /// What the group's members want, by their number; the first of `known` where none of them says.
     pub(super) fn assignor(&self, known: &[Assignor]) -> Assignor {
         let default = known.first().copied().unwrap_or(Assignor::Uniform);
-        let mut votes = [0_usize; Assignor::ALL.len()];
-        for (_, member) in self.members() {
-            let wanted = member.metadata.server_assignor.as_deref().and_then(Assignor::named);
-            if let Some(at) = Assignor::ALL.iter().position(|assignor| Some(*assignor) == wanted) {
-                votes[at] += 1;
-            }
-        }
+        let votes = self.protocol.votes;
         let most = Assignor::ALL.into_iter().zip(votes).filter(|(_, votes)| *votes > 0);
         most.max_by_key(|(_, votes)| *votes).map_or(default, |(assignor, _)| assignor)
     }

@@ -117,6 +117,7 @@ fn away(own: &MemberAssignment) -> MemberAssignment {
 impl ConsumerGroup {
     /// Whether everyone but `members` speaks the classic protocol, and anyone is left.
     pub(super) fn only_classic_without(&self, members: &[Arc<str>]) -> bool {
+        let members = BTreeSet::from_iter(members);
         let mut left = self.members().filter(|(id, _)| !members.contains(id)).peekable();
         left.peek().is_some() && left.all(|(_, member)| member.metadata.classic.is_some())
     }

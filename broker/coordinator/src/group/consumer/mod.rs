@@ -28,6 +28,7 @@ use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::Undo;
 use super::api::{OffsetCommit, RequestContext};
+use super::assignor::Assignor;
 use super::kind::{Expiry, Group, GroupKind, Groups, consumer, consumer_mut};
 use super::modern::{self, LEAVE_STATIC, MemberRecord, MemberStatus, ModernGroup, Protocol};
 use super::records::consumer::{
@@ -82,6 +83,8 @@ pub struct Consumer {
     owners: HashMap<(TopicId, PartitionIndex), usize, foldhash::fast::FixedState>,
     /// Its regular expressions are being looked through.
     is_matching: bool,
+    /// The number of members that ask for each of [`Assignor::ALL`].
+    votes: [usize; Assignor::ALL.len()],
 }
 
 impl Protocol for Consumer {
@@ -180,6 +183,12 @@ impl ConsumerGroup {
 
     fn count_subscribers(&mut self, id: &str, after: &MemberMetadata) {
         let before = self.member(id).map(|member| member.metadata.clone()).unwrap_or_default();
+        for (votes, assignor) in self.protocol.votes.iter_mut().zip(Assignor::ALL) {
+            let [lost, won] = [&before, after].map(|member| {
+                member.server_assignor.as_deref().and_then(Assignor::named) == Some(assignor)
+            });
+            *votes = *votes + usize::from(won) - usize::from(lost);
+        }
         for name in before.subscribed_topic_names.iter() {
             if let Some(count) = self.protocol.names.get_mut(name) {
                 *count -= 1;

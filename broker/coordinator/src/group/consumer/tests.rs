@@ -543,3 +543,24 @@ fn a_timeline_tells_what_changed_the_assignment() {
         ]
     );
 }
+
+#[test]
+fn heartbeats_visit_no_other_member_while_the_group_waits_for_one() {
+    let mut story = Story::new();
+    story.cluster(|cluster| cluster.topic("t", 50));
+    let mut members = Vec::from_iter((10..60).map(|id| Consumer::new(&id.to_string(), &["t"])));
+    members.iter_mut().for_each(|it| assert_eq!(it.beat(&mut story), ErrorCode::None));
+    story.sleep_ms(2_000);
+    // The first heartbeat computes the assignment. The last member stays behind.
+    assert_eq!(members[0].beat(&mut story), ErrorCode::None);
+    let visits = crate::group::visits::during(|| {
+        for _ in 0..3 {
+            members[..49]
+                .iter_mut()
+                .for_each(|it| assert_eq!(it.beat(&mut story), ErrorCode::None));
+        }
+    });
+    assert_eq!((visits, story.described().group_state.as_str()), (0, "Reconciling"));
+    assert_eq!(members[49].beat(&mut story), ErrorCode::None);
+    assert_eq!(story.described().group_state.as_str(), "Stable");
+}

@@ -13,10 +13,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Undo;
 use super::kind::{Group, GroupKind, Groups};
 use super::records::consumer::TargetEpoch;
 use super::timers::Timers;
+use super::{Undo, visits};
 use crate::shard::CoordinatorRecord;
 
 /// The member epoch with which a static member leaves temporarily.
@@ -132,6 +132,8 @@ pub struct ModernGroup<P: Protocol> {
     slots: BTreeMap<Arc<str>, Slot<MemberOf<P>>>,
     /// The member id of each instance id.
     instances: BTreeMap<Arc<str>, Arc<str>>,
+    /// The number of stable members in each member epoch.
+    stable: BTreeMap<i32, usize>,
     pub(super) timers: Timers,
     /// The session timeout of a member whose first record is replayed.
     session: Duration,
@@ -151,10 +153,29 @@ impl<P: Protocol> ModernGroup<P> {
             targets: BTreeMap::new(),
             slots: BTreeMap::new(),
             instances: BTreeMap::new(),
+            stable: BTreeMap::new(),
             timers: Timers::default(),
             session: Duration::ZERO,
             is_stale: true,
             protocol: P::default(),
+        }
+    }
+
+    /// A copy without timers, on which a request can try out its records.
+    pub(super) fn draft(&self) -> Self
+    where
+        P: Clone,
+    {
+        Self {
+            id: Arc::clone(&self.id),
+            epoch: self.epoch.clone(),
+            targets: self.targets.clone(),
+            slots: self.slots.clone(),
+            instances: self.instances.clone(),
+            stable: self.stable.clone(),
+            timers: Timers::default(),
+            protocol: self.protocol.clone(),
+            ..*self
         }
     }
 
@@ -188,7 +209,7 @@ impl<P: Protocol> ModernGroup<P> {
 
     /// The members in the order of their ids.
     pub fn members(&self) -> impl Iterator<Item = (&Arc<str>, &MemberOf<P>)> {
-        self.slots.iter().map(|(id, slot)| (id, &slot.member))
+        self.slots.iter().inspect(|_| visits::count()).map(|(id, slot)| (id, &slot.member))
     }
 
     /// The number of members.
@@ -208,12 +229,11 @@ impl<P: Protocol> ModernGroup<P> {
 
     /// Kafka's name for the progress of the members towards the group epoch.
     pub(super) fn rebalance_state(&self) -> &'static str {
-        let mut members = self.members().map(|(_, member)| P::status(member));
         if self.slots.is_empty() {
             "Empty"
         } else if self.epoch() > self.target_epoch() {
             "Assigning"
-        } else if members.all(|member| member.is_stable && member.epoch == self.target_epoch()) {
+        } else if self.stable.get(&self.target_epoch()) == Some(&self.slots.len()) {
             "Stable"
         } else {
             "Reconciling"

@@ -49,6 +49,7 @@ impl<P: Protocol> ModernGroup<P> {
         id: Arc<str>,
         value: Option<P::Metadata>,
     ) -> P::Record {
+        self.uncount(&id);
         let slot = self.slots.entry(Arc::clone(&id)).or_default();
         if let Some(instance) = P::status(&slot.member).instance
             && self.instances.get(instance) == Some(&id)
@@ -70,6 +71,7 @@ impl<P: Protocol> ModernGroup<P> {
         id: Arc<str>,
         value: Option<P::Assignment>,
     ) -> P::Record {
+        self.uncount(&id);
         let slot = self.slots.entry(Arc::clone(&id)).or_default();
         let existed = replace(&mut slot.has_assignment, value.is_some());
         let before = replace(&mut slot.member.assignment, value.unwrap_or_default());
@@ -79,11 +81,24 @@ impl<P: Protocol> ModernGroup<P> {
         P::ASSIGNMENT(id, existed.then_some(before))
     }
 
+    /// Must precede a change of a member. [`Self::settle_member`] counts the member again.
+    fn uncount(&mut self, id: &str) {
+        let stable = self.member(id).map(P::status).filter(|status| status.is_stable);
+        if let Some(epoch) = stable.map(|status| status.epoch)
+            && let Some(count) = self.stable.remove(&epoch).filter(|count| *count > 1)
+        {
+            self.stable.insert(epoch, count - 1);
+        }
+    }
+
     /// Starts the session of a new member, or removes a member that has no record left.
     fn settle_member(&mut self, clock: Instant, id: &Arc<str>) {
         if let Some(slot) = self.slots.get(id).filter(|it| it.has_metadata || it.has_assignment) {
-            let session = P::status(&slot.member).classic_session.unwrap_or(self.session);
-            self.timers.begin(id, clock + session);
+            let status = P::status(&slot.member);
+            if status.is_stable {
+                *self.stable.entry(status.epoch).or_default() += 1;
+            }
+            self.timers.begin(id, clock + status.classic_session.unwrap_or(self.session));
         } else {
             self.slots.remove(id);
             self.timers.forget(id);

@@ -126,7 +126,7 @@ impl GroupShard {
         let mut epoch = own.epoch;
         let mut assigned = Arc::clone(&own.assigned);
         if is_changed || group.is_stale || !is_settled {
-            let mut next = Next { now, group: group.clone(), records: Vec::new() };
+            let mut next = Next { now, group: group.draft(), records: Vec::new() };
             if member != Some(&said) {
                 next.put(ShareRecord::Member(Arc::clone(&member_id), Some(said)));
             }
@@ -180,7 +180,7 @@ impl GroupShard {
 
     fn remove_sharers(&mut self, now: Now, id: &str, members: &[Arc<str>], fx: &mut Fx) {
         let Some(group) = share_mut(&mut self.groups, id) else { return };
-        let mut next = Next { now, group: group.clone(), records: Vec::new() };
+        let mut next = Next { now, group: group.draft(), records: Vec::new() };
         members.iter().flat_map(ShareGroup::member_tombstones).for_each(|record| next.put(record));
         next.renew_epoch(&mut self.topics, true);
         if next.group.member_count() == 0 {

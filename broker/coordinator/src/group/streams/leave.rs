@@ -96,6 +96,7 @@ impl StreamsGroup {
         let next = self.epoch().saturating_add(1);
         let epoch = self.epoch.clone().unwrap_or_else(|| GroupEpoch::first(next));
         self.write([StreamsRecord::Epoch(Some(GroupEpoch { epoch: next, ..epoch }))], fx);
+        let members = std::collections::BTreeSet::from_iter(members);
         self.after_removal(now, self.members().all(|(id, _)| members.contains(id)), timelines, fx);
     }
 

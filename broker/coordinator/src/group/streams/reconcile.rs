@@ -1,6 +1,7 @@
 //! How a member gets from the tasks that it has to those that it is to have: it gives up first, and gets only what nobody has
 //! any more. A task changes its role within a member without leaving it, so that its state stays open.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -84,7 +85,8 @@ fn toward_target(
 ) -> MemberAssignment {
     let target = group.target(id);
     let before = &member.assignment.assigned;
-    let held = Held::by(group, &member.metadata.process_id);
+    // Only a member that is to get a task needs to know the tasks of the others.
+    let held = LazyCell::new(|| Held::by(group, &member.metadata.process_id));
     // A process must not have a task twice, but a member may change what it does with one.
     let other = |here: &BTreeSet<&Task>, own: bool, task: &Task| here.contains(task) && !own;
     let other_active = |t: &Task| other(&held.active_here, before.active.contains_key(t), t);
