@@ -2,6 +2,9 @@
 //!
 //! Which log is dirty, what of it can be cleaned and how is the business of [`Log`](storage::log::Log). This is the one who
 //! asks all of them, on the first core, and lends them memory, threads of low priority and a pace.
+//!
+//! One survey of all logs finds the work until the next survey, `log.cleaner.backoff.ms` later. A
+//! cleaning itself touches only its own log.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,6 +28,8 @@ const PACE_STEP: Duration = Duration::from_millis(100);
 /// A cleaning that took longer, or freed more, is told in the log.
 const TOLD_SINCE: Duration = Duration::from_secs(1);
 const TOLD_FROM_BYTES: u64 = 16 << 20;
+/// The logs that a survey visits before the core serves requests again.
+const SURVEY_STEP: usize = 1_024;
 /// The least that is read at a time.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
 
@@ -194,19 +199,62 @@ impl Cleaner {
     }
 }
 
-/// The dirtiest log of a core, or of all.
-#[derive(Clone, Copy, Debug)]
-struct Dirtiest {
+/// A log that is due for compaction.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Due {
     ratio: f64,
     owner: CoreId,
     topic: TopicId,
     index: PartitionIndex,
 }
 
+impl Due {
+    /// The log's current state, if it is still due. Runs on its core.
+    fn checked(self, core: &Core) -> Option<Self> {
+        let place = core.partitions.topic_by_id(self.topic)?.place(self.index);
+        let partition = place.here().filter(|it| !it.is_being_copied())?;
+        let cleanable = partition.replica.borrow().log().cleanable(core.wall_clock())?;
+        cleanable.is_due.then_some(Self { ratio: cleanable.dirty_ratio, ..self })
+    }
+}
+
+/// Decides between a survey, a cleaning and a pause. It does no IO.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// Sorted, the dirtiest last.
+    due: Vec<Due>,
+    surveyed: Option<Instant>,
+}
+
+#[derive(PartialEq, Debug)]
+enum Step {
+    Survey,
+    Clean(Due),
+    Wait(Duration),
+}
+
+impl Schedule {
+    fn next(&mut self, now: Instant, backoff: Duration, has_place: bool) -> Step {
+        let age = self.surveyed.map(|surveyed| now.saturating_duration_since(surveyed));
+        let Some(age) = age.filter(|age| *age < backoff) else { return Step::Survey };
+        self.due.pop_if(|_| has_place).map_or_else(|| Step::Wait(backoff - age), Step::Clean)
+    }
+
+    fn replace(&mut self, now: Instant, mut due: Vec<Due>) {
+        due.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
+        *self = Self { due, surveyed: Some(now) };
+    }
+
+    /// Adds a log that is still due after its cleaning, as when its keys exceed the buffer.
+    fn add(&mut self, log: Due) {
+        self.due.insert(self.due.partition_point(|it| it.ratio < log.ratio), log);
+    }
+}
+
 /// What a look at the logs gave.
 #[derive(Clone, Debug, Default)]
 struct Survey {
-    dirtiest: Option<Dirtiest>,
+    due: Vec<Due>,
     /// Of all logs, also those that are not due.
     dirty_ratio: f64,
     delay_ms: i64,
@@ -214,37 +262,35 @@ struct Survey {
 }
 
 impl Survey {
-    fn of(core: &Rc<Core>) -> Self {
+    async fn of(core: Rc<Core>) -> Self {
         let mut survey = Self::default();
-        let now = core.wall_clock();
-        for partition in core.partitions.all() {
+        for (count, partition) in (1..).zip(core.partitions.all()) {
+            if count % SURVEY_STEP == 0 {
+                tokio::task::yield_now().await;
+            }
             // One that is being closed has left its place.
             if partition.topic.place(partition.index).here().is_none() {
                 continue;
             }
-            let replica = partition.replica.borrow();
+            let (replica, now) = (partition.replica.borrow(), core.wall_clock());
             if let Some(bytes) = replica.log().uncleanable_bytes(now) {
                 let of_directory = survey.uncleanable.entry(partition.directory).or_default();
                 *of_directory = (of_directory.0 + 1, of_directory.1 + bytes);
             }
             let Some(cleanable) = replica.log().cleanable(now) else { continue };
-            survey.dirty_ratio = survey.dirty_ratio.max(cleanable.dirty_ratio);
-            survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
             let ratio = cleanable.dirty_ratio;
-            let is_due = cleanable.is_due && !partition.is_being_copied();
-            if is_due && survey.dirtiest.is_none_or(|dirtiest| ratio > dirtiest.ratio) {
+            survey.dirty_ratio = survey.dirty_ratio.max(ratio);
+            survey.delay_ms = survey.delay_ms.max(cleanable.delay_ms);
+            if cleanable.is_due && !partition.is_being_copied() {
                 let (topic, index) = (partition.topic.id, partition.index);
-                survey.dirtiest = Some(Dirtiest { ratio, owner: core.id, topic, index });
+                survey.due.push(Due { ratio, owner: core.id, topic, index });
             }
         }
         survey
     }
 
     fn add(&mut self, other: Self) {
-        let ratio = |survey: &Self| survey.dirtiest.map_or(-1.0, |dirtiest| dirtiest.ratio);
-        if ratio(&other) > ratio(self) {
-            self.dirtiest = other.dirtiest;
-        }
+        self.due.extend(other.due);
         self.dirty_ratio = self.dirty_ratio.max(other.dirty_ratio);
         self.delay_ms = self.delay_ms.max(other.delay_ms);
         for (directory, (count, bytes)) in other.uncleanable {
@@ -257,54 +303,51 @@ impl Survey {
 /// Cleans what is dirty until the broker stops. Runs on the first core.
 pub async fn run(core: Rc<Core>) {
     let mut changes = core.shared.cleaner.config.subscribe();
-    let mut running = JoinSet::new();
+    let (mut running, mut schedule) = (JoinSet::new(), Schedule::default());
     while !core.shared.is_stopping() {
-        let config = Arc::clone(&changes.borrow_and_update());
-        let survey = look(&core).await;
+        let config = Arc::clone(&changes.borrow());
         let has_place =
             config.enable && running.len() < config.threads && core.shared.state.has_recovered();
-        if let Some(dirtiest) = survey.dirtiest.filter(|_| has_place) {
-            running.spawn_local(clean(Rc::clone(&core), dirtiest, config));
-            // The next look no longer finds it.
-            tokio::task::yield_now().await;
-            continue;
-        }
-        tokio::select! {
-            Some(_) = running.join_next() => {}
-            _ = changes.changed() => {}
-            () = tokio::time::sleep(config.backoff.max(PACE_STEP)) => {}
+        match schedule.next(monotonic(), config.backoff.max(PACE_STEP), has_place) {
+            Step::Survey => {
+                let due = look(&core).await;
+                schedule.replace(monotonic(), due);
+            }
+            Step::Clean(log) => drop(running.spawn_local(clean(Rc::clone(&core), log, config))),
+            Step::Wait(pause) => tokio::select! {
+                Some(ended) = running.join_next() => {
+                    ended.into_iter().flatten().for_each(|log| schedule.add(log));
+                }
+                _ = changes.changed() => schedule = Schedule::default(),
+                () = tokio::time::sleep(pause) => {}
+            },
         }
     }
 }
 
-/// Asks all cores for their dirtiest logs.
-async fn look(core: &Rc<Core>) -> Survey {
+/// Asks all cores for their logs that are due.
+async fn look(core: &Rc<Core>) -> Vec<Due> {
     let mut survey = Survey::default();
     for owner in core.shared.placement.cores() {
-        if let Ok(part) = core.on_core(owner, Survey::of).await {
+        if let Ok(part) = core.on_core_async(owner, Survey::of).await {
             survey.add(part);
         }
     }
     let mut view = locked(&core.shared.cleaner.view);
     (view.delay_ms, view.dirty_ratio) = (survey.delay_ms, survey.dirty_ratio);
-    view.uncleanable.clone_from(&survey.uncleanable);
-    view.looked = Some(core.now());
-    survey
+    (view.uncleanable, view.looked) = (survey.uncleanable, Some(core.now()));
+    survey.due
 }
 
-/// Has one log cleaned.
-async fn clean(core: Rc<Core>, dirtiest: Dirtiest, config: Arc<CleanerConfig>) {
-    let Dirtiest { owner, topic, index, .. } = dirtiest;
-    let backoff = config.backoff.max(PACE_STEP);
-    let outcome =
-        core.on_core_async(owner, move |core| async move {
-            clean_here(&core, topic, index, &config).await
-        })
-        .await;
-    if !matches!(outcome, Ok(Some(CleaningOutcome::Done(_)))) {
-        // It may be the dirtiest still: its place is not given to it again at once.
-        tokio::time::sleep(backoff).await;
-    }
+/// Has one log cleaned, and returns it if it is still due. A failed log waits for the next survey.
+async fn clean(core: Rc<Core>, log: Due, config: Arc<CleanerConfig>) -> Option<Due> {
+    let run = move |core: Rc<Core>| async move {
+        // The log may have changed since the survey.
+        log.checked(&core)?;
+        let outcome = clean_here(&core, log.topic, log.index, &config).await?;
+        log.checked(&core).filter(|_| matches!(outcome, CleaningOutcome::Done(_)))
+    };
+    core.on_core_async(log.owner, run).await.ok()?
 }
 
 async fn clean_here(
@@ -381,6 +424,28 @@ mod tests {
                 backoff: Duration::from_secs(15),
             }
         );
+    }
+
+    #[test]
+    fn one_survey_serves_all_cleanings_of_a_backoff_period_dirtiest_first() {
+        let log = |percent: i32| Due {
+            ratio: f64::from(percent) / 100.0,
+            owner: CoreId(0),
+            topic: TopicId(uuid::Uuid::nil()),
+            index: PartitionIndex(percent),
+        };
+        let (mut schedule, start, backoff) = (Schedule::default(), monotonic(), PACE_STEP * 3);
+        assert_eq!(schedule.next(start, backoff, true), Step::Survey);
+        schedule.replace(start, [60, 90, 70].map(log).into());
+        assert_eq!(schedule.next(start, backoff, false), Step::Wait(backoff));
+        assert_eq!(schedule.next(start, backoff, true), Step::Clean(log(90)));
+        schedule.add(log(65));
+        let steps = [(); 4].map(|()| schedule.next(start + PACE_STEP, backoff, true));
+        let [a, b, c] = [70, 65, 60].map(log).map(Step::Clean);
+        assert_eq!(steps, [a, b, c, Step::Wait(PACE_STEP * 2)]);
+        // A log that is always due cannot keep the others from being found.
+        schedule.add(log(99));
+        assert_eq!(schedule.next(start + backoff, backoff, true), Step::Survey);
     }
 
     #[test]
