@@ -149,7 +149,7 @@ impl Dialer {
     }
 
     /// Whether other nodes are expected to connect to this listener with these credentials.
-    pub(super) fn is_required_for(&self, listener: &str) -> bool {
+    pub(crate) fn is_required_for(&self, listener: &str) -> bool {
         self.target.is_required && self.target.listener == listener
     }
 

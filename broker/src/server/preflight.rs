@@ -56,7 +56,43 @@ fn security(config: &BrokerConfig) -> Result<(), String> {
             tracing::warn!("{warning}");
         }
     }
-    security.start(&MetadataImage::default())
+    security.start(&MetadataImage::default())?;
+    own_principals(config, &security);
+    Ok(())
+}
+
+/// Warns if nodes with this configuration would reject this node's certificate, or deny its
+/// requests. The file cannot show the rules of a listener that this node does not bind.
+fn own_principals(config: &BrokerConfig, security: &Security) {
+    let authorizer = config.authorizer();
+    for listener in security.listeners() {
+        let name = &listener.endpoint.name;
+        let to_controllers = security.to_controllers.is_required_for(name);
+        let connects_nodes = to_controllers || security.to_brokers.is_required_for(name);
+        // With SASL, the login decides the principal.
+        let tls = listener.tls().filter(|_| connects_nodes && !listener.protocol().uses_sasl());
+        let Some(tls) = tls.filter(|tls| tls.requests_certificate()) else { continue };
+        for principal in tls.own_principals() {
+            let principal = match principal {
+                Ok(name) => format!("User:{name}"),
+                Err(error) => {
+                    tracing::warn!("listener {name} rejects this node's own certificate: {error}");
+                    continue;
+                }
+            };
+            if authorizer.as_ref().is_some_and(|it| !it.super_users.contains(&principal)) {
+                let effect = if to_controllers {
+                    "the quorum cannot elect a leader"
+                } else {
+                    "replication needs an ACL that allows it CLUSTER_ACTION"
+                };
+                tracing::warn!(
+                    "listener {name} maps this node's own certificate to {principal:?}, which is \
+                     not in super.users: {effect}"
+                );
+            }
+        }
+    }
 }
 
 fn logs(config: &BrokerConfig) -> Result<(), String> {

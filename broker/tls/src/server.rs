@@ -91,6 +91,12 @@ impl Server {
         self.settings.options.rules.apply(&name::rfc2253(leaf.subject())).map(Some)
     }
 
+    /// The principal that this listener would give to each certificate in its own key store.
+    pub fn own_principals(&self) -> Vec<Result<String, Error>> {
+        let chains = self.stores.keys.iter().map(|key| self.principal(Some(&key.cert)));
+        chains.filter_map(Result::transpose).collect()
+    }
+
     /// Whether `ssl.client.auth` is `requested` or `required`.
     pub fn requests_certificate(&self) -> bool {
         self.settings.options.client_auth != ClientAuth::None

@@ -167,3 +167,32 @@ fn a_broker_that_the_acls_deny_does_not_blame_the_quorum() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn doctor_warns_if_the_own_certificate_maps_to_no_super_user() -> Result<()> {
+    let node = secured(365)?;
+    let voters = format!("1@{},2@127.0.0.1:{}", node.controller(), free_port_pair());
+    for (name, value) in [
+        ("controller.quorum.voters", &*voters),
+        ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,CONTROLLER:SSL,SECURE:SSL"),
+        ("inter.broker.listener.name", "SECURE"),
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("super.users", "User:node"),
+    ] {
+        node.set(name, value);
+    }
+    for (rules, expected) in [
+        ("RULE:^CN=(other)$/$1/", "listener SECURE rejects this node's own certificate"),
+        ("DEFAULT", "which is not in super.users: the quorum cannot elect"),
+    ] {
+        node.set("ssl.principal.mapping.rules", rules);
+        let run = doctor(&node, "")?;
+        let found = finding(&run, "security", expected)?;
+        assert!(found["level"] == "warn", "{run:?}");
+        assert!(found["fix"].to_string().contains("ssl.principal.mapping.rules"), "{found}");
+    }
+    node.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/");
+    let run = doctor(&node, "")?;
+    assert!(!run.out.contains("own certificate"), "{run:?}");
+    Ok(())
+}

@@ -39,7 +39,19 @@ const PEERS: [(&str, &str); 5] = [
 ];
 
 /// The first match applies.
-const SYMPTOMS: [Symptom; 21] = [
+const SYMPTOMS: [Symptom; 23] = [
+    degraded(
+        Area::Brokers,
+        &["this node's own certificate"],
+        "change ssl.principal.mapping.rules or super.users on every node, so that the subject of \
+         the nodes' certificates maps to a super user",
+    ),
+    outage(
+        Area::Brokers,
+        &["has taken over node.id"],
+        "stop one of the two processes, and give each node a unique node.id; the remaining process \
+         registers again without a restart",
+    ),
     outage(
         Area::Brokers,
         &["lacks CLUSTER_ACTION"],
