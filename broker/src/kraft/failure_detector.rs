@@ -6,6 +6,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller::ControllerHandle;
@@ -81,7 +82,7 @@ async fn reach(links: Links, controller: ControllerHandle) {
         let image = controller.image();
         for broker in image.brokers().filter(|broker| !broker.fenced) {
             if reached_at(&links, broker).is_none()
-                && let Some(address) = open_address(broker).await
+                && let Some(address) = open_address(&Resolver::system(), broker).await
             {
                 lock(&links.shared.reached).insert(broker.id, (broker.epoch, address));
             }
@@ -101,7 +102,7 @@ async fn look(links: Links, id: BrokerId, epoch: BrokerEpoch, grace: Duration) {
     // A process that is killed gives up its sockets one after the other.
     let mut pause = Duration::from_millis(5);
     let grace = loop {
-        match port(broker, address).await {
+        match port(&Resolver::system(), broker, address).await {
             Port::Closed => break grace,
             Port::Nameless => break grace.max(NAMELESS_GRACE),
             Port::Open | Port::Unclear if pause > PAUSE_MAX => return,
@@ -121,9 +122,9 @@ fn reached_at(links: &Links, broker: &BrokerRegistration) -> Option<SocketAddr> 
     reached.filter(|(epoch, _)| *epoch == broker.epoch).map(|(_, address)| address)
 }
 
-async fn open_address(broker: &BrokerRegistration) -> Option<SocketAddr> {
+async fn open_address(resolver: &Arc<Resolver>, broker: &BrokerRegistration) -> Option<SocketAddr> {
     for endpoint in &broker.endpoints {
-        let answer = Resolver::system().resolve(&endpoint.host, endpoint.port).await;
+        let answer = resolver.resolve(&endpoint.host, endpoint.port).await;
         if let Ok(address) = dial::probe(&answer.addresses, CONNECT).await {
             return Some(address);
         }
@@ -132,20 +133,63 @@ async fn open_address(broker: &BrokerRegistration) -> Option<SocketAddr> {
 }
 
 /// Probes the address that was open, because a wrong DNS answer says nothing about the process.
-async fn port(broker: &BrokerRegistration, address: SocketAddr) -> Port {
+async fn port(resolver: &Arc<Resolver>, broker: &BrokerRegistration, address: SocketAddr) -> Port {
     match dial::probe(&[address], CONNECT).await {
         Ok(_) => return Port::Open,
         // A dynamic config may have removed that listener.
         Err(ErrorKind::ConnectionRefused) if broker.endpoints.len() > 1 => {
-            return open_address(broker).await.map_or(Port::Closed, |_| Port::Open);
+            return open_address(resolver, broker).await.map_or(Port::Closed, |_| Port::Open);
         }
         Err(ErrorKind::ConnectionRefused) => return Port::Closed,
         Err(_) => {}
     }
     for endpoint in broker.endpoints.iter().filter(|it| it.port == address.port()) {
-        if Resolver::system().resolve(&endpoint.host, endpoint.port).await.error.is_some() {
+        if resolver.resolve(&endpoint.host, endpoint.port).await.error.is_some() {
             return Port::Nameless;
         }
     }
     Port::Unclear
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use controller::image::Endpoint;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wrong_dns_answer_does_not_make_a_running_broker_count_as_failed() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        let endpoint = Endpoint {
+            name: "PLAINTEXT".to_owned(),
+            host: "broker.test".to_owned(),
+            port: address.port(),
+            security_protocol: 0,
+        };
+        let broker = BrokerRegistration {
+            id: BrokerId(1),
+            epoch: BrokerEpoch(1),
+            incarnation_id: uuid::Uuid::nil(),
+            endpoints: vec![endpoint],
+            features: std::collections::BTreeMap::new(),
+            rack: None,
+            fenced: false,
+            in_controlled_shutdown: false,
+            is_migrating_zk_broker: false,
+            log_dirs: Vec::new(),
+            cordoned_log_dirs: None,
+        };
+        let answering = |last| Resolver::new(move |_| Ok(vec![([127, 0, 0, last], 0).into()]));
+        assert_eq!(open_address(&answering(1), &broker).await, Some(address));
+        // The wrong address refuses connections, as the host of a crashed broker does.
+        assert_eq!(open_address(&answering(2), &broker).await, None);
+        assert_eq!(port(&answering(2), &broker, address).await, Port::Open);
+        let missing = Resolver::new(|_| Err(ErrorKind::NotFound.into()));
+        assert_eq!(port(&missing, &broker, address).await, Port::Open);
+        drop(socket);
+        assert_eq!(port(&answering(2), &broker, address).await, Port::Closed);
+    }
 }

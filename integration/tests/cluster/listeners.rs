@@ -1,6 +1,8 @@
 //! The addresses that brokers use and advertise, and the limits that must not come between them.
 
 use std::fs;
+use std::io::ErrorKind::WouldBlock;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -60,6 +62,38 @@ fn a_follower_reconnects_to_a_listener_that_clients_have_filled() -> Result<()> 
         }
     }
     Ok(())
+}
+
+#[test]
+fn a_follower_rejoins_while_clients_above_the_limit_keep_reconnecting() -> Result<()> {
+    let mut cluster = Cluster::unstarted(3, &[]);
+    cluster.node(1).set("max.connections", "20");
+    cluster.start_all();
+    create(&mut cluster);
+    cluster.node(2).stop();
+    await_isr(&mut cluster, 2)?;
+    let address: SocketAddr = cluster.node(1).address().parse()?;
+    let connect = || {
+        let stream = TcpStream::connect_timeout(&address, Duration::from_millis(100)).ok()?;
+        stream.set_nonblocking(true).ok().map(|()| stream)
+    };
+    // Replaces each connection that the broker has closed, and returns their number.
+    let mut clients: Vec<_> = (0..160).map(|_| connect()).collect();
+    let mut reconnect = || {
+        let is_open = |it: &TcpStream| it.peek(&mut [0]).is_err_and(|it| it.kind() == WouldBlock);
+        let closed = clients.iter_mut().filter(|client| !client.as_ref().is_some_and(is_open));
+        closed.map(|client| *client = connect()).count()
+    };
+    eventually(|| (reconnect() > 0).then_some(()).context("no client was disconnected"))?;
+    cluster.node(2).spawn();
+    let mut observer = cluster.node(3).connect();
+    eventually(|| {
+        reconnect();
+        let response = observer.try_metadata(12, &["t"])?;
+        let partition = response.topics[0].partitions.first();
+        ensure!(partition.is_some_and(|it| it.isr_nodes.len() == 3), "{response:?}");
+        Ok(())
+    })
 }
 
 #[test]
