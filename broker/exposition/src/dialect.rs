@@ -9,6 +9,10 @@ use std::time::Instant;
 
 use super::beans::{self, Bean};
 use super::meters::{Meters, RATES, Round};
+use super::text::{Labels, Text};
+
+/// A gauge that every partition has: its name in the `jmx` dialect, its help and its value.
+pub type Column<T> = (&'static str, &'static str, fn(&T) -> i64);
 
 /// Which names stand on the page. Kelda's own always do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,8 +64,34 @@ impl Dialects {
         self.jmx || self.is_translated()
     }
 
-    fn is_translated(self) -> bool {
+    /// Whether [`Self::translate`] changes a page.
+    #[must_use]
+    pub fn is_translated(self) -> bool {
         self.confluent || self.strimzi || self.reporter || self.msk
+    }
+
+    /// Writes the gauges of partitions as [`Self::translate`] would, without holding their text.
+    /// The columns of one MBean type must be adjacent, and no other family may have that type.
+    pub fn write_columns<T>(self, text: &mut Text, columns: &[Column<T>], rows: &[(Labels, &T)]) {
+        if self.jmx || self.confluent || self.strimzi || self.reporter {
+            for (name, help, value) in columns {
+                text.each(name, help, rows, |row| value(row));
+            }
+        }
+        if !self.msk {
+            return;
+        }
+        let beans = columns.iter().filter_map(|(name, _, value)| Some((beans::of(name)?, value)));
+        for same in beans.collect::<Vec<_>>().chunk_by(|(a, _), (b, _)| a.kind == b.kind) {
+            let (name, help) = attribute_family(same[0].0, "Value");
+            let mut family = text.untyped(&name, &help);
+            for (Bean { name, .. }, value) in same {
+                for (labels, row) in rows {
+                    let (labels, value) = (labels.as_str().trim_start_matches('{'), value(row));
+                    family.line(format_args!("{{name=\"{name}\",{labels} {value}"));
+                }
+            }
+        }
     }
 
     /// From the page that `broker::metrics::jmx` wrote, the page of these dialects.
@@ -274,6 +304,12 @@ fn msk(family: &Family<'_>, page: &mut Page, round: &mut Round<'_>) {
     }
 }
 
+/// The name and the help of the `msk` family that holds an attribute of a bean.
+fn attribute_family(Bean { domain, kind, .. }: Bean, attribute: &str) -> (String, String) {
+    let help = format!("{attribute} of the MBeans of this type.");
+    (format!("kafka_{domain}_{kind}_{attribute}"), help)
+}
+
 /// Families by name: one of a dialect may come from several of ours.
 #[derive(Default)]
 struct Page(BTreeMap<String, String>);
@@ -289,10 +325,8 @@ impl Page {
     }
 
     fn attribute(&mut self, bean: Bean, attribute: &str, labels: &str, value: &str) {
-        let Bean { domain, kind, name } = bean;
-        let family = format!("kafka_{domain}_{kind}_{attribute}");
+        let (name, (family, help)) = (bean.name, attribute_family(bean, attribute));
         let comma = if labels.is_empty() { "" } else { "," };
-        let help = format!("{attribute} of the MBeans of this type.");
         let samples = self.family(&family, "untyped", &help);
         let _ = writeln!(samples, "{family}{{name=\"{name}\"{comma}{labels}}} {value}");
     }

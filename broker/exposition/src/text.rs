@@ -1,7 +1,10 @@
 //! Prometheus' text format 0.0.4, written by hand where there are many series: a registry took ten times as long for the
 //! series of 5,000 partitions.
 
-use std::fmt::{Display, Write};
+use std::fmt::{self, Display, Write};
+
+/// A streamed page hands over its text once it holds this much.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// What a family's values mean.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,14 +31,25 @@ impl Kind {
 #[derive(Debug, Default)]
 pub struct Text {
     page: String,
+    sink: Option<Sink>,
+    /// The sink has rejected a chunk, so further samples are not formatted.
+    is_abandoned: bool,
+}
+
+struct Sink(Box<dyn FnMut(String) -> bool + Send + Sync>);
+
+impl fmt::Debug for Sink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Sink")
+    }
 }
 
 /// One family of a page. Its head stands before its first sample; one without samples leaves no trace.
 #[derive(Debug)]
 pub struct Family<'a> {
-    page: &'a mut String,
+    text: &'a mut Text,
     name: &'a str,
-    head: Option<(Kind, &'a str)>,
+    head: Option<(&'static str, &'a str)>,
 }
 
 /// Labels as they stand in a sample; made once where many families have the same.
@@ -75,9 +89,38 @@ impl Labels {
 }
 
 impl Text {
+    /// A page that passes its text to `sink` in chunks of whole lines, until `sink` returns false.
+    /// [`Self::finish`] returns the last chunk. The sink may block, so writers must hold no lock.
+    #[must_use]
+    pub fn streamed(sink: impl FnMut(String) -> bool + Send + Sync + 'static) -> Self {
+        Self { sink: Some(Sink(Box::new(sink))), ..Self::default() }
+    }
+
+    /// Adds whole families that were written elsewhere.
+    pub fn append(&mut self, families: &str) {
+        for line in families.split_inclusive('\n') {
+            self.write(format_args!("{line}"));
+        }
+    }
+
+    fn write(&mut self, lines: fmt::Arguments<'_>) {
+        if self.is_abandoned {
+            return;
+        }
+        let _ = self.page.write_fmt(lines);
+        if let Some(Sink(send)) = self.sink.as_mut().filter(|_| self.page.len() >= CHUNK_BYTES) {
+            let next = String::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
+            self.is_abandoned = !send(std::mem::replace(&mut self.page, next));
+        }
+    }
+
+    pub(crate) fn untyped<'a>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a> {
+        Family { text: self, name, head: Some(("untyped", help)) }
+    }
+
     /// Begins a family. `help` is one line.
     pub fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &'a str) -> Family<'a> {
-        Family { page: &mut self.page, name, head: Some((kind, help)) }
+        Family { text: self, name, head: Some((kind.name(), help)) }
     }
 
     /// A family of one gauge without labels.
@@ -107,7 +150,7 @@ impl Text {
     /// Changes what was written.
     #[must_use]
     pub fn map(self, change: impl FnOnce(String) -> String) -> Self {
-        Self { page: change(self.page) }
+        Self { page: change(self.page), ..self }
     }
 
     /// What was written.
@@ -123,19 +166,53 @@ impl Family<'_> {
         self.suffixed("", labels, value);
     }
 
+    /// One sample with a further label, whose value is a number.
+    pub fn numbered(&mut self, labels: &Labels, (name, number): (&str, i32), value: impl Display) {
+        let (open, comma) = labels.0.strip_suffix('}').map_or(("{", ""), |open| (open, ","));
+        self.line(format_args!("{open}{comma}{name}=\"{number}\"}} {value}"));
+    }
+
     /// One sample of a histogram: `_bucket`, `_sum` or `_count`.
     pub fn suffixed(&mut self, suffix: &str, labels: &Labels, value: impl Display) {
+        self.line(format_args!("{suffix}{} {value}", labels.0));
+    }
+
+    /// One sample, given by what follows the family's name.
+    pub(crate) fn line(&mut self, rest: fmt::Arguments<'_>) {
         let name = self.name;
         if let Some((kind, help)) = self.head.take() {
-            let _ = writeln!(self.page, "# HELP {name} {help}\n# TYPE {name} {}", kind.name());
+            self.text.write(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
         }
-        let _ = writeln!(self.page, "{name}{suffix}{} {value}", labels.0);
+        self.text.write(format_args!("{name}{rest}\n"));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn write_many(mut text: Text) -> String {
+        let mut family = text.family("many", Kind::Gauge, "Many.");
+        (0..20_000).for_each(|n| family.sample(&Labels::new(&[("n", &n.to_string())]), n));
+        text.append(&"appended 1\n".repeat(20_000));
+        text.finish()
+    }
+
+    #[test]
+    fn a_streamed_page_has_the_same_text_in_bounded_chunks() {
+        let (sender, chunks) = std::sync::mpsc::channel();
+        let last = write_many(Text::streamed(move |chunk| sender.send(chunk).is_ok()));
+        let chunks: Vec<_> = chunks.into_iter().chain([last]).collect();
+        assert!(chunks.iter().all(|it| it.len() < CHUNK_BYTES + 32 && it.ends_with('\n')));
+        assert_eq!(chunks.concat(), write_many(Text::default()));
+    }
+
+    #[test]
+    fn a_rejected_chunk_ends_the_page() {
+        let (sender, chunks) = std::sync::mpsc::channel();
+        let last = write_many(Text::streamed(move |chunk| sender.send(chunk).is_err()));
+        assert_eq!((chunks.into_iter().count(), &*last), (1, ""));
+    }
 
     #[test]
     fn a_page_is_as_prometheus_reads_it() {

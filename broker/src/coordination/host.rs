@@ -245,6 +245,16 @@ impl<S: Kind> Coordinators<S> {
         }
     }
 
+    /// The partitions whose shards serve on this core.
+    pub(crate) fn partitions(&self) -> Vec<PartitionIndex> {
+        self.runtime.borrow().partitions().collect()
+    }
+
+    /// Reads the shard of a partition, if it serves.
+    pub(crate) fn read<R>(&self, index: PartitionIndex, read: impl FnOnce(&S) -> R) -> Option<R> {
+        self.runtime.borrow().shard(index).map(read)
+    }
+
     /// How many milliseconds it took to load each partition of late, for metrics.
     #[must_use]
     pub fn loads(&self) -> Recent {

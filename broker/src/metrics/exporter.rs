@@ -7,14 +7,29 @@ use std::sync::Arc;
 use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::{Offset, PartitionIndex};
 
-use super::view::{Row, Scrape};
+use super::group_lags::GroupLags;
+use super::view::{GroupView, LedView, Row, Scrape};
 use crate::core::shared::Shared;
+use crate::fetch::remote_offsets::Position;
 
 /// Writes all of them.
 pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>], lags: &Lags) {
+    let mut groups = GroupLags::new(usize::MAX);
+    lags.0.iter().for_each(|group| groups.add(group));
+    write_measured(text, shared, scrape, rows, &groups);
+}
+
+/// `rows` are the partitions that this broker leads.
+pub(super) fn write_measured(
+    text: &mut Text,
+    shared: &Shared,
+    scrape: &Scrape,
+    rows: &[Row<'_>],
+    groups: &GroupLags,
+) {
     cluster(text, shared, scrape);
     partitions(text, shared, rows);
-    groups(text, lags);
+    groups.write(text);
 }
 
 fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
@@ -50,22 +65,21 @@ fn partitions(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
     });
     text.each("kafka_topic_partition_oldest_offset", "Log start offset.", rows, |p| p.log_start.0);
     text.each("kafka_topic_partition_leader", "Broker that leads the partition.", rows, |_p| node);
-    let led: Vec<_> =
-        rows.iter().filter_map(|(labels, p)| Some((labels.clone(), p.led?))).collect();
-    text.each(
-        "kafka_topic_partition_leader_is_preferred",
-        "Whether the preferred replica is the leader.",
-        &led,
-        |p| u8::from(p.is_preferred),
-    );
-    text.each("kafka_topic_partition_replicas", "Replicas of the partition.", &led, |p| p.replicas);
-    text.each("kafka_topic_partition_in_sync_replica", "Size of the ISR.", &led, |p| p.in_sync);
-    text.each(
-        "kafka_topic_partition_under_replicated_partition",
-        "Whether the partition is under-replicated.",
-        &led,
-        |p| u8::from(p.is_under_replicated()),
-    );
+    let mut each = |suffix: &str, help: &str, value: fn(LedView) -> usize| {
+        let name = format!("kafka_topic_partition_{suffix}");
+        let mut family = text.family(&name, Kind::Gauge, help);
+        for (labels, led) in rows.iter().filter_map(|(labels, it)| Some((labels, it.led?))) {
+            family.sample(labels, value(led));
+        }
+    };
+    each("leader_is_preferred", "Whether the preferred replica is the leader.", |led| {
+        usize::from(led.is_preferred)
+    });
+    each("replicas", "Replicas of the partition.", |led| led.replicas);
+    each("in_sync_replica", "Size of the ISR.", |led| led.in_sync);
+    each("under_replicated_partition", "Whether the partition is under-replicated.", |led| {
+        usize::from(led.is_under_replicated())
+    });
 }
 
 /// How far one group is behind in one partition.
@@ -117,102 +131,22 @@ impl Lags {
     pub fn of(scrape: &Scrape) -> Self {
         let ends = scrape.view.high_watermarks();
         let groups = scrape.view.groups.iter().map(|group| {
-            // Committing -1 means that the group has no offset.
-            let offsets = group.offsets.iter().filter(|(.., committed)| committed.0 >= 0);
-            let partitions = offsets.map(|(topic, partition, committed)| {
-                let mut lag = Lag::new(topic, *partition, committed.0);
-                lag.set_end(ends.get(&(&**topic, *partition)).copied(), 0);
-                lag
-            });
-            GroupLag {
-                group: Arc::clone(&group.id),
-                members: group.members,
-                partitions: partitions.collect(),
+            let mut lags = GroupLag::unmeasured(group, &group.offsets);
+            for lag in &mut lags.partitions {
+                lag.set_end(ends.get(&(&*lag.topic, lag.partition)).copied(), 0);
             }
+            lags
         });
         Self(groups.collect())
     }
 }
 
-fn groups(text: &mut Text, lags: &Lags) {
-    let mut family =
-        text.family("kafka_consumergroup_members", Kind::Gauge, "Members of the group.");
-    for group in &lags.0 {
-        family.sample(&Labels::new(&[("consumergroup", &group.group)]), group.members);
-    }
-    // One entry for each topic of a group: its label, then each partition's.
-    let mut topics: Vec<(Labels, &[Lag])> = Vec::new();
-    let mut partitions: Vec<(Labels, &Lag)> = Vec::new();
-    for group in &lags.0 {
-        for same in group.partitions.chunk_by(|a, b| a.topic == b.topic) {
-            let Some(first) = same.first() else { continue };
-            topics.push((
-                Labels::new(&[("consumergroup", &group.group), ("topic", &first.topic)]),
-                same,
-            ));
-            for lag in same {
-                let partition = lag.partition.to_string();
-                let labels = [
-                    ("consumergroup", &*group.group),
-                    ("topic", &*lag.topic),
-                    ("partition", &*partition),
-                ];
-                partitions.push((Labels::new(&labels), lag));
-            }
-        }
-    }
-    let committed: fn(&Lag) -> Option<i64> = |lag| (lag.committed >= 0).then_some(lag.committed);
-    for (name, help, value) in [
-        ("kafka_consumergroup_current_offset", "Committed offset of the group", committed),
-        ("kafka_consumergroup_lag", "Lag of the group in records", |lag| lag.records),
-    ] {
-        let each = format!("{help}.");
-        let mut family = text.family(name, Kind::Gauge, &each);
-        let known = partitions.iter().filter_map(|(labels, lag)| Some((labels, value(lag)?)));
-        known.for_each(|(labels, value)| family.sample(labels, value));
-        let (name, help) = (format!("{name}_sum"), format!("{help}, summed over the topic."));
-        let mut family = text.family(&name, Kind::Gauge, &help);
-        for (labels, lags) in &topics {
-            // A partial sum would look like progress. Clients may commit offsets up to `i64::MAX`.
-            let sum: Option<i128> = lags.iter().map(|lag| value(lag).map(i128::from)).sum();
-            if let Some(sum) = sum {
-                family.sample(labels, sum);
-            }
-        }
-    }
-    text.gauge(
-        "kelda_group_lag_unknown_partitions",
-        "Group partitions whose lag is unknown because a leader or share coordinator is unavailable.",
-        partitions.iter().filter(|(_, lag)| lag.records.is_none()).count(),
-    );
-    lag_seconds(text, lags);
-}
-
-fn lag_seconds(text: &mut Text, lags: &Lags) {
-    let mut family = text.family(
-        "kafka_consumergroup_group_lag_seconds",
-        Kind::Gauge,
-        "Age of the first batch that the group has not consumed.",
-    );
-    for group in &lags.0 {
-        for lag in &group.partitions {
-            let (Some(seconds), partition) = (lag.seconds, lag.partition.to_string()) else {
-                continue;
-            };
-            let labels =
-                [("group", &*group.group), ("topic", &*lag.topic), ("partition", &*partition)];
-            family.sample(&Labels::new(&labels), seconds);
-        }
-    }
-    let mut family = text.family(
-        "kafka_consumergroup_group_max_lag_seconds",
-        Kind::Gauge,
-        "Maximum lag of the group in seconds.",
-    );
-    for group in &lags.0 {
-        let known = group.partitions.iter().filter_map(|lag| lag.seconds);
-        if let Some(max) = known.reduce(f64::max) {
-            family.sample(&Labels::new(&[("group", &group.group)]), max);
-        }
+impl GroupLag {
+    pub(super) fn unmeasured(group: &GroupView, offsets: &[Position]) -> Self {
+        // Committing -1 means that the group has no offset.
+        let offsets = offsets.iter().filter(|(.., committed)| committed.0 >= 0);
+        let partitions = offsets.map(|(topic, index, offset)| Lag::new(topic, *index, offset.0));
+        let (group, members) = (Arc::clone(&group.id), group.members);
+        Self { group, members, partitions: partitions.collect() }
     }
 }

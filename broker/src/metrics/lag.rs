@@ -1,26 +1,30 @@
 //! Measures the lag of the groups that this broker coordinates, wherever their partitions are led.
 //!
-//! A scrape takes up to three steps: share group offsets, high watermarks, timestamps. Each step
-//! queries all brokers concurrently and ends after [`STEP_TIMEOUT`] with the results that it has.
+//! Groups are measured in batches, which bounds the memory. A batch takes up to three steps: share
+//! group offsets, high watermarks, timestamps. Each step queries all brokers concurrently and ends
+//! after [`STEP_TIMEOUT`] with the results that it has.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use controller::MetadataImage;
+use foldhash::fast::FixedState;
 use kelda_client::clock::wall_clock;
 use kelda_coordinator::group::{
     GroupKind, GroupRequest, GroupRequestBody, GroupResponse, RequestContext,
 };
 use kelda_coordinator::share::ShareRequest;
 use kelda_coordinator::topics::SHARE_STATE_TOPIC;
-use protocol_compat::ids::{BrokerId, Offset, Timestamp};
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, Timestamp};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, timeout_at};
 
-use super::exporter::{Lag, Lags};
-use super::view::Scrape;
+use super::exporter::{GroupLag, Lag, Lags};
+use super::group_lags::GroupLags;
+use super::view::{GROUP_ENTRIES, GroupSource, GroupView, Scrape, ask_cores, end_step};
 use crate::coordination::host;
 use crate::core::Core;
 use crate::core::shared::Shared;
@@ -30,37 +34,170 @@ use crate::share::state;
 /// Three steps stay below Prometheus' default scrape timeout of 10 seconds.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The offsets in a batch, unless one group has more.
+const BATCH_OFFSETS: usize = 50_000;
+/// What a share group counts in a batch, because its partitions are not known in advance.
+const SHARE_GROUP_OFFSETS: usize = 100;
+
 /// The index of a group in [`Lags`], and of a partition in that group.
 type Slot = (usize, usize);
 
-/// The lags in records and seconds. A value that no broker reported in time stays unknown.
+/// The lags in records and seconds. A value that no broker reported in time stays unknown. Returns
+/// `None` if a core is blocked.
 ///
 /// `scrape` is borrowed mutably only to keep the future `Send`.
-pub(super) async fn measure(shared: &Arc<Shared>, scrape: &mut Scrape) -> Lags {
-    let mut lags = Lags::of(scrape);
-    if shared.progress.stall().is_some() {
-        return lags;
+pub(super) async fn measure(
+    shared: &Arc<Shared>,
+    scrape: &mut Scrape,
+    sources: &[GroupSource],
+    partitions_max: usize,
+) -> Option<GroupLags> {
+    let mut measured = GroupLags::new(partitions_max);
+    let (mut measurement, groups) = (Measurement::new(shared, scrape), &scrape.view.groups);
+    let weights = groups.iter().zip(sources).map(|(group, source)| {
+        source.offsets + if group.kind == GroupKind::Share { SHARE_GROUP_OFFSETS } else { 1 }
+    });
+    for batch in batches(weights) {
+        let (groups, sources) = (&groups[batch.clone()], &sources[batch]);
+        let mut lags = super::unless_blocked(shared, read_offsets(shared, groups, sources)).await?;
+        measurement.fill(groups, &mut lags).await;
+        lags.0.iter().for_each(|group| measured.add(group));
     }
-    let completed = add_share_offsets(shared, scrape, &mut lags).await;
-    let mut remote = by_leader(&scrape.image, &lags, |lag| lag.records.is_none());
-    remote.remove(&shared.node_id());
-    let remote =
-        gather(shared, step_deadline(), remote, |core, (leader, positions), results| async move {
-            let _ = results.send(remote_offsets::high_watermarks(&core, leader, &positions).await);
+    Some(measured)
+}
+
+/// Divides the groups with these numbers of offsets into batches.
+fn batches(offsets: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
+    let (mut batches, mut size) = (Vec::<Range<usize>>::new(), 0);
+    for (index, offsets) in offsets.enumerate() {
+        size += offsets;
+        match batches.last_mut().filter(|_| size <= BATCH_OFFSETS) {
+            Some(batch) => batch.end += 1,
+            None => {
+                batches.push(index..index + 1);
+                size = offsets;
+            }
+        }
+    }
+    batches
+}
+
+/// Reads the committed offsets of the groups from their cores.
+async fn read_offsets(shared: &Shared, groups: &[GroupView], sources: &[GroupSource]) -> Lags {
+    let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (index, (group, source)) in groups.iter().zip(sources).enumerate() {
+        if source.offsets > 0 {
+            let of_core = wanted.entry(source.core).or_default();
+            of_core.push((index, source.shard, Arc::clone(&group.id)));
+        }
+    }
+    let read = ask_cores(shared, wanted, |core, wanted| async move {
+        let (mut found, mut work) = (Vec::new(), 0);
+        for (index, shard, id) in wanted {
+            let offsets = core.coordinators.read(shard, |it| it.offsets(&id)).unwrap_or_default();
+            work += GROUP_ENTRIES + offsets.len();
+            found.push((index, offsets));
+            end_step(&mut work).await;
+        }
+        found
+    });
+    let mut lags = Vec::from_iter(groups.iter().map(|group| GroupLag::unmeasured(group, &[])));
+    for (index, offsets) in read.await.into_iter().flatten() {
+        lags[index] = GroupLag::unmeasured(&groups[index], &offsets);
+    }
+    Lags(lags)
+}
+
+/// What the batches of one scrape share.
+struct Measurement<'a> {
+    shared: &'a Arc<Shared>,
+    image: Arc<MetadataImage>,
+    /// The high watermarks. `None` if the partition's leader was asked and reported none.
+    ends: HashMap<(Arc<str>, PartitionIndex), Option<Offset>, FixedState>,
+    /// The leaders that are not asked: this broker, and those that have timed out.
+    skipped: BTreeSet<BrokerId>,
+    /// The time that is left for each step, over all batches.
+    shares_left: Duration,
+    ends_left: Duration,
+    ages_left: Duration,
+}
+
+impl<'a> Measurement<'a> {
+    fn new(shared: &'a Arc<Shared>, scrape: &Scrape) -> Self {
+        let led = scrape.view.partitions.iter().filter(|partition| partition.led.is_some());
+        let ends = led.map(|it| ((Arc::clone(&it.topic), it.index), Some(it.high_watermark)));
+        // A stalled broker reports only what it knows without further requests.
+        let timeout = if shared.progress.stall().is_some() { Duration::ZERO } else { STEP_TIMEOUT };
+        Self {
+            shared,
+            image: Arc::clone(&scrape.image),
+            ends: ends.collect(),
+            skipped: BTreeSet::from([shared.node_id()]),
+            shares_left: timeout,
+            // One leader's timeout must leave time for the others in later batches.
+            ends_left: 2 * timeout,
+            ages_left: timeout,
+        }
+    }
+
+    async fn fill(&mut self, groups: &[GroupView], lags: &mut Lags) {
+        let (shared, image) = (self.shared, Arc::clone(&self.image));
+        let completed = spend(&mut self.shares_left, |timeout| {
+            add_share_offsets(shared, &image, groups, lags, timeout)
         })
         .await;
-    let mut ends = scrape.view.high_watermarks();
-    ends.extend(remote.iter().flatten().map(|(topic, index, end)| ((&**topic, *index), *end)));
-    for (group_index, group) in lags.0.iter_mut().enumerate() {
-        for (index, lag) in group.partitions.iter_mut().enumerate() {
-            let end = ends.get(&(&*lag.topic, lag.partition)).copied();
-            lag.set_end(end, completed.get(&(group_index, index)).copied().unwrap_or(0));
+        self.ask_leaders(lags).await;
+        for (group_index, group) in lags.0.iter_mut().enumerate() {
+            for (index, lag) in group.partitions.iter_mut().enumerate() {
+                let end = self.ends.get(&(Arc::clone(&lag.topic), lag.partition));
+                let completed = completed.get(&(group_index, index)).copied().unwrap_or(0);
+                lag.set_end(end.copied().flatten(), completed);
+            }
+            if groups[group_index].kind == GroupKind::Share {
+                let partitions = &mut group.partitions;
+                partitions.retain(|lag| lag.committed != NOT_STARTED);
+                partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+            }
         }
-        group.partitions.retain(|lag| lag.committed != NOT_STARTED);
-        group.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        spend(&mut self.ages_left, |timeout| ages_within(shared, lags, wall_clock(), timeout))
+            .await;
     }
-    fill_ages(shared, &mut lags, wall_clock()).await;
-    lags
+
+    /// Asks other brokers for the high watermarks that no earlier batch has asked for.
+    async fn ask_leaders(&mut self, lags: &Lags) {
+        let is_new = |lag: &&Lag| !self.ends.contains_key(&(Arc::clone(&lag.topic), lag.partition));
+        let new = lags.0.iter().flat_map(|group| &group.partitions).filter(is_new);
+        let new = new.map(|lag| (Arc::clone(&lag.topic), lag.partition, Offset(0)));
+        let mut wanted = by_leader(&self.image, new);
+        let asked = wanted.values().flatten();
+        self.ends.extend(asked.map(|(topic, index, _)| ((Arc::clone(topic), *index), None)));
+        wanted.retain(|leader, _| self.skipped.insert(*leader));
+        let shared = self.shared;
+        let ask = |timeout| {
+            gather(shared, timeout, wanted, |core, (leader, positions), results| async move {
+                let ends = remote_offsets::high_watermarks(&core, leader, &positions).await;
+                let _ = results.send((leader, ends));
+            })
+        };
+        for (leader, ends) in spend(&mut self.ends_left, ask).await {
+            self.skipped.remove(&leader);
+            self.ends.extend(ends.into_iter().map(|(topic, at, end)| ((topic, at), Some(end))));
+        }
+    }
+}
+
+/// Runs a step with a timeout and deducts its duration from `left`, unless no time is left.
+async fn spend<T: Default, F: Future<Output = T>>(
+    left: &mut Duration,
+    step: impl FnOnce(Duration) -> F,
+) -> T {
+    if left.is_zero() {
+        return T::default();
+    }
+    let began = Instant::now();
+    let result = step(STEP_TIMEOUT.min(*left)).await;
+    *left = left.saturating_sub(began.elapsed());
+    result
 }
 
 /// The start offset of a share partition that the group has not fetched from, so it has no lag.
@@ -72,32 +209,29 @@ const UNAVAILABLE: i64 = -2;
 /// after each start offset whose delivery is complete.
 async fn add_share_offsets(
     shared: &Shared,
-    scrape: &mut Scrape,
+    image: &MetadataImage,
+    groups: &[GroupView],
     lags: &mut Lags,
+    timeout: Duration,
 ) -> HashMap<Slot, i64> {
-    let deadline = step_deadline();
-    let groups = scrape.view.groups.iter().enumerate();
+    let began = Instant::now();
+    let groups = groups.iter().enumerate();
     let groups: Vec<_> = groups
         .filter(|(_, group)| group.kind == GroupKind::Share)
         .map(|(index, group)| (index, Arc::clone(&group.id)))
         .collect();
     // A shard that cannot commit delays its response; leave time for the groups of other shards.
-    let groups = gather(
-        shared,
-        deadline - STEP_TIMEOUT / 2,
-        groups,
-        |core, (index, id), results| async move {
-            let context =
-                RequestContext { api_version: 0, client_id: "".into(), client_host: "".into() };
-            let body = GroupRequestBody::ShareGroupPartitions(Arc::clone(&id));
-            let response = host::ask(&core, &id, GroupRequest { context, body }).await;
-            if let GroupResponse::ShareGroupPartitions(Ok(partitions)) = response {
-                let _ = results.send((index, partitions));
-            }
-        },
-    )
+    let groups = gather(shared, timeout / 2, groups, |core, (index, id), results| async move {
+        let context =
+            RequestContext { api_version: 0, client_id: "".into(), client_host: "".into() };
+        let body = GroupRequestBody::ShareGroupPartitions(Arc::clone(&id));
+        let response = host::ask(&core, &id, GroupRequest { context, body }).await;
+        if let GroupResponse::ShareGroupPartitions(Ok(partitions)) = response {
+            let _ = results.send((index, partitions));
+        }
+    })
     .await;
-    let shards = scrape.image.topics().by_name(SHARE_STATE_TOPIC);
+    let shards = image.topics().by_name(SHARE_STATE_TOPIC);
     let shards = shards.and_then(|it| i32::try_from(it.partition_count()).ok()).unwrap_or(1);
     let mut keys: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (index, kept) in groups {
@@ -111,7 +245,8 @@ async fn add_share_offsets(
             }
         }
     }
-    let states = gather(shared, deadline, keys, |core, (_, keys), results| async move {
+    let left = timeout.saturating_sub(began.elapsed());
+    let states = gather(shared, left, keys, |core, (_, keys), results| async move {
         for (slot, key) in keys {
             if let Ok(state) = state::ask(&core, &key, ShareRequest::Look(key.clone())).await {
                 let _ = results.send((slot, state.map(|it| (it.start_offset, it.done_count))));
@@ -130,14 +265,19 @@ async fn add_share_offsets(
 
 /// Fills in the age of the first unconsumed batch of each partition in which a group lags.
 pub async fn fill_ages(shared: &Arc<Shared>, lags: &mut Lags, now: Timestamp) {
-    let lagging = by_leader(&shared.controller.image(), lags, |lag| lag.records > Some(0));
-    let times =
-        gather(shared, step_deadline(), lagging, |core, (leader, positions), results| async move {
-            for chunk in positions.chunks(POSITIONS_MAX) {
-                let _ = results.send(remote_offsets::timestamps(&core, leader, chunk).await);
-            }
-        })
-        .await;
+    ages_within(shared, lags, now, STEP_TIMEOUT).await;
+}
+
+async fn ages_within(shared: &Shared, lags: &mut Lags, now: Timestamp, timeout: Duration) {
+    let all = lags.0.iter().flat_map(|group| &group.partitions);
+    let lagging = all.filter(|lag| lag.records > Some(0)).map(position);
+    let lagging = by_leader(&shared.controller.image(), lagging);
+    let times = gather(shared, timeout, lagging, |core, (leader, positions), results| async move {
+        for chunk in positions.chunks(POSITIONS_MAX) {
+            let _ = results.send(remote_offsets::timestamps(&core, leader, chunk).await);
+        }
+    })
+    .await;
     let times: HashMap<Position, i64> = times.into_iter().flatten().collect();
     let all = lags.0.iter_mut().flat_map(|group| &mut group.partitions);
     for lag in all.filter(|lag| lag.records > Some(0)) {
@@ -149,15 +289,13 @@ fn position(lag: &Lag) -> Position {
     (Arc::clone(&lag.topic), lag.partition, Offset(lag.committed))
 }
 
-/// The distinct positions of the selected lags, sorted, for each leader.
+/// The distinct positions, sorted, for each leader.
 fn by_leader(
     image: &MetadataImage,
-    lags: &Lags,
-    select: fn(&&Lag) -> bool,
+    positions: impl Iterator<Item = Position>,
 ) -> BTreeMap<BrokerId, Vec<Position>> {
-    let selected = lags.0.iter().flat_map(|group| &group.partitions).filter(select);
     let mut leaders: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for position in selected.map(position).collect::<BTreeSet<_>>() {
+    for position in positions.collect::<BTreeSet<_>>() {
         let topic = image.topics().by_name(&position.0);
         if let Some(leader) = topic.and_then(|topic| topic.partition(position.1)?.leader) {
             leaders.entry(leader).or_default().push(position);
@@ -166,19 +304,17 @@ fn by_leader(
     leaders
 }
 
-fn step_deadline() -> Instant {
-    Instant::now() + STEP_TIMEOUT
-}
-
-/// Runs the jobs concurrently on the first core and returns what they send before the deadline.
+/// Runs the jobs concurrently on the first core and returns what they send within `timeout`.
 async fn gather<J: Send + 'static, T: Send + 'static, F: Future<Output = ()> + 'static>(
     shared: &Shared,
-    deadline: Instant,
+    timeout: Duration,
     jobs: impl IntoIterator<Item = J> + Send + 'static,
     run: fn(Rc<Core>, J, UnboundedSender<T>) -> F,
 ) -> Vec<T> {
-    let mut results = Vec::new();
-    let Some(first) = shared.placement.cores().next() else { return results };
+    let (deadline, jobs, mut results) =
+        (Instant::now() + timeout, Vec::from_iter(jobs), Vec::new());
+    let first = shared.placement.cores().next().filter(|_| !jobs.is_empty());
+    let Some(first) = first else { return results };
     let (sender, mut receiver) = unbounded_channel();
     shared.mailbox(first).answer(move |core| {
         for job in jobs {
@@ -192,4 +328,17 @@ async fn gather<J: Send + 'static, T: Send + 'static, F: Future<Output = ()> + '
         results.push(result);
     }
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_cover_every_group_once_and_only_a_single_group_exceeds_the_size() {
+        let half = BATCH_OFFSETS / 2;
+        let offsets = [half, half, 1, 2 * BATCH_OFFSETS, 1, 1];
+        assert_eq!(batches(offsets.into_iter()), [0..2, 2..3, 3..4, 4..6]);
+        assert!(batches(std::iter::empty()).is_empty());
+    }
 }

@@ -12,6 +12,7 @@
 
 pub mod cleaner;
 pub mod exporter;
+mod group_lags;
 pub(crate) mod history;
 pub mod jmx;
 pub mod lag;
@@ -29,8 +30,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kelda_exposition::meters::Meters;
-use kelda_exposition::text::Text;
+use kelda_exposition::text::{Labels, Text};
 
+use self::group_lags::GroupLags;
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
 
@@ -40,49 +42,121 @@ pub use crate::runtime::stats::registry::Metrics;
 /// How long a scrape waits for a core that does not run at all.
 const BLOCKED_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The whole page.
+/// The memory of a partition in a scrape: its view, its labels and its high watermark.
+const PARTITION_BYTES: usize = size_of::<view::PartitionView>() + 200;
+
+/// The whole page, in memory. The admin listener streams a [`Snapshot`] instead.
 pub async fn page(shared: &Arc<Shared>, meters: &mut Meters) -> Vec<u8> {
-    let began = monotonic();
-    let scrape = tokio::select! {
-        scrape = view::scrape(shared) => Some(scrape),
-        () = shared.progress.core_blocked(BLOCKED_AFTER) => None,
-    };
-    let mut text = match scrape {
-        Some(scrape) => of_cores(shared, scrape, meters, began).await,
-        // Sums over only some of the cores would look like counter resets.
-        None => Text::default(),
-    };
-    crate::health::write_metrics(&mut text, shared);
-    security::write(&mut text, &shared.security);
-    peers::write(&mut text, &shared.security);
-    shared.telemetry.write(&mut text, began);
-    shared.metrics.scrape_seconds.observe((monotonic() - began).as_secs_f64());
-    let mut page = text.finish().into_bytes();
-    shared.metrics.write(&mut page);
-    page
+    let snapshot = Snapshot::take(shared).await;
+    let (dialects, now) = (shared.config.metrics_dialects, snapshot.began);
+    let mut text = Text::default();
+    snapshot.write(&mut text, shared, |page| dialects.translate(page, meters, now));
+    text.finish().into_bytes()
 }
 
-/// The families that need the state of every core.
-async fn of_cores(
-    shared: &Arc<Shared>,
-    mut scrape: view::Scrape,
-    meters: &mut Meters,
+/// What one scrape has collected. Writing it asks no core.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
     began: Instant,
-) -> Text {
-    let dialects = shared.config.metrics_dialects;
-    // Other brokers take over, and report, the partitions and groups of an isolated broker.
-    let is_exported = dialects.exporter && !shared.is_cut_off();
-    let lags = if is_exported { Some(lag::measure(shared, &mut scrape).await) } else { None };
-    let mut rows = scrape.view.rows();
-    let mut text = Text::default();
-    if dialects.needs_jmx() {
-        jmx::write(&mut text, shared, &scrape, &rows);
-        text = text.map(|page| dialects.translate(page, meters, began));
+    /// `None` while a core is blocked: sums over only some cores would look like counter resets.
+    cores: Option<Cores>,
+}
+
+#[derive(Debug)]
+struct Cores {
+    scrape: view::Scrape,
+    /// The number of committed offsets.
+    offsets: usize,
+    /// `None` if the `exporter` dialect is omitted.
+    lags: Option<GroupLags>,
+}
+
+impl Snapshot {
+    pub(crate) async fn take(shared: &Arc<Shared>) -> Self {
+        Self { began: monotonic(), cores: Cores::ask(shared).await }
     }
-    rows.retain(|(_, partition)| partition.led.is_some());
-    if let Some(lags) = lags {
-        exporter::write(&mut text, shared, &scrape, &rows, &lags);
+
+    /// An estimate of the memory that the snapshot holds until it is written.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.cores.as_ref().map_or(0, |Cores { scrape, lags, .. }| {
+            scrape.view.partitions.len() * PARTITION_BYTES
+                + size_of_val(&*scrape.view.groups)
+                + lags.as_ref().map_or(0, GroupLags::size_bytes)
+        })
     }
-    own::write(&mut text, shared, &scrape);
-    text
+
+    /// Writes the page. `text` may block, so families that are read under a lock are buffered.
+    /// `translate` turns the `jmx` dialect into the configured dialects.
+    pub(crate) fn write(
+        &self,
+        text: &mut Text,
+        shared: &Shared,
+        translate: impl FnOnce(String) -> String,
+    ) {
+        if let Some(cores) = &self.cores {
+            cores.write(text, shared, translate);
+        }
+        let mut buffered = Text::default();
+        crate::health::write_metrics(&mut buffered, shared);
+        security::write(&mut buffered, &shared.security);
+        peers::write(&mut buffered, &shared.security);
+        shared.telemetry.write(&mut buffered, self.began);
+        text.append(&buffered.finish());
+        shared.metrics.scrape_seconds.observe((monotonic() - self.began).as_secs_f64());
+        let mut registry = Vec::new();
+        shared.metrics.write(&mut registry);
+        text.append(&String::from_utf8_lossy(&registry));
+    }
+}
+
+impl Cores {
+    async fn ask(shared: &Arc<Shared>) -> Option<Self> {
+        let (mut scrape, sources) = unless_blocked(shared, view::scrape_in_steps(shared)).await?;
+        // Other brokers take over, and report, the partitions and groups of an isolated broker.
+        let lags = if shared.config.metrics_dialects.exporter && !shared.is_cut_off() {
+            Some(lag::measure(shared, &mut scrape, &sources, partitions_max(shared)).await?)
+        } else {
+            None
+        };
+        Some(Self { scrape, offsets: sources.iter().map(|group| group.offsets).sum(), lags })
+    }
+
+    fn write(&self, text: &mut Text, shared: &Shared, translate: impl FnOnce(String) -> String) {
+        let (scrape, dialects) = (&self.scrape, shared.config.metrics_dialects);
+        let mut rows = scrape.view.rows_within(partitions_max(shared));
+        let omitted = [
+            ("replica", scrape.view.partitions.len() - rows.len()),
+            ("group", self.lags.as_ref().map_or(0, GroupLags::omitted)),
+        ];
+        if dialects.needs_jmx() {
+            let mut buffered = Text::default();
+            jmx::broker(&mut buffered, shared, scrape, self.offsets);
+            jmx::topics(if dialects.is_translated() { &mut buffered } else { text }, scrape);
+            text.append(&translate(buffered.finish()));
+            dialects.write_columns(text, &jmx::partitions::COLUMNS, &rows);
+        }
+        rows.retain(|(_, partition)| partition.led.is_some());
+        if let Some(lags) = &self.lags {
+            exporter::write_measured(text, shared, scrape, &rows, lags);
+        }
+        own::write(text, shared, scrape);
+        text.each(
+            "kelda_metrics_omitted_partitions",
+            "Partitions that have no series of their own because of kelda.metrics.partitions.max.",
+            &omitted.map(|(kind, count)| (Labels::new(&[("kind", kind)]), count)),
+            |count| *count,
+        );
+    }
+}
+
+fn partitions_max(shared: &Shared) -> usize {
+    usize::try_from(shared.config.settings.int("kelda.metrics.partitions.max")).unwrap_or(0)
+}
+
+/// Waits for results from the cores, unless one of them does not run at all.
+async fn unless_blocked<T>(shared: &Shared, results: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        results = results => Some(results),
+        () = shared.progress.core_blocked(BLOCKED_AFTER) => None,
+    }
 }

@@ -6,14 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::MetadataImage;
+use kelda_coordinator::TxnShard;
 use kelda_coordinator::txn::TxnView;
 use kelda_exposition::text::Labels;
 use protocol_compat::ids::{Offset, PartitionIndex};
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
 
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::net::software::Software;
+use crate::partition::Partition;
+use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::{ApiView, Replication, TrafficView};
 use crate::runtime::stats::recent::Recent;
 use crate::share::ShareView;
@@ -22,6 +26,12 @@ pub use kelda_coordinator::view::GroupView;
 
 /// So long after the longest time-out of transactions one that is open still hangs, as Kafka has it.
 const LATE_AFTER_MS: i64 = 5 * 60_000;
+/// The partitions that a core visits before it serves requests again.
+const STEP_PARTITIONS: usize = 1_024;
+/// The same for offsets, members and transactional ids.
+const STEP_ENTRIES: usize = 8_192;
+/// A group itself costs as much as this many of its offsets.
+pub(super) const GROUP_ENTRIES: usize = 8;
 
 /// The replicas of a partition, as its leader tells of them.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +81,62 @@ pub struct PartitionView {
     pub lag: i64,
     /// `None` where another broker leads it.
     pub led: Option<LedView>,
+}
+
+impl PartitionView {
+    /// The views of those `partitions` that are online.
+    fn of(
+        core: &Core,
+        partitions: impl IntoIterator<Item = Rc<Partition>>,
+    ) -> impl Iterator<Item = Self> {
+        let timeout_ms = i64::from(core.config().transactions.timeout_max_ms) + LATE_AFTER_MS;
+        let (late, image) = (core.wall_clock().0 - timeout_ms, core.image());
+        partitions.into_iter().filter_map(move |partition| {
+            let replica = partition.replica.borrow();
+            if replica.is_offline() {
+                return None;
+            }
+            let log = replica.log();
+            let known = image.topics().partition(partition.topic.id, partition.index);
+            let led = known.filter(|_| replica.leads()).map(|known| LedView {
+                replicas: known.replicas.len().saturating_sub(known.adding_replicas.len()),
+                in_sync: known.isr.len(),
+                min_isr: partition.min_isr(),
+                is_preferred: known.replicas.first() == Some(&core.shared.node_id()),
+                is_reassigning: known.is_reassigning(),
+            });
+            Some(Self {
+                topic: Arc::clone(&partition.topic.name),
+                index: partition.index,
+                log_start: log.log_start_offset(),
+                log_end: log.written(),
+                high_watermark: log.high_watermark(),
+                last_stable: log.last_stable_offset(),
+                size_bytes: log.size_bytes(),
+                segments: log.segment_count(),
+                has_late_transaction: log.oldest_transaction().is_some_and(|at| at.0 < late),
+                lag: replica.lag(),
+                led,
+            })
+        })
+    }
+}
+
+/// Where a group's offsets can be read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GroupSource {
+    pub(super) core: CoreId,
+    pub(super) shard: PartitionIndex,
+    /// The number of its committed offsets.
+    pub(super) offsets: usize,
+}
+
+/// Lets the core serve requests once `work` amounts to a step.
+pub(super) async fn end_step(work: &mut usize) {
+    if *work >= STEP_ENTRIES {
+        *work = 0;
+        yield_now().await;
+    }
 }
 
 /// The connections of one core by one listener.
@@ -128,9 +194,54 @@ pub struct View {
 }
 
 impl View {
-    /// What a core owns. Runs on that core; half a millisecond for 5,000 partitions.
+    /// What a core owns, in one step. Runs on that core.
     #[must_use]
     pub fn of(core: &Rc<Core>) -> Self {
+        Self {
+            partitions: PartitionView::of(core, core.partitions.all()).collect(),
+            groups: core.coordinators.groups(),
+            transactions: core.txn_coordinators.view(),
+            ..Self::of_counters(core)
+        }
+    }
+
+    /// As [`Self::of`], but the core serves requests between short steps, and the groups are
+    /// returned apart and without their offsets.
+    async fn in_steps(core: &Rc<Core>) -> (Self, Vec<(GroupView, GroupSource)>) {
+        let mut view = Self::of_counters(core);
+        let mut partitions = core.partitions.all().into_iter();
+        view.partitions.reserve_exact(partitions.len());
+        while partitions.len() > 0 {
+            let step = partitions.by_ref().take(STEP_PARTITIONS);
+            view.partitions.extend(PartitionView::of(core, step));
+            if partitions.len() > 0 {
+                yield_now().await;
+            }
+        }
+        let mut work = 0;
+        for shard in core.txn_coordinators.partitions() {
+            let part = core.txn_coordinators.read(shard, TxnShard::view).unwrap_or_default();
+            view.transactions.add(&part);
+            work += part.states.iter().sum::<usize>();
+            end_step(&mut work).await;
+        }
+        let mut groups = Vec::new();
+        for shard in core.coordinators.partitions() {
+            let mut last: Option<Arc<str>> = None;
+            while let Some((group, offsets)) =
+                core.coordinators.read(shard, |it| it.summaries(last.as_deref()).next()).flatten()
+            {
+                last = Some(Arc::clone(&group.id));
+                work += GROUP_ENTRIES + group.members + offsets;
+                groups.push((group, GroupSource { core: core.id, shard, offsets }));
+                end_step(&mut work).await;
+            }
+        }
+        (view, groups)
+    }
+
+    /// Everything but partitions, groups and transactions.
+    fn of_counters(core: &Rc<Core>) -> Self {
         let rates = core.counters.connection_rates(core.now());
         let mut listeners: BTreeMap<Arc<str>, ListenerView> = rates
             .into_iter()
@@ -143,37 +254,6 @@ impl View {
                 *listener.open.entry(connection.software()).or_default() += 1;
             }
         }
-        let timeout_ms = i64::from(core.config().transactions.timeout_max_ms) + LATE_AFTER_MS;
-        let late = core.wall_clock().0 - timeout_ms;
-        let image = core.image();
-        let partitions = core.partitions.all().into_iter().filter_map(|partition| {
-            let replica = partition.replica.borrow();
-            if replica.is_offline() {
-                return None;
-            }
-            let log = replica.log();
-            let known = image.topics().partition(partition.topic.id, partition.index);
-            let led = known.filter(|_| replica.leads()).map(|known| LedView {
-                replicas: known.replicas.len().saturating_sub(known.adding_replicas.len()),
-                in_sync: known.isr.len(),
-                min_isr: partition.min_isr(),
-                is_preferred: known.replicas.first() == Some(&core.shared.node_id()),
-                is_reassigning: known.is_reassigning(),
-            });
-            Some(PartitionView {
-                topic: Arc::clone(&partition.topic.name),
-                index: partition.index,
-                log_start: log.log_start_offset(),
-                log_end: log.written(),
-                high_watermark: log.high_watermark(),
-                last_stable: log.last_stable_offset(),
-                size_bytes: log.size_bytes(),
-                segments: log.segment_count(),
-                has_late_transaction: log.oldest_transaction().is_some_and(|at| at.0 < late),
-                lag: replica.lag(),
-                led,
-            })
-        });
         let sessions = core.sessions.borrow();
         Self {
             traffic: core.counters.traffic.view(),
@@ -181,9 +261,9 @@ impl View {
             replication: core.counters.replication.clone(),
             invalid_crc: core.counters.invalid_crc.get(),
             apis: core.counters.apis(core.now()),
-            partitions: partitions.collect(),
+            partitions: Vec::new(),
             offline: core.partitions.offline_count(),
-            groups: core.coordinators.groups(),
+            groups: Vec::new(),
             listeners: vec![listeners],
             idle: vec![core.counters.idle.get()],
             idle_time: core.counters.idle_time.get(),
@@ -191,7 +271,7 @@ impl View {
             fetch_session_partitions: sessions.partition_count(),
             fetch_sessions_evicted: sessions.evicted(),
             shares: core.shares.view(),
-            transactions: core.txn_coordinators.view(),
+            transactions: TxnView::default(),
             transaction_loads: core.txn_coordinators.loads(),
             waiting_messages: core.shared.mailbox(core.id).waiting(),
             in_flight_bytes: core.in_flight.bytes(),
@@ -201,7 +281,15 @@ impl View {
     /// Each partition with its labels, which many families share.
     #[must_use]
     pub fn rows(&self) -> Vec<Row<'_>> {
-        let rows = self.partitions.iter().map(|partition| {
+        self.rows_within(usize::MAX)
+    }
+
+    /// At most `limit` rows. A topic has all its rows or none, so that no sum over it is partial.
+    pub(super) fn rows_within(&self, mut limit: usize) -> Vec<Row<'_>> {
+        let topics = self.partitions.chunk_by(|a, b| a.topic == b.topic);
+        let fitting =
+            topics.filter(|it| limit.checked_sub(it.len()).map(|left| limit = left).is_some());
+        let rows = fitting.flatten().map(|partition| {
             let index = partition.index.to_string();
             (Labels::new(&[("topic", &partition.topic), ("partition", &index)]), partition)
         });
@@ -258,20 +346,57 @@ pub struct Scrape {
 
 /// Asks every core. A core that has stopped tells nothing.
 pub async fn scrape(shared: &Shared) -> Scrape {
-    let mut answers = Vec::new();
-    for core in shared.placement.cores() {
-        let (sender, receiver) = oneshot::channel();
-        shared.mailbox(core).answer(move |core| drop(sender.send(View::of(core))));
-        answers.push(receiver);
-    }
+    let cores = Vec::from_iter(shared.placement.cores().map(|id| (id, ())));
+    let parts = ask_cores(shared, cores, |core, ()| async move { View::of(&core) }).await;
     let mut view = View::default();
-    for answer in answers {
-        if let Ok(part) = answer.await {
-            view.add(part);
-        }
+    parts.into_iter().for_each(|part| view.add(part));
+    view.groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
+    Scrape::of(shared, view)
+}
+
+/// As [`scrape`], without stalling a core and without the groups' offsets. Returns the source of
+/// each group, in the order of [`View::groups`].
+pub(super) async fn scrape_in_steps(shared: &Shared) -> (Scrape, Vec<GroupSource>) {
+    let cores = Vec::from_iter(shared.placement.cores().map(|id| (id, ())));
+    let parts = ask_cores(shared, cores, |core, ()| async move { View::in_steps(&core).await });
+    let (mut view, mut groups) = (View::default(), Vec::new());
+    for (part, listed) in parts.await {
+        view.add(part);
+        groups.extend(listed);
     }
-    // The same order at every scrape.
-    view.partitions.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
-    view.groups.sort_by(|a, b| a.id.cmp(&b.id));
-    Scrape { view, image: shared.controller.image() }
+    groups.sort_unstable_by(|(a, _), (b, _)| a.id.cmp(&b.id));
+    let (groups, sources) = groups.into_iter().unzip();
+    (Scrape::of(shared, View { groups, ..view }), sources)
+}
+
+impl Scrape {
+    fn of(shared: &Shared, mut view: View) -> Self {
+        // The same order at every scrape.
+        view.partitions.sort_unstable_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+        Self { view, image: shared.controller.image() }
+    }
+}
+
+/// Runs the jobs concurrently, each on its core. A core that has stopped has no result.
+pub(super) async fn ask_cores<J: Send + 'static, T: Send + 'static, F>(
+    shared: &Shared,
+    jobs: impl IntoIterator<Item = (CoreId, J)>,
+    run: fn(Rc<Core>, J) -> F,
+) -> Vec<T>
+where
+    F: Future<Output = T> + 'static,
+{
+    let ask = |(core, job)| {
+        let (sender, receiver) = oneshot::channel();
+        shared.mailbox(core).answer(move |core| {
+            let result = run(Rc::clone(core), job);
+            tokio::task::spawn_local(async move { drop(sender.send(result.await)) });
+        });
+        receiver
+    };
+    let (receivers, mut results) = (Vec::from_iter(jobs.into_iter().map(ask)), Vec::new());
+    for receiver in receivers {
+        results.extend(receiver.await);
+    }
+    results
 }

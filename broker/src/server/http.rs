@@ -1,6 +1,8 @@
 //! HTTP for operators, on a thread and a port of its own: `/metrics`, `/livez`, `/readyz`, `/healthz`,
 //! `/groups/GROUP/timeline` and the web console. Reads only.
 
+mod scrapes;
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -19,17 +21,16 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kelda_client::escape;
-use kelda_exposition::meters::Meters;
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use self::scrapes::Scrapes;
 use super::http_security::Protection;
 use crate::coordination::host;
 use crate::core::shared::{BrokerState, Shared};
-use crate::runtime::clock::monotonic;
+use crate::health;
 use crate::security::dialer::Dialer;
-use crate::{health, metrics};
 
 /// Prometheus refuses an answer that does not say what it is.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -39,7 +40,7 @@ pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 const CONNECTIONS_MAX: usize = 32;
 /// A request's head must be there within this.
 const HEADER_WITHIN: Duration = Duration::from_secs(5);
-/// A connection lasts no longer than this.
+/// A connection takes requests for this long, and then has as long again for its last response.
 const CONNECTION_WITHIN: Duration = Duration::from_secs(30);
 /// Pause after `accept` failed, such as for want of descriptors.
 const RETRY: Duration = Duration::from_millis(100);
@@ -48,8 +49,7 @@ const RETRY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 struct Served {
     shared: Arc<Shared>,
-    /// One scrape at a time: a second one would ask the cores for the same.
-    meters: Arc<Mutex<Meters>>,
+    scrapes: Arc<Scrapes>,
     /// Whether a watcher has heard that the broker is ready.
     is_told: Arc<AtomicBool>,
 }
@@ -101,7 +101,7 @@ impl Admin {
     /// # Errors
     /// The operating system gives no thread.
     pub fn start(shared: Arc<Shared>, socket: std::net::TcpListener) -> io::Result<Self> {
-        let meters = Arc::new(Mutex::new(Meters::new(monotonic())));
+        let scrapes = Arc::new(Scrapes::new(Arc::clone(&shared)));
         let protection = Protection::new(&shared.config, &shared.security);
         let console = super::console::routes(&shared);
         let has_console = console.is_some();
@@ -114,7 +114,7 @@ impl Admin {
             .route("/healthz", get(healthy))
             .route("/diagnosis", get(diagnosis))
             .route("/groups/{group}/timeline", get(timeline))
-            .with_state(Served { shared, meters, is_told: Arc::default() })
+            .with_state(Served { shared, scrapes, is_told: Arc::default() })
             .merge(console.unwrap_or_default());
         Self::serve_with(routes, socket, protection)
     }
@@ -156,7 +156,8 @@ fn serve(
     protection: Protection,
     stopped: oneshot::Receiver<()>,
 ) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().thread_name("scrape").build()?;
     runtime.block_on(async {
         let listener = TcpListener::from_std(socket)?;
         tokio::select! {
@@ -200,7 +201,11 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection) {
                 .header_read_timeout(HEADER_WITHIN)
                 .serve_connection(TokioIo::new(stream), service);
             // Whoever keeps a connection longer than that connects again.
-            let _ = tokio::time::timeout(CONNECTION_WITHIN, served).await;
+            let mut served = std::pin::pin!(served);
+            if tokio::time::timeout(CONNECTION_WITHIN, served.as_mut()).await.is_err() {
+                served.as_mut().graceful_shutdown();
+                let _ = tokio::time::timeout(CONNECTION_WITHIN, served).await;
+            }
         });
         connections.push_back(connection.abort_handle());
     }
@@ -215,9 +220,8 @@ fn index(headers: &HeaderMap, has_console: bool) -> Response {
     "/metrics\n/readyz\n/healthz\n/livez\n".into_response()
 }
 
-async fn page(State(served): State<Served>) -> impl IntoResponse {
-    let mut meters = served.meters.lock().await;
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], metrics::page(&served.shared, &mut meters).await)
+async fn page(State(served): State<Served>) -> Response {
+    served.scrapes.respond().await
 }
 
 async fn ready(State(served): State<Served>) -> (StatusCode, String) {
@@ -278,6 +282,9 @@ async fn timeline(State(served): State<Served>, Path(group): Path<String>) -> im
 fn readiness(shared: &Shared, degraded: StatusCode) -> (StatusCode, String) {
     if let Some(stall) = shared.progress.stall() {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("stalled: {stall}\n"));
+    }
+    if let Some(line) = health::displaced(shared) {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{line}\n"));
     }
     let (status, text) = readiness_of(shared.state.get(), shared.is_cut_off());
     let problems = if status == StatusCode::OK { health::problems(shared) } else { Vec::new() };

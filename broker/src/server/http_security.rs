@@ -31,7 +31,8 @@ const OPEN_ROUTES: [&str; 4] = ["/livez", "/readyz", "/readyz/news", "/healthz"]
 const HEALTH_BYTES_MAX: usize = 1 << 20;
 /// A phrase in a line of a health response, and the line for a client without the login. The first
 /// match applies.
-const PROBLEMS: [(&str, &str); 13] = [
+const PROBLEMS: [(&str, &str); 14] = [
+    ("has taken over node.id", "another process has taken over this node.id"),
     ("lacks CLUSTER_ACTION", "this node lacks CLUSTER_ACTION"),
     ("cannot reach ", "a node is unreachable"),
     (" is offline: ", "replicas are offline"),

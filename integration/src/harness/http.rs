@@ -67,5 +67,22 @@ pub fn send(
     let bad = || std::io::Error::other(format!("no HTTP answer: {text:?}"));
     let (head, body) = text.split_once("\r\n\r\n").ok_or_else(bad)?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(bad)?;
-    Ok(HttpAnswer { status, head: head.to_owned(), body: body.to_owned() })
+    let is_chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
+    let body = if is_chunked { join_chunks(body) } else { Some(body.to_owned()) };
+    let body = body.ok_or_else(|| std::io::Error::other("the response is incomplete"))?;
+    Ok(HttpAnswer { status, head: head.to_owned(), body })
+}
+
+/// `None` unless the body ends with the last chunk.
+fn join_chunks(mut rest: &str) -> Option<String> {
+    let mut body = String::new();
+    loop {
+        let (size, after) = rest.split_once("\r\n")?;
+        let (chunk, after) = after.split_at_checked(usize::from_str_radix(size, 16).ok()?)?;
+        if chunk.is_empty() {
+            return Some(body);
+        }
+        body.push_str(chunk);
+        rest = after.strip_prefix("\r\n")?;
+    }
 }

@@ -250,6 +250,27 @@ fn a_second_broker_with_an_id_that_is_there_is_turned_away() {
 }
 
 #[test]
+fn a_broker_whose_id_was_taken_over_is_not_ready_until_it_has_the_id_back() {
+    let (mut cluster, controllers) = Cluster::start_apart(1, 1, &[]);
+    let (voters, admin) =
+        (format!("2@{}", controllers[0].controller()), cluster.pages(1).to_owned());
+    let awaits = |status, part: &str| {
+        let response = || integration::harness::http::get(&admin, "/readyz").ok();
+        let matches = || response().filter(|it| it.status == status && it.body.contains(part));
+        assert!(wait_for(LIMIT, matches).is_some(), "{:?}", response());
+    };
+    awaits(200, "ready");
+    // The second process can register once the session of the first has expired.
+    cluster.node(1).freeze();
+    let mut twin = cluster.twin("1", &[("controller.quorum.voters", &voters)]);
+    twin.wait_until_served();
+    cluster.node(1).thaw();
+    awaits(503, &format!("another process has taken over node.id 1, at {}", twin.address()));
+    twin.stop();
+    awaits(200, "ready");
+}
+
+#[test]
 fn groups_go_on_with_another_coordinator() {
     let mut cluster = Cluster::start(&[]);
     let topic = cluster.create_topic("groups", 1, &[]);

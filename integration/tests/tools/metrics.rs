@@ -1,5 +1,7 @@
 //! `/metrics` and the health checks over a real broker: what dashboards ask for is there, with the right numbers.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use integration::expected::Expected;
@@ -9,11 +11,16 @@ use integration::load::{self, commit};
 use integration::scrape::Scrape;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{fetch_request, text, topic_name};
-use integration::wire::{create_topic, create_topic_with};
+use integration::wire::{Client, create_topic, create_topic_with};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
-use kafka_protocol::messages::{ApiVersionsRequest, DeleteRecordsRequest, DeleteTopicsRequest};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, DeleteRecordsRequest, DeleteTopicsRequest, GroupId, OffsetCommitRequest,
+};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -73,6 +80,70 @@ fn a_group_hears_of_records_that_were_removed_before_it_read_them() {
     assert!(timeline.body.contains("lost 2 records in 1 partition"), "{}", timeline.body);
     assert!(observed.broker.has_logged("records were deleted before the group committed"));
     assert_eq!(get(&observed.admin, "/groups/none/timeline").expect("an answer").status, 404);
+}
+
+/// Commits offset 0 of the first `partitions` partitions.
+fn commit_all(client: &mut Client, group: &str, topic: &str, partitions: i32) {
+    commit(client, group, topic, 0);
+    let all =
+        (0..partitions).map(|it| OffsetCommitRequestPartition::default().with_partition_index(it));
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(all.collect());
+    let request =
+        OffsetCommitRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
+    assert!(client.call(7, &request).topics[0].partitions.iter().all(|it| it.error_code == 0));
+}
+
+#[test]
+fn partitions_above_the_limit_are_counted_and_stay_in_the_sums() {
+    let observed = Observed::start_with(&[
+        ("kelda.metrics.partitions.max", "4"),
+        ("offsets.topic.num.partitions", "5"),
+    ]);
+    let mut client = observed.broker.connect();
+    let topic = create_topic(&mut client, "limited", 3);
+    client.produce(&topic, 2, Batch::value("unread").bytes());
+    ["a", "b"].into_iter().for_each(|group| commit_all(&mut client, group, &topic, 3));
+    let scrape = observed.scrape();
+    for family in ["kafka_log_log_size", "kafka_topic_partition_leader", "kafka_consumergroup_lag"]
+    {
+        assert_eq!(scrape.of(family).count(), 3, "{family}");
+    }
+    for (series, expected) in [
+        (r#"kelda_metrics_omitted_partitions{kind="replica"}"#, 5.0),
+        (r#"kelda_metrics_omitted_partitions{kind="group"}"#, 3.0),
+        ("kafka_server_replicamanager_partitioncount", 8.0),
+        ("kafka_coordinator_group_groupmetadatamanager_numoffsets", 6.0),
+        (&format!(r#"kafka_consumergroup_lag_sum{{consumergroup="b",topic="{topic}"}}"#), 1.0),
+    ] {
+        assert_eq!(scrape.value(series), Some(expected), "{series}");
+    }
+}
+
+#[test]
+fn clients_that_do_not_read_a_large_page_block_no_health_check_and_no_other_scrape() {
+    let observed = Observed::start_with(&[("offsets.topic.num.partitions", "1")]);
+    let mut client = observed.broker.connect();
+    let topic = create_topic(&mut client, "wide", 10);
+    // Long group ids make the page larger than the buffers of a socket.
+    let groups = (0..20).map(|number| format!("{number}{}", "g".repeat(30_000)));
+    groups.for_each(|group| commit_all(&mut client, &group, &topic, 10));
+    let _silent = [(); 2].map(|()| {
+        let mut stream = TcpStream::connect(&observed.admin).expect("a connection");
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n").expect("a request");
+        stream.read_exact(&mut [0]).expect("the start of a response");
+        stream
+    });
+    for path in ["/readyz", "/healthz", "/livez"] {
+        assert_eq!(get(&observed.admin, path).expect("a response").status, 200, "{path}");
+    }
+    let complete = || get(&observed.admin, "/metrics").ok().filter(|it| it.status == 200);
+    let page = wait_for(LIMIT, complete).expect("a page");
+    assert!(page.head.contains("transfer-encoding: chunked"), "{}", page.head);
+    let lags = page.body.lines().filter(|line| line.starts_with("kafka_consumergroup_lag{"));
+    assert_eq!(lags.count(), 200);
+    assert!(page.body.contains("\nkelda_scrape_duration_seconds_count "));
 }
 
 #[test]

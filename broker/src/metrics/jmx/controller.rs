@@ -44,11 +44,8 @@ pub(super) fn applied(text: &mut Text, member: &Member<'_>, applied: i64) {
 fn cluster(text: &mut Text, member: &Member<'_>) {
     let Member { image, work, .. } = member;
     let name = |suffix: &str| format!("kafka_controller_kafkacontroller_{suffix}");
-    let partitions = || image.topics().iter().flat_map(|topic| topic.partitions());
-    let offline = partitions().filter(|(_, partition)| partition.leader.is_none()).count();
-    let not_preferred = partitions()
-        .filter(|(_, partition)| partition.leader.as_ref() != partition.replicas.first())
-        .count();
+    let offline = image.topics().leaderless_count();
+    let not_preferred = image.topics().displaced_count();
     let fenced = image.brokers().filter(|broker| broker.fenced).count();
     text.gauge(
         &name("activecontrollercount"),

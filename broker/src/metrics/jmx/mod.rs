@@ -5,6 +5,7 @@
 
 pub mod controller;
 mod network;
+pub(super) mod partitions;
 mod quotas;
 mod replicas;
 mod requests;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 
 use kelda_client::clock::wall_clock;
 use kelda_coordinator::group::classic::State;
+use kelda_exposition::dialect::Dialects;
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use super::view::{Row, Scrape};
@@ -26,8 +28,14 @@ use crate::runtime::stats::latency::{LatencyView, QUANTILES};
 /// Writes all of them.
 pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]) {
     topics(text, scrape);
-    replicas::write(text, &scrape.view, rows);
-    logs(text, shared, rows);
+    broker(text, shared, scrape, scrape.view.groups.iter().map(|it| it.offsets.len()).sum());
+    Dialects::of(["jmx"].into_iter()).write_columns(text, &partitions::COLUMNS, rows);
+}
+
+/// The families that have no series for each topic or partition.
+pub(super) fn broker(text: &mut Text, shared: &Shared, scrape: &Scrape, offsets: usize) {
+    replicas::write(text, &scrape.view);
+    directories(text, shared);
     super::cleaner::write(text, shared);
     let member = controller::Member {
         controller: &shared.controller,
@@ -41,7 +49,7 @@ pub fn write(text: &mut Text, shared: &Shared, scrape: &Scrape, rows: &[Row<'_>]
     network::write(text, shared, scrape);
     super::security::write_jmx(text, &shared.security);
     quotas::write(text, shared);
-    groups(text, scrape);
+    groups(text, scrape, offsets);
     shares::write(text, &scrape.view.shares);
     transactions::write(text, &scrape.view, (monotonic(), wall_clock()));
     process(text, shared);
@@ -94,7 +102,7 @@ fn named(flow: Flow) -> (&'static str, &'static str) {
     }
 }
 
-fn topics(text: &mut Text, scrape: &Scrape) {
+pub(super) fn topics(text: &mut Text, scrape: &Scrape) {
     let view = &scrape.view;
     let topics: Vec<(Labels, &TrafficView)> = view
         .topics
@@ -118,11 +126,7 @@ fn topics(text: &mut Text, scrape: &Scrape) {
     );
 }
 
-fn logs(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
-    text.each("kafka_log_log_size", "Bytes of the partition's segments.", rows, |p| p.size_bytes);
-    text.each("kafka_log_log_logstartoffset", "Log start offset.", rows, |p| p.log_start.0);
-    text.each("kafka_log_log_logendoffset", "Log end offset.", rows, |p| p.log_end.0);
-    text.each("kafka_log_log_numlogsegments", "Segments of the partition.", rows, |p| p.segments);
+fn directories(text: &mut Text, shared: &Shared) {
     let failed =
         shared.directories.all().map(|directory| (directory.path(), directory.is_offline()));
     let unreadable = shared.directories.unreadable().iter().map(|path| (path.as_path(), true));
@@ -158,7 +162,7 @@ fn logs(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
     }
 }
 
-fn groups(text: &mut Text, scrape: &Scrape) {
+fn groups(text: &mut Text, scrape: &Scrape, offsets: usize) {
     let groups = &scrape.view.groups;
     let name = |suffix: &str| format!("kafka_coordinator_group_groupmetadatamanager_{suffix}");
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
@@ -180,7 +184,6 @@ fn groups(text: &mut Text, scrape: &Scrape) {
     );
     text.gauge(&name("numgroupsstable"), "Groups in state Stable.", count(State::Stable));
     text.gauge(&name("numgroupsdead"), "Groups in state Dead.", 0);
-    let offsets: usize = groups.iter().map(|group| group.offsets.len()).sum();
     text.gauge(&name("numoffsets"), "Committed offsets.", offsets);
 }
 

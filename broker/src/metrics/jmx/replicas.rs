@@ -2,12 +2,11 @@
 
 use kelda_exposition::text::{Kind, Labels, Text};
 
-use super::super::view::{LedView, Row, View};
+use super::super::view::{LedView, View};
 
 /// Writes all of them.
-pub(super) fn write(text: &mut Text, view: &View, rows: &[Row<'_>]) {
+pub(super) fn write(text: &mut Text, view: &View) {
     broker(text, view);
-    partitions(text, rows);
     followers(text, view);
 }
 
@@ -55,31 +54,6 @@ fn broker(text: &mut Text, view: &View) {
     ] {
         text.counter(&format!("{}_total", name(suffix)), help, value.get());
     }
-}
-
-/// As in Kafka, a partition that others lead has 0 of everything.
-fn partitions(text: &mut Text, rows: &[Row<'_>]) {
-    let mut each = |suffix: &str, help: &str, value: fn(LedView) -> usize| {
-        let name = format!("kafka_cluster_partition_{suffix}");
-        text.each(&name, help, rows, |partition| partition.led.map_or(0, value));
-    };
-    each("underminisr", "Whether the ISR size is below min.insync.replicas.", |led| {
-        usize::from(led.in_sync < led.min_isr)
-    });
-    each("atminisr", "Whether the ISR size equals min.insync.replicas.", |led| {
-        usize::from(led.in_sync == led.min_isr)
-    });
-    each("underreplicated", "Whether the partition is under-replicated.", |led| {
-        usize::from(led.is_under_replicated())
-    });
-    each("replicascount", "Replicas of the partition.", |led| led.replicas);
-    each("insyncreplicascount", "Size of the ISR.", |led| led.in_sync);
-    text.each(
-        "kafka_cluster_partition_laststableoffsetlag",
-        "High watermark minus last stable offset.",
-        rows,
-        |partition| partition.high_watermark.0 - partition.last_stable.0,
-    );
 }
 
 fn followers(text: &mut Text, view: &View) {

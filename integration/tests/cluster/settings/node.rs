@@ -54,6 +54,15 @@ pub(super) fn cases() -> Vec<Case> {
                 Ok(())
             },
         ),
+        case("kelda.metrics.partitions.max=0", |rig| {
+            rig.client().metadata(12, &["__consumer_offsets"], true);
+            let omitted = "kelda_metrics_omitted_partitions{kind=\"replica\"} ";
+            until(|| {
+                let page = http::get(&rig.spare, "/metrics").map(|it| it.body).unwrap_or_default();
+                page.lines().filter_map(|it| it.strip_prefix(omitted)).any(|count| count != "0")
+            })
+        })
+        .given("kelda.admin.listener=$SPARE"),
         case("kelda.console.access=open kelda.console.hosts=kafka.example", |rig| {
             equal(
                 http::send(&rig.spare, "GET /console", &[("Host", "kafka.example")], "")?.status,
