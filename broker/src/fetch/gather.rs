@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
+use storage::disk::FilePermits;
+use storage::log::LogSlice;
 use tokio::sync::oneshot;
 
 use super::budget::Budget;
@@ -97,8 +99,10 @@ impl Visits {
     /// Visits the partitions at these positions, and reads no more than the response has room for.
     pub(super) async fn visit(&mut self, visitor: Visitor<'_>, positions: &[usize]) {
         let (mut budget, mut granted) = (Budget::new(visitor.rules.max_bytes), 0);
-        let cache = visitor.core.shared.fs.open_files();
-        let files_max = cache.map_or(usize::MAX, |cache| cache.files_per_response());
+        let has_files =
+            visitor.waits_with_records && self.reads.iter().any(|it| it.slice.is_some());
+        let mut permits = reserve_files(visitor, positions.len(), has_files);
+        let files_max = permits.as_ref().map_or(usize::MAX, FilePermits::count);
         let allowed = positions.iter().filter(|at| self.states[**at] != State::Denied);
         let first_round = allowed.enumerate().map(|(count, at)| {
             let grant = budget.reserve(limit(&self.planned[*at].partition), false);
@@ -112,9 +116,23 @@ impl Visits {
             visitor.rules.is_again = true;
             round = self.next_round(visitor.rules.max_bytes);
             if !round.is_empty() {
-                let held = self.reads.iter().filter(|read| read.slice.is_some()).count();
+                let held = positions.iter().filter(|at| self.reads[**at].slice.is_some()).count();
                 round.truncate(files_max.saturating_sub(held));
             }
+        }
+        if let Some(permits) = &mut permits {
+            positions.iter().for_each(|at| self.lend_file(*at, permits));
+        }
+    }
+
+    /// Defers a partition if the response may not keep another file open.
+    fn lend_file(&mut self, at: usize, permits: &mut FilePermits) {
+        let read = &mut self.reads[at];
+        let Some(slice) = read.slice.take() else { return };
+        read.slice = permits.lend(&slice.file).map(|file| LogSlice { file, ..slice });
+        if read.slice.is_none() {
+            read.aborted.iter_mut().for_each(Vec::clear);
+            self.states[at] = State::Deferred;
         }
     }
 
@@ -215,6 +233,13 @@ impl Visits {
         }
         groups
     }
+}
+
+/// Every response may have one file, and a follower's more, whatever slow consumers hold.
+fn reserve_files(visitor: Visitor<'_>, partitions: usize, has_files: bool) -> Option<FilePermits> {
+    let cache = visitor.core.shared.fs.open_files().filter(|_| partitions > 1 || has_files)?;
+    let min = if visitor.rules.follower.is_some() { cache.capacity() / 16 } else { 0 };
+    Some(cache.reserve(partitions, if has_files { 0 } else { min.max(1) }))
 }
 
 /// Runs a task up to its first wait, and spawns only the rest. Its watches are then set before the

@@ -79,7 +79,7 @@ fn place(core: &Core, topic: TopicId, index: PartitionIndex) -> Result<Rc<Partit
 
 /// Gives a consumer records that nobody has.
 pub async fn take(core: Rc<Core>, take: Take) -> Taken {
-    try_take(&core, &take, None, true).await.map_or_else(Taken::nothing, |(taken, _)| taken)
+    try_take(&core, &take, None, (true, true)).await.map_or_else(Taken::nothing, |(taken, _)| taken)
 }
 
 /// Loads the share partition and registers the request's long poll with the log.
@@ -114,11 +114,11 @@ pub(super) async fn try_take(
     core: &Rc<Core>,
     take: &Take,
     ticket: Option<&Arc<Ticket>>,
-    is_first: bool,
+    (is_first, may_load): (bool, bool),
 ) -> Result<(Taken, bool), ErrorCode> {
     let nothing = Taken::nothing(ErrorCode::None);
-    if !is_first && !core.shares.held.borrow().contains_key(&take.key) {
-        // A response that has records does not wait for the share coordinator.
+    if !(is_first && may_load) && !core.shares.held.borrow().contains_key(&take.key) {
+        // A response that has records, or many partitions, does not wait for the share coordinator.
         load_in_background(core, &take.key)?;
         return Ok((nothing, false));
     }

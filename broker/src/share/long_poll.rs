@@ -25,6 +25,9 @@ use crate::replica::waiters::{Poll, PollRef};
 use crate::runtime::clock::monotonic;
 use crate::runtime::stats::counters::Flow;
 
+/// A request waits for the state of this many partitions. Others load in the background.
+const SERIAL_LOADS_MAX: usize = 128;
+
 type Place = (TopicId, PartitionIndex);
 
 /// One request of a session.
@@ -204,7 +207,7 @@ impl Fetch<'_> {
     /// Acquires from one partition after the other. Each gets an equal share of the byte limit.
     async fn acquire(&mut self, indexes: Vec<usize>) {
         let count = u32::try_from(indexes.len()).unwrap_or(u32::MAX).max(1);
-        for at in indexes {
+        for (visited, at) in indexes.into_iter().enumerate() {
             let max_bytes =
                 self.max_bytes.div_ceil(count).min(self.max_bytes.saturating_sub(self.size_bytes));
             if self.wanted.records_max <= 0 || max_bytes == 0 || self.is_throttled() {
@@ -220,7 +223,7 @@ impl Fetch<'_> {
             let ticket = Arc::clone(&self.round.ticket);
             let owner = self.core.owner_of(topic, take.key.partition);
             let taken = self.core.on_core_async(owner, move |core| async move {
-                try_take(&core, &take, Some(&ticket), is_first).await
+                try_take(&core, &take, Some(&ticket), (is_first, visited < SERIAL_LOADS_MAX)).await
             });
             let taken = taken.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower));
             let is_at_rest;

@@ -11,6 +11,7 @@
 mod cachestat;
 pub(crate) mod empty;
 mod eventfd;
+mod lent;
 pub(crate) mod open_files;
 pub mod plain;
 pub mod probe;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Timestamp;
 
+pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use probe::{EngineReport, EngineSetting, open_engine};
 

@@ -34,6 +34,8 @@ pub struct OpenFiles {
     capacity: AtomicUsize,
     open: AtomicUsize,
     leases: AtomicUsize,
+    /// The permits that responses hold.
+    pub(super) lent: AtomicUsize,
     misses: AtomicU64,
     evictions: AtomicU64,
     queue: Mutex<Queue>,
@@ -63,8 +65,16 @@ impl Drop for Lease {
 
 impl Default for OpenFiles {
     fn default() -> Self {
-        let (open, leases, misses, evictions, queue) = Default::default();
-        Self { capacity: AtomicUsize::new(usize::MAX), open, leases, misses, evictions, queue }
+        let (open, leases, lent, misses, evictions, queue) = Default::default();
+        Self {
+            capacity: AtomicUsize::new(usize::MAX),
+            open,
+            leases,
+            lent,
+            misses,
+            evictions,
+            queue,
+        }
     }
 }
 
@@ -96,13 +106,6 @@ impl OpenFiles {
     #[must_use]
     pub fn evictions(&self) -> u64 {
         self.evictions.load(Relaxed)
-    }
-
-    /// The most slices that one response may hold, because each slice keeps its file open.
-    #[must_use]
-    pub fn files_per_response(&self) -> usize {
-        let capacity = self.capacity();
-        if self.open() > capacity.saturating_add(capacity / 8) { 1 } else { capacity / 2 }
     }
 
     /// Closes the files that exceed the capacity. Blocks.

@@ -286,7 +286,14 @@ impl SegmentFiles {
         if self.tracker.is_some() && !is_open && !self.is_checked(IndexKind::Offset) {
             self.read_index(IndexKind::Offset)?;
         }
-        self.open_file(|open| &mut open.index, INDEX_SUFFIX, OpenMode::Read)
+        let open = || self.open_file(|open| &mut open.index, INDEX_SUFFIX, OpenMode::Read);
+        match open() {
+            // The file was removed after its check.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.tracker.is_some() => {
+                self.read_index(IndexKind::Offset).and_then(|_| open())
+            }
+            opened => opened,
+        }
     }
 
     /// Reads the aborted transactions. Blocks.

@@ -37,6 +37,8 @@ pub(super) enum Outcome {
     Saved(SavedUpTo),
     /// What must be durable before the next append is.
     Settled,
+    /// The active segment could not be reopened for lack of a descriptor.
+    NoDescriptor,
     /// This log start is durable.
     LogStart(Offset),
     /// Files were renamed or removed.

@@ -135,6 +135,8 @@ pub struct Log {
     pub(super) sync_lease: Option<Lease>,
     /// The last sync lacked a descriptor. It is retried with the next work, not at once.
     pub(super) is_sync_deferred: bool,
+    /// The same for reopening the segment that is written to.
+    pub(super) is_open_deferred: bool,
     /// The least and the greatest position asked to be durable and not yet so.
     pub(super) sync_wanted: Option<(Offset, Offset)>,
     pub(super) background_busy: bool,
@@ -259,6 +261,7 @@ impl Log {
             syncing: None,
             sync_lease: None,
             is_sync_deferred: false,
+            is_open_deferred: false,
             sync_wanted: (durable < end).then_some((durable, end)),
             background_busy: false,
             ahead: Ahead::default(),

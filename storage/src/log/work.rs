@@ -61,7 +61,9 @@ impl Log {
             return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || settle.run())));
         }
         if can_write {
-            let Some(file) = self.writing.1.log_for_write() else { return Some(self.open_job()) };
+            let Some(file) = self.writing.1.log_for_write() else {
+                return (!std::mem::take(&mut self.is_open_deferred)).then(|| self.open_job());
+            };
             let mut unit = self.staging.pop()?;
             let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
             if self.is_journaling() {
@@ -105,7 +107,11 @@ impl Log {
         self.front = Front::Job;
         LogIo::Job(LogJob::new("open", Slot::Front, move || match files.open_log() {
             Ok(_) => Ok(Outcome::Settled),
-            Err(cause) => Err(failed("opening of", &files.path(LOG_SUFFIX), files.explain(cause))),
+            Err(cause) => match failed("opening of", &files.path(LOG_SUFFIX), files.explain(cause))
+            {
+                error if error.is_shortage() => Ok(Outcome::NoDescriptor),
+                error => Err(error),
+            },
         }))
     }
 
@@ -391,6 +397,7 @@ impl Log {
             Outcome::LogStart(offset) => self.durable_log_start = offset,
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
+            Outcome::NoDescriptor => self.is_open_deferred = true,
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
             Outcome::Reloaded(loaded) => {
                 self.cut = None;

@@ -1,0 +1,125 @@
+//! Bounds the files that unsent responses keep open, so that slow consumers cannot pin the whole
+//! cache of open files.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+
+use super::{File, FileRef, OpenFiles};
+
+/// The files that one response may still take. Unused permits return when this is dropped.
+#[derive(Debug)]
+pub struct FilePermits {
+    cache: Arc<OpenFiles>,
+    count: usize,
+}
+
+impl OpenFiles {
+    /// Reserves up to `wanted` files for a response. All responses share half of the capacity, and
+    /// each gets at most a quarter of what is free, but never less than `min`.
+    #[must_use]
+    pub fn reserve(self: &Arc<Self>, wanted: usize, min: usize) -> FilePermits {
+        let mut count = 0;
+        let _ = self.lent.fetch_update(Relaxed, Relaxed, |lent| {
+            count = wanted.min(((self.capacity() / 2).saturating_sub(lent) / 4).max(min));
+            Some(lent + count)
+        });
+        FilePermits { cache: Arc::clone(self), count }
+    }
+}
+
+impl FilePermits {
+    /// How many are left.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// A handle of `file` that holds one permit until it is dropped, or `None` if none is left.
+    pub fn lend(&mut self, file: &FileRef) -> Option<FileRef> {
+        self.count = self.count.checked_sub(1)?;
+        let _permit = Self { cache: Arc::clone(&self.cache), count: 1 };
+        Some(Arc::new(Lent { file: Arc::clone(file), _permit }))
+    }
+}
+
+impl Drop for FilePermits {
+    fn drop(&mut self) {
+        self.cache.lent.fetch_sub(self.count, Relaxed);
+    }
+}
+
+#[derive(Debug)]
+struct Lent {
+    file: FileRef,
+    _permit: FilePermits,
+}
+
+impl File for Lent {
+    fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        self.file.read_at(buf, pos)
+    }
+
+    fn read_at_nowait(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+        self.file.read_at_nowait(buf, pos)
+    }
+
+    fn is_cached(&self, pos: u64, len: u32) -> bool {
+        self.file.is_cached(pos, len)
+    }
+
+    fn drop_cached(&self, pos: u64) -> io::Result<()> {
+        self.file.drop_cached(pos)
+    }
+
+    fn write_all_at(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
+        self.file.write_all_at(chunks, pos)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn reserve(&self, pos: u64, len: u64) -> io::Result<()> {
+        self.file.reserve(pos, len)
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.file.fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::sim::SimDisk;
+    use super::super::{FileSystem, OpenMode};
+    use super::*;
+
+    #[test]
+    fn responses_share_half_of_the_cache_until_their_files_are_dropped() {
+        let cache = Arc::new(OpenFiles::default());
+        cache.set_capacity(128);
+        let file = SimDisk::new(1).open("/f".as_ref(), OpenMode::Create).unwrap();
+        let respond = || {
+            let mut permits = cache.reserve(100, 1);
+            std::iter::from_fn(|| permits.lend(&file)).collect::<Vec<_>>()
+        };
+        let unsent: Vec<_> = (0..14).map(|_| respond()).collect();
+        let counts: Vec<_> = unsent.iter().map(Vec::len).collect();
+        assert_eq!(counts, [16, 12, 9, 6, 5, 4, 3, 2, 1, 1, 1, 1, 1, 1]);
+        assert_eq!(cache.reserve(100, 8).count(), 8);
+        drop(unsent);
+        assert_eq!(cache.lent.load(Relaxed), 0);
+    }
+}
