@@ -85,10 +85,14 @@ pub async fn handle(
             if !is_follower {
                 check(&mut visits);
             }
+            let checked = visits.planned.len();
             let fetch = Fetch { core, connection, version, request: &request, max_bytes };
             fetch.read(session.as_ref(), &mut visits).await;
-            // A request that waited for records gets none that it has since lost the right to read.
-            if access.map(|access| access.acl_version()) != reader.acl_version {
+            // A request that waited for records gets none that it has since lost the right to read,
+            // nor any of a partition that joined it unchecked.
+            if access.map(|access| access.acl_version()) != reader.acl_version
+                || !is_follower && visits.planned.len() > checked
+            {
                 check(&mut visits);
             }
             withheld = limits.and_then(|limits| {

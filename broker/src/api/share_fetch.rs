@@ -3,7 +3,7 @@
 //! Both take acknowledgements first, and answer them once they outlast a crash. Records are read as for Fetch, and sent from
 //! their files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -159,13 +159,11 @@ async fn fetch(
     let denied: BTreeMap<Place, ErrorCode> =
         places.iter().filter_map(|place| Some((*place, check_topic(place.0).err()?))).collect();
     round.marked.retain(|it| !denied.contains_key(&it.place));
-    // A request that waits acquires no records that it has since lost the right to read.
+    let allowed: BTreeSet<TopicId> = round.marked.iter().map(|it| it.place.0).collect();
+    // A request that waits acquires no records that it has since lost the right to read, nor any
+    // of a topic that joined it unchecked.
     let recheck = |id: TopicId| {
-        let partitions = (id, PartitionIndex(i32::MIN))..=(id, PartitionIndex(i32::MAX));
-        if let Some((_, code)) = denied.range(partitions).next() {
-            return Err(*code);
-        }
-        if access.map(|access| access.acl_version()) == acl_version {
+        if access.map(|access| access.acl_version()) == acl_version && allowed.contains(&id) {
             return Ok(());
         }
         check_group().and_then(|()| check_topic(id))

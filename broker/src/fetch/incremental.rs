@@ -43,7 +43,9 @@ pub(crate) async fn open(
         core.drain_mailbox().await;
     }
     let mut sessions = core.sessions.borrow_mut();
-    if let Some(session) = sessions.get(request.session_id) {
+    if let Some(session) = sessions.get(request.session_id)
+        && session.check(version, request).is_ok()
+    {
         let poll = session.poll.and_then(|number| core.polls.get(number));
         poll.iter().flat_map(|poll| poll.take()).for_each(|slot| session.partitions.mark(slot));
         session.set_reader(reader, core.now());
@@ -77,6 +79,10 @@ pub(crate) fn release_watches(core: &Rc<Core>) {
     let dropped = core.sessions.borrow_mut().take_dropped();
     for dropped in dropped {
         let Some(poll) = core.polls.get(dropped.poll) else { continue };
+        if dropped.is_closed {
+            // A request that still waits in the session responds now.
+            poll.notify();
+        }
         let poll = PollFor { local: PollRef::Local(poll), number: dropped.poll };
         remove_watches(core, dropped.partitions.iter().map(|(topic, it)| (topic, *it)), &poll);
         if dropped.is_closed {

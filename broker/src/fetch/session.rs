@@ -72,6 +72,17 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Checks that an incremental request continues this session.
+    pub(super) fn check(&self, version: i16, request: &FetchRequest) -> Result<(), ErrorCode> {
+        if self.epoch != request.session_epoch {
+            return Err(ErrorCode::InvalidFetchSessionEpoch);
+        }
+        if self.uses_topic_ids != (version >= TOPIC_IDS_VERSION) {
+            return Err(ErrorCode::FetchSessionTopicIdError);
+        }
+        Ok(())
+    }
+
     /// Marks every partition if the watches were set for another reader.
     pub(super) fn set_reader(&mut self, reader: Reader, now: Instant) {
         if self.reader.replace(reader) != Some(reader) {
@@ -159,12 +170,7 @@ impl Sessions {
         }
         let id = request.session_id;
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if session.epoch != request.session_epoch {
-            return Err(ErrorCode::InvalidFetchSessionEpoch);
-        }
-        if session.uses_topic_ids != (version >= TOPIC_IDS_VERSION) {
-            return Err(ErrorCode::FetchSessionTopicIdError);
-        }
+        session.check(version, request)?;
         let before = (session.partitions.capacity(), session.partitions.size_bytes());
         let partitions = session.partitions.update(request);
         self.capacity += session.partitions.capacity() - before.0;

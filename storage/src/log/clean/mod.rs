@@ -240,6 +240,8 @@ impl Log {
 
     /// Begins a cleaning, which the next jobs do; `false` when there is nothing to clean.
     pub fn start_cleaning(&mut self, order: CleaningOrder) -> bool {
+        // An idle log is ticked rarely, and the removal of replaced files counts from this time.
+        self.now = order.now;
         if self.cleanable(order.now).is_none_or(|cleanable| cleanable.dirty_bytes == 0) {
             return false;
         }

@@ -143,6 +143,9 @@ fn a_lookup_by_time_searches_checked_indexes_and_survives_their_damage() {
             node.scrub().expect("rebuilt");
         }
     }
+    find(300);
+    Harm::Remove.apply(&node.disk, format!("{DIR}/{:020}.index", 0).as_ref());
+    assert!(read(&mut node.log, 200, 1000, true).len > 0, "the removed index is rebuilt");
 }
 
 #[test]
