@@ -117,7 +117,8 @@ pub(super) async fn try_take(
     (is_first, may_load): (bool, bool),
 ) -> Result<(Taken, bool), ErrorCode> {
     let nothing = Taken::nothing(ErrorCode::None);
-    if !(is_first && may_load) && !core.shares.held.borrow().contains_key(&take.key) {
+    let waits_for_state = is_first && may_load;
+    if !waits_for_state && !core.shares.held.borrow().contains_key(&take.key) {
         // A response that has records, or many partitions, does not wait for the share coordinator.
         load_in_background(core, &take.key)?;
         return Ok((nothing, false));

@@ -116,7 +116,7 @@ impl SegmentFiles {
     /// The metadata log has no tracker and stays outside the cache: the quorum must not depend on
     /// the descriptors or the disks of partitions.
     pub(super) fn cache(&self) -> Option<&Arc<OpenFiles>> {
-        self.tracker.as_ref().and(self.fs.open_files())
+        self.fs.open_files().filter(|_| self.tracker.is_some())
     }
 
     pub(super) fn lease(&self) -> Option<Lease> {
