@@ -143,6 +143,19 @@ proptest! {
         let (_, other) = from_snapshot.finish().expect("no transaction");
         prop_assert_eq!(&delta, &other);
 
+        // The sets of partitions equal what a walk over all partitions finds.
+        let topics = image.topics();
+        let walk = || topics.iter().flat_map(|topic| {
+            topic.partitions().map(move |(index, it)| (&**topic, index, &**it))
+        });
+        let leaderless = Vec::from_iter(walk().filter(|(.., it)| it.leader.is_none()));
+        let displaced = walk().filter(|(.., it)| it.leader.as_ref() != it.replicas.first());
+        let displaced = Vec::from_iter(displaced);
+        prop_assert_eq!(topics.leaderless_count(), leaderless.len());
+        prop_assert_eq!(topics.displaced_count(), displaced.len());
+        prop_assert_eq!(Vec::from_iter(topics.leaderless()), leaderless);
+        prop_assert_eq!(Vec::from_iter(topics.displaced()), displaced);
+
         // The delta names everything that differs.
         for (id, topic) in &image.topics().by_id {
             let old = before.topics().by_id(*id);
