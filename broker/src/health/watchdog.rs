@@ -30,6 +30,8 @@ pub(crate) struct DiskActivity {
     /// Syncs that producers wait for. Writes to the page cache can complete while these hang.
     pub(crate) syncs: Activity,
     pub(crate) jobs: Activity,
+    /// Cold reads and compaction, which may be slow without a stall.
+    pub(crate) bulk: Activity,
 }
 
 /// What cores and disks have done, and the watchdog's verdict.
@@ -58,10 +60,12 @@ impl Progress {
         self.disks.get(&directory).map(|cores| Arc::clone(&cores[core.index()])).unwrap_or_default()
     }
 
-    /// Whether any core has a write, a sync or a job in flight in a log directory.
+    /// Whether any core has an operation in flight in a log directory.
     pub(crate) fn is_busy(&self, directory: DirectoryId) -> bool {
         let mut cores = self.disks.get(&directory).into_iter().flatten();
-        cores.any(|it| [&it.writes, &it.syncs, &it.jobs].into_iter().any(Activity::is_pending))
+        cores.any(|it| {
+            [&it.writes, &it.syncs, &it.jobs, &it.bulk].into_iter().any(Activity::is_pending)
+        })
     }
 
     /// Describes the current stall.

@@ -345,6 +345,10 @@ async fn clean(core: Rc<Core>, log: Due, config: Arc<CleanerConfig>) -> Option<D
         // The log may have changed since the survey.
         log.checked(&core)?;
         let outcome = clean_here(&core, log.topic, log.index, &config).await?;
+        if matches!(outcome, CleaningOutcome::NoRoom(_)) {
+            // The next log would be read in vain too, so the thread's place stays taken.
+            tokio::time::sleep(config.backoff.max(PACE_STEP)).await;
+        }
         log.checked(&core).filter(|_| matches!(outcome, CleaningOutcome::Done(_)))
     };
     core.on_core_async(log.owner, run).await.ok()?

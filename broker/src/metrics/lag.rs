@@ -133,10 +133,9 @@ impl<'a> Measurement<'a> {
             image: Arc::clone(&scrape.image),
             ends: ends.collect(),
             skipped: BTreeSet::from([shared.node_id()]),
-            shares_left: timeout,
-            // One leader's timeout must leave time for the others in later batches.
+            shares_left: 2 * timeout,
             ends_left: 2 * timeout,
-            ages_left: timeout,
+            ages_left: 2 * timeout,
         }
     }
 
@@ -186,7 +185,8 @@ impl<'a> Measurement<'a> {
     }
 }
 
-/// Runs a step with a timeout and deducts its duration from `left`, unless no time is left.
+/// Runs a step with a timeout and deducts its duration from `left`, unless no time is left. Half of
+/// the time stays for later batches, so that one slow peer does not cost them their series.
 async fn spend<T: Default, F: Future<Output = T>>(
     left: &mut Duration,
     step: impl FnOnce(Duration) -> F,
@@ -195,7 +195,7 @@ async fn spend<T: Default, F: Future<Output = T>>(
         return T::default();
     }
     let began = Instant::now();
-    let result = step(STEP_TIMEOUT.min(*left)).await;
+    let result = step(STEP_TIMEOUT.min(*left / 2)).await;
     *left = left.saturating_sub(began.elapsed());
     result
 }

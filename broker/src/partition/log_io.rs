@@ -58,11 +58,12 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
     let mailbox = core.shared.mailbox(core.id).clone();
     let slot = partition.slot;
     let is_slow = job.is_slow();
-    let watched = (!is_slow).then(|| Arc::clone(partition.activity(core)));
+    let disk = Arc::clone(partition.activity(core));
     let run = move || {
-        watched.iter().for_each(|disk| disk.jobs.start());
+        let activity = if is_slow { &disk.bulk } else { &disk.jobs };
+        activity.start();
         let done = job.run();
-        watched.iter().for_each(|disk| disk.jobs.complete());
+        activity.complete();
         mailbox.answer(move |core| core.partitions.job_done(core, slot, done));
     };
     if is_slow {

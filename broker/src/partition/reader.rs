@@ -1,6 +1,7 @@
 //! Reads a partition of this core. The pool loads what is not in memory, and the read is retried.
 
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use protocol_compat::ErrorCode;
 use storage::disk::File;
@@ -29,7 +30,14 @@ pub(crate) async fn read<T>(
             Err(ReadError::Cold(cold)) => cold,
             Err(error) => return Err(report(core, &open()?, &error)),
         };
-        let warmed = core.shared.pool.call_long(move || cold.warm()).await;
+        let disk = Arc::clone(open()?.activity(core));
+        let warm = move || {
+            disk.bulk.start();
+            let warmed = cold.warm();
+            disk.bulk.complete();
+            warmed
+        };
+        let warmed = core.shared.pool.call_long(warm).await;
         if let Err(cause) = warmed.map_err(|_| ErrorCode::NotLeaderOrFollower)? {
             report_io(core, &open()?, cause)?;
         }

@@ -70,8 +70,10 @@ impl Scrapes {
 
     pub(super) async fn respond(self: Arc<Self>) -> Response {
         let admitted = async {
-            let _queued = Arc::clone(&self.queue);
+            let queued = Arc::clone(&self.queue);
             let turn = Arc::clone(&self.turns).acquire_owned().await;
+            // A second Prometheus server that waits for memory must not abort the first one's scrape.
+            drop(queued);
             let bytes = WHOLE_BYTES_MAX + self.snapshot_bytes.load(Ordering::Relaxed);
             (turn, self.shared.memory.charge(Kind::Scrape, bytes).await)
         };
