@@ -24,6 +24,8 @@ pub(super) fn cases() -> Vec<Case> {
             },
         )
         .given("kelda.balancer.disk.max.percent=100 replica.fetch.max.bytes=1")
+        // A session that expired on a busy machine would start the move too early.
+        .given("broker.session.timeout.ms=60000")
         .nodes(3),
         case("kelda.balancer.disk.max.percent=1", |rig| {
             rig.cluster.node(3).stop();
