@@ -356,8 +356,7 @@ fn connections_that_ask_for_nothing_hold_nobody_up_for_ever() {
     let pid = observed.broker.pid().expect("it runs");
     let files = || std::fs::read_dir(format!("/proc/{pid}/fd")).expect("readable").count();
     let before = files();
-    let idle: Vec<_> =
-        (0..40).filter_map(|_| std::net::TcpStream::connect(&observed.admin).ok()).collect();
+    let idle: Vec<_> = (0..40).filter_map(|_| TcpStream::connect(&observed.admin).ok()).collect();
     assert_eq!(idle.len(), 40, "they connect");
     // The broker takes a bounded number of them: 32, give or take what the start still had open.
     let taken = wait_for(LIMIT, || (files() >= before + 24).then_some(()));
