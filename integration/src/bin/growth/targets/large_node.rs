@@ -1,5 +1,6 @@
 //! One node with many more partitions than file descriptors.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::thread::sleep;
@@ -36,14 +37,20 @@ fn limit_descriptors(node: &mut Broker) -> Result<()> {
 fn read_each(node: &Broker, all: &Partitions) -> Result<()> {
     let mut client = node.connect().with_patience(LIMIT)?;
     for topic in all.clone() {
-        let (expected, offsets) = (topic.1.len(), partitions::start_offsets(&[topic].into()));
-        let response = client.try_call(12, &partitions::fetch(&offsets))?;
-        let mut served = 0;
-        for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-            success("Fetch", partition.error_code)?;
-            served += usize::from(!read(&partition.records.unwrap_or_default()).1.is_empty());
+        let mut request = partitions::fetch(&partitions::start_offsets(&[topic].into()));
+        // A response may hold only its share of the descriptors.
+        while !request.topics[0].partitions.is_empty() {
+            let response = client.try_call(12, &request)?;
+            let mut served = BTreeSet::new();
+            for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+                success("Fetch", partition.error_code)?;
+                if !read(&partition.records.unwrap_or_default()).1.is_empty() {
+                    served.insert(partition.partition_index);
+                }
+            }
+            ensure!(!served.is_empty(), "no partition returned its record");
+            request.topics[0].partitions.retain(|it| !served.contains(&it.partition));
         }
-        ensure!(served == expected, "{served} of {expected} partitions returned their record");
     }
     Ok(())
 }
