@@ -16,8 +16,9 @@ use crate::sim::random;
 const VERSION: i16 = 13;
 
 type Key = (Uuid, i32);
-/// The high watermark, the last stable offset and the log start offset. `None` for an error.
-type Offsets = Option<[i64; 3]>;
+/// The high watermark and the log start offset, or `None` for an error. As in Kafka, a session
+/// does not report a change of the last stable offset alone, which reopening a log can cause.
+type Offsets = Option<[i64; 2]>;
 
 struct Session {
     broker: BrokerId,
@@ -44,7 +45,7 @@ fn request(fetch_offsets: &BTreeMap<Key, i64>, id: i32, epoch: i32) -> FetchRequ
 fn offsets(response: &FetchResponse) -> BTreeMap<Key, Offsets> {
     let all = response.responses.iter().flat_map(|topic| {
         topic.partitions.iter().map(|it| {
-            let offsets = [it.high_watermark, it.last_stable_offset, it.log_start_offset];
+            let offsets = [it.high_watermark, it.log_start_offset];
             ((topic.topic_id, it.partition_index), (it.error_code == 0).then_some(offsets))
         })
     });
@@ -64,7 +65,7 @@ impl Actor for SessionReader {
         let logs = workload.logs().into_iter().filter(|_| !random::one_in(30));
         let wanted = logs.map(|log| {
             let key = (log.topic_id.0, log.index.0);
-            let end = session.reported.get(&key).copied().flatten().map(|[end, ..]| end);
+            let end = session.reported.get(&key).copied().flatten().map(|[end, _]| end);
             (key, end.unwrap_or_else(|| log.last_offset().map_or(0, |last| last + 1)))
         });
         let wanted: BTreeMap<Key, i64> = wanted.collect();
