@@ -13,6 +13,19 @@ pub struct EpochEntry {
     pub start_offset: Offset,
 }
 
+impl EpochEntry {
+    /// Appends this entry if its epoch is the highest, and removes those that it contradicts.
+    /// Returns whether it did.
+    pub(crate) fn add_to(self, entries: &mut Vec<Self>) -> bool {
+        if self.epoch.0 < 0 || entries.last().is_some_and(|last| last.epoch >= self.epoch) {
+            return false;
+        }
+        while entries.pop_if(|last| last.start_offset >= self.start_offset).is_some() {}
+        entries.push(self);
+        true
+    }
+}
+
 /// The file of these epochs.
 #[must_use]
 pub fn encode(entries: &[EpochEntry]) -> String {

@@ -7,6 +7,10 @@
 //! The first line is a complete manifest. Each later line adds or extends one segment's entry and
 //! raises the offsets. No line withdraws anything, so a reader may stop after any line: a torn or
 //! damaged line only makes recovery scan more, and so does a release that reads only the first.
+//!
+//! The exception is a line that starts a leader epoch. It is not synced, and only has to outlive
+//! the process: the file is replaced before a batch of that epoch counts as flushed, and until then
+//! the journal holds the epoch's durable batches.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +23,7 @@ use super::epoch_checkpoint::EpochEntry;
 const VERSION: u32 = 0;
 /// Starts a later line. It is no version, so no release takes such a line for a first one.
 const ADDITION: &str = "segment";
+const EPOCH: &str = "epoch";
 
 /// Length and CRC-32C of an index file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -159,6 +164,8 @@ pub(crate) struct Manifest {
     /// The CRC-32C of the partition directory's name, which tells a log from a copy of it under
     /// another name. Earlier releases ignore this field, and drop it when they write.
     pub(crate) name_crc: Option<u32>,
+    /// The file had lines for leader epochs, which may be in the page cache only.
+    pub(crate) has_unsynced_epochs: bool,
 }
 
 /// Generations of one log rise in steps below this.
@@ -173,11 +180,19 @@ pub(crate) fn is_later_generation(later: u64, earlier: u64) -> bool {
 impl Manifest {
     pub(crate) fn new(topic_id: TopicId) -> Self {
         let (offsets, rules, segments) = Default::default();
-        Self { topic_id, generation: 0, offsets, rules, segments, name_crc: None }
+        Self {
+            topic_id,
+            generation: 0,
+            offsets,
+            rules,
+            segments,
+            name_crc: None,
+            has_unsynced_epochs: false,
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Self { topic_id, generation, offsets, rules, segments, name_crc } = self;
+        let Self { topic_id, generation, offsets, rules, segments, name_crc, .. } = self;
         let HeaderRules { contiguous_from, epochs_from, epochs } = rules;
         let mut text = format!("{VERSION} {topic_id} {generation} {}", offsets.encode());
         text += &format!(" {contiguous_from} {epochs_from} {}", epochs.len());
@@ -196,20 +211,36 @@ impl Manifest {
         checked_line::encode(&text).into_bytes()
     }
 
+    /// The line that starts a leader epoch.
+    pub(crate) fn encode_epoch(EpochEntry { epoch, start_offset }: EpochEntry) -> Vec<u8> {
+        checked_line::encode(&format!("{EPOCH} {epoch} {start_offset}")).into_bytes()
+    }
+
     /// `None` if the first line is damaged or has an unknown version.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let lines = bytes.split(|byte| *byte == b'\n');
         let mut lines = lines.map_while(|line| checked_line::parse(line).next());
         let mut manifest = Self::parse_first(lines.next()?)?;
-        let additions = lines.map_while(|mut fields| {
-            fields.take::<String>().filter(|word| word == ADDITION)?;
-            Some((Offsets::parse(&mut fields)?, SegmentEntry::parse(&mut fields)?))
-        });
-        for (offsets, (base, entry)) in additions {
-            manifest.offsets = offsets;
-            manifest.segments.insert(base, entry);
-        }
+        let _ = lines.try_for_each(|fields| manifest.apply(fields));
         Some(manifest)
+    }
+
+    fn apply(&mut self, mut fields: Fields<'_>) -> Option<()> {
+        match &*fields.take::<String>()? {
+            ADDITION => {
+                let offsets = Offsets::parse(&mut fields)?;
+                let (base, entry) = SegmentEntry::parse(&mut fields)?;
+                self.offsets = offsets;
+                self.segments.insert(base, entry);
+            }
+            EPOCH => {
+                let (epoch, start_offset) = (LeaderEpoch(fields.take()?), fields.offset()?);
+                EpochEntry { epoch, start_offset }.add_to(&mut self.rules.epochs);
+                self.has_unsynced_epochs = true;
+            }
+            _ => return None,
+        }
+        Some(())
     }
 
     fn parse_first(mut fields: Fields<'_>) -> Option<Self> {

@@ -72,7 +72,7 @@ pub(crate) fn run(
         fs.write_back(dir);
     }
     for (key, log) in replay.logs {
-        restored_bytes += log.map_or(Ok(0), |log| log.finish(key.0, checkpoints))?;
+        restored_bytes += log.map_or(Ok(0), |log| log.finish(fs, key.0, checkpoints))?;
     }
     checkpoints.durable().journals_replayed();
     if is_damaged || has_set_aside {

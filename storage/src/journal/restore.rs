@@ -14,12 +14,13 @@ use crate::checkpointer::Checkpoints;
 use crate::dirs::failed;
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::Recorded;
-use crate::format::epoch_checkpoint;
+use crate::format::epoch_checkpoint::{self, EpochEntry};
 use crate::format::journal::Entry;
 use crate::format::manifest::{HeaderRules, Offsets, is_later_generation};
-use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, PartitionDirName};
+use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST, PartitionDirName};
 use crate::log::evidence::{self, Evidence};
 use crate::log::scan::intact_end;
+use crate::log::tracker::put_epoch_checkpoint;
 use crate::log::{DirectoryFailed, tail};
 use crate::mutation::Protection;
 use crate::set_aside::{self, Reason};
@@ -54,6 +55,9 @@ pub(super) struct Target {
     synced: Offset,
     /// The highest offset that an entry reports as durable.
     durable: Offset,
+    /// The leader epochs of the manifest and of the entries, and whether the disk may lack some.
+    epochs: Option<Vec<EpochEntry>>,
+    has_unsynced_epochs: bool,
     file: Option<FileRef>,
     pub(super) needs_sync: bool,
     restored_bytes: u64,
@@ -97,6 +101,11 @@ impl Target {
             history,
             synced: evidence.offsets.flushed,
             durable: Offset(0),
+            has_unsynced_epochs: evidence
+                .manifest
+                .as_ref()
+                .is_some_and(|it| it.has_unsynced_epochs),
+            epochs: evidence.manifest.map(|manifest| manifest.rules.epochs),
             file: None,
             needs_sync: false,
             restored_bytes: 0,
@@ -139,6 +148,7 @@ impl Target {
         if self.is_synced(entry, batches) {
             return Ok(());
         }
+        self.has_unsynced_epochs |= self.add_epochs(batches);
         let position = u64::from(entry.position);
         let file = self.open(fs, position)?;
         let mut found = vec![0; batches.len()];
@@ -189,7 +199,18 @@ impl Target {
         }
         let file = self.file.take().map_or_else(|| fs.open(&self.path, OpenMode::Read), Ok)?;
         let found = read(&**self.file.insert(file), entry.position.into(), batches.len())?;
-        if found == batches { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+        let is_held = found == batches && !self.add_epochs(batches);
+        if is_held { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+    }
+
+    /// Returns whether the batches start a leader epoch that the manifest lacks.
+    fn add_epochs(&mut self, batches: &[u8]) -> bool {
+        let Some(epochs) = &mut self.epochs else { return false };
+        let starts = BatchIter::new(batches).map_while(Result::ok).map(|batch| EpochEntry {
+            epoch: batch.header.partition_leader_epoch,
+            start_offset: batch.header.base_offset,
+        });
+        starts.filter(|start| start.add_to(epochs)).count() > 0
     }
 
     fn is_synced(&self, entry: &Entry, batches: &[u8]) -> bool {
@@ -240,9 +261,20 @@ impl Target {
     /// Makes the changes durable. Returns the number of restored bytes.
     pub(super) fn finish(
         self,
+        fs: &dyn FileSystem,
         topic_id: TopicId,
         checkpoints: &Checkpoints,
     ) -> Result<u64, DirectoryFailed> {
+        if let (Some(epochs), Some(dir), true) =
+            (self.epochs, self.path.parent(), self.has_unsynced_epochs)
+            && let Some(mut manifest) = evidence::read_manifest(fs, dir)?
+        {
+            manifest.rules.epochs = epochs;
+            put_epoch_checkpoint(fs, dir, &manifest)?;
+            let path = dir.join(MANIFEST);
+            let replaced = small_files::replace(fs, &path, manifest.encode());
+            replaced.map_err(|cause| failed("writing of", &path, cause))?;
+        }
         if let Some(file) = self.file.filter(|_| self.needs_sync) {
             file.sync_data().map_err(|cause| failed("sync of", &self.path, cause))?;
         }

@@ -41,14 +41,7 @@ impl Epochs {
 
     /// Notes that `epoch` begins at `start_offset`; whether anything changed. Entries that it contradicts go.
     pub(super) fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> bool {
-        if epoch.0 < 0 || self.latest().is_some_and(|latest| latest >= epoch) {
-            return false;
-        }
-        while self.entries.last().is_some_and(|last| last.start_offset >= start_offset) {
-            self.entries.pop();
-        }
-        self.entries.push(EpochEntry { epoch, start_offset });
-        true
+        EpochEntry { epoch, start_offset }.add_to(&mut self.entries)
     }
 
     /// Forgets epochs that begin at or after `end`; whether anything changed.

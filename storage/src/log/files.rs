@@ -193,8 +193,10 @@ impl SegmentFiles {
         lock(&self.open).failure.is_some()
     }
 
-    /// Makes all completed writes durable, unless an eviction has done so. Blocks.
+    /// Makes all completed writes durable, unless an eviction has done so, and their leader epochs
+    /// with them. Blocks.
     pub(super) fn sync(&self) -> io::Result<()> {
+        self.tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
         let is_dirty = {
             let _gate = lock(&self.gate);
             let open = lock(&self.open);

@@ -128,6 +128,16 @@ pub(super) struct Settle {
 }
 
 impl Settle {
+    /// As [`Self::run`] if only the leader epochs have changed. One new epoch needs no sync.
+    pub(super) fn start_epoch(self) -> Result<Outcome, DirectoryFailed> {
+        if let (Some(tracker), Some(rules)) = (&self.tracker, &self.rules)
+            && tracker.lock()?.add_epoch(&rules.epochs)?
+        {
+            return Ok(Outcome::Settled);
+        }
+        self.run()
+    }
+
     pub(super) fn run(mut self) -> Result<Outcome, DirectoryFailed> {
         let (fs, dir, names) = (self.fs.clone(), self.dir.clone(), self.names);
         let (tracker, rules) = (self.tracker.take(), self.rules.take());

@@ -3,12 +3,12 @@
 //! Jobs add a statement to the manifest after it has become true on disk, and remove it before
 //! they make it false. Everything that takes the lock may block and is for pool threads.
 //!
-//! A segment's entry is appended to the file. Every other change replaces the file, so each prefix
-//! of its lines is true: see [`crate::format::manifest`].
+//! A segment's entry or a new leader epoch is appended to the file. Every other change replaces the
+//! file: see [`crate::format::manifest`].
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
@@ -17,12 +17,13 @@ use super::DirectoryFailed;
 use super::evidence::{self, Evidence};
 use super::jobs::failed;
 use crate::checkpointer::Checkpoints;
-use crate::disk::{FileSystem, OpenMode};
+use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::{Recorded, SharedOffsets, lock};
+use crate::format::epoch_checkpoint::{self, EpochEntry};
 use crate::format::manifest::{
     GENERATION_STEP_END, HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation,
 };
-use crate::format::names::{self, MANIFEST};
+use crate::format::names::{self, EPOCH_CHECKPOINT, MANIFEST};
 use crate::mutation::Safeguard;
 use crate::set_aside::{self, Reason};
 use crate::small_files;
@@ -95,6 +96,8 @@ pub(crate) struct Tracker {
     pub(crate) offsets: Arc<SharedOffsets>,
     state: Mutex<State>,
     rebuilt_transaction_indexes: AtomicU64,
+    /// See [`Tracker::sync_epochs`].
+    has_unsynced_epochs: AtomicBool,
 }
 
 /// Exclusive access to the manifest and to the files that it describes.
@@ -117,10 +120,12 @@ impl Tracker {
         }
         let name = names::partition_dir(&home.partition.topic, home.partition.partition);
         manifest.name_crc.get_or_insert_with(|| evidence::name_crc(&name));
+        let has_unsynced_epochs = std::mem::take(&mut manifest.has_unsynced_epochs).into();
         let is_dirty = evidence.manifest.as_ref() != Some(&manifest);
         let rules = Arc::new(manifest.rules.clone());
         let state = Mutex::new(State { manifest, rules, file: None, is_dirty, is_detached: false });
-        Arc::new(Self { home, offsets, state, rebuilt_transaction_indexes: AtomicU64::new(0) })
+        let rebuilt_transaction_indexes = AtomicU64::new(0);
+        Arc::new(Self { home, offsets, state, rebuilt_transaction_indexes, has_unsynced_epochs })
     }
 
     /// Makes the log directory record this log's offsets.
@@ -144,6 +149,26 @@ impl Tracker {
 
     pub(super) fn rules(&self) -> Arc<HeaderRules> {
         Arc::clone(&lock(&self.state).rules)
+    }
+
+    /// Never blocks.
+    pub(super) fn has_unsynced_epochs(&self) -> bool {
+        self.has_unsynced_epochs.load(Ordering::SeqCst)
+    }
+
+    /// Makes the epochs of [`Locked::add_epoch`] durable. Their batches must not count as flushed
+    /// before that.
+    pub(super) fn sync_epochs(&self) -> Result<(), DirectoryFailed> {
+        if !self.has_unsynced_epochs() {
+            return Ok(());
+        }
+        // A detached log's directory is about to be deleted or opened again.
+        let Ok(mut locked) = self.lock() else { return Ok(()) };
+        put_epoch_checkpoint(&*self.home.fs, &self.home.dir, locked.manifest())?;
+        locked.invalidate();
+        locked.replace_if_dirty()?;
+        self.has_unsynced_epochs.store(false, Ordering::SeqCst);
+        Ok(())
     }
 
     /// Makes the next update leave a file of one line, all of which earlier releases read.
@@ -278,6 +303,34 @@ impl Locked<'_> {
         self.replace_if_dirty()
     }
 
+    /// Records the last of `epochs` without a sync, so that a leader change costs no disk write.
+    /// Returns false if the manifest lacks more than that epoch, or must be replaced.
+    pub(super) fn add_epoch(&mut self, epochs: &[EpochEntry]) -> Result<bool, DirectoryFailed> {
+        let Tracker { home, has_unsynced_epochs, .. } = self.tracker;
+        let State { manifest, file, is_dirty, .. } = &mut *self.state;
+        let ([first, later @ ..], Some(size), false) = (epochs, file, *is_dirty) else {
+            return Ok(false);
+        };
+        let (new, mut known) = (*later.last().unwrap_or(first), manifest.rules.epochs.clone());
+        // The log start may have passed the oldest epochs.
+        let is_next = new.add_to(&mut known)
+            && known
+                .strip_suffix(later)
+                .and_then(<[_]>::last)
+                .is_some_and(|it| it.epoch == first.epoch && it.start_offset <= first.start_offset);
+        if !is_next {
+            return Ok(false);
+        }
+        *is_dirty = true;
+        if append(home, size, Manifest::encode_epoch(new))?.is_none() {
+            return Ok(false);
+        }
+        (manifest.rules.epochs, *is_dirty) = (known, false);
+        has_unsynced_epochs.store(true, Ordering::SeqCst);
+        self.state.share_rules();
+        Ok(true)
+    }
+
     /// Durably records a segment, or a longer prefix of one. Returns as [`Locked::update`] does.
     pub(super) fn add_segment(
         &mut self,
@@ -295,12 +348,9 @@ impl Locked<'_> {
         let was_dirty = std::mem::replace(is_dirty, true);
         if let Some(size) = file.as_mut().filter(|it| !was_dirty && it.appended < it.first_line) {
             manifest.offsets = manifest.offsets.merged(offsets.get().offsets);
-            let (path, line) = (home.dir.join(MANIFEST), manifest.encode_addition(base, &entry));
-            let len = line.len() as u64;
-            if append(&*home.fs, &path, size.first_line + size.appended, line)
-                .map_err(|cause| failed("writing of", &path, cause))?
-            {
-                size.appended += len;
+            if let Some(file) = append(home, size, manifest.encode_addition(base, &entry))? {
+                let synced = file.sync_data();
+                synced.map_err(|cause| failed("writing of", &home.dir.join(MANIFEST), cause))?;
                 *is_dirty = false;
                 offsets.raise(manifest.offsets);
             }
@@ -326,18 +376,38 @@ impl Locked<'_> {
     }
 }
 
-/// Durably appends to a file of `size` bytes. Returns false if the file is missing, has another
+/// Appends a line to the manifest, and returns the file. `None` if the file is missing, has another
 /// size or has an unreadable block, so that it must be replaced.
-fn append(fs: &dyn FileSystem, path: &Path, size: u64, line: Vec<u8>) -> io::Result<bool> {
-    let file = match fs.open(path, OpenMode::ReadWrite) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        opened => opened?,
+fn append(
+    home: &Home,
+    size: &mut FileSize,
+    line: Vec<u8>,
+) -> Result<Option<FileRef>, DirectoryFailed> {
+    let (path, end) = (home.dir.join(MANIFEST), size.first_line + size.appended);
+    let append = || {
+        let file = match home.fs.open(&path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        if file.size()? != end || file.read_at(&mut [0], end - 1).is_err() {
+            return Ok(None);
+        }
+        size.appended += line.len() as u64;
+        file.write_all_at(&[line.into()], end).map(|()| Some(file))
     };
-    if file.size()? != size || file.read_at(&mut [0], size - 1).is_err() {
-        return Ok(false);
-    }
-    file.write_all_at(&[line.into()], size)?;
-    file.sync_data().map(|()| true)
+    append().map_err(|cause| failed("writing of", &path, cause))
+}
+
+/// Writes Kafka's copy of the manifest's epochs. It is durable once the directory is synced.
+pub(crate) fn put_epoch_checkpoint(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    manifest: &Manifest,
+) -> Result<(), DirectoryFailed> {
+    let (path, text) =
+        (dir.join(EPOCH_CHECKPOINT), epoch_checkpoint::encode(&manifest.rules.epochs));
+    small_files::put(fs, &path, text.into_bytes())
+        .map_err(|cause| failed("writing of", &path, cause))
 }
 
 /// A step that differs between processes, so that none repeats a generation that a crash undid.

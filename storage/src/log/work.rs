@@ -56,9 +56,11 @@ impl Log {
             return self.is_buffer_due().then(|| self.next_buffered_write()).flatten();
         }
         if !self.staging.is_empty() && !self.is_settled() {
-            let settle = self.settle();
+            let (is_epoch_only, settle) = (self.has_durable_files(), self.settle());
             self.front = Front::Job;
-            return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || settle.run())));
+            return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || {
+                if is_epoch_only { settle.start_epoch() } else { settle.run() }
+            })));
         }
         if can_write {
             let Some(file) = self.writing.1.log_for_write() else {
@@ -130,10 +132,15 @@ impl Log {
     }
 
     fn is_settled(&self) -> bool {
-        !self.manifest_dirty
-            && !self.epochs_dirty
-            && self.names == Unsynced::Nothing
-            && self.identity.is_none()
+        !self.epochs_dirty && self.has_durable_files()
+    }
+
+    fn has_durable_files(&self) -> bool {
+        !self.manifest_dirty && self.names == Unsynced::Nothing && self.identity.is_none()
+    }
+
+    fn has_unsynced_epochs(&self) -> bool {
+        self.tracker.as_ref().is_some_and(|tracker| tracker.has_unsynced_epochs())
     }
 
     fn settle(&mut self) -> Settle {
@@ -183,7 +190,9 @@ impl Log {
         }
         let (target, files) = self.oldest_unsynced();
         self.syncing = Some(target);
-        if let Some((file, lease)) = files.log().and_then(|file| Some((file, files.lease()?))) {
+        if !self.has_unsynced_epochs()
+            && let Some((file, lease)) = files.log().and_then(|file| Some((file, files.lease()?)))
+        {
             self.sync_lease = Some(lease);
             return Some(LogIo::Sync { file });
         }
@@ -512,6 +521,7 @@ impl Log {
                 segment.files.sync().map_err(|cause| failed("sync of", &path, cause))?;
             }
             if let Some(tracker) = &self.tracker {
+                tracker.sync_epochs()?;
                 tracker.stop_appending();
             }
             let old_snapshots = self.needless_snapshots(self.staged);

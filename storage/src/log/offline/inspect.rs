@@ -359,7 +359,8 @@ impl<'a> Inspector<'a> {
             Some(_) if self.found.records == 0 => [false; 3],
             Some(manifest) => [
                 topic_id != Some(Ok(manifest.topic_id)),
-                epochs != Some(Ok(relevant(manifest.rules.epochs.clone()))),
+                !manifest.has_unsynced_epochs
+                    && epochs != Some(Ok(relevant(manifest.rules.epochs.clone()))),
                 false,
             ],
             None => [

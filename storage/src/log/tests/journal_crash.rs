@@ -17,7 +17,7 @@ use crate::dirs::LogDir;
 use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
 use crate::disk::{Engine, FileSystem, Op, OpenMode, Ticket};
 use crate::format::journal::{BLOCK, MARKS};
-use crate::format::names::{LOG_SUFFIX, MANIFEST};
+use crate::format::names::{EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST};
 use crate::journal::{GrowJob, Journal, JournalIo, replay};
 use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
 use crate::log::{Lookup, ReadError, ScrubCursor};
@@ -144,7 +144,12 @@ impl Process<'_> {
             let segments = files_in(&self.world.disk, log.dir(), LOG_SUFFIX);
             let batches = segments.values().flat_map(|bytes| BatchIter::new(bytes));
             let intact = batches.map_while(Result::ok).filter(|it| it.header.crc_matches(it.bytes));
-            assert_eq!(intact.map(|it| it.header.crc).collect::<Vec<_>>(), expected.batches);
+            let headers: Vec<_> = intact.map(|it| it.header).collect();
+            assert_eq!(Vec::from_iter(headers.iter().map(|it| it.crc)), expected.batches);
+            for header in headers.iter().filter(|it| it.base_offset >= log.log_start_offset()) {
+                let epoch = log.leader_epoch_at(header.base_offset);
+                assert_eq!(epoch, Some(header.partition_leader_epoch));
+            }
         }
     }
 
@@ -276,6 +281,7 @@ impl Process<'_> {
                 self.logs[at] = self.world.open(&self.dir, at)?;
             }
             90 => self.logs[at].tick(NOW),
+            94..=97 => self.world.expected[at].epoch += 1,
             91..=93 if !self.logs[at].is_cutting() => self.read_back(at, size % 3)?,
             _ => {}
         }
@@ -361,7 +367,7 @@ fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
 
 #[cfg(debug_assertions)]
 #[test]
-#[should_panic = "an acknowledged record is lost"]
+#[should_panic = "record is lost"]
 fn an_early_acknowledgement_is_found() {
     crate::mutation::Safeguard::JournalAcknowledgement.disable();
     (0..60).for_each(run);
@@ -454,6 +460,29 @@ fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
         process.logs[0].tick(NOW);
         process.finish_work().expect("written");
         assert_eq!(batches_in_segment(&process), expected);
+    }
+}
+
+#[test]
+fn a_new_leader_epoch_needs_no_sync_and_survives_any_crash() {
+    for is_power_lost in [false, true] {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = world.start(1, 1 << 20).expect("started");
+        process.commit(3);
+        let (path_part, errno) = ("t-0".to_owned(), libc::EIO);
+        let fault = Fault { call: Call::Sync, path_part, after: 0, times: u32::MAX, errno };
+        process.world.disk.inject(fault);
+        process.world.expected[0].epoch = 7;
+        process.commit(2);
+        world.disk = match is_power_lost {
+            true => world.disk.power_loss(PowerLoss::DropUnsynced),
+            false => world.disk.kill(),
+        };
+        world.start(1, 0).expect("started").check_segments();
+        world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+        let kafkas = files_in(&world.disk, DIR.as_ref(), EPOCH_CHECKPOINT).into_values();
+        assert_eq!(Vec::from_iter(kafkas), [b"0\n2\n0 0\n7 3\n"]);
+        world.start(1, 0).expect("started").check_segments();
     }
 }
 
