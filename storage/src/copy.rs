@@ -10,7 +10,8 @@ use protocol_compat::batch::BatchIter;
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::ids::{Offset, Timestamp, TopicId, TopicPartition, Uuid};
 
-use crate::dirs::{LogDir, failed};
+use crate::dirs::LogDir;
+use crate::failure::failed;
 use crate::format::{names, partition_metadata};
 use crate::log::evidence::Evidence;
 use crate::log::tracker::Tracker;

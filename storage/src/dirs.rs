@@ -25,6 +25,7 @@ use protocol_compat::ids::{
 pub use self::removal::Provenance;
 use crate::checkpointer::{Checkpoints, LogPositions};
 use crate::disk::{FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::meta_properties::MetaProperties;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName};
 use crate::format::{clean_shutdown, partition_metadata};
@@ -142,10 +143,6 @@ impl std::fmt::Debug for Lock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Lock")
     }
-}
-
-pub(crate) fn failed(what: &str, path: &Path, cause: io::Error) -> DirectoryFailed {
-    DirectoryFailed { attempt: format!("{what} {}", path.display()), cause: Arc::new(cause) }
 }
 
 pub(crate) fn kept_page_cache(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DirectoryFailed> {

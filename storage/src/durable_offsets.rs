@@ -15,12 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 
-use crate::dirs::failed;
 use crate::disk::{FileRef, FileSystem, OpenMode};
+use crate::failure::{DirectoryFailed, failed};
 use crate::format::checked_line::{self, Fields};
 use crate::format::manifest::{Offsets, is_later_generation};
 use crate::format::names::{DURABLE_OFFSETS, OFFSETS_CHECKPOINT};
-use crate::log::DirectoryFailed;
 use crate::small_files;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -5,6 +5,7 @@ pub mod copy;
 pub mod dirs;
 pub mod disk;
 mod durable_offsets;
+mod failure;
 pub mod format;
 pub mod journal;
 pub mod log;

@@ -59,6 +59,8 @@ pub enum Protection {
     ClockAgreement,
     /// The histories of two formations of a quorum are never merged.
     QuorumIdentity,
+    /// A record counts as durable only after its direct write has completed.
+    DirectAcknowledgement,
 }
 
 thread_local! {

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
-use crate::dirs::{Lock, failed};
+use crate::dirs::Lock;
 use crate::disk::{FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName, SET_ASIDE_NOTE};
 use crate::format::{checked_line, journal};
 use crate::log::{DirectoryFailed, evidence, tail};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::disk::{File, FileRef, FileSystem};
+use crate::failure::Damage;
 use crate::format::names::META_PROPERTIES;
-use crate::log::Damage;
 use crate::mutation::Protection;
 
 const BLOCK_BYTES: u64 = 4096;

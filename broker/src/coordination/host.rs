@@ -26,13 +26,14 @@ use kelda_coordinator::{
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
 use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
-use storage::log::{Cold, Log, LogSlice, ReadError};
+use storage::log::{Log, LogSlice, ReadError};
 use tokio::sync::oneshot;
 
 use super::transactions::{Entry, admit, markers};
 use crate::core::Core;
 use crate::core::alarms::Alarm;
-use crate::partition::read_error::{report, report_io};
+use crate::partition::read_error::report_io;
+use crate::partition::reader;
 use crate::partition::{Partition, Place, trusted_batch};
 use crate::runtime::stats::counters::Flow;
 use crate::runtime::stats::recent::Recent;
@@ -645,28 +646,25 @@ async fn load<S: Kind>(
 ) -> Result<Option<(Loading<S>, Offset)>, String> {
     let mut next = partition.replica.borrow().log().log_start_offset();
     while S::of(core).runtime.borrow().awaits_load(loading.id()) {
-        let read = {
+        let mut is_reloaded = false;
+        let attempt = |partition: &Partition| {
             let mut replica = partition.replica.borrow_mut();
-            match read_for_load(replica.log_mut(), next).transpose() {
-                None => return Ok(Some((loading, replica.log().high_watermark()))),
-                Some(read) => read,
-            }
+            let slice = read_for_load(replica.log_mut(), next)?;
+            reader::reload_once(replica.log(), slice.as_ref(), &mut is_reloaded)?;
+            Ok((slice, replica.log().high_watermark()))
         };
-        match read {
+        match reader::read(core, &Rc::downgrade(partition), attempt).await {
+            Ok((None, high_watermark)) => return Ok(Some((loading, high_watermark))),
             // Records that this replica fetched as a follower are still staged. They will be
             // committed, so the shard needs them.
-            Ok(slice) if slice.len == 0 => {
+            Ok((Some(slice), _)) if slice.len == 0 => {
                 core.partitions.mark_dirty(core, partition);
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            Ok(slice) => {
-                let is_evicted = !slice.file.is_cached(slice.pos, slice.len);
-                let cold = is_evicted.then(|| partition.replica.borrow().log().cold_slice(&slice));
+            Ok((Some(slice), _)) => {
                 let replay = move || {
                     let mut bytes = vec![0; slice.len as usize];
-                    let size = cold
-                        .map_or(Ok(()), Cold::warm)
-                        .and_then(|()| slice.file.read_at(&mut bytes, slice.pos));
+                    let size = slice.file.read_at(&mut bytes, slice.pos);
                     let next = size.map(|size| loading.replay(&Bytes::from(bytes).slice(..size)));
                     (loading, next)
                 };
@@ -678,19 +676,15 @@ async fn load<S: Kind>(
                 loading = replayed.0;
                 match replayed.1 {
                     Ok(replayed) => next = replayed.map_err(|error| error.to_string())?,
-                    Err(cause) => read_failed(core, partition, cause).await,
+                    Err(cause) => {
+                        if report_io(core, partition, cause).is_err() {
+                            pause_load(partition).await;
+                        }
+                    }
                 }
             }
-            Err(ReadError::Cold(cold)) => {
-                let warmed = core.shared.pool.call(move || cold.warm()).await;
-                if let Err(cause) = warmed.map_err(|error| error.to_string())? {
-                    read_failed(core, partition, cause).await;
-                }
-            }
-            Err(error) => {
-                report(core, partition, &error);
-                return Err(error.to_string());
-            }
+            Err(ErrorCode::KafkaStorageError) => pause_load(partition).await,
+            Err(code) => return Err(code.name().to_owned()),
         }
     }
     Ok(None)
@@ -703,8 +697,8 @@ fn read_for_load(log: &mut Log, next: Offset) -> Result<Option<LogSlice>, ReadEr
 }
 
 /// Damage or a failing disk takes the replica offline, which ends the load. Otherwise it retries.
-async fn read_failed(core: &Rc<Core>, partition: &Rc<Partition>, cause: std::io::Error) {
-    if report_io(core, partition, cause).is_err() && !partition.replica.borrow().is_offline() {
+async fn pause_load(partition: &Partition) {
+    if !partition.replica.borrow().is_offline() {
         tokio::time::sleep(LOAD_RETRY).await;
     }
 }

@@ -323,7 +323,9 @@ impl Core {
                 any = true;
             }
             for completion in completions.drain(..) {
-                if let Some(completion) = self.journals.io_done(self, completion) {
+                if let Some(completion) = self.partitions.reads.io_done(self, completion)
+                    && let Some(completion) = self.journals.io_done(self, completion)
+                {
                     self.partitions.io_done(self, completion);
                 }
             }

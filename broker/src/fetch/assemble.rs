@@ -5,7 +5,7 @@ use std::rc::Rc;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_response::FetchResponse;
 
-use super::budget::Budget;
+use super::budget::ResponseBudget;
 use super::read::Read;
 use super::session::Planned;
 use crate::core::Core;
@@ -15,7 +15,7 @@ use crate::net::leaders::{add_endpoint, current_leader, topic_image};
 /// Shortens the slices to their partitions' limits, and all of them together to `max_bytes`, in the
 /// order of the request. Only the first batch of the response may exceed the limits (KIP-74).
 pub fn trim(reads: &mut [Read], limits: impl Iterator<Item = u32>, max_bytes: u32) {
-    let mut budget = Budget::new(max_bytes);
+    let mut budget = ResponseBudget::new(max_bytes);
     for (read, limit) in reads.iter_mut().zip(limits) {
         let Some(slice) = &mut read.slice else { continue };
         slice.len = budget.take(slice, limit);

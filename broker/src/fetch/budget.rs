@@ -9,7 +9,7 @@ const MISSES_MAX: u32 = 16;
 
 /// The room that is left in a response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Budget {
+pub(super) struct ResponseBudget {
     left: u32,
     is_empty: bool,
     misses: u32,
@@ -17,7 +17,7 @@ pub(super) struct Budget {
     missed_bytes: u32,
 }
 
-impl Budget {
+impl ResponseBudget {
     pub(super) fn new(max_bytes: u32) -> Self {
         Self { left: max_bytes, is_empty: true, misses: 0, missed_bytes: 0 }
     }
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn reservations_never_exceed_the_response() {
-        let mut budget = Budget::new(2 * MIB + MIB / 2);
+        let mut budget = ResponseBudget::new(2 * MIB + MIB / 2);
         let shares = [true, false, false, false].map(|is_exact| budget.reserve(MIB, is_exact));
         assert_eq!(shares, [Some(MIB), Some(MIB), None, None]);
     }
@@ -77,14 +77,14 @@ mod tests {
     #[test]
     fn the_rest_goes_to_one_partition_if_it_is_worth_a_read() {
         for (rest, share) in [(MIB / 2, Some(MIB / 2)), (100, None)] {
-            let mut budget = Budget::new(MIB + rest);
+            let mut budget = ResponseBudget::new(MIB + rest);
             assert_eq!([budget.reserve(MIB, true), budget.reserve(MIB, true)], [Some(MIB), share]);
         }
     }
 
     #[test]
     fn the_first_partition_is_read_whatever_the_limits() {
-        let mut budget = Budget::new(0);
+        let mut budget = ResponseBudget::new(0);
         assert_eq!([budget.reserve(MIB, true), budget.reserve(MIB, true)], [Some(0), None]);
     }
 }

@@ -13,7 +13,7 @@ use storage::disk::FilePermits;
 use storage::log::LogSlice;
 use tokio::sync::oneshot;
 
-use super::budget::Budget;
+use super::budget::ResponseBudget;
 use super::read::{PollFor, Read, ReadRules};
 use super::session::Planned;
 use super::visit::{Part, State, Watch, failed, limit, visit_all};
@@ -98,7 +98,7 @@ impl Visits {
 
     /// Visits the partitions at these positions, and reads no more than the response has room for.
     pub(super) async fn visit(&mut self, visitor: Visitor<'_>, positions: &[usize]) {
-        let (mut budget, mut granted) = (Budget::new(visitor.rules.max_bytes), 0);
+        let (mut budget, mut granted) = (ResponseBudget::new(visitor.rules.max_bytes), 0);
         let has_files =
             visitor.waits_with_records && self.reads.iter().any(|it| it.slice.is_some());
         let mut permits = reserve_files(visitor, positions.len(), has_files);
@@ -137,7 +137,7 @@ impl Visits {
     }
 
     fn next_round(&self, max_bytes: u32) -> Vec<Grant> {
-        let (mut budget, mut round) = (Budget::new(max_bytes), Vec::new());
+        let (mut budget, mut round) = (ResponseBudget::new(max_bytes), Vec::new());
         for (at, (read, state)) in self.reads.iter().zip(&self.states).enumerate() {
             let limit = limit(&self.planned[at].partition);
             if let Some(slice) = &read.slice {

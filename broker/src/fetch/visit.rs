@@ -10,7 +10,7 @@ use protocol_compat::ids::{Offset, TopicId};
 use storage::log::{Log, LogSlice, ReadError};
 use tokio::task::JoinSet;
 
-use super::budget::Budget;
+use super::budget::ResponseBudget;
 use super::read::{Read, ReadRules};
 use crate::core::Core;
 use crate::partition::each_partition::{check_epoch, refusal};
@@ -65,7 +65,7 @@ pub(super) async fn visit_all(
     watch: Option<&Watch>,
 ) -> Vec<(Read, State)> {
     // Other cores use the same budget, so this is only an upper bound.
-    let mut budget = Budget::new(rules.max_bytes);
+    let mut budget = ResponseBudget::new(rules.max_bytes);
     let (mut results, mut cold) = (Vec::with_capacity(parts.len()), None);
     for (at, part) in parts.iter().enumerate() {
         let partition = match open(core, part, rules) {
@@ -97,8 +97,9 @@ pub(super) async fn visit_all(
     while let Some(cold) = &mut cold
         && let Some(joined) = cold.join_next().await
     {
-        if let Ok((at, read)) = joined {
-            results[at] = (read, State::Active);
+        match joined {
+            Ok((at, read)) => results[at] = (read, State::Active),
+            Err(error) => tracing::error!(%error, "a read from the disk did not complete"),
         }
     }
     results
@@ -135,6 +136,7 @@ fn visit(
         Err(ReadError::Cold(_)) => attempt(None),
         result => result,
     };
+    core.partitions.reads.start(core, partition);
     let (read, mut state) = result.unwrap_or_else(|error| failed(report(core, partition, &error)));
     let is_accepted = read.error == ErrorCode::None && read.diverging_epoch.is_none();
     if let Some(follower @ (id, epoch)) = rules.follower.filter(|_| is_accepted) {
@@ -167,14 +169,12 @@ async fn read_cold(
     let mut is_reloaded = false;
     let attempt = |partition: &Partition| {
         let (read, _) = read_once(core, partition, part, part.grant, rules, watch)?;
-        // A slice is reloaded once, so that memory pressure cannot keep the read from ending.
-        let slice = read.slice.as_ref().filter(|_| !is_reloaded);
-        let Some(cold) = slice.and_then(|it| reader::reload(partition.replica.borrow().log(), it))
-        else {
-            return Ok(read);
-        };
-        is_reloaded = true;
-        Err(ReadError::Cold(cold))
+        reader::reload_once(
+            partition.replica.borrow().log(),
+            read.slice.as_ref(),
+            &mut is_reloaded,
+        )?;
+        Ok(read)
     };
     reader::read(core, &weak, attempt).await.unwrap_or_else(Read::failed)
 }

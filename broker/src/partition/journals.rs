@@ -68,9 +68,12 @@ impl Journals {
     }
 
     /// See [`Journal::buffer`].
-    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log) -> bool {
-        partition.space.has_room_for_write_buffers()
-            && self.of(partition).is_some_and(|mut it| it.buffer(log, || Rc::downgrade(partition)))
+    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log) {
+        if partition.space.has_room_for_write_buffers()
+            && let Some(mut journal) = self.of(partition)
+        {
+            journal.buffer(log, || Rc::downgrade(partition));
+        }
     }
 
     fn of(&self, partition: &Partition) -> Option<RefMut<'_, Journal<Weak<Partition>>>> {

@@ -1,13 +1,20 @@
-//! Starts the work that a partition's log asks for, on the disk engine or the pool.
+//! Starts the work that a partition's log asks for on the disk engine or the pool, and returns the
+//! results to the log.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use storage::disk::{Op, Ticket};
-use storage::log::{Durability, LogIo, LogJob};
+use storage::disk::{Completion, Op, Ticket};
+use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
-use super::{Partition, progress};
+use super::{Partition, Partitions, fail, progress};
 use crate::core::Core;
+
+/// A ticket holds the kind of its operation in this many bits, and above them the partition's slot.
+const KIND_BITS: u32 = 16;
+/// The kinds below these are the ids of direct writes.
+const WRITE: u16 = 256;
+const SYNC: u16 = 257;
 
 /// Carries out what the log asks for.
 pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
@@ -16,27 +23,38 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         return;
     }
     replica.announce();
-    let is_buffered = core.journals.buffer(partition, replica.log_mut());
-    let ticket = u64::from(partition.slot) << 1;
+    let written = replica.log().written();
+    core.journals.buffer(partition, replica.log_mut());
+    let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
+    while let Some((id, op)) = replica.log_mut().next_direct_write() {
+        if let Op::Write { chunks, .. } = &op {
+            let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+            core.shared.metrics.direct_written_bytes.inc_by(bytes);
+        }
+        partition.in_flight.update(|count| count + 1);
+        partition.activity(core).syncs.start();
+        core.submit(ticket(id.into()), op);
+    }
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);
         match io {
             LogIo::Write { file, pos, chunks } => {
                 partition.activity(core).writes.start();
-                core.submit(Ticket(ticket), Op::Write { file, pos, chunks });
+                core.submit(ticket(WRITE), Op::Write { file, pos, chunks });
             }
             LogIo::Sync { file } => {
                 partition
                     .is_sync_awaited
                     .set(replica.log().config().durability == Durability::Fsync);
                 partition.sync_activity(core).start();
-                core.submit(Ticket(ticket | 1), Op::SyncData { file });
+                core.submit(ticket(SYNC), Op::SyncData { file });
             }
             LogIo::Job(job) => start_job(core, partition, job),
         }
     }
+    let has_advanced = replica.log().written() > written;
     drop(replica);
-    if is_buffered {
+    if has_advanced {
         progress(core, partition);
     }
 }
@@ -70,5 +88,70 @@ fn start_job(core: &Core, partition: &Partition, job: LogJob) {
         core.shared.pool.spawn_slow(run);
     } else {
         core.shared.pool.spawn(run);
+    }
+}
+
+impl Partitions {
+    /// Takes the end of a disk operation.
+    pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
+        let slot = usize::try_from(completion.ticket.0 >> KIND_BITS).unwrap_or(usize::MAX);
+        let Some(partition) = self.slots.borrow().get(slot).cloned().flatten() else {
+            tracing::error!(
+                ticket = completion.ticket.0,
+                "disk operation completed for an unknown partition"
+            );
+            return;
+        };
+        partition.in_flight.update(|count| count - 1);
+        let (kind, result) = (completion.ticket.0 % (1 << KIND_BITS), completion.result.map(drop));
+        let outcome = {
+            let mut replica = partition.replica.borrow_mut();
+            let log = replica.log_mut();
+            if let Ok(id) = u8::try_from(kind) {
+                partition.activity(core).syncs.complete();
+                log.direct_write_done(id, result)
+            } else if kind == u64::from(SYNC) {
+                partition.sync_activity(core).complete();
+                log.sync_done(result)
+            } else {
+                partition.activity(core).writes.complete();
+                log.write_done(result).map(|()| core.journals.append(&partition, log))
+            }
+        };
+        self.after(core, &partition, outcome);
+    }
+
+    fn job_done(&self, core: &Rc<Core>, slot: u32, done: LogJobDone) {
+        let Some(partition) = self.slots.borrow().get(slot as usize).cloned().flatten() else {
+            return;
+        };
+        partition.in_flight.update(|count| count - 1);
+        let start = || partition.replica.borrow().log().durable_log_start();
+        let before = start();
+        let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
+        if start() > before {
+            core.following.touch((partition.topic.id, partition.index));
+        }
+        self.after(core, &partition, outcome);
+    }
+
+    fn after(
+        &self,
+        core: &Rc<Core>,
+        partition: &Rc<Partition>,
+        outcome: Result<(), DirectoryFailed>,
+    ) {
+        match outcome {
+            Ok(()) => {
+                progress(core, partition);
+                self.mark_dirty(core, partition);
+            }
+            Err(error) if partition.replica.borrow().is_offline() => {
+                core.shared.directory_failed(partition.directory, &error)
+            }
+            Err(error) => fail(core, partition, &error),
+        }
+        sync_if_offline(core, partition);
+        partition.stepped.notify_waiters();
     }
 }

@@ -7,6 +7,7 @@ mod active;
 pub mod append_queue;
 pub mod each_partition;
 mod first_sequences;
+mod io_budget;
 pub(crate) mod journals;
 mod log_io;
 pub mod moves;
@@ -39,8 +40,7 @@ use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
 };
 use storage::checkpointer::LogPositions;
-use storage::disk::{Completion, Done};
-use storage::log::{Appended, CleaningOutcome, DirectoryFailed, LogJobDone};
+use storage::log::{Appended, CleaningOutcome, DirectoryFailed};
 
 use self::append_queue::{AppendQueue, Turn};
 use self::moves::Move;
@@ -150,6 +150,8 @@ pub struct Partition {
     in_flight: Cell<usize>,
     /// Told whenever the log has moved a step, or its directory failed.
     stepped: tokio::sync::Notify,
+    /// Told when a read of the disk engine has completed.
+    read_done: OnceCell<Rc<tokio::sync::Notify>>,
     activity: OnceCell<Arc<DiskActivity>>,
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
@@ -308,6 +310,7 @@ pub struct Partitions {
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,
+    pub(crate) reads: reader::Reads,
 }
 
 impl Partitions {
@@ -400,6 +403,7 @@ impl Partitions {
             noted: Cell::default(),
             in_flight: Cell::new(0),
             stepped: tokio::sync::Notify::new(),
+            read_done: OnceCell::new(),
             activity: OnceCell::new(),
             is_sync_awaited: Cell::new(false),
             is_confirmed: Cell::new(false),
@@ -444,69 +448,6 @@ impl Partitions {
             log_io::start_io(core, &partition);
         }
         any
-    }
-
-    /// Takes the end of a disk operation.
-    pub fn io_done(&self, core: &Rc<Core>, completion: Completion) {
-        let slot = usize::try_from(completion.ticket.0 >> 1).unwrap_or(usize::MAX);
-        let Some(partition) = self.slots.borrow().get(slot).cloned().flatten() else {
-            tracing::error!(
-                ticket = completion.ticket.0,
-                "disk operation completed for an unknown partition"
-            );
-            return;
-        };
-        partition.in_flight.update(|count| count - 1);
-        let is_sync = completion.ticket.0 & 1 == 1;
-        let result = completion.result.map(|done| {
-            debug_assert_eq!(matches!(done, Done::Synced), is_sync, "completions match tickets");
-        });
-        let outcome = {
-            let mut replica = partition.replica.borrow_mut();
-            if is_sync {
-                partition.sync_activity(core).complete();
-                replica.log_mut().sync_done(result)
-            } else {
-                partition.activity(core).writes.complete();
-                let log = replica.log_mut();
-                log.write_done(result).map(|()| core.journals.append(&partition, log))
-            }
-        };
-        self.after(core, &partition, outcome);
-    }
-
-    fn job_done(&self, core: &Rc<Core>, slot: u32, done: LogJobDone) {
-        let Some(partition) = self.slots.borrow().get(slot as usize).cloned().flatten() else {
-            return;
-        };
-        partition.in_flight.update(|count| count - 1);
-        let start = || partition.replica.borrow().log().durable_log_start();
-        let before = start();
-        let outcome = partition.replica.borrow_mut().log_mut().job_done(done);
-        if start() > before {
-            core.following.touch((partition.topic.id, partition.index));
-        }
-        self.after(core, &partition, outcome);
-    }
-
-    fn after(
-        &self,
-        core: &Rc<Core>,
-        partition: &Rc<Partition>,
-        outcome: Result<(), DirectoryFailed>,
-    ) {
-        match outcome {
-            Ok(()) => {
-                progress(core, partition);
-                self.mark_dirty(core, partition);
-            }
-            Err(error) if partition.replica.borrow().is_offline() => {
-                core.shared.directory_failed(partition.directory, &error)
-            }
-            Err(error) => fail(core, partition, &error),
-        }
-        log_io::sync_if_offline(core, partition);
-        partition.stepped.notify_waiters();
     }
 
     /// Drops the log of an offline partition. Returns false while operations on it are in flight.

@@ -335,6 +335,7 @@ pub(super) fn opened(
             log.set_config(topic.config().log.clone());
             core.journals.attach(&mut log);
             let place = (directory, core.shared.directories.space(directory));
+            super::io_budget::attach(&core.shared, &place.1, &mut log);
             let replica = Replica::new(log).inheriting(topic.take_leadership(index));
             let partition = core.partitions.put(topic, index, place, replica);
             core.partitions.mark_dirty(core, &partition);

@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 
 use bytes::{Buf, Bytes, BytesMut};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-use storage::disk::FileRef;
+use storage::disk::{FileRef, parts};
 
 /// Pieces of bytes that one `sendmsg` gathers.
 const PIECES_MAX: usize = 64;
@@ -31,7 +31,13 @@ const SENDFILE_MAX: u32 = 1 << 20;
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    File { file: FileRef, pos: u64, len: u32 },
+    /// Records that their log holds in memory, and has charged to the budget.
+    Cached(Bytes),
+    File {
+        file: FileRef,
+        pos: u64,
+        len: u32,
+    },
 }
 
 /// A queue of pieces, with a buffer at its end for answers that are being encoded.
@@ -45,7 +51,7 @@ pub struct OutQueue {
     begun: bool,
     /// The socket holds back what is not a full segment.
     corked: bool,
-    /// The part of `queued` that is in files.
+    /// The part of `queued` that is in files or in the memory of logs.
     in_files: usize,
     /// The most that was in memory since the queue was empty. A piece that is partly sent keeps
     /// all of its memory, and so do its neighbours from the same buffer.
@@ -86,7 +92,11 @@ impl OutQueue {
             self.seal_tail();
             self.queued += len as usize;
             self.in_files += len as usize;
-            self.pieces.push_back(Piece::File { file, pos, len });
+            for (range, bytes) in parts(&*file, pos..pos + u64::from(len)) {
+                let len = u32::try_from(range.end - range.start).unwrap_or(len);
+                let in_file = || Piece::File { file: FileRef::clone(&file), pos: range.start, len };
+                self.pieces.push_back(bytes.map_or_else(in_file, Piece::Cached));
+            }
         }
     }
 
@@ -155,7 +165,7 @@ impl OutQueue {
         }
         while let Some(first) = self.pieces.front_mut() {
             let sent = match first {
-                Piece::Bytes(_) => {
+                Piece::Bytes(_) | Piece::Cached(_) => {
                     self.read_small_slices()?;
                     self.send_bytes(socket)?
                 }
@@ -198,6 +208,12 @@ impl OutQueue {
                     bytes.copy_to_slice(&mut room[..size]);
                     (size, bytes.len())
                 }
+                Piece::Cached(bytes) => {
+                    let size = bytes.len().min(room.len());
+                    bytes.copy_to_slice(&mut room[..size]);
+                    self.in_files -= size;
+                    (size, bytes.len())
+                }
                 Piece::File { file, pos, len } => {
                     let size = (*len).min(u32::try_from(room.len()).unwrap_or(u32::MAX));
                     read_exact(file, &mut room[..size as usize], *pos)?;
@@ -225,7 +241,7 @@ impl OutQueue {
         let count = if self.is_frugal { 2 } else { PIECES_MAX };
         for piece in self.pieces.iter_mut().take(count) {
             match piece {
-                Piece::Bytes(_) => {}
+                Piece::Bytes(_) | Piece::Cached(_) => {}
                 Piece::File { file, pos, len } if *len < below => {
                     let bytes = read_slice(file, *pos, *len)?;
                     self.in_files -= bytes.len();
@@ -254,7 +270,7 @@ impl OutQueue {
         let mut count = 0;
         let mut more = SendFlags::empty();
         for piece in &self.pieces {
-            let Piece::Bytes(bytes) = piece else {
+            let (Piece::Bytes(bytes) | Piece::Cached(bytes)) = piece else {
                 more = SendFlags::MORE;
                 break;
             };
@@ -279,7 +295,14 @@ impl OutQueue {
     fn consume_bytes(&mut self, mut sent: usize) {
         self.queued -= sent;
         while sent > 0 {
-            let Some(Piece::Bytes(bytes)) = self.pieces.front_mut() else { return };
+            let bytes = match self.pieces.front_mut() {
+                Some(Piece::Bytes(bytes)) => bytes,
+                Some(Piece::Cached(bytes)) => {
+                    self.in_files -= bytes.len().min(sent);
+                    bytes
+                }
+                _ => return,
+            };
             if bytes.len() > sent {
                 bytes.advance(sent);
                 return;
@@ -331,7 +354,7 @@ impl OutQueue {
         let mut all = Vec::new();
         for piece in std::mem::take(self).pieces {
             match piece {
-                Piece::Bytes(bytes) => all.extend_from_slice(&bytes),
+                Piece::Bytes(bytes) | Piece::Cached(bytes) => all.extend_from_slice(&bytes),
                 Piece::File { file, pos, len } => {
                     all.extend_from_slice(&read_slice(&file, pos, len)?);
                 }

@@ -101,6 +101,7 @@ impl Cluster {
             format!("listeners=PLAINTEXT://{broker},CONTROLLER://{controller}"),
             format!("advertised.listeners=PLAINTEXT://{broker}"),
             format!("log.dirs={}", log_dirs.join(",")),
+            format!("kelda.direct.io.min.bytes={}", random::pick(&[0, 1, 200])),
             format!("kelda.cores={}", random::within(1..5)),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);

@@ -98,6 +98,10 @@ impl File for Lent {
     fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.file.fd()
     }
+
+    fn in_memory(&self) -> &[(u64, Bytes)] {
+        self.file.in_memory()
+    }
 }
 
 #[cfg(test)]

@@ -8,11 +8,13 @@
 //! Three implementations pass one conformance suite (`suite.rs`): the io_uring engine, the plain
 //! engine for kernels that refuse io_uring, and a simulated disk with faults.
 
+pub(crate) mod aligned;
 mod cachestat;
 pub(crate) mod empty;
 mod eventfd;
 mod lent;
 pub(crate) mod open_files;
+pub(crate) mod overlay;
 pub mod plain;
 pub mod probe;
 pub mod sim;
@@ -33,6 +35,7 @@ use protocol_compat::ids::Timestamp;
 
 pub use lent::FilePermits;
 pub use open_files::OpenFiles;
+pub use overlay::parts;
 pub use probe::{EngineReport, EngineSetting, open_engine};
 
 /// An open file. Positioned reads and writes only; there is no cursor.
@@ -95,6 +98,18 @@ pub trait File: Any + Send + Sync + Debug {
     /// Whether a write waits until it is durable. An engine never runs such a write in place.
     fn is_synchronous(&self) -> bool {
         false
+    }
+
+    /// A second, synchronous handle that bypasses the page cache. Its writes, and its reads through
+    /// an engine, must be aligned to 4 KiB. `None` if the file system has no such access.
+    fn open_direct(&self) -> Option<FileRef> {
+        None
+    }
+
+    /// The sorted ranges that this handle reads from memory, because the file or the page cache
+    /// may lack them. They must not be read through [`File::fd`]: see [`parts`].
+    fn in_memory(&self) -> &[(u64, Bytes)] {
+        &[]
     }
 }
 

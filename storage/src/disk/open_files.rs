@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use super::{File, FileRef};
+
 /// One read may need the records and the index of two segments at once.
 const CAPACITY_MIN: usize = 4;
 /// How many segments one open may pass over. Recent use protects a segment for half of them.
@@ -60,6 +62,20 @@ impl Drop for Lease {
         if let Some(cache) = &self.0 {
             cache.leases.fetch_sub(1, Relaxed);
         }
+    }
+}
+
+/// A handle from [`File::open_direct`], which counts as an open file but cannot be evicted.
+#[derive(Debug)]
+pub(crate) struct DirectFile {
+    file: FileRef,
+    _lease: Lease,
+    _counted: Counted,
+}
+
+impl DirectFile {
+    pub(crate) fn handle(&self) -> FileRef {
+        Arc::clone(&self.file)
     }
 }
 
@@ -139,6 +155,13 @@ impl OpenFiles {
     pub(crate) fn lease(self: &Arc<Self>) -> Option<Lease> {
         let lease = Lease(Some(Arc::clone(self)));
         (self.leases.fetch_add(1, Relaxed) < self.capacity() / 4).then_some(lease)
+    }
+
+    /// `None` without a lease, or if the file system refuses. The next open evicts the excess.
+    pub(crate) fn open_direct(self: &Arc<Self>, file: &dyn File) -> Option<DirectFile> {
+        let (_lease, file) = (self.lease()?, file.open_direct()?);
+        self.open.fetch_add(1, Relaxed);
+        Some(DirectFile { file, _lease, _counted: Counted(Arc::clone(self)) })
     }
 
     /// Evicts until at most `files` are open, or too many holders have refused. Blocks.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use rustix::fs::{Advice, AtFlags, FallocateFlags, FlockOperation, StatxFlags, fa
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::cachestat::cached_pages;
-use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
+use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode, aligned};
 use crate::format::journal::{BLOCK, aligned_start};
 
 mod engine;
@@ -217,24 +217,29 @@ impl PlainFile {
 
     /// Reads the aligned blocks around a range, and copies the range out.
     fn read_direct(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        const ALIGN: usize = 4096;
-        let skip = usize::try_from(pos % ALIGN as u64).unwrap_or(0);
-        let len = (skip + buf.len()).next_multiple_of(ALIGN);
-        let mut memory = vec![0_u8; len + ALIGN];
-        let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
-        let blocks = &mut memory[start..start + len];
+        let skip = usize::try_from(pos % BLOCK as u64).unwrap_or(0);
+        if skip == 0 && aligned_start(buf) == 0 && buf.len().is_multiple_of(BLOCK) {
+            return self.read_blocks(buf, pos);
+        }
+        let len = (skip + buf.len()).next_multiple_of(BLOCK);
+        let blocks = aligned::read(len, |blocks| self.read_blocks(blocks, pos - skip as u64))?;
+        let found = blocks.get(skip..).unwrap_or_default();
+        let count = found.len().min(buf.len());
+        buf[..count].copy_from_slice(&found[..count]);
+        Ok(count)
+    }
+
+    fn read_blocks(&self, blocks: &mut [u8], pos: u64) -> io::Result<usize> {
         let mut done = 0;
-        while done < len && done.is_multiple_of(ALIGN) {
-            match self.file.read_at(&mut blocks[done..], pos - skip as u64 + done as u64) {
+        while done < blocks.len() && done.is_multiple_of(BLOCK) {
+            match self.file.read_at(&mut blocks[done..], pos + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        let count = done.saturating_sub(skip).min(buf.len());
-        buf[..count].copy_from_slice(&blocks[skip..skip + count]);
-        Ok(count)
+        Ok(done)
     }
 }
 
@@ -318,6 +323,17 @@ impl File for PlainFile {
 
     fn is_synchronous(&self) -> bool {
         self.is_synchronous
+    }
+
+    fn open_direct(&self) -> Option<FileRef> {
+        // On tmpfs the page cache is the file.
+        rustix::fs::fstatfs(&self.file).ok().filter(|stat| stat.f_type != libc::TMPFS_MAGIC)?;
+        // The descriptor names this file even if compaction has given its name to another.
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC);
+        let (file, nowait) = (options.open(path).ok()?, AtomicBool::new(true));
+        Some(Arc::new(Self { file, nowait, is_direct: true, is_synchronous: true }))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -119,17 +119,22 @@ pub struct EngineReport {
 impl fmt::Display for EngineReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.engine, &self.refusal) {
-            ("uring", _) => f.write_str("io_uring engine: syncs and cold reads on the ring")?,
-            (_, None) => {
-                f.write_str("plain engine (by setting): syncs and cold reads on threads")?
+            ("uring", _) => {
+                f.write_str("io_uring engine: direct writes, syncs and cold reads on the ring")?
             }
+            (_, None) => f.write_str(
+                "plain engine (by setting): direct writes, syncs and cold reads on threads",
+            )?,
             (_, Some(refusal)) => {
-                write!(f, "plain engine, since {refusal}: syncs and cold reads on threads")?;
+                write!(
+                    f,
+                    "plain engine, since {refusal}: direct writes, syncs and cold reads on threads"
+                )?;
             }
         }
         match self.append {
-            AppendPath::InPlace => f.write_str(", writes in place")?,
-            AppendPath::Ring => f.write_str(", writes on the ring")?,
+            AppendPath::InPlace => f.write_str(", other writes in place")?,
+            AppendPath::Ring => f.write_str(", other writes on the ring")?,
         }
         write!(f, " ({})", self.file_system)
     }

@@ -164,8 +164,8 @@ pub(crate) struct Manifest {
     /// The CRC-32C of the partition directory's name, which tells a log from a copy of it under
     /// another name. Earlier releases ignore this field, and drop it when they write.
     pub(crate) name_crc: Option<u32>,
-    /// The file had lines for leader epochs, which may be in the page cache only.
-    pub(crate) has_unsynced_epochs: bool,
+    /// The file had lines for leader epochs, which Kafka's file does not have yet.
+    pub(crate) has_epoch_lines: bool,
 }
 
 /// Generations of one log rise in steps below this.
@@ -187,7 +187,7 @@ impl Manifest {
             rules,
             segments,
             name_crc: None,
-            has_unsynced_epochs: false,
+            has_epoch_lines: false,
         }
     }
 
@@ -236,7 +236,7 @@ impl Manifest {
             EPOCH => {
                 let (epoch, start_offset) = (LeaderEpoch(fields.take()?), fields.offset()?);
                 EpochEntry { epoch, start_offset }.add_to(&mut self.rules.epochs);
-                self.has_unsynced_epochs = true;
+                self.has_epoch_lines = true;
             }
             _ => return None,
         }

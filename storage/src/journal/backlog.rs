@@ -4,23 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::log::Pin;
+
 /// A sync should cover about this much of a segment, to amortise its fixed cost.
 const BYTES_PER_SYNC: u64 = 256 << 10;
 /// A frame waits for the sync that is ahead of it at the device, so few logs must not sync much more.
 const LAG_BYTES_MIN: u64 = 2 << 20;
 const AGE_TICKS_MAX: u64 = 60;
 const SYNCS_MAX: u64 = 32;
-
-/// Keeps a frame and all later ones. A pin that is dropped without a release keeps them for ever.
-#[derive(Debug)]
-pub(crate) struct Pin(Arc<AtomicBool>);
-
-impl Pin {
-    /// The segment has been synced.
-    pub(crate) fn release(self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
 
 #[derive(Debug)]
 struct Pinned {

@@ -8,9 +8,9 @@ use std::io;
 use std::path::Path;
 
 use crate::checkpointer::Checkpoints;
-use crate::dirs::failed;
 use crate::disk::FileSystem;
 use crate::durable_offsets::{Run, lock};
+use crate::failure::failed;
 use crate::format::checked_line;
 use crate::format::names::{CLEAN_SHUTDOWN, JOURNAL_LIST};
 use crate::log::{DirectoryFailed, evidence};

@@ -17,11 +17,11 @@ use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
 use self::backlog::Backlog;
-pub(crate) use self::backlog::Pin;
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
-use crate::dirs::{LogDir, failed};
+use crate::dirs::LogDir;
 use crate::disk::Op;
+use crate::failure::failed;
 use crate::format::journal::{
     BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, FrameHeader, MARKS,
 };

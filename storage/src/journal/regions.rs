@@ -9,8 +9,9 @@ use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
 use crate::checkpointer::Checkpoints;
-use crate::dirs::{LogDir, failed};
+use crate::dirs::LogDir;
 use crate::disk::{FileRef, FileSystem};
+use crate::failure::failed;
 use crate::format::journal::{BLOCK, Layout, REGION_BYTES_MAX, aligned_start};
 use crate::log::DirectoryFailed;
 use crate::small_files;

@@ -11,16 +11,16 @@ use protocol_compat::batch::{BatchHeader, BatchIter};
 use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
 
 use crate::checkpointer::Checkpoints;
-use crate::dirs::failed;
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::Recorded;
+use crate::failure::failed;
 use crate::format::epoch_checkpoint::{self, EpochEntry};
 use crate::format::journal::Entry;
 use crate::format::manifest::{HeaderRules, Offsets, is_later_generation};
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST, PartitionDirName};
 use crate::log::evidence::{self, Evidence};
 use crate::log::scan::intact_end;
-use crate::log::tracker::put_epoch_checkpoint;
+use crate::log::tracker::replace_epoch_checkpoint;
 use crate::log::{DirectoryFailed, tail};
 use crate::mutation::Protection;
 use crate::set_aside::{self, Reason};
@@ -80,18 +80,20 @@ impl Target {
         let evidence = Evidence::gather(fs, &dir, checkpoints, &name, false)?;
         let segments = evidence::segment_sizes(&evidence::list(fs, &dir)?);
         let recorded = checkpoints.durable().get(&name);
+        let copy = evidence::read(fs, &dir.join(EPOCH_CHECKPOINT))?.unwrap_or_default();
+        let copy = epoch_checkpoint::parse(&copy).unwrap_or_default();
+        let last_in_copy = copy.last().copied();
         let history = if let Some(manifest) = &evidence.manifest {
             History::Generation(manifest.generation)
         } else if let Some(recorded) = recorded.filter(|_| segments.is_empty()) {
             History::Generation(recorded.generation)
         } else {
-            let file = evidence::read(fs, &dir.join(EPOCH_CHECKPOINT))?.unwrap_or_default();
-            let epochs = epoch_checkpoint::parse(&file).unwrap_or_default();
             History::Unknown {
-                rules: HeaderRules { epochs, ..HeaderRules::default() },
+                rules: HeaderRules { epochs: copy, ..HeaderRules::default() },
                 end: (0, Offset(0)),
             }
         };
+        let epochs = evidence.manifest.map(|manifest| manifest.rules.epochs);
         let base = segments.last().map_or(NO_SEGMENT, |(base, _)| *base);
         Ok(Self {
             name,
@@ -101,11 +103,10 @@ impl Target {
             history,
             synced: evidence.offsets.flushed,
             durable: Offset(0),
-            has_unsynced_epochs: evidence
-                .manifest
+            has_unsynced_epochs: epochs
                 .as_ref()
-                .is_some_and(|it| it.has_unsynced_epochs),
-            epochs: evidence.manifest.map(|manifest| manifest.rules.epochs),
+                .is_some_and(|it| it.last() != last_in_copy.as_ref()),
+            epochs,
             file: None,
             needs_sync: false,
             restored_bytes: 0,
@@ -270,10 +271,10 @@ impl Target {
             && let Some(mut manifest) = evidence::read_manifest(fs, dir)?
         {
             manifest.rules.epochs = epochs;
-            put_epoch_checkpoint(fs, dir, &manifest)?;
             let path = dir.join(MANIFEST);
             let replaced = small_files::replace(fs, &path, manifest.encode());
             replaced.map_err(|cause| failed("writing of", &path, cause))?;
+            replace_epoch_checkpoint(fs, dir, &manifest)?;
         }
         if let Some(file) = self.file.filter(|_| self.needs_sync) {
             file.sync_data().map_err(|cause| failed("sync of", &self.path, cause))?;

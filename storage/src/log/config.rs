@@ -58,7 +58,7 @@ pub struct LogConfig {
     pub flush_ms: Option<i64>,
     /// `kelda.durability`. Its shell asks for the syncs; the log prepares its files for them.
     pub durability: Durability,
-    /// Whether the active segment may end in zeros while it is written to, which makes syncs cheaper under `fsync`.
+    /// Has no effect.
     pub zeros_ahead: bool,
     /// `producer.id.expiration.ms`: how long an idle producer is remembered.
     pub producer_id_expiration_ms: i64,

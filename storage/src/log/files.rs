@@ -15,8 +15,8 @@ use super::reindex::IndexKind;
 use super::segment::SavedEntries;
 use super::tracker::Tracker;
 use super::verify::Unverified;
-use crate::disk::open_files::{Counted, Holder, Lease};
-use crate::disk::{FileRef, FileSystem, OpenFiles, OpenMode};
+use crate::disk::open_files::{Counted, DirectFile, Holder, Lease};
+use crate::disk::{File, FileRef, FileSystem, OpenFiles, OpenMode};
 use crate::durable_offsets::lock;
 use crate::format::FormatError;
 use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TXN_INDEX_SUFFIX};
@@ -121,6 +121,11 @@ impl SegmentFiles {
 
     pub(super) fn lease(&self) -> Option<Lease> {
         self.cache().map_or_else(|| Some(Lease::default()), OpenFiles::lease)
+    }
+
+    /// A handle of the open records that bypasses the page cache.
+    pub(super) fn open_direct(&self, log: &dyn File) -> Option<DirectFile> {
+        self.cache()?.open_direct(log)
     }
 
     pub(super) fn retire(&self) {

@@ -1,7 +1,7 @@
 //! What a log's jobs do on a pool thread. Each works on what it was given and tells what came of it.
 
-use std::fmt::Display;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,7 +14,10 @@ use super::files::SegmentFiles;
 use super::load::Loaded;
 use super::segment::{IndexBytes, SavedEntries};
 use super::tracker::Tracker;
-use crate::disk::{FileRef, FileSystem, OpenMode};
+use super::write::{Mark, Opened};
+use crate::disk::{File, FileRef, FileSystem, OpenMode};
+pub(super) use crate::failure::failed;
+use crate::format::journal::BLOCK;
 use crate::format::manifest::{HeaderRules, SegmentEntry};
 use crate::format::names::{
     self, DELETED_SUFFIX, EPOCH_CHECKPOINT, INDEX_SUFFIX, LOG_SUFFIX, PARTITION_METADATA,
@@ -33,6 +36,10 @@ pub(super) enum Outcome {
     Synced(io::Result<()>),
     /// Space was taken ahead, or refused.
     Reserved(bool),
+    /// `None` if the segment cannot be written directly now.
+    Direct(Option<Opened>),
+    /// The new size of a file that is written directly; `None` if it could not grow.
+    Extended(Option<u64>),
     /// Indexes and producers are durable up to `upto`.
     Saved(SavedUpTo),
     /// What must be durable before the next append is.
@@ -64,11 +71,6 @@ pub(super) struct SavedUpTo {
     pub(super) sealed: bool,
     /// The producer snapshot that was written.
     pub(super) snapshot: Option<Offset>,
-}
-
-/// Puts a name to an error of the disk.
-pub(super) fn failed(what: impl Display, path: &Path, cause: io::Error) -> DirectoryFailed {
-    DirectoryFailed { attempt: format!("{what} {}", path.display()), cause: Arc::new(cause) }
 }
 
 /// Makes the files of a new segment, with space for `reserve` bytes where the file system has it.
@@ -141,6 +143,7 @@ impl Settle {
     pub(super) fn run(mut self) -> Result<Outcome, DirectoryFailed> {
         let (fs, dir, names) = (self.fs.clone(), self.dir.clone(), self.names);
         let (tracker, rules) = (self.tracker.take(), self.rules.take());
+        tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
         sync_segments(&self.unsynced)?;
         if let (Some(tracker), Some((recovery_point, end))) = (&tracker, self.limits) {
             tracker.lower_checkpoints(recovery_point, end)?;
@@ -179,6 +182,38 @@ pub(super) fn sync_segments(segments: &[Arc<SegmentFiles>]) -> Result<(), Direct
     segments.iter().try_for_each(|files| {
         files.sync().map_err(|cause| failed("sync of", &files.path(LOG_SUFFIX), cause))
     })
+}
+
+/// Prepares a synced segment for direct writes into `space`, which starts where its records end at
+/// `offset`.
+pub(super) fn open_direct(
+    files: &SegmentFiles,
+    offset: Offset,
+    space: Range<u64>,
+) -> Result<Outcome, DirectoryFailed> {
+    files.tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
+    let open = || {
+        let file = files.open_log()?;
+        let direct = files.open_direct(&*file).ok_or(io::ErrorKind::Unsupported)?;
+        let used = usize::try_from(space.start % BLOCK as u64).unwrap_or(0);
+        // If the device needs another alignment, this read makes the handle use the page cache.
+        let mut partial_block = vec![0; BLOCK];
+        if direct.handle().read_at(&mut partial_block, space.start - used as u64)? < used {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        partial_block.truncate(used);
+        let end = Mark { offset, position: u32::try_from(space.start).map_err(io::Error::other)? };
+        extend(&*file, space.clone())?;
+        io::Result::Ok(Opened { file: direct, partial_block, end, size: space.end })
+    };
+    let opened = open().inspect_err(|error| tracing::debug!(%error, "not writing directly"));
+    Ok(Outcome::Direct(opened.ok()))
+}
+
+/// Adds allocated space to the end of a file. It reads as zeros.
+pub(super) fn extend(file: &dyn File, space: Range<u64>) -> io::Result<()> {
+    file.reserve(space.start, space.end - space.start)?;
+    file.set_len(space.end)
 }
 
 /// Cuts a segment to its data, durably: nothing may come after zeros, for Kafka would cut the log there.

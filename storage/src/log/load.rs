@@ -608,6 +608,9 @@ impl Loader<'_> {
         if self.evidence.manifest.is_some() {
             let entries = self.rules.epochs.clone();
             let differs = file.as_ref() != Some(&entries);
+            if file.as_ref().and_then(|it| it.last()) != entries.last() {
+                self.tracker.iter().for_each(|tracker| tracker.distrust_epochs());
+            }
             return Ok((Epochs::new(entries), differs));
         }
         if let Some(entries) = file {

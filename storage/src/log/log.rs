@@ -12,23 +12,21 @@ use std::sync::Arc;
 
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
-use super::ahead::Ahead;
 use super::clean::Compaction;
 use super::epochs::Epochs;
 use super::evidence::Evidence;
 use super::files::SegmentFiles;
 use super::jobs::Unsynced;
-use super::journaled::Journaled;
 use super::load::{self, Loaded};
 use super::producers::Producers;
 use super::read::{Boundary, Hints};
+use super::read_ahead::ReadAhead;
 use super::retention::Graveyard;
 use super::sealed::Sealed;
 use super::segment::{SavedEntries, Segment};
-use super::staging::Staging;
 use super::tracker::Tracker;
 use super::truncate::Cut;
-use super::write_buffer::WriteBuffer;
+use super::write::{Front, Writer};
 use super::{
     AppendError, DirectoryFailed, EpochEnd, LogConfig, LogError, OpenArgs, ProducerView,
     RecoveryReport,
@@ -45,20 +43,6 @@ const IDLE_TICKS: u32 = 120;
 const IDLE_SEGMENTS_MAX: usize = 256;
 /// Between looks for producers to forget, of which there may be a million: as long as in Apache Kafka.
 const EXPIRY_MS_MAX: i64 = 600_000;
-
-/// What holds the place of writes and rolls.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Front {
-    Idle,
-    /// A write: what `written` becomes, and the bytes.
-    Write {
-        end: Offset,
-        segment: Offset,
-        bytes: u32,
-    },
-    /// A roll, a truncation, or what must be durable before an append.
-    Job,
-}
 
 /// A checkpoint that was asked for: the state at `upto`, to be saved once the data is durable.
 #[derive(Debug)]
@@ -92,7 +76,9 @@ pub struct Log {
     pub(super) sealed: Sealed,
     /// Base of the segment that is written to, and its files.
     pub(super) writing: (Offset, Arc<SegmentFiles>),
-    pub(super) staging: Staging,
+    pub(super) writer: Writer,
+    /// See [`Log::use_engine_reads`].
+    pub(super) read_ahead: Option<Box<ReadAhead>>,
     pub(super) producers: Producers,
     /// See [`Log::set_restore_epoch`].
     pub(super) restore_epoch: Option<LeaderEpoch>,
@@ -126,9 +112,6 @@ pub struct Log {
     pub(super) staged_total: u64,
     pub(super) recovery_mark: u64,
 
-    pub(super) journaled: Journaled,
-    pub(super) buffer: WriteBuffer,
-    pub(super) front: Front,
     /// Position that the sync in flight reaches.
     pub(super) syncing: Option<Offset>,
     /// Lets the disk engine hold the file of that sync.
@@ -140,7 +123,6 @@ pub struct Log {
     /// The least and the greatest position asked to be durable and not yet so.
     pub(super) sync_wanted: Option<(Offset, Offset)>,
     pub(super) background_busy: bool,
-    pub(super) ahead: Ahead,
     pub(super) saves: VecDeque<PendingSave>,
     pub(super) checkpoint_wanted: bool,
     pub(super) graveyard: Graveyard,
@@ -233,7 +215,8 @@ impl Log {
             sealed: Sealed::of(&loaded.segments),
             segments: loaded.segments,
             writing,
-            staging: Staging::default(),
+            writer: Writer::default(),
+            read_ahead: None,
             producers: loaded.producers,
             restore_epoch: None,
             epochs: loaded.epochs,
@@ -255,16 +238,12 @@ impl Log {
             recovery_point: durable,
             staged_total: loaded.unscanned_bytes,
             recovery_mark: 0,
-            journaled: Journaled::default(),
-            buffer: WriteBuffer::default(),
-            front: Front::Idle,
             syncing: None,
             sync_lease: None,
             is_sync_deferred: false,
             is_open_deferred: false,
             sync_wanted: (durable < end).then_some((durable, end)),
             background_busy: false,
-            ahead: Ahead::default(),
             saves: VecDeque::new(),
             checkpoint_wanted: false,
             graveyard: Graveyard::default(),
@@ -294,7 +273,8 @@ impl Log {
         let identity = self.identity.take();
         let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
         let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now);
-        new.journaled.is_enabled = self.journaled.is_enabled;
+        (new.writer, new.read_ahead) = (self.writer.restarted(), self.read_ahead.take());
+        new.read_ahead.iter_mut().for_each(|it| it.clear());
         new.rewrites = self.rewrites + 1;
         // An earlier segment that a later truncation reaches may have been lent as well.
         new.has_lent_uncommitted = self.has_lent_uncommitted;
@@ -439,11 +419,11 @@ impl Log {
     /// Bytes staged and not yet written.
     #[must_use]
     pub fn staged_bytes(&self) -> usize {
-        let writing = match self.front {
+        let writing = match self.writer.front {
             Front::Write { bytes, .. } => bytes as usize,
             Front::Idle | Front::Job => 0,
         };
-        self.staging.bytes() + writing
+        self.writer.staging.bytes() + writing
     }
 
     /// Epoch of the last appended batch or of the last [`Log::start_leader_epoch`].
@@ -531,7 +511,8 @@ impl Log {
         // A wall clock that was set back must not postpone a flush or an expiry.
         self.unflushed_since = self.unflushed_since.map(|since| since.min(now));
         self.expired_at = self.expired_at.min(now);
-        self.buffer.tick();
+        self.writer.tick(self.writing.0);
+        self.read_ahead.iter_mut().for_each(|it| it.tick());
         if let (Some(flush_ms), Some(since)) = (self.config.flush_ms, self.unflushed_since)
             && now.0.saturating_sub(since.0) >= flush_ms
         {
@@ -561,8 +542,10 @@ impl Log {
     pub fn needs_tick(&self) -> bool {
         let awaits_flush = self.config.flush_ms.is_some() && self.durable() < self.staged;
         let has_failed = self.flushed < self.written && self.writing.1.has_failed();
+        let has_memory =
+            self.writer.needs_tick() || self.read_ahead.as_ref().is_some_and(|it| !it.is_empty());
         self.dead.is_none()
-            && (!self.buffer.is_empty() || self.sync_wanted.is_some() || awaits_flush || has_failed)
+            && (has_memory || self.sync_wanted.is_some() || awaits_flush || has_failed)
     }
 
     /// Bytes that a restart after a crash would have to scan now.
@@ -622,8 +605,8 @@ impl Log {
             Cut::To(offset) | Cut::StartAt(offset) => offset,
         };
         self.stop_cleaning();
-        self.staging.clear();
-        self.journaled.cancel();
+        self.writer.staging.clear();
+        self.writer.journaled.cancel();
         self.saves.clear();
         self.checkpoint_wanted = false;
         self.sync_wanted = None;

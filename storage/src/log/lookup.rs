@@ -17,7 +17,7 @@ use super::sealed::{Summary, Timeline};
 use super::segment::Segment;
 use super::verify::{Extent, Verifier};
 use super::{Damage, Lookup, ReadError, TimestampOffset};
-use crate::disk::OpenMode;
+use crate::disk::{OpenMode, overlay};
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index::{self, OffsetIndexEntry};
 use crate::format::time_index::{self, TimeIndexEntry};
@@ -47,8 +47,8 @@ pub struct LookupJob {
     sealed: Timeline,
     /// The segments after the sealed ones.
     recent: Vec<View>,
-    /// Whether the files hold all that the views describe.
-    written: Result<(), super::DirectoryFailed>,
+    /// The batches that the file of the active segment may lack, and that segment.
+    unwritten: (Offset, Vec<(u64, Bytes)>),
 }
 
 impl Log {
@@ -56,13 +56,15 @@ impl Log {
     #[must_use]
     pub fn lookup(&self, lookup: Lookup, end: Offset) -> LookupJob {
         let recent = self.segments[self.sealed.len()..].iter();
+        let start = self.writer.unwritten().map_or(u64::MAX, |mark| mark.position.into());
+        let unwritten = self.writer.tail().after((self.writing.0, start));
         LookupJob {
             lookup,
             log_start: self.log_start,
             end: end.min(self.written),
             sealed: self.sealed.timeline.clone(),
             recent: recent.map(|segment| View::of(segment, lookup, self.written)).collect(),
-            written: self.write_buffered(),
+            unwritten: (self.writing.0, unwritten.map(|(at, it)| (at, it.clone())).collect()),
         }
     }
 }
@@ -196,7 +198,6 @@ impl LookupJob {
     /// # Errors
     /// Corrupt data, or what the disk reports.
     pub fn run(self) -> Result<Option<TimestampOffset>, ReadError> {
-        self.written.clone().map_err(ReadError::Directory)?;
         match self.lookup {
             Lookup::AtLeast(target) => self.first_of_all(target),
             Lookup::MaxTimestamp => self.largest_of_all(),
@@ -320,7 +321,9 @@ impl LookupJob {
         ) -> io::Result<Option<TimestampOffset>>,
     ) -> Result<Option<TimestampOffset>, ReadError> {
         let mut walk = || -> io::Result<Option<TimestampOffset>> {
-            let file = view.files.open_log()?;
+            let (active, unwritten) = &self.unwritten;
+            let unwritten = if view.base == *active { unwritten.clone() } else { Vec::new() };
+            let file = overlay::over(view.files.open_log()?, unwritten);
             let mut verifier = Verifier::new(&*file, &view.files, view.extent, u64::from(start))
                 .with_window(WINDOW_BYTES);
             let mut found = None;

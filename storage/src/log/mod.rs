@@ -3,10 +3,9 @@
 //! [`Log`] is a machine. Its append side does no IO: [`Log::stage`] gives offsets and keeps the bytes,
 //! [`Log::next_io`] says what the shell must do next, and [`Log::write_done`], [`Log::sync_done`] and
 //! [`Log::job_done`] say how it ended. What may block (open, roll, deletion, checkpoints) is a
-//! [`LogJob`] for a pool thread. Reads never block: what is not in the page cache is answered
+//! [`LogJob`] for a pool thread. Reads never block: what is not in memory is answered
 //! [`ReadError::Cold`].
 
-mod ahead;
 mod append;
 mod beginnings;
 mod clean;
@@ -17,16 +16,17 @@ pub(crate) mod evidence;
 mod files;
 mod io;
 mod jobs;
-mod journaled;
 mod load;
 #[allow(clippy::module_inception, reason = "the main type of this directory")]
 mod log;
 mod lookup;
 mod offline;
 mod patch;
+mod pieces;
 mod producers;
 pub(crate) mod provenance;
 mod read;
+mod read_ahead;
 mod recover;
 mod reindex;
 mod retention;
@@ -34,7 +34,7 @@ pub(crate) mod scan;
 mod scrub;
 mod sealed;
 mod segment;
-mod staging;
+mod segment_reader;
 pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
@@ -43,20 +43,25 @@ pub(crate) mod truncate;
 mod types;
 mod verify;
 mod work;
-mod write_buffer;
-mod zeros;
+mod write;
+mod writing;
 
 pub use beginnings::Beginning;
 pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes};
 pub use config::{CleanupPolicy, Durability, LogConfig};
-pub use error::{AppendError, Damage, DirectoryFailed, LogError, ReadError};
+pub use error::{AppendError, LogError, ReadError};
 pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::{Log, RecentBatches};
 pub use lookup::LookupJob;
 pub use offline::{Inspection, OfflineDir};
 pub use patch::{Patch, PatchStep};
+pub use pieces::{IoBudget, MemoryCharge, MemoryUse};
+pub use read_ahead::PendingRead;
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,
 };
+pub(crate) use write::journaled::Pin;
+
+pub use crate::failure::{Damage, DirectoryFailed};

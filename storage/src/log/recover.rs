@@ -405,7 +405,7 @@ impl Loader<'_> {
         let mut scan = || -> io::Result<Option<String>> {
             let file = segment.files.open_log()?;
             let mut scanner = if is_cache_trusted {
-                Scanner::written(&*file, position, total)
+                Scanner::written(&*file, position, total)?
             } else {
                 Scanner::whole(&*file, position, total)
             };

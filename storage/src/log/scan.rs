@@ -7,7 +7,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader, CRC_START, MAGIC_OFFSET};
 use protocol_compat::ids::Offset;
 
-use super::{staging, zeros};
+use super::write::staging::WRITE_BYTES_MAX;
 use crate::disk::File;
 use crate::unreadable;
 
@@ -22,8 +22,8 @@ const SPARSE_WINDOW_BYTES: usize = 256;
 const UNCHECKED_BYTES_MAX: usize = 16 << 20;
 /// Batches from this size on are found one by one.
 const SPARSE_FROM_BYTES: usize = 8 * 1024;
-/// What one write of batches holds at most, with the zeros behind it. A larger batch that was cut short is longer than its file.
-const LAST_WRITE_BYTES_MAX: u64 = staging::WRITE_BYTES_MAX as u64 + zeros::AHEAD_MAX;
+/// A file that ends in this many zeros has space for direct writes.
+const SPARE_BYTES: u64 = 512;
 
 /// What stands at a position.
 #[derive(Debug)]
@@ -81,9 +81,12 @@ impl<'a> Scanner<'a> {
         Self { whole_window: window, ..Self::whole(file, position, end) }
     }
 
-    /// Walks headers, and whole batches where the last write may have ended.
-    pub(super) fn written(file: &'a dyn File, position: u64, end: u64) -> Self {
-        Self::new(file, position, end, end.saturating_sub(LAST_WRITE_BYTES_MAX))
+    /// Walks headers, and whole batches where the last write may have ended. A larger batch that was
+    /// cut short is longer than its file, unless the file had spare space.
+    pub(super) fn written(file: &'a dyn File, position: u64, end: u64) -> io::Result<Self> {
+        let has_spare = Self::headers(file, end.saturating_sub(SPARE_BYTES), end).is_blank()?;
+        let whole_from = if has_spare { 0 } else { end.saturating_sub(WRITE_BYTES_MAX as u64) };
+        Ok(Self::new(file, position, end, whole_from))
     }
 
     fn new(file: &'a dyn File, position: u64, end: u64, whole_from: u64) -> Self {

@@ -229,8 +229,6 @@ pub(super) struct Segment {
     pub(super) since_index: u64,
     /// Up to where space was taken ahead.
     pub(super) reserved: u64,
-    /// Up to where the file holds zeros behind the data.
-    pub(super) zeroed: u64,
     /// The file may hold more space than the data needs.
     pub(super) overallocated: bool,
     pub(super) files: Arc<SegmentFiles>,
@@ -252,7 +250,6 @@ impl Segment {
             modified: born,
             since_index: 0,
             reserved: 0,
-            zeroed: 0,
             overallocated: false,
             files,
         }

@@ -120,11 +120,11 @@ impl Tracker {
         }
         let name = names::partition_dir(&home.partition.topic, home.partition.partition);
         manifest.name_crc.get_or_insert_with(|| evidence::name_crc(&name));
-        let has_unsynced_epochs = std::mem::take(&mut manifest.has_unsynced_epochs).into();
+        manifest.has_epoch_lines = false;
         let is_dirty = evidence.manifest.as_ref() != Some(&manifest);
         let rules = Arc::new(manifest.rules.clone());
         let state = Mutex::new(State { manifest, rules, file: None, is_dirty, is_detached: false });
-        let rebuilt_transaction_indexes = AtomicU64::new(0);
+        let (rebuilt_transaction_indexes, has_unsynced_epochs) = Default::default();
         Arc::new(Self { home, offsets, state, rebuilt_transaction_indexes, has_unsynced_epochs })
     }
 
@@ -156,6 +156,11 @@ impl Tracker {
         self.has_unsynced_epochs.load(Ordering::SeqCst)
     }
 
+    /// Notes that Kafka's file lacks the manifest's last epoch, which may then not be durable.
+    pub(super) fn distrust_epochs(&self) {
+        self.has_unsynced_epochs.store(true, Ordering::SeqCst);
+    }
+
     /// Makes the epochs of [`Locked::add_epoch`] durable. Their batches must not count as flushed
     /// before that.
     pub(super) fn sync_epochs(&self) -> Result<(), DirectoryFailed> {
@@ -164,9 +169,9 @@ impl Tracker {
         }
         // A detached log's directory is about to be deleted or opened again.
         let Ok(mut locked) = self.lock() else { return Ok(()) };
-        put_epoch_checkpoint(&*self.home.fs, &self.home.dir, locked.manifest())?;
         locked.invalidate();
         locked.replace_if_dirty()?;
+        replace_epoch_checkpoint(&*self.home.fs, &self.home.dir, locked.manifest())?;
         self.has_unsynced_epochs.store(false, Ordering::SeqCst);
         Ok(())
     }
@@ -398,15 +403,16 @@ fn append(
     append().map_err(|cause| failed("writing of", &path, cause))
 }
 
-/// Writes Kafka's copy of the manifest's epochs. It is durable once the directory is synced.
-pub(crate) fn put_epoch_checkpoint(
+/// Writes Kafka's copy of the epochs of a durable manifest. In this order, a copy that has the last
+/// epoch proves to the next process that the manifest has it on the disk.
+pub(crate) fn replace_epoch_checkpoint(
     fs: &dyn FileSystem,
     dir: &Path,
     manifest: &Manifest,
 ) -> Result<(), DirectoryFailed> {
     let (path, text) =
         (dir.join(EPOCH_CHECKPOINT), epoch_checkpoint::encode(&manifest.rules.epochs));
-    small_files::put(fs, &path, text.into_bytes())
+    small_files::replace(fs, &path, text.into_bytes())
         .map_err(|cause| failed("writing of", &path, cause))
 }
 

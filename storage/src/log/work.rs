@@ -5,15 +5,14 @@ use std::sync::Arc;
 
 use protocol_compat::ids::Offset;
 
-use super::ahead::STEP_MAX;
 use super::files::SegmentFiles;
 use super::io::Slot;
 use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced, failed};
-use super::log::{Front, Log, PendingSave};
+use super::log::{Log, PendingSave};
 use super::segment::Index;
-use super::staging::Unit;
 use super::truncate::{Cut, Truncation};
-use super::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone, OpenArgs, zeros};
+use super::write::Front;
+use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
 use crate::format::manifest::HeaderRules;
 use crate::format::names::LOG_SUFFIX;
 
@@ -29,7 +28,7 @@ impl Log {
         self.next_front()
             .or_else(|| self.next_sync())
             .or_else(|| self.next_background())
-            .or_else(|| self.next_ahead())
+            .or_else(|| self.next_reservation())
             .or_else(|| self.next_cleaning())
     }
 
@@ -47,79 +46,9 @@ impl Log {
         Ok(())
     }
 
-    fn next_front(&mut self) -> Option<LogIo> {
-        if self.front != Front::Idle {
-            return None;
-        }
-        let can_write = self.can_write_staged();
-        if !can_write && !self.buffer.is_empty() {
-            return self.is_buffer_due().then(|| self.next_buffered_write()).flatten();
-        }
-        if !self.staging.is_empty() && !self.is_settled() {
-            let (is_epoch_only, settle) = (self.has_durable_files(), self.settle());
-            self.front = Front::Job;
-            return Some(LogIo::Job(LogJob::new("settle", Slot::Front, move || {
-                if is_epoch_only { settle.start_epoch() } else { settle.run() }
-            })));
-        }
-        if can_write {
-            let Some(file) = self.writing.1.log_for_write() else {
-                return (!std::mem::take(&mut self.is_open_deferred)).then(|| self.open_job());
-            };
-            let mut unit = self.staging.pop()?;
-            let bytes = u32::try_from(unit.bytes).unwrap_or(u32::MAX);
-            if self.is_journaling() {
-                self.keep_for_journal(&unit, bytes);
-            } else {
-                self.add_zeros(&mut unit);
-            }
-            self.buffer.prepend_to(&mut unit);
-            self.front = Front::Write { end: unit.end, segment: unit.segment, bytes };
-            return Some(LogIo::Write { file, pos: u64::from(unit.position), chunks: unit.chunks });
-        }
-        let next = self.segments.iter().rev().take_while(|segment| !segment.created).last()?;
-        if self.journaled.is_pinned() {
-            // Replay restores only the newest segment.
-            self.release_journal();
-            return None;
-        }
-        let files = next.files.clone();
-        let unsynced = self.unsynced_before_gaps();
-        self.front = Front::Job;
-        let full = self.segment_index(self.writing.0).map(|at| &self.segments[at]);
-        let cut = full
-            .filter(|segment| segment.zeroed > u64::from(segment.written))
-            .map(|segment| (segment.files.clone(), u64::from(segment.written)));
-        // What filled a segment will fill the next.
-        let last = self.segment_index(self.writing.0).map_or(0, |at| self.segments[at].reserved);
-        let reserve = last.min(STEP_MAX).min(u64::from(self.config.segment_bytes));
-        Some(LogIo::Job(LogJob::new("roll", Slot::Front, move || {
-            if let Some((full, size)) = cut {
-                jobs::cut(&full, size)?;
-            }
-            jobs::sync_segments(&unsynced)?;
-            jobs::roll(&files, reserve)
-        })))
-    }
-
-    /// Reopens the segment that is written to. The outcome does not hold the file, so that the
-    /// outcomes that wait for a busy core cannot exhaust the descriptors.
-    fn open_job(&mut self) -> LogIo {
-        let files = Arc::clone(&self.writing.1);
-        self.front = Front::Job;
-        LogIo::Job(LogJob::new("open", Slot::Front, move || match files.open_log() {
-            Ok(_) => Ok(Outcome::Settled),
-            Err(cause) => match failed("opening of", &files.path(LOG_SUFFIX), files.explain(cause))
-            {
-                error if error.is_shortage() => Ok(Outcome::NoDescriptor),
-                error => Err(error),
-            },
-        }))
-    }
-
     /// The unsynced full segments in the range where the manifest allows gaps. They must be durable
     /// before a later segment is, or recovery would take a lost tail for a gap.
-    fn unsynced_before_gaps(&self) -> Vec<Arc<SegmentFiles>> {
+    pub(super) fn unsynced_before_gaps(&self) -> Vec<Arc<SegmentFiles>> {
         let full = self.segments.iter().rev().skip(1);
         full.take_while(|segment| self.tracker.is_some() && segment.end > self.flushed)
             .filter(|segment| segment.created && segment.end <= self.contiguous_from)
@@ -127,15 +56,11 @@ impl Log {
             .collect()
     }
 
-    pub(super) fn can_write_staged(&self) -> bool {
-        self.staging.next_segment() == Some(self.writing.0) && self.is_settled()
-    }
-
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         !self.epochs_dirty && self.has_durable_files()
     }
 
-    fn has_durable_files(&self) -> bool {
+    pub(super) fn has_durable_files(&self) -> bool {
         !self.manifest_dirty && self.names == Unsynced::Nothing && self.identity.is_none()
     }
 
@@ -143,7 +68,7 @@ impl Log {
         self.tracker.as_ref().is_some_and(|tracker| tracker.has_unsynced_epochs())
     }
 
-    fn settle(&mut self) -> Settle {
+    pub(super) fn settle(&mut self) -> Settle {
         Settle {
             fs: self.fs.clone(),
             dir: self.dir.clone(),
@@ -162,26 +87,9 @@ impl Log {
         }
     }
 
-    /// Lets a write that comes to the end of written space take zeros with it. See [`super::zeros`].
-    fn add_zeros(&mut self, unit: &mut Unit) {
-        if self.config.durability != Durability::Fsync || !self.config.zeros_ahead {
-            return;
-        }
-        let limit = u64::from(self.config.segment_bytes);
-        let Some(segment) = self.segment_mut(unit.segment) else { return };
-        let bytes = unit.bytes as u64;
-        let end = u64::from(unit.position) + bytes;
-        let upto = zeros::ahead(end, bytes, segment.zeroed, limit);
-        if upto > end {
-            unit.chunks.extend(zeros::pieces(upto - end));
-            segment.zeroed = upto;
-            segment.overallocated = true;
-        }
-    }
-
     fn next_sync(&mut self) -> Option<LogIo> {
         let (low, _) = self.sync_wanted?;
-        let is_written = self.written >= low && self.buffer.is_empty();
+        let is_written = self.written >= low && self.writer.unwritten().is_none();
         if self.syncing.is_some() || self.written <= self.flushed || !is_written {
             return None;
         }
@@ -219,7 +127,7 @@ impl Log {
         let at = self.segments.partition_point(|segment| segment.base < target);
         let Some(segment) = at.checked_sub(1).map(|at| &self.segments[at]) else { return };
         let is_covered = match segment.base == self.writing.0 {
-            true => self.written == target && !matches!(self.front, Front::Write { .. }),
+            true => self.written == target && !matches!(self.writer.front, Front::Write { .. }),
             false => segment.end == target,
         };
         if is_covered {
@@ -232,7 +140,10 @@ impl Log {
             return None;
         }
         let job = match self.saves.front() {
-            Some(save) if save.upto <= self.flushed && !(save.seals && self.ahead.busy) => {
+            Some(save)
+                if save.upto <= self.flushed
+                    && !(save.seals && self.writer.reservation.is_busy) =>
+            {
                 let save = self.saves.pop_front()?;
                 self.save_job(save)
             }
@@ -280,21 +191,25 @@ impl Log {
     }
 
     fn next_cut(&mut self) -> Option<LogIo> {
-        let busy = self.syncing.is_some() || self.background_busy || self.ahead.busy;
-        if self.front != Front::Idle || busy || !self.drop_cleaning() {
+        let busy =
+            self.syncing.is_some() || self.background_busy || self.writer.reservation.is_busy;
+        if self.writer.front != Front::Idle || busy || !self.drop_cleaning() {
             return None;
         }
-        if let Some(write) = self.next_buffered_write() {
+        if self.writer.is_direct() {
+            return self.end_direct_writes();
+        }
+        if let Some(write) = self.buffer_write() {
             return Some(write);
         }
-        if self.journaled.is_pinned() {
+        if self.writer.journaled.is_pinned() {
             // The truncation invalidates all journal entries of this log, also those that it keeps.
             self.release_journal();
             return self.next_sync();
         }
         // Stays set until the job has ended, so that appends are refused.
         let cut = self.cut?;
-        self.front = Front::Job;
+        self.writer.front = Front::Job;
         let (fs, dir, config) = (self.fs.clone(), self.dir.clone(), self.config.clone());
         self.segments.iter().for_each(|segment| segment.files.retire());
         let args = OpenArgs {
@@ -320,33 +235,6 @@ impl Log {
         })))
     }
 
-    /// The write ended. `written` moves to its end.
-    ///
-    /// # Errors
-    /// The write failed: the directory goes offline, this log takes no more work.
-    pub fn write_done(&mut self, result: io::Result<()>) -> Result<(), DirectoryFailed> {
-        let front = std::mem::replace(&mut self.front, Front::Idle);
-        let Front::Write { end, segment, bytes } = front else {
-            debug_assert!(false, "no write was out");
-            return Ok(());
-        };
-        if let Err(cause) = result {
-            let path = self.dir.join(crate::format::names::file_name(segment, LOG_SUFFIX));
-            return Err(self.die(failed("write to", &path, cause)));
-        }
-        self.buffer.clear();
-        self.advance_written(end, segment, bytes);
-        Ok(())
-    }
-
-    pub(super) fn advance_written(&mut self, end: Offset, segment: Offset, bytes: u32) {
-        self.written = end;
-        self.size_bytes += u64::from(bytes);
-        if let Some(segment) = self.segment_mut(segment) {
-            segment.written += bytes;
-        }
-    }
-
     /// The sync ended. `flushed` moves to what was written when it was taken.
     ///
     /// # Errors
@@ -366,8 +254,13 @@ impl Log {
             // The kernel has told the failure to another call: that this one went well says nothing.
             return Ok(());
         }
-        self.flushed = self.flushed.max(target);
         self.mark_synced(target);
+        self.advance_flushed(target);
+        Ok(())
+    }
+
+    pub(super) fn advance_flushed(&mut self, target: Offset) {
+        self.flushed = self.flushed.max(target);
         self.advance_durable();
         self.publish_offsets();
         if let Some((low, high)) = self.sync_wanted {
@@ -375,7 +268,6 @@ impl Log {
                 .then(|| (low.max(Offset(self.flushed.0 + 1)).min(high), high));
         }
         self.unflushed_since = (self.flushed < self.staged).then_some(self.now);
-        Ok(())
     }
 
     /// A job ended.
@@ -384,14 +276,16 @@ impl Log {
     /// The job failed: as for [`Log::write_done`].
     pub fn job_done(&mut self, done: LogJobDone) -> Result<(), DirectoryFailed> {
         match done.slot {
-            Slot::Front => self.front = Front::Idle,
+            Slot::Front => self.writer.front = Front::Idle,
             Slot::Back => self.background_busy = false,
-            Slot::Ahead => self.ahead.busy = false,
+            Slot::Ahead => self.writer.reservation.is_busy = false,
             Slot::Sync | Slot::Clean => {}
         }
         let outcome = done.result.map_err(|error| self.die(error))?;
         match outcome {
-            Outcome::Reserved(taken) => self.ahead.refused |= !taken,
+            Outcome::Reserved(taken) => self.writer.reservation.is_refused |= !taken,
+            Outcome::Direct(opened) => self.direct_opened(opened),
+            Outcome::Extended(size) => self.writer.extended(size),
             Outcome::Synced(result) => self.sync_done(result)?,
             Outcome::Rolled(reserved) => {
                 let first = self.segments.partition_point(|segment| segment.created);
@@ -482,13 +376,15 @@ impl Log {
     /// Whether nothing is staged, in flight or asked for.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let in_flight = self.front != Front::Idle
+        let in_flight = self.writer.front != Front::Idle
             || self.syncing.is_some()
             || self.background_busy
-            || self.ahead.busy
+            || self.writer.reservation.is_busy
+            || self.writer.has_direct_write_in_flight()
             || self.is_cleaning();
         let asked = self.cut.is_some()
-            || !self.staging.is_empty()
+            || !self.writer.staging.is_empty()
+            || (self.writer.is_direct() && self.writer.unwritten().is_some())
             || self.sync_wanted.is_some()
             || !self.saves.is_empty()
             || self.durable_log_start() < self.log_start
@@ -508,7 +404,7 @@ impl Log {
             if let Some(error) = self.dead.take() {
                 return Err(error);
             }
-            self.write_buffered()?;
+            self.take_unwritten().map_or(Ok(()), |write| write())?;
             // The save below writes the manifest.
             self.manifest_dirty = false;
             if !self.is_settled() {
@@ -556,9 +452,9 @@ impl Log {
     }
 
     /// Takes no more work: the directory failed.
-    fn die(&mut self, error: DirectoryFailed) -> DirectoryFailed {
-        self.staging.clear();
-        self.journaled.fail(&error);
+    pub(super) fn die(&mut self, error: DirectoryFailed) -> DirectoryFailed {
+        self.writer.staging.clear();
+        self.writer.journaled.fail(&error);
         self.sync_wanted = None;
         self.saves.clear();
         self.dead.get_or_insert(error).clone()

@@ -69,6 +69,10 @@ pub(crate) enum Kind {
     ReadBuffer,
     /// Write buffers and journal frames.
     WriteBuffer,
+    /// Direct writes, in flight or kept for readers at the tail.
+    TailCache,
+    /// Reads from the disk, until they are sent.
+    ReadAhead,
     /// Decoded requests of other brokers, and unsent responses to them.
     Replication,
     /// The fixed cost of open connections.
@@ -77,7 +81,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Every kind in the order of declaration, with its label and its percentage of the budget.
-    const ALL: [(Self, &str, usize); 16] = [
+    const ALL: [(Self, &str, usize); 18] = [
         (Self::Request, "request", 16),
         (Self::LargeRequest, "large_request", 0),
         (Self::SmallProduce, "small_produce", 1),
@@ -86,12 +90,14 @@ impl Kind {
         (Self::Controller, "controller", 3),
         (Self::Response, "response", 12),
         (Self::Decoded, "decoded", 16),
-        (Self::Conversion, "conversion", 10),
-        (Self::FollowerFetch, "follower_fetch", 10),
+        (Self::Conversion, "conversion", 9),
+        (Self::FollowerFetch, "follower_fetch", 8),
         (Self::Scrape, "scrape", 4),
-        (Self::Session, "session", 10),
+        (Self::Session, "session", 9),
         (Self::ReadBuffer, "read_buffer", 2),
-        (Self::WriteBuffer, "write_buffer", 6),
+        (Self::WriteBuffer, "write_buffer", 4),
+        (Self::TailCache, "tail_cache", 3),
+        (Self::ReadAhead, "read_ahead", 3),
         (Self::Replication, "replication", 3),
         (Self::Connection, "connection", 3),
     ];

@@ -36,6 +36,8 @@ pub struct Metrics {
     pub quorum: Quorum,
     pub(crate) scrub: ScrubMetrics,
     pub(crate) journal: JournalMetrics,
+    pub(crate) direct_written_bytes: IntCounter,
+    pub(crate) cold_read_bytes: IntCounter,
     engine: GaugeVec,
 }
 
@@ -113,6 +115,14 @@ impl Metrics {
             scrape_seconds,
             quorum: Quorum::default(),
             scrub: ScrubMetrics::new(&registry)?,
+            direct_written_bytes: counter(
+                "kelda_direct_written_bytes_total",
+                "Bytes written to segments past the page cache.",
+            )?,
+            cold_read_bytes: counter(
+                "kelda_cold_read_bytes_total",
+                "Bytes of segments that the disk engine read for verification.",
+            )?,
             journal: JournalMetrics {
                 frames: counter("kelda_journal_writes_total", "Durable writes to the journals.")?,
                 written: counter(

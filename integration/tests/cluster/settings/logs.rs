@@ -34,6 +34,12 @@ pub(super) fn cases() -> Vec<Case> {
             })
         })
         .given("kelda.journal.bytes=0"),
+        case("kelda.direct.io.min.bytes=1", |rig| {
+            until(|| {
+                rig.write([record(1)]).is_ok()
+                    && rig.metric("kelda_direct_written_bytes_total") > 0.0
+            })
+        }),
         case("kelda.journal.bytes=65536", |rig| {
             until(|| {
                 rig.write([record(1)]).is_ok() && rig.metric("kelda_journal_writes_total") > 20.0

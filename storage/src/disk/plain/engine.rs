@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use bytes::Bytes;
 
 use crate::disk::eventfd::EventFd;
-use crate::disk::{Completion, Done, Engine, FileRef, Op, Ticket};
+use crate::disk::{Completion, Done, Engine, FileRef, Op, Ticket, aligned};
 
 /// Most helper threads of one engine. They only wait for the disk, so that syncs of several files
 /// share one journal commit; started when first needed.
@@ -96,18 +96,16 @@ impl Engine for PlainEngine {
                     self.ended.push(Completion { ticket, result });
                 }
                 Op::SyncData { file } => jobs.push(Job { ticket, work: Work::Sync(file) }),
+                // A copy of what the page cache holds takes less than the hop to a helper.
                 Op::Read { file, pos, len } => {
-                    let mut buf = vec![0; len];
-                    match file.read_at_nowait(&mut buf, pos) {
-                        Ok(count) => {
-                            buf.truncate(count);
-                            let result = Ok(Done::Read(Bytes::from(buf)));
-                            self.ended.push(Completion { ticket, result });
+                    let size = u32::try_from(len).unwrap_or(u32::MAX);
+                    let cached = (!file.is_synchronous() && file.is_cached(pos, size))
+                        .then(|| aligned::read(len, |buf| file.read_at_nowait(buf, pos)));
+                    match cached.and_then(Result::ok) {
+                        Some(bytes) => {
+                            self.ended.push(Completion { ticket, result: Ok(Done::Read(bytes)) });
                         }
-                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                            jobs.push(Job { ticket, work: Work::Read { file, pos, buf } });
-                        }
-                        Err(error) => self.ended.push(Completion { ticket, result: Err(error) }),
+                        None => jobs.push(Job { ticket, work: Work::Read { file, pos, len } }),
                     }
                 }
             }
@@ -168,7 +166,7 @@ struct Job {
 enum Work {
     Sync(FileRef),
     Write { file: FileRef, pos: u64, chunks: Vec<Bytes> },
-    Read { file: FileRef, pos: u64, buf: Vec<u8> },
+    Read { file: FileRef, pos: u64, len: usize },
 }
 
 impl Work {
@@ -178,10 +176,8 @@ impl Work {
             Self::Write { file, pos, chunks } => {
                 file.write_all_at(&chunks, pos).map(|()| Done::Written)
             }
-            Self::Read { file, pos, mut buf } => {
-                let count = file.read_at(&mut buf, pos)?;
-                buf.truncate(count);
-                Ok(Done::Read(Bytes::from(buf)))
+            Self::Read { file, pos, len } => {
+                aligned::read(len, |buf| file.read_at(buf, pos)).map(Done::Read)
             }
         }
     }

@@ -1,6 +1,7 @@
 //! [`FileImage`]: what readers of a file see, and what the platter holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::PowerLoss;
 use super::rng::Rng;
@@ -125,6 +126,16 @@ impl FileImage {
             if Self::sector(&self.live, sector) == content {
                 self.dirty.remove(&sector);
             }
+        }
+    }
+
+    /// Makes whole sectors durable, and no more of the size than they need.
+    pub(super) fn sync_range(&mut self, range: Range<usize>) {
+        self.durable.resize(self.durable.len().max(range.end), 0);
+        self.durable[range.clone()].copy_from_slice(&self.live[range.clone()]);
+        for sector in range.start / SECTOR..range.end / SECTOR {
+            self.dirty.remove(&sector);
+            self.earlier.remove(&sector);
         }
     }
 

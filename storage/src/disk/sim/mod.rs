@@ -4,6 +4,7 @@
 //! chance comes from one seed. Rules, stricter than any one file system:
 //! - Data is unsure until a sync of its file has *ended*. At a power loss each unsynced sector of 512 bytes is kept,
 //!   lost, torn, or has what stood there before its last write; an unsynced size is old, new or between.
+//! - A direct write is such a write followed by a sync of its own range, so the power can fail between the two.
 //! - Names (creations, renames, removals) are unsure until [`FileSystem::sync_dir`] of their directory, also when the
 //!   file itself was synced. A rename is whole; changes of one name or file keep their order; others do not.
 //! - After a failed sync the data may or may not have arrived, and the next sync does not bring it. Nor does it bring what is
@@ -52,6 +53,7 @@ use self::image::{SECTOR, SyncPoint};
 use self::names::{Ino, Tree};
 use self::rng::Rng;
 use super::{DirEntry, File, FileRef, FileSystem, OpenFiles, OpenMode};
+use crate::format::journal::{BLOCK, aligned_start};
 
 /// Largest file: keeps a wild position from taking all memory.
 const FILE_BYTES_MAX: u64 = 1 << 32;
@@ -341,6 +343,7 @@ impl FileSystem for SimDisk {
             ino,
             path: path.to_owned(),
             writable: mode != OpenMode::Read,
+            is_direct: false,
         }))
     }
 
@@ -552,6 +555,7 @@ struct SimFile {
     ino: Ino,
     path: PathBuf,
     writable: bool,
+    is_direct: bool,
 }
 
 impl fmt::Debug for SimFile {
@@ -616,6 +620,10 @@ impl File for SimFile {
 
     fn write_all_at(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
         self.check_writable()?;
+        let is_aligned = |it: &Bytes| aligned_start(it) == 0 && it.len().is_multiple_of(BLOCK);
+        if self.is_direct && !(pos.is_multiple_of(BLOCK as u64) && chunks.iter().all(is_aligned)) {
+            return Err(io::Error::from_raw_os_error(libc::EINVAL));
+        }
         let mut data = chunks.concat();
         let end = pos.checked_add(data.len() as u64).filter(|&end| end <= FILE_BYTES_MAX);
         if end.is_none() {
@@ -641,7 +649,23 @@ impl File for SimFile {
         let State { tree, rng, .. } = &mut *state;
         tree.file(self.ino)?.write(pos, &data, rng);
         gate.end()?;
+        if self.is_direct && !full {
+            state.gate(Call::Sync, &self.path)?.end()?;
+            state.tree.file(self.ino)?.sync_range(pos..pos + data.len());
+        }
         if full { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(()) }
+    }
+
+    fn is_synchronous(&self) -> bool {
+        self.is_direct
+    }
+
+    fn open_direct(&self) -> Option<FileRef> {
+        let (disk, ino, path) = (self.disk.clone(), self.ino, self.path.clone());
+        let mut state = self.disk.lock();
+        state.live().and_then(|()| state.fail(Call::Open, &path)).ok()?;
+        state.tree.file(ino).ok()?.handles += 1;
+        Some(Arc::new(Self { disk, ino, path, writable: true, is_direct: true }))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! [`RingEngine`]: the engine over io_uring.
 //!
-//! Syncs and cold reads always go through the ring. Writes go in place (`pwritev`) or through the ring, as
-//! [`AppendPath`] says: see `docs/decisions/0001`.
+//! Syncs, reads and direct writes always go through the ring. Writes to the page cache go in place
+//! (`pwritev`) or through the ring, as [`AppendPath`] says: see `docs/decisions/0001`.
 //!
 //! Ownership: an operation in flight lives in the [`Table`] with its file and buffers, also when the caller has lost
 //! interest; the ring's `user_data` is its key. Memory is freed when the kernel has reported the end, and the ring
@@ -25,7 +25,7 @@ use self::stall::StallGuard;
 use self::table::{Key, Table};
 use self::transfer::{ReadTransfer, Step, WriteTransfer, take_sync};
 use super::eventfd::EventFd;
-use super::{Completion, Done, Engine, File, FileRef, Op, Ticket};
+use super::{Completion, Done, Engine, File, FileRef, Op, Ticket, aligned};
 
 /// Places of the submission queue. A turn submits at most a sync or write for each dirty partition; more wait in the
 /// engine's own queue.
@@ -160,7 +160,14 @@ impl RingEngine {
                 (file, Work::Write(WriteTransfer::new(chunks, pos)))
             }
             Op::SyncData { file } => (file, Work::Sync),
-            Op::Read { file, pos, len } => (file, Work::Read(ReadTransfer::new(pos, len))),
+            Op::Read { file, pos, len } if file.fd().is_none() => {
+                let result = aligned::read(len, |buf| file.read_at(buf, pos)).map(Done::Read);
+                return self.ended.push(Completion { ticket, result });
+            }
+            Op::Read { file, pos, len } => {
+                let transfer = ReadTransfer::new(pos, len, file.is_synchronous());
+                (file, Work::Read(transfer))
+            }
         };
         let running = Running { ticket, file, work };
         let nothing_to_do = match &running.work {
@@ -171,9 +178,9 @@ impl RingEngine {
         if nothing_to_do {
             self.ended.push(running.ended(Ok(())));
         } else if running.file.fd().is_none() {
-            // A file of a simulated disk.
-            let ended = running.without_ring();
-            self.ended.push(ended);
+            // A sync of a file of a simulated disk.
+            let result = running.file.sync_data();
+            self.ended.push(running.ended(result));
         } else {
             self.waiting.push_back(self.table.insert(running));
         }
@@ -376,7 +383,7 @@ impl Running {
             Work::Read(transfer) => {
                 let (buf, pos) = transfer.rest();
                 let len = u32::try_from(buf.len()).expect("at most TRANSFER_BYTES_MAX");
-                opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(pos).build()
+                opcode::Read::new(fd, buf.as_mut_ptr().cast(), len).offset(pos).build()
             }
         })
     }
@@ -393,21 +400,6 @@ impl Running {
         });
         Completion { ticket: self.ticket, result }
     }
-
-    fn without_ring(mut self) -> Completion {
-        let result = match &mut self.work {
-            Work::Write(_) => Err(io::ErrorKind::Unsupported.into()),
-            Work::Sync => self.file.sync_data(),
-            Work::Read(transfer) => {
-                let (buf, pos) = transfer.rest();
-                self.file.read_at(buf, pos).map(|count| {
-                    // A count of 0 ends it as well.
-                    let _ = transfer.take(i32::try_from(count).expect("TRANSFER_BYTES_MAX"));
-                })
-            }
-        };
-        self.ended(result)
-    }
 }
 
 impl Work {
@@ -415,7 +407,8 @@ impl Work {
         match self {
             Self::Write(transfer) => transfer.take(result),
             Self::Sync => take_sync(result),
-            Self::Read(transfer) => transfer.take(result),
+            // SAFETY: the result is the kernel's, for the read into this transfer's rest.
+            Self::Read(transfer) => unsafe { transfer.take(result) },
         }
     }
 }

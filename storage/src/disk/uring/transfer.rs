@@ -1,10 +1,13 @@
 //! The pure part of operations: buffers, how far a transfer has come, and what each result means.
 
 use std::io;
+use std::mem::MaybeUninit;
 
 use bytes::Bytes;
 
+use crate::disk::aligned;
 use crate::disk::plain::IOV_MAX;
+use crate::format::journal::BLOCK;
 
 /// Most bytes of one ring operation. The kernel itself stops at 2 GiB less a page.
 pub(super) const TRANSFER_BYTES_MAX: usize = 1 << 30;
@@ -100,46 +103,60 @@ impl WriteTransfer {
     }
 }
 
-/// A read into an owned buffer.
+/// A read into an owned, aligned buffer, which is not zeroed first.
 #[derive(Debug)]
 pub(super) struct ReadTransfer {
+    /// Padding up to `start`, and then what has been read.
     buf: Vec<u8>,
-    filled: usize,
+    start: usize,
+    len: usize,
     pos: u64,
+    /// The read bypasses the page cache, so a partial block is the end of the file.
+    is_direct: bool,
     tries: u32,
 }
 
 impl ReadTransfer {
-    pub(super) fn new(pos: u64, len: usize) -> Self {
-        Self { buf: vec![0; len], filled: 0, pos, tries: 0 }
+    pub(super) fn new(pos: u64, len: usize, is_direct: bool) -> Self {
+        let (buf, start) = aligned::allocate(len);
+        Self { buf, start, len, pos, is_direct, tries: 0 }
+    }
+
+    fn filled(&self) -> usize {
+        self.buf.len() - self.start
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.filled == self.buf.len()
+        self.filled() == self.len || (self.is_direct && !self.filled().is_multiple_of(BLOCK))
     }
 
     /// What is still to be filled, and its place in the file.
-    pub(super) fn rest(&mut self) -> (&mut [u8], u64) {
-        let end = self.buf.len().min(self.filled + TRANSFER_BYTES_MAX);
-        (&mut self.buf[self.filled..end], self.pos + self.filled as u64)
+    pub(super) fn rest(&mut self) -> (&mut [MaybeUninit<u8>], u64) {
+        let (filled, left) = (self.filled(), self.len - self.filled());
+        let rest = &mut self.buf.spare_capacity_mut()[..left.min(TRANSFER_BYTES_MAX)];
+        (rest, self.pos + filled as u64)
     }
 
     /// Takes a result of the kernel; 0 is the end of the file.
-    pub(super) fn take(&mut self, result: i32) -> Step {
+    ///
+    /// # Safety
+    /// A positive `result` is the number of bytes that were stored at the start of [`Self::rest`].
+    pub(super) unsafe fn take(&mut self, result: i32) -> Step {
         match usize::try_from(result) {
             Ok(0) => Step::Done,
             Ok(count) => {
                 self.tries = 0;
-                self.filled = self.buf.len().min(self.filled + count);
+                let count = count.min(self.rest().0.len());
+                // SAFETY: these bytes are within the capacity, and the caller vouches for them.
+                unsafe { self.buf.set_len(self.buf.len() + count) };
                 if self.is_done() { Step::Done } else { Step::Again }
             }
             Err(_) => again_or_failed(result, &mut self.tries),
         }
     }
 
-    pub(super) fn into_bytes(mut self) -> Bytes {
-        self.buf.truncate(self.filled);
-        Bytes::from(self.buf)
+    pub(super) fn into_bytes(self) -> Bytes {
+        Bytes::from(self.buf).slice(self.start..)
     }
 }
 
@@ -201,10 +218,17 @@ mod tests {
         assert!(matches!(transfer.take(0), Step::Failed(_)));
     }
 
+    fn complete(transfer: &mut ReadTransfer, result: i32) -> Step {
+        transfer.rest().0.fill(MaybeUninit::new(7));
+        // SAFETY: all of the rest has been filled.
+        unsafe { transfer.take(result) }
+    }
+
     #[test]
     fn refusals_without_end_end() {
-        let mut transfer = ReadTransfer::new(0, 5);
-        let refused = (0..1000).take_while(|_| matches!(transfer.take(-libc::EAGAIN), Step::Again));
+        let mut transfer = ReadTransfer::new(0, 5, false);
+        let refused =
+            (0..1000).take_while(|_| matches!(complete(&mut transfer, -libc::EAGAIN), Step::Again));
         assert!(refused.count() < 1000);
     }
 
@@ -218,12 +242,15 @@ mod tests {
 
     #[test]
     fn a_read_ends_at_the_end_of_the_file() {
-        let mut transfer = ReadTransfer::new(100, 10);
-        assert!(matches!(transfer.take(4), Step::Again));
+        let mut transfer = ReadTransfer::new(100, 10, false);
+        assert!(matches!(complete(&mut transfer, 4), Step::Again));
         assert_eq!(transfer.rest().1, 104);
         assert_eq!(transfer.rest().0.len(), 6);
-        assert!(matches!(transfer.take(0), Step::Done));
+        assert!(matches!(complete(&mut transfer, 0), Step::Done));
         assert_eq!(transfer.into_bytes().len(), 4);
+        let mut direct = ReadTransfer::new(0, 3 * BLOCK, true);
+        assert!(matches!(complete(&mut direct, 4096), Step::Again));
+        assert!(matches!(complete(&mut direct, 5), Step::Done));
     }
 
     proptest! {

@@ -481,6 +481,7 @@ impl Log {
         let last = &old[old.len() - 1];
         (segment.end, segment.born, segment.modified) = (last.end, last.born, last.newest());
         segment.index = Index::of_files(entries);
+        self.contiguous_from = self.contiguous_from.max(segment.end);
         let before: u64 = old.iter().map(|segment| u64::from(segment.written)).sum();
         let after = u64::from(segment.written);
         running.freed_bytes += before.saturating_sub(after);
@@ -495,5 +496,7 @@ impl Log {
         self.rewrites += 1;
         // They say where in the old files batches begin.
         self.hints = Hints::default();
+        self.writer.drop_tail(self.writing.0);
+        self.read_ahead.iter_mut().for_each(|it| it.clear());
     }
 }

@@ -359,7 +359,7 @@ impl<'a> Inspector<'a> {
             Some(_) if self.found.records == 0 => [false; 3],
             Some(manifest) => [
                 topic_id != Some(Ok(manifest.topic_id)),
-                !manifest.has_unsynced_epochs
+                !manifest.has_epoch_lines
                     && epochs != Some(Ok(relevant(manifest.rules.epochs.clone()))),
                 false,
             ],

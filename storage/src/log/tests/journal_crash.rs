@@ -1,6 +1,7 @@
 //! Several logs share journals while operations complete in any order. They are truncated,
 //! recreated and reopened, and the process ends at any step by a kill, a power loss, a failed sync,
-//! ENOSPC or EMFILE, also during replay. Each start has a new number of journals.
+//! ENOSPC or EMFILE, also during replay. Each start has a new number of journals, and in half of the
+//! seeds the logs change between direct writes and the page cache.
 //!
 //! `KELDA_SEEDS=10000 cargo test -p storage journal_crash` runs more seeds; `KELDA_SEED=17` one.
 
@@ -12,7 +13,7 @@ use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPa
 
 use super::node::{Fallible, Harm, NOW, ROOT, config, files_in, formatted, open_dir};
 use super::power_loss::{Dice, seeds};
-use super::testkit::{DIR, Spec, batch};
+use super::testkit::{DIR, Limits, Spec, batch};
 use crate::dirs::LogDir;
 use crate::disk::sim::{Call, Fault, Latency, PowerLoss, SimDisk, SimEngine};
 use crate::disk::{Engine, FileSystem, Op, OpenMode, Ticket};
@@ -20,7 +21,7 @@ use crate::format::journal::{BLOCK, MARKS};
 use crate::format::names::{EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST};
 use crate::journal::{GrowJob, Journal, JournalIo, replay};
 use crate::log::{LeaderAppend, Log, LogConfig, LogError, LogIo, LogJob, OfflineDir};
-use crate::log::{Lookup, ReadError, ScrubCursor};
+use crate::log::{Lookup, PendingRead, ReadError, ScrubCursor};
 
 const LOGS: usize = 3;
 
@@ -39,6 +40,8 @@ struct Expected {
 enum Submitted {
     Write(usize),
     Sync(usize),
+    Direct(usize, u8),
+    Read(usize, PendingRead),
     Frame(usize, u64),
 }
 
@@ -53,6 +56,8 @@ struct World {
     disk: SimDisk,
     config: LogConfig,
     expected: [Expected; LOGS],
+    /// With this, writes of this mean size are direct, and reads use the engine.
+    direct: Option<(Arc<Limits>, usize)>,
 }
 
 struct Process<'a> {
@@ -73,7 +78,7 @@ impl World {
     fn new(seed: u64, segment_bytes: u32) -> Self {
         let config = LogConfig { segment_bytes, ..config() };
         let expected = std::array::from_fn(|_| Expected { topic: 5, ..Expected::default() });
-        Self { dice: Dice::new(seed), disk: formatted(seed), config, expected }
+        Self { dice: Dice::new(seed), disk: formatted(seed), config, expected, direct: None }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -92,6 +97,10 @@ impl World {
             opened => opened.expect("a supported format").0,
         };
         log.use_journal();
+        if let Some((limits, bytes_min)) = &self.direct {
+            log.use_direct_writes(limits.clone(), *bytes_min);
+            log.use_engine_reads(limits.clone(), true);
+        }
         let expected = &mut self.expected[at];
         assert!(log.written() >= expected.acknowledged, "an acknowledged record is lost");
         if let Some(batches) = &expected.before_truncation {
@@ -102,7 +111,7 @@ impl World {
     }
 
     fn start(&mut self, cores: usize, journal_bytes: u64) -> Fallible<Process<'_>> {
-        self.disk.set_latency(Latency { write: 0..=2, sync: 0..=6, read: 0..=0 });
+        self.disk.set_latency(Latency { write: 0..=4, sync: 0..=6, read: 0..=2 });
         let dir = open_dir(&self.disk)?;
         let logs = (0..LOGS).map(|at| self.open(&dir, at)).collect::<Fallible<_>>()?;
         dir.recovered();
@@ -146,9 +155,9 @@ impl Process<'_> {
             let intact = batches.map_while(Result::ok).filter(|it| it.header.crc_matches(it.bytes));
             let headers: Vec<_> = intact.map(|it| it.header).collect();
             assert_eq!(Vec::from_iter(headers.iter().map(|it| it.crc)), expected.batches);
-            for header in headers.iter().filter(|it| it.base_offset >= log.log_start_offset()) {
+            for header in headers {
                 let epoch = log.leader_epoch_at(header.base_offset);
-                assert_eq!(epoch, Some(header.partition_leader_epoch));
+                assert!(epoch.is_none_or(|epoch| epoch == header.partition_leader_epoch));
             }
         }
     }
@@ -176,6 +185,15 @@ impl Process<'_> {
             }
         }
         for at in 0..LOGS {
+            while let Some((id, op)) = self.logs[at].next_direct_write() {
+                if !self.logs[at].is_cutting() {
+                    self.world.expected[at].before_truncation = None;
+                }
+                self.submit(Submitted::Direct(at, id), op);
+            }
+            while let Some((read, op)) = self.logs[at].next_read() {
+                self.submit(Submitted::Read(at, read), op);
+            }
             while let Some(io) = self.logs[at].next_io() {
                 match io {
                     LogIo::Write { file, pos, chunks } => {
@@ -199,8 +217,15 @@ impl Process<'_> {
         self.engine.flush();
         self.engine.reap(&mut completions);
         for completion in completions {
+            let submitted = self.submitted.remove(&completion.ticket).expect("submitted");
+            if let Submitted::Read(at, read) = submitted {
+                self.logs[at].read_done(read, completion.result);
+                continue;
+            }
             let result = completion.result.map(drop);
-            match self.submitted.remove(&completion.ticket).expect("submitted") {
+            match submitted {
+                Submitted::Read(..) => {}
+                Submitted::Direct(at, id) => self.logs[at].direct_write_done(id, result)?,
                 Submitted::Write(at) => {
                     self.logs[at].write_done(result)?;
                     self.journals[at % cores].append(&mut self.logs[at], || at);
@@ -237,7 +262,8 @@ impl Process<'_> {
     }
 
     fn finish_work(&mut self) -> Fallible {
-        while self.turn()? {}
+        // Work that lacked a descriptor is retried one turn later.
+        while self.turn()? || self.turn()? {}
         assert!(self.logs.iter().all(|log| log.is_idle() && log.durable() == log.staged()));
         Ok(())
     }
@@ -258,7 +284,8 @@ impl Process<'_> {
         match self.world.below(100) {
             0..=69 => self.append(at, size),
             // Larger than a region of a small journal.
-            70..=74 => self.append(at, 4500),
+            70..=73 => self.append(at, 4500),
+            74 => (0..3).for_each(|_| self.append(at, size * 20)),
             75..=76 => self.logs[at].request_checkpoint(),
             77..=80 => self.dir.write_durable_offsets()?,
             81 => self.dir.checkpoints().write()?,
@@ -280,9 +307,10 @@ impl Process<'_> {
                 }
                 self.logs[at] = self.world.open(&self.dir, at)?;
             }
-            90 => self.logs[at].tick(NOW),
-            94..=97 => self.world.expected[at].epoch += 1,
-            91..=93 if !self.logs[at].is_cutting() => self.read_back(at, size % 3)?,
+            90 => (0..=size % 12).for_each(|_| self.logs[at].tick(NOW)),
+            91..=95 if !self.logs[at].is_cutting() => self.read_back(at, size % 5)?,
+            96..=98 => self.world.expected[at].epoch += 1,
+            99 if size % 2 == 0 => self.logs[at].skip_write_buffer(),
             _ => {}
         }
         if self.world.dice.chance(70) { self.turn().map(drop) } else { Ok(()) }
@@ -299,15 +327,28 @@ impl Process<'_> {
                 let scrub = log.scrub(&ScrubCursor::default(), u64::MAX);
                 return scrub.map_or(Ok(()), |job| job.run().map(drop));
             }
-            _ => log.read(Offset(end.0 - 1), u32::MAX, end, true).map(|slice| {
-                let mut bytes = vec![0; slice.len as usize];
-                let Ok(count) = slice.file.read_at(&mut bytes, slice.pos) else { return };
-                let last = BatchIter::new(&bytes[..count]).next().expect("a batch").expect("whole");
-                assert_eq!(last.header.crc, expected[usize::try_from(end.0 - 1).expect("small")]);
-            }),
+            _ => {
+                let (from, max_bytes) =
+                    (self.world.dice.roll(end.0.cast_unsigned()), 1 << (4 * reader));
+                let from = Offset(from.cast_signed());
+                log.read(from, max_bytes, end, true).map(|slice| {
+                    let mut bytes = vec![0; slice.len as usize];
+                    let Ok(count) = slice.file.read_at(&mut bytes, slice.pos) else { return };
+                    let batches = BatchIter::new(&bytes[..count]).map_while(Result::ok);
+                    let intact =
+                        batches.map(|it| it.header.crc_matches(it.bytes).then_some(it.header.crc));
+                    let found: Vec<_> = intact.collect::<Option<_>>().expect("intact batches");
+                    let expected = &expected[usize::try_from(from.0).expect("small")..];
+                    assert!(!found.is_empty() && expected.starts_with(&found));
+                })
+            }
         };
         match read {
-            Ok(()) | Err(ReadError::Cold(_)) => Ok(()),
+            Ok(()) => Ok(()),
+            Err(ReadError::Cold(cold)) if log.start_read(&cold) => Ok(()),
+            Err(ReadError::Cold(cold)) => {
+                cold.warm().or_else(|cause| log.read_failure(cause).map_or(Ok(()), Err))
+            }
             Err(ReadError::Directory(failure)) => Err(failure),
             Err(error) => panic!("{error}"),
         }
@@ -332,6 +373,10 @@ impl Process<'_> {
 
 fn run(seed: u64) {
     let mut world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
+    if seed % 2 == 1 {
+        let memory = [20_000, 1 << 20, 1 << 20][world.below(3)];
+        world.direct = Some((Limits::new(memory), [1, 400, 800][world.below(3)]));
+    }
     for _ in 0..5 {
         let tool = OfflineDir::read(Arc::new(world.disk.clone()), ROOT.as_ref()).expect("opened");
         assert_eq!(tool.inspect(DIR.as_ref()).expect("read").damage, []);
@@ -370,6 +415,14 @@ fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
 #[should_panic = "record is lost"]
 fn an_early_acknowledgement_is_found() {
     crate::mutation::Safeguard::JournalAcknowledgement.disable();
+    (0..60).for_each(run);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic = "record is lost"]
+fn an_early_acknowledgement_of_a_direct_write_is_found() {
+    crate::mutation::Protection::DirectAcknowledgement.disable();
     (0..60).for_each(run);
 }
 

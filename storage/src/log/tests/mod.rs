@@ -6,6 +6,7 @@ mod compaction_crash;
 mod compaction_model;
 mod copy_model;
 mod damage;
+mod direct;
 mod directory_crash;
 mod growth;
 mod journal_crash;

@@ -113,41 +113,16 @@ fn after_a_kill_checksums_are_verified_where_the_last_write_may_have_ended() {
 }
 
 #[test]
-fn zeros_stand_behind_the_data_of_a_segment_only_while_it_is_written_to() {
-    let config = LogConfig { segment_bytes: 60_000, ..LogConfig::default() };
-    let mut t = T::new(config);
-    let append = |t: &mut T, count| {
-        for _ in 0..count {
-            t.append(Spec { value_bytes: 900, fill: 7, ..Spec::default() });
-        }
-    };
-    append(&mut t, 10);
+fn zeros_after_the_records_of_the_last_segment_are_no_damage() {
+    let mut t = T::new(LogConfig::default());
+    for _ in 0..10 {
+        t.append(Spec { value_bytes: 900, fill: 7, ..Spec::default() });
+    }
     let data = t.log.size_bytes();
-    assert!(active_file(&t).1 >= data + 4096, "a sync finds the file as long as it will be");
-
-    // A kill: the zeros are no damage, and go.
-    let mut t = t.reopen(false);
+    active_file(&t).0.set_len(data + 300_000).expect("extended");
+    let t = t.reopen(false);
     assert_eq!((t.log.written(), t.report.cut_bytes), (Offset(10), 0));
     assert_eq!(active_file(&t).1, data);
-
-    // A roll: the next segment's name comes after the end of this one.
-    let first = t.files().into_iter().find(|name| name.ends_with(".log")).expect("a segment");
-    append(&mut t, 60);
-    assert!(t.log.segment_count() > 1);
-    let file = t.fs.open(&t.dir.join(first), OpenMode::Read).expect("opens");
-    let size = file.size().expect("a size");
-    assert!(size > 50_000 && size < 60_000 && !size.is_multiple_of(4096), "{size}");
-    let mut last = [0; 900];
-    file.read_at(&mut last, size - 901).expect("read");
-    assert_ne!(last, [0; 900]);
-
-    // A clean stop.
-    append(&mut t, 5);
-    let t = t.reopen(true);
-    let sizes = t.files().into_iter().filter(|name| name.ends_with(".log"));
-    let sizes = sizes.map(|name| t.fs.open(&t.dir.join(name), OpenMode::Read)?.size());
-    let total: u64 = sizes.map(|size: std::io::Result<u64>| size.expect("a size")).sum();
-    assert_eq!((total, t.report.scanned), (t.log.size_bytes(), false));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::disk::sim::SimDisk;
 use crate::log::{
     Appended, LeaderAppend, Log, LogConfig, LogIo, LogSlice, OpenArgs, RecoveryReport, StageOutcome,
 };
+use crate::log::{IoBudget, MemoryCharge, MemoryUse};
 
 /// A batch to be made.
 #[derive(Clone, Copy, Debug)]
@@ -290,5 +291,41 @@ impl T {
     pub(super) fn files(&self) -> Vec<String> {
         let entries = self.fs.list(&self.dir).expect("lists");
         entries.into_iter().map(|entry| entry.name).collect()
+    }
+}
+
+/// A budget of `memory` bytes for each use.
+#[derive(Debug)]
+pub(super) struct Limits {
+    memory: usize,
+    charges: [std::sync::Mutex<Vec<std::sync::Weak<usize>>>; 2],
+    pub(super) has_space: std::sync::atomic::AtomicBool,
+}
+
+impl Limits {
+    pub(super) fn new(memory: usize) -> Arc<Self> {
+        Arc::new(Self { memory, charges: Default::default(), has_space: true.into() })
+    }
+
+    pub(super) fn used(&self, usage: MemoryUse) -> usize {
+        let mut charges = self.charges[usage as usize].lock().expect("not poisoned");
+        charges.retain(|charge| charge.strong_count() > 0);
+        charges.iter().filter_map(std::sync::Weak::upgrade).map(|bytes| *bytes).sum()
+    }
+}
+
+impl IoBudget for Limits {
+    fn take_memory(&self, usage: MemoryUse, bytes: usize) -> Option<MemoryCharge> {
+        let charge = (self.used(usage) + bytes <= self.memory).then(|| Arc::new(bytes))?;
+        self.charges[usage as usize].lock().expect("not poisoned").push(Arc::downgrade(&charge));
+        Some(Box::new(charge))
+    }
+
+    fn is_scarce(&self, usage: MemoryUse) -> bool {
+        self.used(usage) > self.memory / 2
+    }
+
+    fn take_space(&self, _: u64) -> bool {
+        self.has_space.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

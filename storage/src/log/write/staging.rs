@@ -13,24 +13,30 @@ const COPY_BELOW_BYTES: usize = 4096;
 /// Pieces of one write: Linux takes 1024 in one call.
 const PIECES_MAX: usize = 1024;
 /// Bytes of one write, unless one batch is larger.
-pub(super) const WRITE_BYTES_MAX: usize = 4 << 20;
+pub(in crate::log) const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// One write to come.
 #[derive(Debug)]
-pub(super) struct Unit {
+pub(in crate::log) struct Unit {
     /// Base of the segment it goes to.
-    pub(super) segment: Offset,
+    pub(in crate::log) segment: Offset,
     /// Where in the segment.
-    pub(super) position: u32,
-    pub(super) chunks: Vec<Bytes>,
-    pub(super) bytes: usize,
+    pub(in crate::log) position: u32,
+    pub(in crate::log) chunks: Vec<Bytes>,
+    pub(in crate::log) bytes: usize,
     /// Offset after its last record.
-    pub(super) end: Offset,
+    pub(in crate::log) end: Offset,
+}
+
+impl Unit {
+    pub(super) fn size(&self) -> u32 {
+        u32::try_from(self.bytes).unwrap_or(u32::MAX)
+    }
 }
 
 /// Writes to come, in order.
 #[derive(Debug, Default)]
-pub(super) struct Staging {
+pub(in crate::log) struct Staging {
     units: VecDeque<Unit>,
     /// The end of the last unit: copied bytes not yet a piece of it. The write takes the buffer, so an
     /// idle log holds none and the next log reuses memory that is in the CPU cache.
@@ -40,26 +46,35 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Bytes that wait.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::log) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::log) fn is_empty(&self) -> bool {
         self.units.is_empty()
     }
 
     /// Whether all that waits is one copied piece, which keeps no network buffer alive.
-    pub(super) fn is_one_copy(&self) -> bool {
+    pub(in crate::log) fn is_one_copy(&self) -> bool {
         self.units.len() == 1 && self.copied.len() == self.bytes
     }
 
+    /// The next write, whose chunks may be incomplete.
+    pub(super) fn next(&self) -> Option<&Unit> {
+        self.units.front()
+    }
+
+    pub(super) fn next_bytes(&self) -> usize {
+        self.next().map_or(0, |unit| unit.bytes)
+    }
+
     /// Segment of the next write.
-    pub(super) fn next_segment(&self) -> Option<Offset> {
+    pub(in crate::log) fn next_segment(&self) -> Option<Offset> {
         self.units.front().map(|unit| unit.segment)
     }
 
     /// Adds a batch: `head`, then `rest`.
-    pub(super) fn push(
+    pub(in crate::log) fn push(
         &mut self,
         segment: Offset,
         position: u32,
@@ -94,7 +109,7 @@ impl Staging {
     }
 
     /// The next write.
-    pub(super) fn pop(&mut self) -> Option<Unit> {
+    pub(in crate::log) fn pop(&mut self) -> Option<Unit> {
         if self.units.len() <= 1 {
             self.seal();
         }
@@ -104,7 +119,7 @@ impl Staging {
     }
 
     /// Drops all that waits.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::log) fn clear(&mut self) {
         *self = Self::default();
     }
 

@@ -1,0 +1,147 @@
+//! Durable writes to a segment that bypass the page cache, several at a time.
+//!
+//! A write covers whole blocks. It ends in zeros, and the next one rewrites that block with the same
+//! acknowledged bytes, so a torn rewrite cannot change them. Two writes of one block must not be in
+//! flight together: the later append sends its other blocks at once, and that block afterwards.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use protocol_compat::ids::Offset;
+
+use super::staging::Unit;
+use crate::disk::open_files::DirectFile;
+use crate::disk::{Op, aligned};
+use crate::format::journal::BLOCK;
+use crate::log::pieces::{MemoryCharge, charged};
+
+/// The most writes that wait or are in flight.
+const WRITES_MAX: usize = 8;
+
+/// A point between two batches.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct Mark {
+    pub(in crate::log) offset: Offset,
+    pub(in crate::log) position: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Waiting,
+    InFlight,
+    Done,
+    Failed,
+}
+
+#[derive(Debug)]
+struct Write {
+    id: u8,
+    position: u64,
+    bytes: Bytes,
+    state: State,
+    /// The end of its append, unless another write of that append follows.
+    completes: Option<Mark>,
+}
+
+impl Write {
+    fn end(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+}
+
+/// A synced segment that is ready for direct writes.
+#[derive(Debug)]
+pub(in crate::log) struct Opened {
+    pub(in crate::log) file: DirectFile,
+    /// The records in the last block, which is not full.
+    pub(in crate::log) partial_block: Vec<u8>,
+    pub(in crate::log) end: Mark,
+    /// The size of the file, with its spare space.
+    pub(in crate::log) size: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Direct {
+    /// Its end is that of the last queued write.
+    pub(super) segment: Opened,
+    writes: VecDeque<Write>,
+    next_id: u8,
+    /// The end of the appends whose writes have all completed.
+    durable: Mark,
+}
+
+impl Direct {
+    pub(super) fn new(segment: Opened) -> Self {
+        Self { durable: segment.end, segment, writes: VecDeque::new(), next_id: 0 }
+    }
+
+    /// Where the records begin that the file may lack.
+    pub(super) fn unwritten(&self) -> Option<Mark> {
+        (!self.writes.is_empty()).then_some(self.durable)
+    }
+
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.writes.iter().any(|write| write.state == State::InFlight)
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.writes.len() + 2 <= WRITES_MAX
+    }
+
+    /// The memory that an append of `bytes` takes.
+    pub(super) fn memory_for(bytes: usize) -> usize {
+        bytes + 3 * BLOCK
+    }
+
+    /// Queues the writes of an append. Returns its batches, in the memory of those writes.
+    pub(super) fn push(&mut self, unit: &Unit, charge: MemoryCharge) -> Bytes {
+        let skipped = self.segment.partial_block.len();
+        let chunks = unit.chunks.iter().map(|chunk| &chunk[..]);
+        let blocks = aligned::copy(std::iter::once(&self.segment.partial_block[..]).chain(chunks));
+        let mut blocks = charged(blocks, charge);
+        let used = skipped + unit.bytes;
+        let batches = blocks.slice(skipped..used);
+        self.segment.partial_block.clear();
+        self.segment.partial_block.extend_from_slice(&blocks[used - used % BLOCK..used]);
+
+        let mut position = u64::from(unit.position) - skipped as u64;
+        if skipped > 0 && blocks.len() > BLOCK && !self.writes.is_empty() {
+            self.queue(position, blocks.split_to(BLOCK), None);
+            position += BLOCK as u64;
+        }
+        self.segment.end = Mark { offset: unit.end, position: unit.position + unit.size() };
+        self.queue(position, blocks, Some(self.segment.end));
+        batches
+    }
+
+    fn queue(&mut self, position: u64, bytes: Bytes, completes: Option<Mark>) {
+        let (id, state) = (self.next_id, State::Waiting);
+        self.next_id = id.wrapping_add(1);
+        self.writes.push_back(Write { id, position, bytes, state, completes });
+    }
+
+    /// The next write that shares no block with an earlier incomplete one.
+    pub(super) fn next_write(&mut self) -> Option<(u8, Op)> {
+        let mut blocked_end = 0;
+        for write in self.writes.iter_mut().filter(|write| write.state != State::Done) {
+            if write.state == State::Waiting && write.position >= blocked_end {
+                write.state = State::InFlight;
+                let (file, chunks) = (self.segment.file.handle(), vec![write.bytes.clone()]);
+                return Some((write.id, Op::Write { file, pos: write.position, chunks }));
+            }
+            blocked_end = blocked_end.max(write.end());
+        }
+        None
+    }
+
+    /// Takes the result of a write. Returns the offset before which all records are durable.
+    pub(super) fn write_done(&mut self, id: u8, has_succeeded: bool) -> Offset {
+        if let Some(write) = self.writes.iter_mut().find(|write| write.id == id) {
+            write.state = if has_succeeded { State::Done } else { State::Failed };
+        }
+        while let Some(write) = self.writes.pop_front_if(|write| write.state == State::Done) {
+            self.durable = write.completes.unwrap_or(self.durable);
+        }
+        self.durable.offset
+    }
+}

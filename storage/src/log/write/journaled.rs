@@ -1,0 +1,159 @@
+//! A log's side of the journal: which writes are durable, and which frames the log still needs.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use protocol_compat::ids::Offset;
+
+use super::staging::Unit;
+use crate::failure::DirectoryFailed;
+
+/// Keeps a frame and all later ones. A pin that is dropped without a release keeps them for ever.
+#[derive(Debug)]
+pub(crate) struct Pin(pub(crate) Arc<AtomicBool>);
+
+impl Pin {
+    /// The segment has been synced.
+    pub(crate) fn release(self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+/// Consecutive writes that become durable together.
+#[derive(Debug)]
+struct Pending {
+    start: Offset,
+    end: Offset,
+    bytes: u64,
+    /// The sequence of their frame; `None` if they bypass the journal.
+    frame: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct Write {
+    start: Offset,
+    pub(in crate::log) position: u32,
+    pub(in crate::log) bytes: u32,
+    /// A sync of the segment is to make it durable.
+    pub(in crate::log) is_large: bool,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::log) struct Journaled {
+    pub(in crate::log) is_enabled: bool,
+    /// The end of the prefix that the journal and synced segments cover without a gap.
+    end: Offset,
+    /// The frames before this sequence are durable.
+    durable_frames: u64,
+    /// The last write and its batches, until the journal takes or declines it.
+    write: Option<Write>,
+    batches: Vec<Bytes>,
+    pending: VecDeque<Pending>,
+    /// Each pin is released when the segment is synced up to its offset.
+    pins: VecDeque<(Offset, Pin)>,
+}
+
+impl Journaled {
+    pub(in crate::log) fn is_pinned(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
+    /// Nothing that is not durable yet becomes durable through the journal.
+    pub(in crate::log) fn cancel(&mut self) {
+        self.write = None;
+        self.batches.clear();
+        self.pending.clear();
+    }
+
+    /// After a disk error, a successful sync proves nothing: the frames must stay until a restart.
+    pub(in crate::log) fn fail(&mut self, error: &DirectoryFailed) {
+        self.cancel();
+        if !error.is_shortage() && error.damage().is_none() {
+            self.pins.clear();
+        }
+    }
+
+    pub(in crate::log) fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// A fault that the simulation plants.
+    pub(in crate::log) fn assume_durable(&mut self, end: Offset) {
+        self.end = end;
+    }
+
+    pub(in crate::log) fn pending_bytes(&self) -> u64 {
+        self.pending.iter().map(|it| it.bytes).sum()
+    }
+
+    pub(in crate::log) fn take_pins(&mut self) -> impl Iterator<Item = Pin> + use<> {
+        std::mem::take(&mut self.pins).into_iter().map(|(_, pin)| pin)
+    }
+
+    /// Remembers a write that starts at offset `start`.
+    pub(in crate::log) fn keep(&mut self, start: Offset, unit: &Unit, is_large: bool) {
+        self.write = Some(Write { start, position: unit.position, bytes: unit.size(), is_large });
+        self.batches.clone_from(&unit.chunks);
+    }
+
+    /// That write and its batches, once the log is `written` past its start.
+    pub(in crate::log) fn completed(&self, written: Offset) -> Option<(Write, &[Bytes])> {
+        Some((self.write.filter(|write| write.start < written)?, &self.batches))
+    }
+
+    /// Keeps the journal's current frame until the segment is synced up to `end`.
+    pub(in crate::log) fn pin(
+        &mut self,
+        end: Offset,
+        syncing: Option<Offset>,
+        pin: impl FnOnce() -> Pin,
+    ) {
+        match self.pins.back_mut() {
+            Some((last, _)) if Some(*last) > syncing => *last = end,
+            _ => self.pins.push_back((end, pin())),
+        }
+    }
+
+    /// The completed write, which ends at `end`, becomes durable with `frame` or else with a sync.
+    /// Returns whether it is the first to do so.
+    pub(in crate::log) fn add_pending(
+        &mut self,
+        frame: Option<u64>,
+        end: Offset,
+        syncing: Option<Offset>,
+    ) -> bool {
+        let Some(Write { start, bytes, .. }) = self.write.take() else { return false };
+        self.batches.clear();
+        match self.pending.back_mut() {
+            Some(last) if last.frame == frame && last.end == start && Some(start) > syncing => {
+                (last.end, last.bytes) = (end, last.bytes + u64::from(bytes));
+                false
+            }
+            _ => {
+                self.pending.push_back(Pending { start, end, bytes: bytes.into(), frame });
+                true
+            }
+        }
+    }
+
+    pub(in crate::log) fn set_durable_frames(&mut self, before: u64) {
+        self.durable_frames = before;
+    }
+
+    /// Returns the end of the durable prefix of a log whose segments are synced up to `flushed`.
+    pub(in crate::log) fn advance(&mut self, flushed: Offset) -> Offset {
+        self.end = self.end.max(flushed);
+        while let Some(done) = self.pending.pop_front_if(|next| {
+            let is_journaled = next.frame.is_some_and(|frame| frame < self.durable_frames);
+            next.end <= self.end || (is_journaled && next.start <= self.end)
+        }) {
+            self.end = self.end.max(done.end);
+        }
+        while let Some((_, pin)) = self.pins.pop_front_if(|(end, _)| *end <= flushed) {
+            pin.release();
+        }
+        self.end
+    }
+}

@@ -1,0 +1,372 @@
+//! [`Writer`]: the state of a log's appends on their way to the disk. It does no IO.
+//!
+//! Batches that count as written may still be in memory only, in the write buffer or in a direct
+//! write that is in flight. The tail holds them for readers, and keeps direct writes a little longer.
+
+mod direct;
+pub(super) mod journaled;
+pub(super) mod reservation;
+pub(super) mod staging;
+mod strategy;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use protocol_compat::ids::Offset;
+
+use self::direct::Direct;
+pub(super) use self::direct::{Mark, Opened};
+use self::journaled::Journaled;
+use self::reservation::Reservation;
+use self::staging::{Staging, Unit};
+use self::strategy::Facts;
+pub(super) use self::strategy::Strategy;
+use super::pieces::{IoBudget, MemoryUse, Pieces, Position};
+use crate::disk::open_files::Lease;
+use crate::disk::{FileRef, Op};
+
+/// What the tail keeps for readers, and what it keeps while memory is scarce.
+pub(super) const TAIL_BYTES: usize = 8 << 20;
+const SCARCE_TAIL_BYTES: usize = 512 << 10;
+/// The most appends that the write buffer takes.
+const BUFFERED_APPENDS_MAX: usize = 128;
+/// A log has readers for this many ticks after a read. It does not buffer during the first two.
+const READER_TICKS: u8 = 10;
+const UNBUFFERED_TICKS: u8 = 2;
+/// How many ticks a reader or a producer that needs the page cache suspends direct writes.
+const PAUSE_TICKS: u8 = 10;
+/// An append this many times the smallest direct write does not wait for the one before it.
+const PIPELINED_FACTOR: usize = 4;
+
+/// What holds the place of writes to the page cache, and of rolls.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Front {
+    #[default]
+    Idle,
+    /// A write: what `written` becomes, and the bytes.
+    Write { end: Offset, segment: Offset, bytes: u32 },
+    /// A roll, a truncation, or what must be durable before an append.
+    Job,
+}
+
+/// What the writer must know of its log to choose a [`Strategy`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogState {
+    pub(super) is_durable: bool,
+    pub(super) written: Offset,
+}
+
+/// Small appends to a log that nobody reads, collected for one write. The journal makes them durable.
+#[derive(Debug)]
+struct Buffer {
+    /// The segment stays open while there is a buffer.
+    file: FileRef,
+    _lease: Lease,
+    start: Mark,
+    appends: usize,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    pub(super) staging: Staging,
+    pub(super) journaled: Journaled,
+    pub(super) front: Front,
+    pub(super) reservation: Reservation,
+    /// The shell's budget, and the mean size from which writes are direct.
+    direct_io: Option<(Arc<dyn IoBudget>, usize)>,
+    direct: Option<Box<Direct>>,
+    buffer: Option<Buffer>,
+    tail: Pieces,
+    /// Batches before this offset are acknowledged without waiting for the disk.
+    early_end: Offset,
+    mean_write_bytes: usize,
+    reader_ticks: u8,
+    paused_ticks: u8,
+    /// Ticks since the last append.
+    idle_ticks: u8,
+}
+
+impl Writer {
+    pub(super) fn use_direct_writes(&mut self, budget: Arc<dyn IoBudget>, bytes_min: usize) {
+        self.direct_io = Some((budget, bytes_min));
+    }
+
+    /// A writer with the same settings and no state.
+    pub(super) fn restarted(&self) -> Self {
+        let mut writer = Self { direct_io: self.direct_io.clone(), ..Self::default() };
+        writer.journaled.is_enabled = self.journaled.is_enabled;
+        writer
+    }
+
+    /// How the staged batches are to be written if the write buffer may hold `buffer_bytes`.
+    pub(super) fn strategy(&self, log: LogState, buffer_bytes: usize) -> Strategy {
+        let (appends, buffered) = self.buffer.as_ref().map_or((0, 0), |it| (it.appends, it.bytes));
+        let may_buffer =
+            appends < BUFFERED_APPENDS_MAX && !self.is_being_read() && self.staging.is_one_copy();
+        strategy::choose(Facts {
+            is_durable: log.is_durable,
+            has_journal: self.journaled.is_enabled,
+            staged_bytes: self.staging.next_bytes(),
+            pending_bytes: self.journaled.pending_bytes(),
+            has_early_response: self.early_end > log.written,
+            buffer_room: if may_buffer { buffer_bytes.saturating_sub(buffered) } else { 0 },
+            mean_write_bytes: self.mean_write_bytes,
+            direct_bytes_min: self.direct_bytes_min().filter(|_| self.paused_ticks == 0),
+            is_direct: self.direct.is_some(),
+        })
+    }
+
+    fn direct_bytes_min(&self) -> Option<usize> {
+        self.direct_io.as_ref().map(|(_, min)| *min)
+    }
+
+    fn take_staged(&mut self) -> Option<Unit> {
+        let unit = self.staging.pop()?;
+        // One very large append must not decide alone.
+        let counted = unit.bytes.min(self.direct_bytes_min().unwrap_or(0).saturating_mul(2));
+        self.mean_write_bytes = (3 * self.mean_write_bytes + counted).div_ceil(4);
+        self.idle_ticks = 0;
+        Some(unit)
+    }
+
+    /// A producer waits for the batches before `end` to reach the page cache.
+    pub(super) fn respond_early(&mut self, end: Offset) {
+        self.early_end = end;
+        self.pause_direct_writes();
+    }
+
+    pub(super) fn pause_direct_writes(&mut self) {
+        self.paused_ticks = PAUSE_TICKS;
+    }
+
+    pub(super) fn note_read(&mut self) {
+        self.reader_ticks = READER_TICKS;
+    }
+
+    fn is_being_read(&self) -> bool {
+        self.reader_ticks > READER_TICKS - UNBUFFERED_TICKS
+    }
+
+    pub(super) fn tick(&mut self, segment: Offset) {
+        self.reader_ticks = self.reader_ticks.saturating_sub(1);
+        self.paused_ticks = self.paused_ticks.saturating_sub(1);
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
+        if self.is_unused() {
+            self.mean_write_bytes = 0;
+        }
+        self.trim_tail(segment);
+    }
+
+    /// Whether the log has had no append for a whole tick.
+    pub(super) fn is_unused(&self) -> bool {
+        self.idle_ticks > 1
+    }
+
+    /// Whether ticks have memory or a descriptor to release.
+    pub(super) fn needs_tick(&self) -> bool {
+        self.direct.is_some() || !self.tail.is_empty()
+    }
+
+    pub(super) fn tail(&self) -> &Pieces {
+        &self.tail
+    }
+
+    /// Where the written batches begin that the file of the active segment may lack.
+    pub(super) fn unwritten(&self) -> Option<Mark> {
+        self.buffer.as_ref().map(|it| it.start).or_else(|| self.direct.as_ref()?.unwritten())
+    }
+
+    /// Those batches, and their position.
+    pub(super) fn unwritten_chunks(&self, segment: Offset) -> Option<(u64, Vec<Bytes>)> {
+        let position = self.unwritten()?.position.into();
+        let chunks = self.tail.after((segment, position)).map(|(_, bytes)| bytes.clone());
+        Some((position, chunks.collect()))
+    }
+
+    /// The end of what the tail may drop.
+    fn written_end(&self, segment: Offset) -> Position {
+        (segment, self.unwritten().map_or(u64::MAX, |mark| mark.position.into()))
+    }
+
+    fn trim_tail(&mut self, segment: Offset) {
+        let kept_bytes = match &self.direct_io {
+            Some((budget, _)) if self.reader_ticks > 0 && !self.is_unused() => {
+                if budget.is_scarce(MemoryUse::Tail) { SCARCE_TAIL_BYTES } else { TAIL_BYTES }
+            }
+            _ => 0,
+        };
+        self.tail.drop_before(self.written_end(segment), kept_bytes);
+    }
+
+    /// Drops all of the tail that the files have.
+    pub(super) fn drop_tail(&mut self, segment: Offset) {
+        self.tail.drop_before(self.written_end(segment), 0);
+    }
+
+    /// The next write to the page cache, which starts with the write buffer.
+    pub(super) fn start_write(
+        &mut self,
+        start: Offset,
+        how: Strategy,
+    ) -> Option<(u64, Vec<Bytes>)> {
+        let unit = self.take_staged()?;
+        if how != Strategy::PageCache {
+            self.journaled.keep(start, &unit, how == Strategy::Sync);
+        }
+        self.front = Front::Write { end: unit.end, segment: unit.segment, bytes: unit.size() };
+        Some(match self.unwritten_chunks(unit.segment) {
+            Some((position, buffered)) => (position, [buffered, unit.chunks].concat()),
+            None => (unit.position.into(), unit.chunks),
+        })
+    }
+
+    pub(super) fn has_buffer(&self) -> bool {
+        self.buffer.is_some()
+    }
+
+    /// Whether the write buffer should be written although it has room.
+    pub(super) fn is_buffer_due(&self) -> bool {
+        self.is_unused() || self.is_being_read() || !self.staging.is_empty()
+    }
+
+    /// Moves the staged batches to the write buffer. `open` gives the segment's file, unless too
+    /// many logs hold theirs. Returns the offset after the batches, and their size.
+    pub(super) fn buffer_staged(
+        &mut self,
+        offset: Offset,
+        open: impl FnOnce() -> Option<(FileRef, Lease)>,
+    ) -> Option<(Offset, u32)> {
+        if self.buffer.is_none() {
+            let (start, (file, _lease)) =
+                (Mark { offset, position: self.staging.next()?.position }, open()?);
+            self.buffer = Some(Buffer { file, _lease, start, appends: 0, bytes: 0 });
+        }
+        let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
+        self.journaled.keep(offset, &unit, false);
+        (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
+        self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
+        Some((unit.end, unit.size()))
+    }
+
+    /// The write of the buffer alone, in a log that is written up to `end`.
+    pub(super) fn start_buffer_write(
+        &mut self,
+        segment: Offset,
+        end: Offset,
+    ) -> Option<(FileRef, u64, Vec<Bytes>)> {
+        let file = Arc::clone(&self.buffer.as_ref()?.file);
+        let (position, chunks) = self.unwritten_chunks(segment)?;
+        self.front = Front::Write { end, segment, bytes: 0 };
+        Some((file, position, chunks))
+    }
+
+    /// A write to the page cache has succeeded.
+    pub(super) fn buffer_written(&mut self, segment: Offset) {
+        if let Some(buffer) = self.buffer.take() {
+            self.tail.drop_from((segment, buffer.start.position.into()));
+        }
+    }
+
+    /// Hands over the batches that the file may lack, and forgets them.
+    pub(super) fn take_unwritten(
+        &mut self,
+        segment: Offset,
+    ) -> Option<(Option<FileRef>, u64, Vec<Bytes>)> {
+        let (position, chunks) = self.unwritten_chunks(segment)?;
+        (self.direct, self.tail) = (None, Pieces::default());
+        Some((self.buffer.take().map(|buffer| buffer.file), position, chunks))
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        self.direct.is_some()
+    }
+
+    pub(super) fn has_direct_write_in_flight(&self) -> bool {
+        self.direct.as_ref().is_some_and(|direct| direct.is_in_flight())
+    }
+
+    pub(super) fn start_direct(&mut self, segment: Opened) {
+        self.direct = Some(Box::new(Direct::new(segment)));
+    }
+
+    /// Ends direct writes, unless one of them or an extension of the file is incomplete.
+    pub(super) fn end_direct(&mut self) -> Option<Opened> {
+        let is_busy = self.unwritten().is_some() || self.reservation.is_busy;
+        self.direct.take_if(|_| !is_busy).map(|direct| direct.segment)
+    }
+
+    pub(super) fn direct_file(&self) -> Option<FileRef> {
+        Some(self.direct.as_ref()?.segment.file.handle())
+    }
+
+    /// The range by which the active segment's file should grow for direct writes, if it should.
+    /// Without free space for that, direct writes pause.
+    pub(super) fn take_direct_space(&mut self, segment_bytes: u32) -> Option<Range<u64>> {
+        let (budget, bytes_min) = self.direct_io.as_ref()?;
+        let (position, size) = match &self.direct {
+            Some(direct) => (direct.segment.end.position, direct.segment.size),
+            None => self.staging.next().map(|unit| (unit.position, unit.position.into()))?,
+        };
+        let needed = u64::from(position) + self.staging.next_bytes() as u64;
+        let end = reservation::direct_end(needed, size, segment_bytes.into(), *bytes_min as u64)?;
+        if !budget.take_space(end - size) {
+            self.pause_direct_writes();
+            return None;
+        }
+        Some(size..end)
+    }
+
+    /// Takes the new size of the file, unless it could not grow.
+    pub(super) fn extended(&mut self, size: Option<u64>) {
+        match self.direct.as_mut().zip(size) {
+            Some((direct, size)) => direct.segment.size = size,
+            None => self.pause_direct_writes(),
+        }
+    }
+
+    /// Queues the direct writes of the next staged batches, if they fit into the file and need not
+    /// wait. Returns the offset after the batches, and their size.
+    pub(super) fn queue_direct(&mut self) -> Option<(Offset, u32)> {
+        let (next, direct) = (self.staging.next()?, self.direct.as_ref()?);
+        let (budget, bytes_min) = self.direct_io.clone()?;
+        let (segment, is_busy) = (next.segment, direct.unwritten().is_some());
+        if !reservation::has_room(u64::from(next.position) + next.bytes as u64, direct.segment.size)
+            || !direct.has_room()
+            || (is_busy && next.bytes < bytes_min.saturating_mul(PIPELINED_FACTOR))
+        {
+            return None;
+        }
+        let bytes = Direct::memory_for(next.bytes);
+        let Some(charge) = budget.take_memory(MemoryUse::Tail, bytes).or_else(|| {
+            self.drop_tail(segment);
+            budget.take_memory(MemoryUse::Tail, bytes)
+        }) else {
+            if !is_busy {
+                self.pause_direct_writes();
+            }
+            return None;
+        };
+        let unit = self.take_staged()?;
+        let batches = self.direct.as_mut()?.push(&unit, charge);
+        self.tail.push((segment, unit.position.into()), batches);
+        Some((unit.end, unit.size()))
+    }
+
+    pub(super) fn next_direct_write(&mut self) -> Option<(u8, Op)> {
+        self.direct.as_mut()?.next_write()
+    }
+
+    /// Returns the offset before which all records are durable.
+    pub(super) fn direct_write_done(
+        &mut self,
+        segment: Offset,
+        id: u8,
+        has_succeeded: bool,
+    ) -> Option<Offset> {
+        let durable = self.direct.as_mut()?.write_done(id, has_succeeded);
+        self.trim_tail(segment);
+        Some(durable)
+    }
+}

@@ -1,0 +1,412 @@
+//! The write side of [`Log`]: turns the decisions of its [`Writer`](super::write::Writer) into work
+//! for the shell, and moves the log's offsets with the results.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use protocol_compat::ids::Offset;
+
+use super::io::Slot;
+use super::jobs::{self, Outcome, failed};
+use super::pieces::IoBudget;
+use super::segment::Segment;
+use super::verify::Extent;
+use super::write::journaled::Pin;
+use super::write::{Front, LogState, Mark, Opened, Strategy, reservation};
+use super::{DirectoryFailed, Durability, Log, LogIo, LogJob};
+use crate::disk::Op;
+use crate::format::journal::Entry;
+use crate::format::manifest::Offsets;
+use crate::format::names::LOG_SUFFIX;
+use crate::mutation::Protection;
+
+impl Log {
+    fn strategy(&self, buffer_bytes: usize) -> Strategy {
+        let is_durable = self.config.durability == Durability::Fsync;
+        self.writer.strategy(LogState { is_durable, written: self.written }, buffer_bytes)
+    }
+
+    /// Whether the segment that is written to gets no more batches.
+    fn is_segment_complete(&self) -> bool {
+        self.active_segment_offset() != self.writing.0
+            && self.writer.staging.next_segment() != Some(self.writing.0)
+    }
+
+    fn front_job(
+        &mut self,
+        name: &'static str,
+        run: impl FnOnce() -> Result<Outcome, DirectoryFailed> + Send + 'static,
+    ) -> LogIo {
+        self.writer.front = Front::Job;
+        LogIo::Job(LogJob::new(name, Slot::Front, run))
+    }
+
+    /// The next write to the page cache, or the job that must precede the next write.
+    pub(super) fn next_front(&mut self) -> Option<LogIo> {
+        if self.writer.front != Front::Idle {
+            return None;
+        }
+        let (can_write, how) = (self.can_write_staged(), self.strategy(0));
+        if self.writer.is_direct() {
+            if how != Strategy::Direct || self.is_segment_complete() {
+                return self.end_direct_writes();
+            }
+        } else if self.writer.has_buffer() && (!can_write || how == Strategy::Direct) {
+            let is_due = self.writer.is_buffer_due() || self.sync_wanted.is_some();
+            return (is_due || self.is_segment_complete() || !self.is_journaling())
+                .then(|| self.buffer_write())?;
+        }
+        if !self.writer.staging.is_empty() && !self.is_settled() {
+            // A direct write counts as flushed, which an unsynced epoch forbids.
+            let is_epoch_only = self.has_durable_files() && !self.writer.is_direct();
+            let settle = self.settle();
+            let run = move || if is_epoch_only { settle.start_epoch() } else { settle.run() };
+            return Some(self.front_job("settle", run));
+        }
+        match (self.writer.is_direct(), can_write) {
+            (true, _) => None,
+            (false, false) => self.next_roll(),
+            (false, true) if how == Strategy::Direct => self.start_direct_writes(),
+            (false, true) => {
+                let Some(file) = self.writing.1.log_for_write() else { return self.next_open() };
+                let (pos, chunks) = self.writer.start_write(self.written, how)?;
+                Some(LogIo::Write { file, pos, chunks })
+            }
+        }
+    }
+
+    fn can_write_staged(&self) -> bool {
+        self.writer.staging.next_segment() == Some(self.writing.0) && self.is_settled()
+    }
+
+    /// Reopens the segment that is written to. The outcome does not hold the file, so that the
+    /// outcomes that wait for a busy core cannot exhaust the descriptors.
+    fn next_open(&mut self) -> Option<LogIo> {
+        if std::mem::take(&mut self.is_open_deferred) {
+            return None;
+        }
+        let files = Arc::clone(&self.writing.1);
+        Some(self.front_job("open", move || match files.open_log() {
+            Ok(_) => Ok(Outcome::Settled),
+            Err(cause) => match failed("opening of", &files.path(LOG_SUFFIX), files.explain(cause))
+            {
+                error if error.is_shortage() => Ok(Outcome::NoDescriptor),
+                error => Err(error),
+            },
+        }))
+    }
+
+    fn next_roll(&mut self) -> Option<LogIo> {
+        let next = self.segments.iter().rev().take_while(|segment| !segment.created).last()?;
+        if self.writer.journaled.is_pinned() {
+            // Replay restores only the newest segment.
+            self.release_journal();
+            return None;
+        }
+        let (files, unsynced) = (next.files.clone(), self.unsynced_before_gaps());
+        // What filled a segment will fill the next.
+        let last = self.segment_index(self.writing.0).map_or(0, |at| self.segments[at].reserved);
+        let reserve = last.min(reservation::STEP_MAX).min(u64::from(self.config.segment_bytes));
+        Some(self.front_job("roll", move || {
+            jobs::sync_segments(&unsynced)?;
+            jobs::roll(&files, reserve)
+        }))
+    }
+
+    /// The write ended. `written` moves to its end.
+    ///
+    /// # Errors
+    /// The write failed: the directory goes offline, this log takes no more work.
+    pub fn write_done(&mut self, result: io::Result<()>) -> Result<(), DirectoryFailed> {
+        let Front::Write { end, segment, bytes } = std::mem::take(&mut self.writer.front) else {
+            debug_assert!(false, "no write was out");
+            return Ok(());
+        };
+        result.map_err(|cause| self.write_failed(cause))?;
+        self.writer.buffer_written(segment);
+        self.advance_written((end, bytes));
+        Ok(())
+    }
+
+    fn write_failed(&mut self, cause: io::Error) -> DirectoryFailed {
+        self.die(failed("write to", &self.writing.1.path(LOG_SUFFIX), cause))
+    }
+
+    fn advance_written(&mut self, (end, bytes): (Offset, u32)) {
+        self.written = end;
+        self.size_bytes += u64::from(bytes);
+        if let Some(segment) = self.segment_mut(self.writing.0) {
+            segment.written += bytes;
+        }
+    }
+
+    /// The offset after the last record that survives a process crash.
+    #[must_use]
+    pub fn crash_safe(&self) -> Offset {
+        self.writer.unwritten().map_or(self.written, |start| self.durable().max(start.offset))
+    }
+
+    /// Sends what is staged to the page cache. [`Log::crash_safe`] then reaches it without waiting
+    /// for the disk.
+    pub fn skip_write_buffer(&mut self) {
+        self.writer.respond_early(self.staged);
+    }
+
+    /// The part of a segment that its file holds.
+    pub(super) fn extent_in_file(&self, segment: &Segment) -> Extent {
+        match self.writer.unwritten().filter(|_| segment.base == self.writing.0) {
+            Some(Mark { offset, position }) => {
+                Extent { base: segment.base, end: offset, size: position }
+            }
+            None => segment.extent(self.written),
+        }
+    }
+
+    /// Moves what is staged to the write buffer, if the buffer then holds less than `limit` bytes.
+    pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
+        let is_allowed = self.strategy(limit) == Strategy::Buffer
+            && self.writer.front == Front::Idle
+            && !self.writer.is_direct()
+            && self.sync_wanted.is_none()
+            && self.refusal().is_none()
+            && self.can_write_staged();
+        let files = &self.writing.1;
+        let open = || files.lease().and_then(|lease| Some((files.log_for_write()?, lease)));
+        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written, open)).flatten();
+        buffered.map(|appended| self.advance_written(appended)).is_some()
+    }
+
+    /// The write that empties the buffer. No other write may be in flight.
+    pub(super) fn buffer_write(&mut self) -> Option<LogIo> {
+        let (file, pos, chunks) = self.writer.start_buffer_write(self.writing.0, self.written)?;
+        Some(LogIo::Write { file, pos, chunks })
+    }
+
+    /// The blocking write of what is in memory only, for a log that takes no more appends.
+    pub(super) fn take_unwritten(
+        &mut self,
+    ) -> Option<impl FnOnce() -> Result<(), DirectoryFailed> + Send + use<>> {
+        let (file, position, chunks) = self.writer.take_unwritten(self.writing.0)?;
+        let files = Arc::clone(&self.writing.1);
+        Some(move || {
+            let written = file.map_or_else(|| files.open_log(), Ok).and_then(|file| {
+                files.set_dirty(true);
+                file.write_all_at(&chunks, position)
+            });
+            written.map_err(|cause| failed("write to", &files.path(LOG_SUFFIX), cause))
+        })
+    }
+
+    /// Reserves space when the active segment comes near the end of what it has.
+    pub(super) fn next_reservation(&mut self) -> Option<LogIo> {
+        if self.writer.reservation.is_busy {
+            return None;
+        }
+        let limit = self.config.segment_bytes;
+        let job = if let Some(file) = self.writer.direct_file() {
+            if self.strategy(0) != Strategy::Direct || self.is_segment_complete() {
+                return None;
+            }
+            let Some(space) = self.writer.take_direct_space(limit) else {
+                return self.next_front();
+            };
+            LogJob::new("reserve", Slot::Ahead, move || {
+                Ok(Outcome::Extended(jobs::extend(&*file, space.clone()).ok().map(|()| space.end)))
+            })
+        } else if self.config.durability == Durability::PageCache {
+            let at = self.segment_index(self.writing.0)?;
+            let segment = &mut self.segments[at];
+            let (written, reserved) = (segment.written.into(), segment.reserved);
+            let range = self.writer.reservation.next_range(written, reserved, limit.into())?;
+            let file = segment.files.log()?;
+            (segment.reserved, segment.overallocated) = (range.end, true);
+            LogJob::new("reserve", Slot::Ahead, move || {
+                let reserved = file.reserve(range.start, range.end - range.start);
+                if let Err(error) = &reserved {
+                    tracing::debug!(%error, "failed to preallocate segment space");
+                }
+                Ok(Outcome::Reserved(reserved.is_ok()))
+            })
+        } else {
+            return None;
+        };
+        self.writer.reservation.is_busy = true;
+        Some(LogIo::Job(job))
+    }
+}
+
+/// Direct writes. They start in a synced segment and end with a truncation of its spare space, so
+/// no write to the page cache overlaps them.
+impl Log {
+    /// Lets writes bypass the page cache while their mean size is at least `bytes_min`. The shell
+    /// must then call [`Log::next_direct_write`].
+    pub fn use_direct_writes(&mut self, budget: Arc<dyn IoBudget>, bytes_min: usize) {
+        if self.tracker.is_some() {
+            self.writer.use_direct_writes(budget, bytes_min);
+        }
+    }
+
+    fn start_direct_writes(&mut self) -> Option<LogIo> {
+        if self.flushed < self.written || self.syncing.is_some() || self.writer.reservation.is_busy
+        {
+            self.want_sync(self.written);
+            return None;
+        }
+        let Some(space) = self.writer.take_direct_space(self.config.segment_bytes) else {
+            return self.next_front();
+        };
+        self.set_overallocated(true);
+        let (files, offset) = (Arc::clone(&self.writing.1), self.written);
+        Some(self.front_job("direct", move || jobs::open_direct(&files, offset, space)))
+    }
+
+    fn set_overallocated(&mut self, is_overallocated: bool) {
+        if let Some(segment) = self.segment_mut(self.writing.0) {
+            (segment.reserved, segment.overallocated) = (0, is_overallocated);
+        }
+    }
+
+    /// Takes the outcome of the job of [`Self::start_direct_writes`].
+    pub(super) fn direct_opened(&mut self, opened: Option<Opened>) {
+        let Some(opened) = opened else { return self.writer.pause_direct_writes() };
+        // A reader gets these bytes from the tail or from the disk.
+        self.writing.1.edit_unverified(|it| it.insert(opened.end.position.into()..u64::MAX));
+        self.writer.start_direct(opened);
+    }
+
+    /// The job that returns the segment to the page cache, once its direct writes have completed.
+    pub(super) fn end_direct_writes(&mut self) -> Option<LogIo> {
+        let Opened { file, end, .. } = self.writer.end_direct()?;
+        let (size, path) = (u64::from(end.position), self.writing.1.path(LOG_SUFFIX));
+        self.set_overallocated(false);
+        self.writing.1.edit_unverified(|ranges| ranges.remove(&(size..u64::MAX)));
+        Some(self.front_job("trim", move || {
+            let trimmed = file.handle().set_len(size).and_then(|()| file.handle().sync_data());
+            trimmed.map(|()| Outcome::Settled).map_err(|it| failed("truncation of", &path, it))
+        }))
+    }
+
+    /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
+    /// [`Log::next_io`]. [`Log::written`] advances at once, and readers get the batches from memory.
+    pub fn next_direct_write(&mut self) -> Option<(u8, Op)> {
+        if !self.writer.is_direct() || self.dead.is_some() {
+            return None;
+        }
+        while self.writer.front == Front::Idle
+            && self.can_write_staged()
+            && self.strategy(0) == Strategy::Direct
+            && let Some(appended) = self.writer.queue_direct()
+        {
+            self.advance_written(appended);
+            if Protection::DirectAcknowledgement.is_disabled() {
+                self.writer.journaled.assume_durable(self.written);
+            }
+        }
+        self.writer.next_direct_write()
+    }
+
+    /// A direct write ended. [`Log::flushed`] moves over the appends that are complete.
+    ///
+    /// # Errors
+    /// As for [`Log::write_done`].
+    pub fn direct_write_done(
+        &mut self,
+        id: u8,
+        result: io::Result<()>,
+    ) -> Result<(), DirectoryFailed> {
+        let durable = self.writer.direct_write_done(self.writing.0, id, result.is_ok());
+        result.map_err(|cause| self.write_failed(cause))?;
+        if let Some(durable) = durable.filter(|_| self.dead.is_none()) {
+            self.advance_flushed(durable);
+        }
+        Ok(())
+    }
+}
+
+/// The log's side of the journal.
+impl Log {
+    /// Declares that the shell calls [`crate::journal::Journal::append`] after each write.
+    pub fn use_journal(&mut self) {
+        self.writer.journaled.is_enabled = self.tracker.is_some();
+    }
+
+    fn is_journaling(&self) -> bool {
+        self.writer.journaled.is_enabled && self.config.durability == Durability::Fsync
+    }
+
+    /// The offset after the last record that survives a power loss, in a segment or the journal.
+    #[must_use]
+    pub fn durable(&self) -> Offset {
+        self.flushed.max(self.writer.journaled.end())
+    }
+
+    /// Ensures that [`Log::durable`] will reach what was just staged.
+    pub fn request_durability(&mut self) {
+        if !self.is_journaling() {
+            self.request_sync();
+        }
+    }
+
+    /// Syncs the segment if the log needs the journal. Call this before closing the log, too.
+    pub fn release_journal(&mut self) {
+        if self.writer.journaled.is_pinned() {
+            self.want_sync(self.written);
+        }
+    }
+
+    /// The job that releases the journal for a log that went offline. No work may be in flight.
+    pub fn last_sync(&mut self) -> Option<LogJob> {
+        self.writer.journaled.cancel();
+        let is_needed = self.writer.journaled.is_pinned() || self.writer.unwritten().is_some();
+        let tracker = self.tracker.clone().filter(|_| is_needed)?;
+        let (write, pins) = (self.take_unwritten(), self.writer.journaled.take_pins());
+        let (files, flushed) = (self.writing.1.clone(), self.written);
+        Some(LogJob::new("last sync", Slot::Back, move || {
+            write.map_or(Ok(()), |write| write())?;
+            files.sync().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
+            tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
+            pins.for_each(Pin::release);
+            Ok(Outcome::Settled)
+        }))
+    }
+
+    /// The entry, the batches and the size of the write that has just completed.
+    pub(crate) fn completed_write(&self) -> Option<(Entry, &[Bytes], u32)> {
+        let (write, batches) = self.writer.journaled.completed(self.written)?;
+        let tracker = self.tracker.as_ref()?;
+        let (topic_id, generation) = tracker.offsets.identity();
+        let (partition, position) = (tracker.home.partition.partition, write.position);
+        let (durable, segment) = (self.durable(), self.writing.0);
+        let entry = Entry { topic_id, partition, generation, durable, segment, position };
+        Some((entry, batches, write.bytes))
+    }
+
+    pub(crate) fn prefers_own_sync(&self) -> bool {
+        self.writer.journaled.completed(self.written).is_some_and(|(write, _)| write.is_large)
+    }
+
+    pub(crate) fn bypass_journal(&mut self) {
+        self.writer.journaled.add_pending(None, self.written, self.syncing);
+        self.want_sync(self.written);
+    }
+
+    /// The completed write is in this frame. Returns whether it is the log's first entry there.
+    pub(crate) fn journaled(&mut self, frame: u64, pin: impl FnOnce() -> Pin) -> bool {
+        self.writer.journaled.pin(self.written, self.syncing, pin);
+        self.writer.journaled.add_pending(Some(frame), self.written, self.syncing)
+    }
+
+    pub(crate) fn frames_durable(&mut self, before: u64) {
+        self.writer.journaled.set_durable_frames(before);
+        self.advance_durable();
+    }
+
+    /// Call after a frame became durable or the segment was synced.
+    pub(super) fn advance_durable(&mut self) {
+        let durable = self.writer.journaled.advance(self.flushed);
+        if let (Some(tracker), None, true) = (&self.tracker, self.cut, durable > self.flushed) {
+            tracker.offsets.set_journaled(durable);
+        }
+    }
+}
