@@ -132,6 +132,20 @@ bench-compaction:
 	$(CARGO) build --release --locked -p broker --bin kelda
 	KAFKA_HEAP_OPTS="-Xmx1G -Xms1G" $(CARGO) run --release --locked -p integration --bin compaction
 
+# Large batches and cold reads, against Apache Kafka and the release BENCH_BEFORE: docs/bench/store.md.
+.PHONY: bench-store
+BENCH_BEFORE ?= $(BUILD_DIR)/released/26cfba5/optimized/kelda
+bench-store: setup-faults setup-clients $(BENCH_BEFORE)
+	$(CARGO) build --release --locked -p broker -p integration --bin kelda --bin bench
+	"$(BUILD_DIR)/release/bench" --before "$(BENCH_BEFORE)" $(BENCH)
+
+$(BUILD_DIR)/released/%/optimized/kelda:
+	mkdir -p $(@D)/source
+	git archive $* | tar -x -C $(@D)/source
+	cd $(@D)/source && $(CARGO) build --release --locked -p broker --bin kelda --target-dir target
+	mv $(@D)/source/target/release/kelda $@
+	rm -rf $(@D)/source
+
 # The cost of each operation as the cluster grows: docs/bench/growth.md. GROWTH=NAME,... selects rows.
 .PHONY: bench-growth
 bench-growth: $(if $(KELDA_BIN),,build) setup-faults setup-clients

@@ -20,7 +20,7 @@ use crate::produce::PACED;
 const TOPIC: &str = "cold";
 
 /// Reads a partition from its start to its end. Returns the bytes of its batches.
-fn consume(bootstrap: &str, partition: i32) -> Result<usize> {
+pub(crate) fn consume(bootstrap: &str, partition: i32) -> Result<usize> {
     let (mut client, mut offset, mut bytes) = (Client::connect(bootstrap)?, 0, 0);
     loop {
         let fetched = client.fetch(TOPIC, partition, offset);
@@ -59,7 +59,7 @@ fn send_file(path: &PathBuf, cpu: &Mutex<Duration>) -> Result<usize> {
 }
 
 /// Evicts the segments and runs one reader for each. Returns megabytes and seconds.
-fn read_cold(
+pub(crate) fn read_cold(
     segments: &[PathBuf],
     read: impl Fn(i32, &PathBuf) -> Result<usize> + Copy + Send,
 ) -> Result<(f64, f64)> {

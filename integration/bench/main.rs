@@ -9,6 +9,7 @@
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
 //!   report.rs   docs/bench/README.md and results.json      plot.rs   the picture
+//!   store/      `make bench-store`, which `--before` selects
 //! ```
 //!
 //! Rounds are interleaved: each round runs every broker once through all loads, in turn, so that what changes on the
@@ -30,6 +31,7 @@ mod produce;
 mod report;
 mod security;
 mod stock;
+mod store;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,6 +51,8 @@ struct Options {
     once: Vec<String>,
     is_first_round: bool,
     kelda: PathBuf,
+    /// An earlier release to compare with.
+    before: Option<PathBuf>,
     port: u16,
     out: PathBuf,
     scratch: PathBuf,
@@ -56,7 +60,7 @@ struct Options {
 
 const USAGE: &str =
     "usage: bench [--quick] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
-             [--once NAME,...] [--kelda BINARY] [--port N] [--out DIR] [--scratch DIR]";
+             [--once NAME,...] [--kelda BINARY] [--before BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
     fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<Self> {
@@ -68,6 +72,7 @@ impl Options {
             once: Vec::new(),
             is_first_round: true,
             kelda: std::env::current_exe()?.with_file_name("kelda"),
+            before: None,
             port: 29_092,
             out: PathBuf::from("docs/bench"),
             scratch: std::env::temp_dir().join(format!("kelda-bench-{}", std::process::id())),
@@ -88,6 +93,7 @@ impl Options {
                 "--loads" => options.loads = Some(value.split(',').map(str::to_owned).collect()),
                 "--once" => options.once = value.split(',').map(str::to_owned).collect(),
                 "--kelda" => options.kelda = value.into(),
+                "--before" => options.before = Some(value.into()),
                 "--port" => options.port = value.parse()?,
                 "--out" => options.out = value.into(),
                 "--scratch" => options.scratch = value.into(),
@@ -95,7 +101,13 @@ impl Options {
             }
         }
         if options.rounds == 0 {
-            options.rounds = if options.is_quick { 1 } else { 3 };
+            options.rounds = if options.is_quick {
+                1
+            } else if options.before.is_some() {
+                10
+            } else {
+                3
+            };
         }
         Ok(options)
     }
@@ -122,7 +134,7 @@ fn main() -> anyhow::Result<()> {
         );
     }
     std::fs::create_dir_all(&options.scratch)?;
-    let ended = run(&options);
+    let ended = if options.before.is_some() { store::run(&options) } else { run(&options) };
     let _ = std::fs::remove_dir_all(&options.scratch);
     ended
 }

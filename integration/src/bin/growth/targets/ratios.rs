@@ -13,13 +13,20 @@ use crate::partitions::{self, TOPIC_MAX};
 use crate::rig::Rig;
 use crate::sampler::{Effort, Sampler};
 
-/// The count for one record through a fetch session of this many partitions.
+/// The mean count for one record through a fetch session of this many partitions.
 fn through_session(cores: i32, size: i32, count: Count) -> Result<f64> {
     let mut rig = Rig::start(1, cores, usual_history())?;
     rig.idle = partitions::create(&rig.router, size - 1, TOPIC_MAX, &[&[1]])?;
     partitions::end_offsets(&mut rig.connect()?, &rig.idle)?;
     let mut sampler = Sampler::new(rig.meter(), Effort::TARGET)?;
-    Ok(records::fetch_tail(&mut rig, &mut sampler)?[&count])
+    // Connections go to the cores in turn, and one on the partition's core saves hops. Each round
+    // takes three connections, so four rounds cover every placement on four cores.
+    let (rounds, mut total) = (cores.min(4), 0.0);
+    for _ in 0..rounds {
+        total += records::fetch_tail(&mut rig, &mut sampler)?[&count];
+        rig.connect()?.try_metadata(12, &[])?;
+    }
+    Ok(total / f64::from(rounds))
 }
 
 pub(super) fn session(options: &Options) -> Result<Vec<Measured>> {
