@@ -5,6 +5,7 @@
 
 mod active;
 pub mod append_queue;
+mod disk_reads;
 pub mod each_partition;
 mod first_sequences;
 mod io_budget;
@@ -310,7 +311,7 @@ pub struct Partitions {
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,
-    pub(crate) reads: reader::Reads,
+    pub(crate) reads: disk_reads::DiskReads,
 }
 
 impl Partitions {

@@ -1,20 +1,16 @@
 //! Reads a partition of this core. The disk engine reads the records that are not in memory, the
 //! pool loads anything else, and the read is retried.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use protocol_compat::ErrorCode;
-use storage::disk::{Completion, Done, File, Ticket};
-use storage::log::{Log, LogSlice, PendingRead, ReadError};
-use tokio::sync::Notify;
+use storage::disk::File;
+use storage::log::{Log, LogSlice, ReadError};
 
 use super::Partition;
 use super::read_error::{report, report_io};
 use crate::core::Core;
-use crate::health::watchdog::DiskActivity;
 
 /// A smaller slice is assumed to be in the page cache, as that of a consumer at the tail always is.
 const PROBE_BYTES_MIN: u32 = 32 << 10;
@@ -22,63 +18,6 @@ const PROBE_BYTES_MIN: u32 = 32 << 10;
 /// After so many reads of the engine the pool takes over, so that competing readers cannot keep
 /// each other from ending.
 const ENGINE_WAITS_MAX: usize = 64;
-/// The bit that marks the tickets of reads.
-const READ: u64 = 1 << 63;
-
-#[derive(Debug)]
-struct InFlight {
-    partition: Weak<Partition>,
-    read: PendingRead,
-    disk: Arc<DiskActivity>,
-    done: Rc<Notify>,
-}
-
-/// The reads of a core's disk engine. They can outlive their partitions.
-#[derive(Debug, Default)]
-pub(crate) struct Reads {
-    count: Cell<u64>,
-    in_flight: RefCell<BTreeMap<Ticket, InFlight>>,
-}
-
-impl Reads {
-    /// Starts the reads that the partition's log has planned.
-    pub(crate) fn start(&self, core: &Core, partition: &Rc<Partition>) {
-        while let Some((read, op)) = partition.replica.borrow_mut().log_mut().next_read() {
-            let ticket = Ticket(READ | self.count.replace(self.count.get() + 1));
-            let (disk, done) = (Arc::clone(partition.activity(core)), partition.read_done());
-            disk.bulk.start();
-            let read = InFlight { partition: Rc::downgrade(partition), read, disk, done };
-            self.in_flight.borrow_mut().insert(ticket, read);
-            core.submit(ticket, op);
-            // Ticks release the memory once the reader has gone.
-            core.partitions.activate(partition);
-            core.turn.wake();
-        }
-    }
-
-    /// Takes the completion of a read, or gives back the completion of another operation.
-    pub(crate) fn io_done(&self, core: &Core, completion: Completion) -> Option<Completion> {
-        let in_flight = self.in_flight.borrow_mut().remove(&completion.ticket);
-        let Some(InFlight { partition, read, disk, done }) = in_flight else {
-            return Some(completion);
-        };
-        disk.bulk.complete();
-        if let Ok(Done::Read(bytes)) = &completion.result {
-            core.shared.metrics.cold_read_bytes.inc_by(bytes.len() as u64);
-        }
-        if let Some(partition) = partition.upgrade() {
-            partition.replica.borrow_mut().log_mut().read_done(read, completion.result);
-        }
-        done.notify_waiters();
-        None
-    }
-}
-
-impl Partition {
-    fn read_done(&self) -> Rc<Notify> {
-        Rc::clone(self.read_done.get_or_init(Rc::default))
-    }
-}
 
 /// Calls `attempt` until it no longer needs the disk. Damage takes the replica offline.
 ///

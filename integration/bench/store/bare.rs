@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use bytes::Bytes;
 use protocol_compat::batch::crc32c;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -28,7 +29,7 @@ const FILE_BYTES: u64 = 512 << 20;
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The load has 64 MiB in each partition.
 const CACHED_RESPONSES: u64 = 62;
-const READS_AHEAD: u64 = 4;
+const READS_AHEAD: u64 = 2;
 const TLS_RECORD_BYTES: usize = 16 << 10;
 const TAG_BYTES: usize = 16;
 
@@ -203,7 +204,7 @@ pub(super) fn fetch_cold(path: &Path) -> Result<usize> {
 pub(super) fn fetch_encrypted(path: &Path, time: Duration) -> Result<usize> {
     const RECORD: usize = TLS_RECORD_BYTES + TAG_BYTES;
     let key =
-        LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &[1; 16]).map_err(|_| anyhow!("no key"))?);
+        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &[1; 32]).map_err(|_| anyhow!("no key"))?);
     let nonce = || Nonce::assume_unique_for_key([0; 12]);
     let (file, start, mut step) =
         (PlainFs.open(path, OpenMode::Read)?, Instant::now(), vec![0; 8 * RECORD]);
@@ -234,6 +235,8 @@ fn serve(
     check: impl Fn(&mut [u8]) -> Result<()> + Send,
     mut respond: impl FnMut(&mut TcpStream, u64) -> Result<bool>,
 ) -> Result<usize> {
+    // The servers of both consumers take turns, as on the one core of a broker with two CPUs.
+    static CORE: Mutex<()> = Mutex::new(());
     let (mut consumer, mut socket) = pair()?;
     thread::scope(|scope| {
         let reader = scope.spawn(client(move || {
@@ -246,7 +249,11 @@ fn serve(
             Ok(bytes)
         }));
         let mut number = 0;
-        while socket.read_exact(&mut [0]).is_ok() && respond(&mut socket, number)? {
+        while socket.read_exact(&mut [0]).is_ok() {
+            let _core = CORE.lock().map_err(|_| anyhow!("a server panicked"))?;
+            if !respond(&mut socket, number)? {
+                break;
+            }
             number += 1;
         }
         drop(socket);

@@ -255,9 +255,9 @@ fn tls(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     contest.interleave(load.name, (ALL_ENTRANTS, options.rounds), |entrant| {
         let Some(entrant) = entrant else {
             return throughput(|| {
-                let serve = || bare::fetch_encrypted(&files[0], WINDOW);
+                let serve = |at: usize| bare::fetch_encrypted(&files[at], WINDOW);
                 let (one, other) = thread::scope(|scope| {
-                    let (other, one) = (scope.spawn(serve), serve());
+                    let (other, one) = (scope.spawn(move || serve(0)), serve(1));
                     anyhow::Ok((one?, other.join().map_err(|_| anyhow!("a server panicked"))??))
                 })?;
                 Ok(((one + other) as f64 / 1e6, WINDOW.as_secs_f64()))
@@ -304,7 +304,7 @@ fn lagging(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
     contest.each("topic create lagging -p 6 --config file.delete.delay.ms=0")?;
     contest.interleave(
         load.name,
-        (&[BEFORE, RING], contest.options.rounds.div_ceil(3)),
+        (&[BEFORE, RING], contest.options.rounds.div_ceil(3).max(2)),
         |entrant| {
             let entrant = entrant.context("no broker")?;
             let consumer = Consumer::at_end(&entrant.bootstrap(), load.name, 6)?;

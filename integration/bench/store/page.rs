@@ -55,6 +55,7 @@ fn rows(results: &Results, load: &loads::Load) -> Result<String> {
         let Some(row) = results.get(&format!("{}.{measure}", load.name)) else { continue };
         let cell = |of: &str, to: &str, shown: &str| {
             let (of, to, shown) = (row.get(of)?, row.get(to)?, median(row.get(shown)?));
+            of.get(1)?;
             let [mean, low, high] = if is_more_better { ratio(of, to) } else { ratio(to, of) };
             Some(format!("**{mean:.2}** ({low:.2}–{high:.2}); {shown}"))
         };

@@ -12,6 +12,7 @@ pub(crate) mod aligned;
 mod cachestat;
 pub(crate) mod empty;
 mod eventfd;
+pub(crate) mod huge;
 mod lent;
 pub(crate) mod open_files;
 pub(crate) mod overlay;

@@ -18,14 +18,14 @@ use super::pieces::{IoBudget, MemoryCharge, MemoryUse, Pieces, Position, charged
 use super::verify::Extent;
 use crate::disk::open_files::DirectFile;
 use crate::disk::overlay::index;
-use crate::disk::{Done, Op};
+use crate::disk::{Done, Op, aligned, huge};
 use crate::format::journal::BLOCK;
 use crate::format::manifest::{Checksum, HeaderRules};
 
 const SCANS_MAX: usize = 4;
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// The most that is read ahead of a reader, and the most that one request may ask for.
-const AHEAD_BYTES_MAX: u64 = 4 << 20;
+const AHEAD_BYTES_MAX: u64 = 3 << 20;
 const WANTED_BYTES_MAX: u64 = 16 << 20;
 /// A scan remembers batch boundaries at this distance, so that slices can end at them.
 const BOUNDARY_DISTANCE: u64 = 4 << 10;
@@ -96,12 +96,16 @@ impl ReadAhead {
     }
 
     pub(super) fn tick(&mut self) {
+        if self.scans.is_empty() {
+            return;
+        }
         self.scans.retain_mut(|scan| {
             scan.idle_ticks = scan.idle_ticks.saturating_add(1);
             scan.idle_ticks <= IDLE_TICKS_MAX
         });
         if self.scans.is_empty() {
             self.clear();
+            huge::release_spare();
         }
     }
 
@@ -195,7 +199,8 @@ impl ReadAhead {
             let (position, len) =
                 (scan.requested_end, (end - scan.requested_end).min(READ_BYTES_MAX));
             let Some(file) = scan.files.log() else { return };
-            let memory = self.budget.take_memory(MemoryUse::ReadAhead, index(len) + BLOCK);
+            let memory =
+                self.budget.take_memory(MemoryUse::ReadAhead, aligned::memory_for(index(len)));
             let Some(charge) = memory else { return };
             let is_cached = || file.is_cached(position, u32::try_from(len).unwrap_or(u32::MAX));
             let direct = scan.direct.as_ref().filter(|_| !is_cached()).map(DirectFile::handle);

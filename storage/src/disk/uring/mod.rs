@@ -383,7 +383,7 @@ impl Running {
             Work::Read(transfer) => {
                 let (buf, pos) = transfer.rest();
                 let len = u32::try_from(buf.len()).expect("at most TRANSFER_BYTES_MAX");
-                opcode::Read::new(fd, buf.as_mut_ptr().cast(), len).offset(pos).build()
+                opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(pos).build()
             }
         })
     }
@@ -407,8 +407,7 @@ impl Work {
         match self {
             Self::Write(transfer) => transfer.take(result),
             Self::Sync => take_sync(result),
-            // SAFETY: the result is the kernel's, for the read into this transfer's rest.
-            Self::Read(transfer) => unsafe { transfer.take(result) },
+            Self::Read(transfer) => transfer.take(result),
         }
     }
 }

@@ -1,11 +1,10 @@
 //! The pure part of operations: buffers, how far a transfer has come, and what each result means.
 
 use std::io;
-use std::mem::MaybeUninit;
 
 use bytes::Bytes;
 
-use crate::disk::aligned;
+use crate::disk::aligned::Buffer;
 use crate::disk::plain::IOV_MAX;
 use crate::format::journal::BLOCK;
 
@@ -103,13 +102,11 @@ impl WriteTransfer {
     }
 }
 
-/// A read into an owned, aligned buffer, which is not zeroed first.
+/// A read into an owned buffer.
 #[derive(Debug)]
 pub(super) struct ReadTransfer {
-    /// Padding up to `start`, and then what has been read.
-    buf: Vec<u8>,
-    start: usize,
-    len: usize,
+    buf: Buffer,
+    filled: usize,
     pos: u64,
     /// The read bypasses the page cache, so a partial block is the end of the file.
     is_direct: bool,
@@ -118,37 +115,26 @@ pub(super) struct ReadTransfer {
 
 impl ReadTransfer {
     pub(super) fn new(pos: u64, len: usize, is_direct: bool) -> Self {
-        let (buf, start) = aligned::allocate(len);
-        Self { buf, start, len, pos, is_direct, tries: 0 }
-    }
-
-    fn filled(&self) -> usize {
-        self.buf.len() - self.start
+        Self { buf: Buffer::new(len), filled: 0, pos, is_direct, tries: 0 }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.filled() == self.len || (self.is_direct && !self.filled().is_multiple_of(BLOCK))
+        self.filled == self.buf.len() || (self.is_direct && !self.filled.is_multiple_of(BLOCK))
     }
 
     /// What is still to be filled, and its place in the file.
-    pub(super) fn rest(&mut self) -> (&mut [MaybeUninit<u8>], u64) {
-        let (filled, left) = (self.filled(), self.len - self.filled());
-        let rest = &mut self.buf.spare_capacity_mut()[..left.min(TRANSFER_BYTES_MAX)];
-        (rest, self.pos + filled as u64)
+    pub(super) fn rest(&mut self) -> (&mut [u8], u64) {
+        let end = self.buf.len().min(self.filled + TRANSFER_BYTES_MAX);
+        (&mut self.buf.bytes()[self.filled..end], self.pos + self.filled as u64)
     }
 
     /// Takes a result of the kernel; 0 is the end of the file.
-    ///
-    /// # Safety
-    /// A positive `result` is the number of bytes that were stored at the start of [`Self::rest`].
-    pub(super) unsafe fn take(&mut self, result: i32) -> Step {
+    pub(super) fn take(&mut self, result: i32) -> Step {
         match usize::try_from(result) {
             Ok(0) => Step::Done,
             Ok(count) => {
                 self.tries = 0;
-                let count = count.min(self.rest().0.len());
-                // SAFETY: these bytes are within the capacity, and the caller vouches for them.
-                unsafe { self.buf.set_len(self.buf.len() + count) };
+                self.filled = self.buf.len().min(self.filled + count);
                 if self.is_done() { Step::Done } else { Step::Again }
             }
             Err(_) => again_or_failed(result, &mut self.tries),
@@ -156,7 +142,7 @@ impl ReadTransfer {
     }
 
     pub(super) fn into_bytes(self) -> Bytes {
-        Bytes::from(self.buf).slice(self.start..)
+        self.buf.freeze(self.filled)
     }
 }
 
@@ -218,17 +204,10 @@ mod tests {
         assert!(matches!(transfer.take(0), Step::Failed(_)));
     }
 
-    fn complete(transfer: &mut ReadTransfer, result: i32) -> Step {
-        transfer.rest().0.fill(MaybeUninit::new(7));
-        // SAFETY: all of the rest has been filled.
-        unsafe { transfer.take(result) }
-    }
-
     #[test]
     fn refusals_without_end_end() {
         let mut transfer = ReadTransfer::new(0, 5, false);
-        let refused =
-            (0..1000).take_while(|_| matches!(complete(&mut transfer, -libc::EAGAIN), Step::Again));
+        let refused = (0..1000).take_while(|_| matches!(transfer.take(-libc::EAGAIN), Step::Again));
         assert!(refused.count() < 1000);
     }
 
@@ -243,14 +222,14 @@ mod tests {
     #[test]
     fn a_read_ends_at_the_end_of_the_file() {
         let mut transfer = ReadTransfer::new(100, 10, false);
-        assert!(matches!(complete(&mut transfer, 4), Step::Again));
+        assert!(matches!(transfer.take(4), Step::Again));
         assert_eq!(transfer.rest().1, 104);
         assert_eq!(transfer.rest().0.len(), 6);
-        assert!(matches!(complete(&mut transfer, 0), Step::Done));
+        assert!(matches!(transfer.take(0), Step::Done));
         assert_eq!(transfer.into_bytes().len(), 4);
         let mut direct = ReadTransfer::new(0, 3 * BLOCK, true);
-        assert!(matches!(complete(&mut direct, 4096), Step::Again));
-        assert!(matches!(complete(&mut direct, 5), Step::Done));
+        assert!(matches!(direct.take(4096), Step::Again));
+        assert!(matches!(direct.take(5), Step::Done));
     }
 
     proptest! {

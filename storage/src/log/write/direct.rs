@@ -89,8 +89,8 @@ impl Direct {
     }
 
     /// The memory that an append of `bytes` takes.
-    pub(super) fn memory_for(bytes: usize) -> usize {
-        bytes + 3 * BLOCK
+    pub(super) fn memory_for(&self, bytes: usize) -> usize {
+        aligned::memory_for((self.segment.partial_block.len() + bytes).next_multiple_of(BLOCK))
     }
 
     /// Queues the writes of an append. Returns its batches, in the memory of those writes.

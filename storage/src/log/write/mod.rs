@@ -338,7 +338,7 @@ impl Writer {
         {
             return None;
         }
-        let bytes = Direct::memory_for(next.bytes);
+        let bytes = direct.memory_for(next.bytes);
         let Some(charge) = budget.take_memory(MemoryUse::Tail, bytes).or_else(|| {
             self.drop_tail(segment);
             budget.take_memory(MemoryUse::Tail, bytes)
