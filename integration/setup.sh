@@ -125,6 +125,7 @@ for group in "$@"; do
       # Only root can use these; the tests that need them are skipped for other users.
       if [ "$EUID" -eq 0 ]; then
         need mkfs.ext4 e2fsprogs
+        need mkfs.xfs xfsprogs
         need losetup mount
         need ip iproute2
         need iptables iptables

@@ -72,9 +72,23 @@ const MODULES: &str = "cli server api authorization metrics cluster share produc
 /// The composition root, the crate roots and the released paths may import any module.
 const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 
-/// The module path and the code of each file in `broker/src`, without tests and comments.
-fn broker_modules() -> Vec<(Vec<String>, String)> {
-    let root = repository().join("broker/src");
+/// The same order for `storage` and `controller`, and the imports against it that remain.
+const STORAGE: [&str; 2] = [
+    "copy dirs journal log set_aside checkpointer unsynced_topics durable_offsets small_files unreadable \
+        failure disk format mutation",
+    "checkpointer>log journal>dirs log>dirs log>journal set_aside>dirs set_aside>log",
+];
+const CONTROLLER: [&str; 2] = [
+    "repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \
+        decide log_report history config_defs image acl records token scram clock error",
+    "acl>image bootstrap>controller controller>requests core>controller core>driver decide>mixed \
+        identity>bootstrap log_report>decide mixed>MetadataImage mixed>Timeouts peers>bootstrap \
+        raft>MetadataImage raft>Timeouts raft>bootstrap raft>controller raft>driver raft>peers",
+];
+
+/// The module path and the code of each file in a crate's `src`, without tests and comments.
+fn modules_of(name: &str) -> Vec<(Vec<String>, String)> {
+    let root = repository().join(name).join("src");
     let modules = tracked(&["rs"]).into_iter().filter_map(|file| {
         let path = file.strip_prefix(&root).ok()?.with_extension("");
         let path: Vec<_> =
@@ -82,8 +96,10 @@ fn broker_modules() -> Vec<(Vec<String>, String)> {
         let text = read(&file);
         let lines = text.split("\nmod tests {").next()?.lines();
         let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
-        (!path.iter().any(|part| ["sim", "tests", "testkit"].contains(&&**part)))
-            .then_some((path, code))
+        (!path
+            .iter()
+            .any(|part| ["sim", "suite", "testkit"].contains(&&**part) || part.ends_with("tests")))
+        .then_some((path, code))
     });
     modules.collect()
 }
@@ -115,25 +131,47 @@ fn modules_depend_downwards_only() {
     let sample =
         imported("use crate::{a::{x, y}, b}; super::super::c::f(super::z, crate::d::E)", 2);
     assert_eq!(Vec::from_iter(sample), ["a", "b", "c", "d"]);
-    let mut wrong = Vec::new();
-    for (path, code) in broker_modules().into_iter().filter(|it| !ROOTS.contains(&&*it.0[0])) {
-        let allowed: Vec<_> = MODULES.split(' ').skip_while(|name| *name != path[0]).collect();
-        assert!(!allowed.is_empty(), "{} is missing from MODULES", path[0]);
-        for name in imported(&code, path.len()) {
-            // `sim` exists only in test builds.
-            if !allowed.contains(&&*name) && name != "core" && name != "sim" {
-                wrong.push(format!("{} imports {name}", path.join("::")));
-            }
-        }
+    // `sim` exists only in test builds.
+    let is_wrong = |it: &String| !it.ends_with(">core") && !it.ends_with(">sim");
+    let wrong = upward_imports("broker", MODULES, &ROOTS).into_iter().filter(is_wrong);
+    assert_eq!(Vec::from_iter(wrong), [""; 0]);
+    for (name, [order, exceptions]) in [("storage", STORAGE), ("controller", CONTROLLER)] {
+        let found = Vec::from_iter(upward_imports(name, order, &["lib"]));
+        assert_eq!(found.join(" "), exceptions, "an exception that is not needed must go");
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The imports of a crate that go against `order`, as `MODULE>IMPORTED`.
+fn upward_imports(name: &str, order: &str, roots: &[&str]) -> BTreeSet<String> {
+    let mut wrong = BTreeSet::new();
+    for (path, code) in modules_of(name).into_iter().filter(|it| !roots.contains(&&*it.0[0])) {
+        let allowed: Vec<_> = order.split(' ').skip_while(|name| *name != path[0]).collect();
+        assert!(!allowed.is_empty(), "{} is missing from the order of {name}", path[0]);
+        let upward = imported(&code, path.len()).into_iter().filter(|it| !allowed.contains(&&**it));
+        wrong.extend(upward.map(|imported| format!("{}>{imported}", path[0])));
+    }
+    wrong
+}
+
+#[test]
+fn the_writer_and_the_readers_of_a_segment_do_not_know_the_log() {
+    let parts = ["write", "pieces", "read_ahead", "segment_reader"];
+    let is_part =
+        |path: &[String]| path[0] == "log" && path.get(1).is_some_and(|it| parts.contains(&&**it));
+    let modules: Vec<_> =
+        modules_of("storage").into_iter().filter(|(path, _)| is_part(path)).collect();
+    assert!(modules.len() > parts.len());
+    for (path, code) in modules {
+        assert!(!code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Log"), "{path:?}");
+    }
 }
 
 #[test]
 fn only_the_transport_opens_and_splits_sockets() {
     let calls = ["TcpStream::connect", ".into_split()", "host::send("];
-    let users =
-        broker_modules().into_iter().filter(|(_, code)| calls.iter().any(|it| code.contains(it)));
+    let users = modules_of("broker")
+        .into_iter()
+        .filter(|(_, code)| calls.iter().any(|it| code.contains(it)));
     assert_eq!(users.map(|(path, _)| path.join("::")).collect::<Vec<_>>(), ["net::transport"]);
 }
 

@@ -47,6 +47,7 @@ pub struct Outcomes {
 
 /// Kills a broker `rounds` times; `seed` gives the moments. With a disk, its power is cut each time,
 /// just after a topic was recreated, and the broker restarts with another core count and journal size.
+/// About half of the rounds write every batch directly.
 ///
 /// # Errors
 /// The broker does not come back, or answers what it must not.
@@ -117,6 +118,8 @@ pub fn run(
                 broker.set("kelda.journal.bytes", &(1_u32 << random.u8(18..=24)).to_string());
             }
         }
+        let direct_from = if random.bool() { "1" } else { "0" };
+        broker.set("kelda.direct.io.min.bytes", direct_from);
         broker.clear_log();
         let begin = Instant::now();
         stop.store(true, Ordering::Relaxed);

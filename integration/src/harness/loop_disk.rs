@@ -1,4 +1,4 @@
-//! A disk of its own for a broker: an ext4 file system in a file, which can fill up, fail, and lose its power.
+//! A disk of its own for a broker: a file system in a file, by default ext4, which can fill up, fail, and lose its power.
 
 use std::fs;
 use std::os::fd::AsFd;
@@ -19,9 +19,24 @@ const SHUTDOWN: u32 = opcode::read::<u32>(b'X', 125);
 /// Nothing of the journal is written any more: what was not synced is gone, as after a power cut.
 const NO_LOG_FLUSH: u32 = 2;
 
+/// The file system of a [`LoopDisk`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FileSystem {
+    /// ext4.
+    Ext4,
+    /// XFS, of at least 300 MiB.
+    Xfs,
+    /// tmpfs, which has no image and no power to lose.
+    Tmpfs,
+    /// overlayfs over ext4, as in a container without a volume.
+    Overlay,
+}
+
 /// A mounted file system in a file. Unmounted when dropped.
 #[derive(Debug)]
 pub struct LoopDisk {
+    kind: FileSystem,
     image: PathBuf,
     mount: PathBuf,
     /// Has the image, and the mount where nobody says where that is to be.
@@ -46,7 +61,16 @@ impl LoopDisk {
     /// When a tool that makes or mounts file systems fails.
     #[must_use]
     pub fn new(mebibytes: u64) -> Option<Self> {
-        Self::make(mebibytes, None)
+        Self::of(FileSystem::Ext4, mebibytes)
+    }
+
+    /// As [`Self::new`], with this file system.
+    ///
+    /// # Panics
+    /// When a tool that makes or mounts file systems fails.
+    #[must_use]
+    pub fn of(kind: FileSystem, mebibytes: u64) -> Option<Self> {
+        Self::make(kind, mebibytes, None)
     }
 
     /// As [`Self::new`], mounted here.
@@ -55,12 +79,23 @@ impl LoopDisk {
     /// When a tool that makes or mounts file systems fails.
     #[must_use]
     pub fn at(mebibytes: u64, mount: PathBuf) -> Option<Self> {
-        Self::make(mebibytes, Some(mount))
+        Self::make(FileSystem::Ext4, mebibytes, Some(mount))
     }
 
-    fn make(mebibytes: u64, mount: Option<PathBuf>) -> Option<Self> {
+    fn make(kind: FileSystem, mebibytes: u64, mount: Option<PathBuf>) -> Option<Self> {
         if !root_can("unshare", &["--mount", "losetup", "--find"]) {
             skip("needs root and a loop device");
+            return None;
+        }
+        let module = match kind {
+            FileSystem::Xfs => "xfs",
+            FileSystem::Overlay => "overlay",
+            FileSystem::Ext4 | FileSystem::Tmpfs => "",
+        };
+        let is_built_in =
+            fs::read_to_string("/proc/filesystems").is_ok_and(|it| it.contains(module));
+        if !is_built_in && !root_can("modprobe", &[module]) {
+            skip(&format!("the kernel has no {module}"));
             return None;
         }
         let folder = TempDir::with_prefix("kelda-disk-").expect("a temporary folder");
@@ -68,9 +103,27 @@ impl LoopDisk {
         let mount = mount.unwrap_or_else(|| folder.path().join("mount"));
         fs::create_dir(&mount).expect("a folder");
         fs::File::create(&image).and_then(|file| file.set_len(mebibytes << 20)).expect("an image");
-        command("mkfs.ext4", &["-q", "-F", "-m", "0", text(&image)]);
-        let disk = Self { image, mount, _folder: folder };
+        let disk = Self { kind, image, mount, _folder: folder };
+        let (image, mount) = (text(&disk.image), text(&disk.mount));
+        match kind {
+            FileSystem::Tmpfs => {
+                command(
+                    "mount",
+                    &["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "none", mount],
+                );
+                return Some(disk);
+            }
+            FileSystem::Xfs => command("mkfs.xfs", &["-q", image]),
+            _ => command("mkfs.ext4", &["-q", "-F", "-m", "0", image]),
+        }
         disk.mount();
+        if kind == FileSystem::Overlay {
+            let layers = ["lowerdir", "upperdir", "workdir"].map(|name| {
+                fs::create_dir(disk.mount.join(name)).expect("a folder");
+                format!("{name}={mount}/{name}")
+            });
+            command("mount", &["-t", "overlay", "-o", &layers.join(","), "none", mount]);
+        }
         Some(disk)
     }
 
@@ -127,6 +180,17 @@ impl LoopDisk {
         }
     }
 
+    /// As [`Self::fill`], but leaves this many bytes.
+    ///
+    /// # Panics
+    /// When that cannot be.
+    pub fn fill_leaving(&self, bytes: u64) {
+        let file = fs::File::create(self.mount.join("filler")).expect("a file");
+        let space = rustix::fs::fstatvfs(&file).expect("the free space");
+        let size = space.f_bavail * space.f_frsize - bytes;
+        fallocate(&file, FallocateFlags::empty(), 0, size).expect("allocated");
+    }
+
     /// Ends what [`Self::fill`] did.
     ///
     /// # Panics
@@ -165,6 +229,8 @@ impl Drop for LoopDisk {
         // Nobody can be killed who waits for it.
         Command::new("fsfreeze").args(["--unfreeze", text(&self.mount)]).output().ok();
         // Also while a broker that is about to be killed still holds it.
-        Command::new("umount").args(["--lazy", text(&self.mount)]).status().ok();
+        for _ in 0..=u8::from(self.kind == FileSystem::Overlay) {
+            Command::new("umount").args(["--lazy", text(&self.mount)]).status().ok();
+        }
     }
 }

@@ -21,7 +21,7 @@ pub use broker::{Broker, Kind, kafka_script};
 pub use cluster::Cluster;
 pub use kafka_nodes::{Controllers, kafka_nodes};
 pub use kdc::Kdc;
-pub use loop_disk::LoopDisk;
+pub use loop_disk::{FileSystem, LoopDisk};
 pub use network::Network;
 pub use oidc::Oidc;
 pub use paths::{build_kelda, repository};

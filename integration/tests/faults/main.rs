@@ -7,6 +7,7 @@ mod disks;
 mod elections;
 mod exhaustion;
 mod file_kinds;
+mod file_systems;
 mod hostile_load;
 mod identity;
 mod kill_loop;

@@ -407,3 +407,22 @@ fn a_member_of_a_streams_group_goes_on_under_the_other_broker() {
     }
     broker.stop();
 }
+
+#[test]
+fn kafka_takes_over_segments_that_were_written_directly() {
+    let mut broker = Broker::start_kind(Kind::Kelda, &[("kelda.direct.io.min.bytes", "1")]);
+    let mut client = broker.connect();
+    let topic = create_topic_with(&mut client, "direct", 1, &[("segment.bytes", "1048576")]);
+    let values: Vec<String> =
+        (0..25).map(|number| format!("{number:07} ").repeat(12_501)).collect();
+    for value in &values {
+        assert_eq!(client.produce(&topic, 0, Batch::value(value).bytes()).error_code, 0);
+    }
+    broker.stop();
+    broker.become_kind(Kind::Kafka);
+    broker.start_again();
+    let mut client = broker.connect();
+    integration::wire::await_leaders(&mut client, &topic, 1);
+    assert!(client.read_committed(&topic, 0) == values, "Kafka serves other records");
+    assert!(!broker.has_logged("Found invalid messages") && !broker.has_logged("Corruption found"));
+}
