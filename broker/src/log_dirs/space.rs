@@ -10,6 +10,8 @@ use kelda_client::admin::low_space_mark;
 
 /// With less free space, logs do not buffer their writes.
 const BUFFERING_MIN: u64 = 256 << 20;
+/// One preallocation takes at most this fraction of the spare space.
+const PREALLOCATION_DIVISOR: u64 = 16;
 
 /// What is left in one log directory, as far as appends are concerned. Looked at by all cores, without a lock.
 #[derive(Debug)]
@@ -74,6 +76,17 @@ impl Space {
     /// Reserves space for background work that adds data, if [`Self::has_spare`].
     pub(crate) fn take_spare(&self, bytes: u64) -> bool {
         self.has_spare(bytes) && self.take_leaving(bytes, 0)
+    }
+
+    /// As [`Self::take_spare`], for space that appends will use. Producers keep most of what is left.
+    pub(crate) fn preallocate(&self, bytes: u64) -> bool {
+        self.has_spare(bytes.saturating_mul(PREALLOCATION_DIVISOR)) && self.take_leaving(bytes, 0)
+    }
+
+    /// Returns what appends took although they went into preallocated space.
+    pub(crate) fn refund(&self, bytes: u64) {
+        let add = |left: i64| Some(left.saturating_add_unsigned(bytes));
+        let _ = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// As [`Self::take_spare`], for bytes that are written much later.
@@ -194,5 +207,14 @@ mod tests {
         assert_eq!(space.refresh(disk(GIB, GIB / 10), None), Some(false));
         assert_eq!(space.refresh(disk(GIB, 0), Some(0)), None, "0 is no mark");
         assert!(space.take(1));
+    }
+
+    #[test]
+    fn appends_into_preallocated_space_count_once() {
+        let space = Space::default();
+        space.refresh(DiskSpace { total: 2000, usable: 1800 }, Some(100));
+        assert!(!space.preallocate(101) && space.preallocate(100) && space.take(100));
+        space.refund(100);
+        assert!(space.take(1600) && !space.take(1));
     }
 }

@@ -87,7 +87,9 @@ fn frame_length(length: i32) -> String {
     match other_protocol(length.to_be_bytes()) {
         Some(protocol) => format!("received {protocol} on a plaintext Kafka listener"),
         None => {
-            format!("invalid request size {length}: must be between 0 and socket.request.max.bytes")
+            format!(
+                "invalid request size {length}: must be between 0 and socket.request.max.bytes, and at most a fifth of kelda.memory.bytes if that is set"
+            )
         }
     }
 }

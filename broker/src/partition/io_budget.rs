@@ -28,7 +28,7 @@ impl IoBudget for Limits {
     }
 
     fn take_space(&self, bytes: u64) -> bool {
-        self.space.take_spare(bytes)
+        self.space.preallocate(bytes)
     }
 }
 

@@ -26,6 +26,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     let written = replica.log().written();
     core.journals.buffer(partition, replica.log_mut());
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
+    let size_bytes = replica.log().size_bytes();
     while let Some((id, op)) = replica.log_mut().next_direct_write() {
         if let Op::Write { chunks, .. } = &op {
             let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
@@ -34,6 +35,9 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         partition.in_flight.update(|count| count + 1);
         partition.activity(core).syncs.start();
         core.submit(ticket(id.into()), op);
+    }
+    if let direct_bytes @ 1.. = replica.log().size_bytes() - size_bytes {
+        partition.space.refund(direct_bytes);
     }
     while let Some(io) = replica.log_mut().next_io() {
         partition.in_flight.update(|count| count + 1);

@@ -240,9 +240,13 @@ fn serve(
     let (mut consumer, mut socket) = pair()?;
     thread::scope(|scope| {
         let reader = scope.spawn(client(move || {
-            let (mut response, mut bytes) = (vec![0; response_bytes], 0);
-            while consumer.write_all(&[0]).and_then(|()| consumer.read_exact(&mut response)).is_ok()
-            {
+            let mut bytes = 0;
+            while consumer.write_all(&[0]).is_ok() {
+                // The brokers' consumer allocates each response, too.
+                let mut response = vec![0; response_bytes];
+                if consumer.read_exact(&mut response).is_err() {
+                    break;
+                }
                 check(&mut response)?;
                 bytes += RESPONSE_BYTES;
             }

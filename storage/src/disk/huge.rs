@@ -33,6 +33,33 @@ unsafe impl Send for Mapping {}
 // SAFETY: as above.
 unsafe impl Sync for Mapping {}
 
+impl Mapping {
+    /// Backs the unused page at `offset` with a huge page, or with small ones if the kernel refuses.
+    ///
+    /// The broker disables huge pages for its process, because they would bloat its heap. They are
+    /// enabled for this one page fault, and the page stays huge afterwards.
+    fn fault_huge_page(&self, offset: usize) {
+        static SWITCH: Mutex<()> = Mutex::new(());
+        let _switch = SWITCH.lock().unwrap_or_else(PoisonError::into_inner);
+        let prctl = |option, value: libc::c_ulong| {
+            let unused: libc::c_ulong = 0;
+            // SAFETY: both options take numbers and touch no memory.
+            unsafe { libc::prctl(option, value, unused, unused, unused) }
+        };
+        let was_disabled =
+            prctl(libc::PR_GET_THP_DISABLE, 0) == 1 && prctl(libc::PR_SET_THP_DISABLE, 0) == 0;
+        // SAFETY: the page lies within the mapping, and no slot has it yet.
+        unsafe {
+            let page = self.0.as_ptr().add(offset);
+            libc::madvise(page.cast(), PAGE_BYTES, libc::MADV_HUGEPAGE);
+            page.write_volatile(0);
+        }
+        if was_disabled {
+            prctl(libc::PR_SET_THP_DISABLE, 1);
+        }
+    }
+}
+
 impl Drop for Mapping {
     fn drop(&mut self) {
         // SAFETY: this is the whole mapping, and every `Half` of it has been dropped.
@@ -63,10 +90,7 @@ impl Slot {
         let start = unsafe { libc::mmap(null_mut(), MAPPED_BYTES, access, flags, -1, 0) };
         let start = NonNull::new(start.cast::<u8>()).filter(|_| start != libc::MAP_FAILED)?;
         let (mapping, offset) = (Arc::new(Mapping(start)), start.align_offset(PAGE_BYTES));
-        // SAFETY: the page lies within the mapping. If the advice is refused, it has small pages.
-        unsafe {
-            libc::madvise(start.as_ptr().add(offset).cast(), PAGE_BYTES, libc::MADV_HUGEPAGE)
-        };
+        mapping.fault_huge_page(offset);
         drop(Self(Some(Half { mapping: Arc::clone(&mapping), offset: offset + SLOT_BYTES })));
         Some(Self(Some(Half { mapping, offset })))
     }

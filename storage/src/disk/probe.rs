@@ -120,15 +120,15 @@ impl fmt::Display for EngineReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.engine, &self.refusal) {
             ("uring", _) => {
-                f.write_str("io_uring engine: direct writes, syncs and cold reads on the ring")?
+                f.write_str("io_uring engine: syncs, cold reads and any direct writes on the ring")?
             }
             (_, None) => f.write_str(
-                "plain engine (by setting): direct writes, syncs and cold reads on threads",
+                "plain engine (by setting): syncs, cold reads and any direct writes on threads",
             )?,
             (_, Some(refusal)) => {
                 write!(
                     f,
-                    "plain engine, since {refusal}: direct writes, syncs and cold reads on threads"
+                    "plain engine, since {refusal}: syncs, cold reads and any direct writes on threads"
                 )?;
             }
         }

@@ -41,6 +41,8 @@ enum History {
     Unknown {
         rules: HeaderRules,
         end: (u64, Offset),
+        /// The last generation that the log directory has recorded, or 0.
+        generation: u64,
     },
 }
 
@@ -91,6 +93,7 @@ impl Target {
             History::Unknown {
                 rules: HeaderRules { epochs: copy, ..HeaderRules::default() },
                 end: (0, Offset(0)),
+                generation: recorded.map_or(0, |it| it.generation),
             }
         };
         let epochs = evidence.manifest.map(|manifest| manifest.rules.epochs);
@@ -132,7 +135,12 @@ impl Target {
             }
             History::Generation(generation) if *generation != entry.generation => return Ok(()),
             History::Generation(_) => self.durable = self.durable.max(entry.durable),
-            History::Unknown { rules, .. } if matches_epochs(rules, batches) => {}
+            History::Unknown { rules, generation, .. }
+                if matches_epochs(
+                    rules,
+                    batches,
+                    !is_later_generation(*generation, entry.generation),
+                ) => {}
             History::Unknown { .. } => {
                 return self.set_aside(fs, entry, batches, Reason::JournalConflict);
             }
@@ -158,7 +166,7 @@ impl Target {
         if found == batches {
             return Ok(());
         }
-        if let History::Unknown { rules, end } = &mut self.history {
+        if let History::Unknown { rules, end, .. } = &mut self.history {
             *end = intact_end(&*file, *end)?;
             let (end, next_offset) = *end;
             let equal = found.iter().zip(batches).take_while(|(a, b)| a == b).count();
@@ -347,10 +355,14 @@ pub(super) fn resume(
     Ok(restored_bytes)
 }
 
-/// An offset and a leader epoch identify a batch. Epochs below the log start are unknown.
-fn matches_epochs(rules: &HeaderRules, batches: &[u8]) -> bool {
+/// An offset and a leader epoch identify a batch. Epochs below the log start are unknown, and so
+/// are those since the last sync, unless a truncation has removed their batches.
+fn matches_epochs(rules: &HeaderRules, batches: &[u8], is_untruncated: bool) -> bool {
     BatchIter::new(batches).map_while(Result::ok).all(|batch| {
-        let epoch = rules.epoch_at(batch.header.last_offset());
-        epoch.is_none_or(|epoch| epoch == batch.header.partition_leader_epoch)
+        let (epoch, offset) = (batch.header.partition_leader_epoch, batch.header.base_offset);
+        let is_new =
+            rules.epochs.last().is_some_and(|it| it.epoch < epoch && it.start_offset <= offset);
+        (is_new && is_untruncated)
+            || rules.epoch_at(batch.header.last_offset()).is_none_or(|it| it == epoch)
     })
 }

@@ -99,8 +99,10 @@ impl ReadAhead {
         if self.scans.is_empty() {
             return;
         }
+        // A slow disk keeps a reader waiting, which is not idleness.
+        let are_started = self.unstarted.is_empty();
         self.scans.retain_mut(|scan| {
-            scan.idle_ticks = scan.idle_ticks.saturating_add(1);
+            scan.idle_ticks += u8::from(!(are_started && scan.is_reading()));
             scan.idle_ticks <= IDLE_TICKS_MAX
         });
         if self.scans.is_empty() {
@@ -140,6 +142,12 @@ impl ReadAhead {
                 && (scan.verified_end..=scan.requested_end).contains(&range.start)
                 && range.start < scan.extent.size.into()
         });
+        if continued.is_none() && self.scans.len() == SCANS_MAX {
+            let is_spare =
+                |it: &Scan| !it.is_reading() && (it.first_served.is_some() || it.idle_ticks > 0);
+            let Some(spare) = self.scans.iter().position(is_spare) else { return false };
+            self.scans.remove(spare);
+        }
         let mut scan = match continued {
             Some(at) => self.scans.remove(at),
             None => self.new_scan(files, extent, range.start, rules()),
@@ -149,11 +157,8 @@ impl ReadAhead {
         let wanted = (wanted + (wanted - range.start) / 16).max(scan.needed_end);
         scan.idle_ticks = 0;
         self.request(&mut scan, wanted);
-        let is_reading = !scan.has_failed && scan.reads.iter().any(|(_, bytes)| bytes.is_none());
+        let is_reading = scan.is_reading();
         if is_reading {
-            if self.scans.len() == SCANS_MAX {
-                self.scans.remove(0);
-            }
             self.scans.push(scan);
         }
         is_reading
@@ -263,6 +268,10 @@ impl ReadAhead {
 }
 
 impl Scan {
+    fn is_reading(&self) -> bool {
+        !self.has_failed && self.reads.iter().any(|(_, bytes)| bytes.is_none())
+    }
+
     /// The parts of a range, up to the first read that is in flight.
     fn parts(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> {
         let complete = self.reads.iter().map_while(|(start, it)| Some((*start, it.as_ref()?)));

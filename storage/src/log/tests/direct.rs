@@ -255,3 +255,24 @@ fn a_read_through_the_engine_serves_no_damaged_batch() {
         assert!(failure.damage().is_some(), "{failure}");
     }
 }
+
+#[test]
+fn readers_that_wait_for_a_slow_disk_keep_their_reads() {
+    for mut rig in rigs(1 << 30) {
+        rig.append(100);
+        rig.idle(2);
+        let read =
+            |rig: &mut Rig, from| rig.log.read(Offset(from), 1 << 19, rig.log.written(), true);
+        let started = [10, 25, 40, 55, 70, 85].map(|from| {
+            matches!(read(&mut rig, from), Err(ReadError::Cold(cold)) if rig.log.start_read(&cold))
+        });
+        assert_eq!(started, [true, true, true, true, false, false]);
+        let reads: Vec<_> = std::iter::from_fn(|| rig.log.next_read()).collect();
+        rig.idle(30);
+        for (pending, op) in reads {
+            let result = rig.complete(op).result;
+            rig.log.read_done(pending, result);
+        }
+        assert!([10, 25, 40, 55].into_iter().all(|from| read(&mut rig, from).is_ok()));
+    }
+}

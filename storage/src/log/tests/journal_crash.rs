@@ -540,6 +540,19 @@ fn a_new_leader_epoch_needs_no_sync_and_survives_any_crash() {
 }
 
 #[test]
+fn replay_restores_an_unsynced_leader_epoch_without_the_manifest() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.dir.checkpoints().write().expect("written");
+    process.world.expected[0].epoch = 7;
+    process.commit(2);
+    world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+    Harm::Remove.apply(&world.disk, format!("{DIR}/{MANIFEST}").as_ref());
+    world.start(1, 0).expect("started").check_segments();
+}
+
+#[test]
 fn replay_works_without_the_manifest() {
     let mut world = journaled_only();
     Harm::Remove.apply(&world.disk, format!("{DIR}/{MANIFEST}").as_ref());
