@@ -168,7 +168,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         let began = Instant::now();
         if contest.entrants.first().is_none_or(|it| it.brokers.len() != load.nodes) {
             contest.entrants.clear();
-            let start = |(at, (name, _)): &(u16, _)| Entrant::start(options, *at, name, load.nodes);
+            let start = |&(at, (name, _)): &(u16, _)| Entrant::start(options, at, name, load.nodes);
             contest.entrants = wanted.iter().map(start).collect::<Result<_>>()?;
         }
         (load.run)(&mut contest, load).context(load.name)?;
