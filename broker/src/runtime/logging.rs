@@ -99,6 +99,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("kelda_coordinator", "broker::coordinator"),
     ("kelda_sasl", "broker::security::sasl"),
     ("kelda_tools", "broker::cli"),
+    ("storage::log::writing", "storage::log::ahead"),
 ];
 
 /// Kafka's levels and ours.
