@@ -5,7 +5,7 @@ use super::*;
 
 /// [`Kind::Session`] gets 10,000 bytes of this budget.
 fn budget() -> Arc<Budget> {
-    Arc::new(Budget::new(111_112, true, usize::MAX))
+    Arc::new(Budget::new(100_000, true, usize::MAX))
 }
 
 fn poll<F: Future>(future: Pin<&mut F>) -> Option<F::Output> {
