@@ -317,6 +317,31 @@ const SMALL_LOGS_MAX: usize = 128;
 /// How many logs below the threshold are checkpointed at a time while the total is exceeded.
 const EXCESS_LOGS_MAX: usize = 1024;
 
+/// How fast a core's logs grow. A checkpoint costs as much CPU time as scanning a megabyte, so a
+/// load that is spread over many logs must not checkpoint each of them every second.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Load {
+    appended_bytes: u64,
+    allowed_bytes: u64,
+}
+
+impl Load {
+    /// The appends of so many calls may stay unscanned, up to this many bytes.
+    const CALLS: u64 = 20;
+    const BYTES_MAX: u64 = 2 << 30;
+
+    /// The load at the next call, given all bytes that were ever appended. It falls quickly, so
+    /// that an idle core is soon within [`Pace::total_bytes`] again.
+    #[must_use]
+    pub fn next(self, appended_bytes: u64) -> Self {
+        let recent = appended_bytes.saturating_sub(self.appended_bytes).saturating_mul(Self::CALLS);
+        Self {
+            appended_bytes,
+            allowed_bytes: recent.clamp(self.allowed_bytes / 4, Self::BYTES_MAX),
+        }
+    }
+}
+
 impl Default for Pace {
     fn default() -> Self {
         Self { total_bytes: 128 << 20, log_bytes_min: 4 << 20, idle_calls: 30 }
@@ -327,6 +352,16 @@ impl Pace {
     /// Asks the logs of a core for the checkpoints that are due; how many. Call about once a second with a counter of the
     /// calls.
     pub fn request<'a>(&self, call: u32, logs: impl Iterator<Item = &'a mut Log>) -> usize {
+        self.request_under_load(call, Load::default(), logs)
+    }
+
+    /// As [`Pace::request`], but small logs may together leave as much unscanned as the load allows.
+    pub fn request_under_load<'a>(
+        &self,
+        call: u32,
+        load: Load,
+        logs: impl Iterator<Item = &'a mut Log>,
+    ) -> usize {
         let logs = logs.map(|log| (log.unscanned_bytes(), log));
         let mut dirty: Vec<(u64, &mut Log)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);
@@ -335,7 +370,8 @@ impl Pace {
         let small = if call.is_multiple_of(self.idle_calls.max(1)) { SMALL_LOGS_MAX } else { 0 };
         let mut left: u64 = dirty.iter().map(|it| it.0).filter(|bytes| *bytes < threshold).sum();
         // Going well below the total leaves room for what arrives until the next call.
-        let target = if left > self.total_bytes { self.total_bytes / 2 } else { left };
+        let allowed = self.total_bytes.max(load.allowed_bytes);
+        let target = if left > allowed { allowed / 2 } else { left };
         if large + small == 0 && left == target {
             return 0;
         }
@@ -388,5 +424,15 @@ mod tests {
         assert_eq!(again.get(&partition(0)), Some(positions(3)));
         assert_eq!(again.get(&partition(1)), Some(positions(9)));
         assert_eq!(again.get(&partition(2)), None);
+    }
+
+    #[test]
+    fn a_load_allows_more_only_while_it_lasts() {
+        let mut load = Load::default();
+        let allowed_mb = [1, 201, 401, 401, 401].map(|appended_mb: u64| {
+            load = load.next(appended_mb << 20);
+            load.allowed_bytes >> 20
+        });
+        assert_eq!(allowed_mb, [20, 2048, 2048, 512, 128]);
     }
 }

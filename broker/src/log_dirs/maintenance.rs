@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol_compat::ids::TopicPartition;
-use storage::checkpointer::Pace;
+use storage::checkpointer::{Load, Pace};
 
 use super::Directory;
 use crate::core::Core;
 use crate::runtime::log_limiter::Quiet;
+use crate::runtime::stats::counters::Flow;
 
 /// How far the recorded durable offsets may lag behind the logs.
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,7 +29,7 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         .min(config.log_flush_offset_checkpoint_interval_ms)
         .min(config.log_flush_start_offset_checkpoint_interval_ms)
         .max(1000);
-    let mut since_write = 0;
+    let (mut since_write, mut loads) = (0, vec![Load::default(); core.shared.placement.count()]);
     for call in 1_u32.. {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if core.shared.is_stopping() {
@@ -36,8 +37,10 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         }
         let (directories, mark) = (Arc::clone(&core.shared.directories), config.low_space_bytes);
         let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
-        for owner in core.shared.placement.cores() {
-            let _ = core.on_core(owner, move |core| note_positions(core, call)).await;
+        for (owner, load) in core.shared.placement.cores().zip(&mut loads) {
+            let before = *load;
+            let noted = core.on_core(owner, move |core| note_positions(core, call, before)).await;
+            *load = noted.unwrap_or(before);
         }
         since_write += 1000;
         if since_write >= every {
@@ -51,10 +54,16 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
     }
 }
 
-fn note_positions(core: &Rc<Core>, call: u32) {
+fn note_positions(core: &Rc<Core>, call: u32, load: Load) -> Load {
+    let produced = core.counters.traffic.view()[Flow::BytesIn as usize];
+    let load = load.next(produced + core.counters.replication.bytes_in.get());
     let unscanned = core.partitions.unscanned();
     let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
-    Pace::default().request(call, replicas.iter_mut().map(|replica| replica.log_mut()));
+    Pace::default().request_under_load(
+        call,
+        load,
+        replicas.iter_mut().map(|replica| replica.log_mut()),
+    );
     for (partition, replica) in unscanned.iter().zip(replicas) {
         if !replica.log().is_idle() {
             core.partitions.mark_dirty(core, partition);
@@ -73,6 +82,7 @@ fn note_positions(core: &Rc<Core>, call: u32) {
             directory.log_dir.checkpoints().note(name, positions);
         }
     }
+    load
 }
 
 /// Lets recovery recognise the loss of records that are newer than the checkpoints.
