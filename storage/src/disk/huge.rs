@@ -12,7 +12,7 @@ pub(super) const SLOT_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 2 * SLOT_BYTES;
 /// A mapping has room to align its page. The rest of it is never touched.
 const MAPPED_BYTES: usize = 2 * PAGE_BYTES;
-const SPARE_SLOTS_MAX: usize = 8;
+const SPARE_SLOTS_MAX: usize = 16;
 
 static SPARE: Mutex<Vec<Half>> = Mutex::new(Vec::new());
 

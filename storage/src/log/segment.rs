@@ -54,17 +54,31 @@ pub(super) struct MemoryIndex {
 /// Of the entries that stand in the files one in so many stays in memory: a full segment of 1 GiB takes half a megabyte instead
 /// of seven, and a search reads up to 64 KiB of headers.
 const KEPT_OF_SAVED: usize = 16;
+/// So does an offset index entry this far from the last one that stays. A search would otherwise
+/// need a system call for each large batch.
+const KEPT_DISTANCE_BYTES: u32 = 48 << 10;
 
 /// Forgets most of the entries from `thinned` to `saved`, which are numbers in the files. The last stays: others must rise above it.
-fn thin<T>(entries: &mut Vec<T>, forgotten: &mut usize, thinned: &mut usize, saved: usize) {
+fn thin<T>(
+    entries: &mut Vec<T>,
+    forgotten: &mut usize,
+    thinned: &mut usize,
+    saved: usize,
+    position: fn(&T) -> u32,
+) {
     let (from, to) = (*thinned, saved.saturating_sub(*forgotten));
     if to < from + 2 * KEPT_OF_SAVED {
         return;
     }
     let before = entries.len();
-    let mut at = 0;
-    entries.retain(|_| {
-        let stays = at < from || at + 1 >= to || (at - from) % KEPT_OF_SAVED == 0;
+    let (mut at, mut kept) = (0, (0, 0));
+    entries.retain(|entry| {
+        let is_far = at - kept.0 >= KEPT_OF_SAVED
+            || position(entry).saturating_sub(kept.1) >= KEPT_DISTANCE_BYTES;
+        let stays = at <= from || at + 1 >= to || is_far;
+        if stays {
+            kept = (at, position(entry));
+        }
         at += 1;
         stays
     });
@@ -115,8 +129,10 @@ impl MemoryIndex {
     pub(super) fn saved(&mut self, entries: SavedEntries) {
         self.saved = entries;
         let (forgotten, thinned) = (&mut self.forgotten, &mut self.thinned);
-        thin(&mut self.points, &mut forgotten.points, &mut thinned.points, entries.points);
-        thin(&mut self.times, &mut forgotten.times, &mut thinned.times, entries.times);
+        thin(&mut self.points, &mut forgotten.points, &mut thinned.points, entries.points, |it| {
+            it.position
+        });
+        thin(&mut self.times, &mut forgotten.times, &mut thinned.times, entries.times, |_| 0);
     }
 
     /// The last point whose batch begins at or before a relative offset, as far as is known where it begins: points that
@@ -372,6 +388,15 @@ impl Segment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_entries_of_large_batches_stay_in_memory() {
+        for (distance, kept) in [(4096, 9), (30_000, 49), (55_000, 96)] {
+            let mut positions: Vec<u32> = (0..96).map(|at| at * distance).collect();
+            thin(&mut positions, &mut 0, &mut 0, 96, |it| *it);
+            assert_eq!(positions.len(), kept, "{distance}");
+        }
+    }
 
     #[test]
     fn saved_entries_are_mostly_forgotten_and_nothing_is_missed_for_it() {
