@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::harness::damage::files_in;
+use integration::harness::eventually;
 use integration::wire::unique;
 use serde_json::Value;
 
@@ -178,7 +179,7 @@ fn large(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
             throughput(|| bare::produce(&options.scratch, WINDOW, in_flight, (load.nodes, readers)))
         }
         Some(entrant) if has_consumer => {
-            let consumer = Consumer::at_end(&entrant.bootstrap(), load.name, 6)?;
+            let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
             throughput(|| Ok(beside(|| load.transfer(entrant), |it| consumer.follow(it))?.0))
         }
         Some(entrant) => throughput(|| load.transfer(entrant)),
@@ -307,7 +308,7 @@ fn lagging(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
         (&[BEFORE, RING], contest.options.rounds.div_ceil(3).max(2)),
         |entrant| {
             let entrant = entrant.context("no broker")?;
-            let consumer = Consumer::at_end(&entrant.bootstrap(), load.name, 6)?;
+            let consumer = eventually(|| Consumer::at_end(&entrant.bootstrap(), load.name, 6))?;
             let produce = || load.run_on(entrant, LAG * 3 / 2, "");
             Ok(vec![("rate", beside(produce, |is_done| consumer.lag(LAG, is_done))?.1)])
         },

@@ -23,8 +23,8 @@ const RING: &str = "io_uring";
 const PLAIN: &str = "plain";
 const BARE: &str = "bare";
 /// A JVM is steady when its compilers use less than this share of a CPU.
-const COMPILER_SHARE_MAX: f64 = 0.04;
-const WARM_UPS_MAX: usize = 60;
+const COMPILER_SHARE_MAX: f64 = 0.05;
+const WARM_UPS_MAX: usize = 200;
 
 /// The measures of one short run.
 type Measures = Vec<(&'static str, f64)>;
@@ -79,8 +79,10 @@ impl Entrant {
         serde_json::from_str(&text).context(text)
     }
 
+    /// The mean over the nodes.
     fn compiler_seconds(&self) -> f64 {
-        self.brokers.iter().flat_map(Broker::pid).map(compiler_cpu_seconds).sum()
+        let all = self.brokers.iter().flat_map(Broker::pid).map(compiler_cpu_seconds);
+        all.sum::<f64>() / self.brokers.len() as f64
     }
 }
 
