@@ -325,7 +325,9 @@ fn first(contest: &mut Contest<'_>, load: &Load) -> Result<()> {
             let found =
                 entrant.context("no broker")?.bench(2.0 * WINDOW.as_secs_f64(), &command)?;
             rustix::fs::sync();
-            p99(&found)
+            // A run without any response reports no latency.
+            let ms = Some(number(&found, "/latency_ms/p99")?).filter(|ms| *ms > 0.0);
+            Ok(vec![("p99", ms.unwrap_or_else(|| 2e3 * WINDOW.as_secs_f64()))])
         },
     )
 }
