@@ -1,0 +1,1 @@
+//! Object stores for tiered storage, and a disk cache for their objects.

@@ -1,0 +1,1 @@
+//! The formats and rules of tiered storage, without I/O.

@@ -1,0 +1,1 @@
+//! Tiered storage, object stores and the restore of a cluster.
