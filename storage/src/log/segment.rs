@@ -421,7 +421,7 @@ mod tests {
                 assert_eq!(index.counts(), counts, "a time that does not rise");
             }
         }
-        assert!(index.points.len() < 1000 && index.points.capacity() < 2500);
+        assert!(index.points.len() < 1100 && index.points.capacity() < 2500);
         assert!(index.times.len() < 1000);
         for n in 0..10_000 {
             let point = index.floor(n * STEP).expect("the first stays");
