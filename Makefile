@@ -222,6 +222,11 @@ balance-cycle:
 bench-plan:
 	$(CARGO) bench --locked -p kelda-balance --bench plan
 
+# Measures the memory, load time and lookups of a million remote segments.
+.PHONY: bench-catalog
+bench-catalog:
+	$(CARGO) bench --locked -p kelda-tiered --bench catalog
+
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000
 recreate-loop:
