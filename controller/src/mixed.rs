@@ -84,6 +84,14 @@ pub fn check_joinable(
             return Err(format!("broker {id} runs a Kafka release before 3.9: upgrade it first"));
         }
     }
+    Ok(())
+}
+
+/// Checks that a node without tiered storage has no replica of a tiered topic.
+///
+/// # Errors
+/// The reason why the node must not join.
+pub fn check_untiered(image: &MetadataImage, own: BrokerId) -> Result<(), String> {
     let tiered = image.topics().iter().find(|topic| {
         let configs = image.configs().of_topic(topic.name());
         let remote = configs.and_then(|configs| configs.get("remote.storage.enable"));
@@ -92,8 +100,8 @@ pub fn check_joinable(
     });
     tiered.map_or(Ok(()), |topic| {
         Err(format!(
-            "topic {} uses tiered storage, which Kelda does not support: move its replicas off \
-             this broker, or run Kafka on this node",
+            "topic {} uses tiered storage, which is disabled on this broker: give it the tiered \
+             storage settings of the other brokers",
             topic.name()
         ))
     })
@@ -165,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_of_a_tiered_topic_prevents_joining() {
+    fn a_replica_of_a_tiered_topic_requires_tiered_storage() {
         let topic_id = Uuid::from_u128(7);
         let tiered = vec![
             MetadataRecord::Topic(TopicRecord { name: "cold".to_owned(), topic_id }),
@@ -184,8 +192,8 @@ mod tests {
             }),
         ];
         let image = cluster(21, tiered);
-        let error = check_joinable(&image, OWN, Some(KAFKA)).expect_err("tiered storage");
+        let error = check_untiered(&image, OWN).expect_err("tiered storage");
         assert!(error.starts_with("topic cold uses tiered storage"), "{error}");
-        assert_eq!(check_joinable(&image, KELDA, Some(KAFKA)), Ok(()));
+        assert_eq!(check_untiered(&image, KELDA), Ok(()));
     }
 }

@@ -22,7 +22,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::listener::{self, Listener, SecurityProtocol};
 use super::settings::Settings;
 use super::topic::TopicConfig;
-use super::{consumer_groups, host_name, share_groups, streams_groups};
+use super::{consumer_groups, host_name, share_groups, streams_groups, tiered};
 
 pub use storage::disk::EngineSetting;
 
@@ -215,6 +215,7 @@ impl BrokerConfig {
         let admin_listener = reader.admin_listener();
         let reads_from_closest = reader.reads_from_closest();
         reader.contradictions();
+        reader.tiered_storage(roles, has_others);
         if !reader.problems.is_empty() {
             return Err(ConfigError::Invalid(reader.problems));
         }
@@ -485,6 +486,25 @@ impl Reader<'_> {
             self.refuse("process.roles", "expected broker, controller, or both");
         }
         roles
+    }
+
+    fn tiered_storage(&mut self, roles: Roles, has_others: bool) {
+        for (name, reason) in tiered::problems(self.settings) {
+            self.refuse(&name, reason);
+        }
+        let needs_store = roles.broker && tiered::is_enabled(self.settings);
+        match tiered::default_directory(self.settings).filter(|_| needs_store) {
+            Some(_) if has_others || !roles.controller => self.refuse(
+                tiered::STORAGE_URL,
+                "expected a store that all brokers share, such as s3://bucket/prefix",
+            ),
+            Some(directory) => self.warnings.push(format!(
+                "{} is not set, so tiered data goes to {}, which must be on a persistent disk",
+                tiered::STORAGE_URL,
+                directory.display()
+            )),
+            None => {}
+        }
     }
 
     fn contradictions(&mut self) {

@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 35);
+        assert_eq!(all().count(), 384 + 42);
         // 38 of Kafka and kelda.durability.
         assert_eq!(topic().len(), 39);
         assert_eq!(group().len(), 27);

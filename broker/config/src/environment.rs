@@ -3,7 +3,7 @@
 //! `KAFKA_` and a name as Kafka's container image spells it: `_` is a dot, `__` an underscore, `___` a dash. `KAFKA_CFG_` is
 //! another image's spelling of the same. `KELDA_` does the same and wins; `KELDA_DURABILITY` is `kelda.durability`.
 
-use super::{definition, image_secrets, providers};
+use super::{definition, image_secrets, providers, tiered};
 
 /// Variables of Kafka's scripts and images, and of `kelda`'s other commands, that are no configs.
 const NOT_CONFIGS: &[&str] = &[
@@ -55,8 +55,9 @@ pub fn config_of(variable: &str, value: &str) -> Option<(String, Strength)> {
         let own = format!("kelda.{name}");
         let name = if definition::find(&own).is_some() { own } else { name };
         // KELDA_LOG and such are the process's own; only known names count.
-        let is_known =
-            definition::find_prefixed(&name).is_some() || name.starts_with(providers::PREFIX);
+        let prefixes = [providers::PREFIX, tiered::STORAGE_PREFIX, tiered::METADATA_PREFIX];
+        let is_known = definition::find_prefixed(&name).is_some()
+            || prefixes.iter().any(|prefix| name.starts_with(prefix));
         return is_known.then_some((name, Strength::Kelda));
     }
     let rest = variable.strip_prefix("KAFKA_")?;

@@ -37,6 +37,7 @@ pub mod settings;
 mod share_groups;
 mod streams_groups;
 pub mod throttled;
+pub mod tiered;
 pub mod topic;
 
 pub use broker_config::{BrokerConfig, EngineSetting};

@@ -14,7 +14,7 @@ use super::error::{ConfigError, Origin, Problem};
 use super::providers::{self, Providers};
 use super::security::{STANDARD_AUTHORIZER, is_listener_security};
 use super::valid::{self, ConfigType};
-use super::{environment, image_secrets, literal, properties};
+use super::{environment, image_secrets, literal, properties, tiered};
 
 /// Whether a setting takes effect with the prefix `listener.name.NAME.`.
 fn is_per_listener(name: &str) -> bool {
@@ -134,7 +134,7 @@ impl Settings {
                 Some(known) => warnings.extend(
                     literal::warning(known, value).map(|why| format!("{origin}: {name}: {why}")),
                 ),
-                None if providers::reads(name) => {}
+                None if providers::reads(name) || tiered::is_plugin_setting(self, name) => {}
                 None => warnings.push(match definition::nearest(name) {
                     Some(near) => {
                         format!("{origin}: {name} is not a known config; did you mean {near}?")
@@ -289,9 +289,6 @@ fn refusal(name: &str, value: &str) -> Option<String> {
     }
     if name == "authorizer.class.name" && !["", STANDARD_AUTHORIZER].contains(&value.trim()) {
         return Some(format!("Kelda cannot load JVM plug-ins: expected {STANDARD_AUTHORIZER}"));
-    }
-    if name == "remote.log.storage.system.enable" && valid::boolean(value) == Some(true) {
-        return Some("tiered storage is not supported: expected false".to_owned());
     }
     let expected = valid::check(known.kind, &known.valid, value).err()?;
     Some(match known.default {
@@ -530,7 +527,6 @@ mod tests {
             "zookeeper.connect=localhost:2181",
             "authorizer.class.name=com.acme.Authorizer",
             "create.topic.policy.class.name=com.acme.Policy",
-            "remote.log.storage.system.enable=true",
         ] {
             assert!(load(line, &[], &[]).is_err(), "{line}");
         }

@@ -14,6 +14,7 @@ use super::definition::{self, ResourceDefinition};
 use super::settings::Settings;
 use super::{BrokerConfig, valid};
 use crate::throttled::Throttled;
+use crate::tiered::{TOPIC_ENABLE, TieredTopic};
 
 /// What one topic uses.
 #[derive(Clone, PartialEq, Debug)]
@@ -78,6 +79,28 @@ impl TopicConfig {
             config.log.min_compaction_lag_ms = i64::MAX;
         }
         config
+    }
+
+    /// The tiering configs of `topic`, whose effective config is `self`.
+    #[must_use]
+    pub fn tiered(
+        &self,
+        broker: &BrokerConfig,
+        configs: &ConfigsImage,
+        topic: &str,
+    ) -> TieredTopic {
+        // Only an override enables tiering.
+        let Some(overrides) = configs.of_topic(topic) else { return TieredTopic::default() };
+        let [own, all] = dynamic_of(configs, broker.node_id);
+        let settings = &broker.settings;
+        let sources =
+            Sources { topic: Some(overrides), broker: own, broker_default: all, settings };
+        let is_internal = COORDINATOR_TOPICS.contains(&topic) || topic == "__remote_log_metadata";
+        let tiered = sources.tiered(&self.log);
+        TieredTopic {
+            is_enabled: tiered.is_enabled && !is_internal && !self.log.cleanup_policy.compact,
+            ..tiered
+        }
     }
 
     /// What a topic without overrides uses, from the static settings alone.
@@ -200,6 +223,27 @@ impl<'a> Sources<'a> {
         }
     }
 
+    fn tiered(&self, log: &LogConfig) -> TieredTopic {
+        let flag = |name| valid::boolean(&self.value(name)).unwrap_or(false);
+        let is_copy_disabled = flag("remote.log.copy.disable");
+        let local = |name, total: Option<i64>| match self.number(name) {
+            number if number == -2 || is_copy_disabled => total,
+            number => Some(number).filter(|number| *number >= 0),
+        };
+        let lag = |name, local| Some(self.number(name)).filter(|lag| *lag >= 0).or(local);
+        let local_ms = local("local.retention.ms", log.retention_ms);
+        let local_bytes = local("local.retention.bytes", log.retention_bytes.map(u64::cast_signed));
+        TieredTopic {
+            is_enabled: flag(TOPIC_ENABLE),
+            is_copy_disabled,
+            deletes_on_disable: flag("remote.log.delete.on.disable"),
+            local_retention_ms: local_ms,
+            local_retention_bytes: local_bytes.map(i64::cast_unsigned),
+            copy_lag_ms: lag("remote.copy.lag.ms", local_ms),
+            copy_lag_bytes: lag("remote.copy.lag.bytes", local_bytes).map(i64::cast_unsigned),
+        }
+    }
+
     fn broker_number(&self, name: &str) -> i64 {
         [self.broker, self.broker_default]
             .into_iter()
@@ -264,6 +308,26 @@ mod tests {
         assert_eq!(TopicConfig::of_settings(&never).log.retention_ms, None);
         let flush = settings(&["log.flush.scheduler.interval.ms=9"]);
         assert_eq!(TopicConfig::of_settings(&flush).log.flush_ms, Some(9));
+    }
+
+    #[test]
+    fn local_retention_and_copy_lag_inherit_their_limits() {
+        let settings = settings(&["log.local.retention.bytes=7"]);
+        let tiered = |values: &[(&str, &str)]| {
+            let topic = map(values);
+            let sources = Sources {
+                topic: Some(&topic),
+                broker: None,
+                broker_default: None,
+                settings: &settings,
+            };
+            let it = sources.tiered(&sources.read().log);
+            (it.local_retention_ms, it.local_retention_bytes, it.copy_lag_ms, it.copy_lag_bytes)
+        };
+        assert_eq!(tiered(&[("retention.ms", "9")]), (Some(9), Some(7), Some(0), Some(7)));
+        let unlimited = [("local.retention.ms", "-1"), ("remote.copy.lag.ms", "-1")];
+        assert_eq!(tiered(&unlimited), (None, Some(7), None, Some(7)));
+        assert_eq!(tiered(&[("remote.log.copy.disable", "true")]).1, None);
     }
 
     #[test]

@@ -236,9 +236,13 @@ impl Member {
     }
 
     /// Checks that this node can serve the cluster that it has joined.
-    pub(crate) fn check_cluster(&self, own: BrokerId) -> Result<(), String> {
-        let leader = self.active.leadership().borrow().leader;
-        controller::mixed::check_joinable(&self.active.image(), own, leader)
+    pub(crate) fn check_cluster(&self, config: &BrokerConfig) -> Result<(), String> {
+        let (image, leader) = (self.active.image(), self.active.leadership().borrow().leader);
+        controller::mixed::check_joinable(&image, config.node_id, leader)?;
+        if kelda_config::tiered::is_enabled(&config.settings) {
+            return Ok(());
+        }
+        controller::mixed::check_untiered(&image, config.node_id)
     }
 
     /// The controllers that cannot be reached, with the reasons.
@@ -342,7 +346,7 @@ pub async fn run(config: BrokerConfig, stop: impl Future<Output = ()>) -> Result
     });
     let admin = admin.transpose()?;
     if member.is_current(&mut stop).await {
-        let joinable = member.check_cluster(config.node_id);
+        let joinable = member.check_cluster(&config);
         if let Err(error) = joinable.and_then(|()| security.start(&member.active.image())) {
             member.stop().await;
             return Err(ServerError::Refused(error));

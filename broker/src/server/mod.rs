@@ -230,9 +230,7 @@ impl Server {
             return outcome.map(|()| None);
         }
         let image = member.active.image();
-        if let Err(error) =
-            member.check_cluster(config.node_id).and_then(|()| security.start(&image))
-        {
+        if let Err(error) = member.check_cluster(&config).and_then(|()| security.start(&image)) {
             member.stop().await;
             return Err(ServerError::Refused(error));
         }

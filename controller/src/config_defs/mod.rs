@@ -6,6 +6,7 @@
 mod client_metrics_table;
 mod group_table;
 mod rules;
+pub mod tiered;
 mod topic_table;
 pub mod value;
 

@@ -27,15 +27,7 @@ pub fn validate_topic(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
         )));
     }
-    if configs
-        .get("remote.storage.enable")
-        .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-    {
-        return Err(Refusal::config(
-            "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.",
-        ));
-    }
-    Ok(())
+    super::tiered::validate(configs, static_configs)
 }
 
 /// Checks all overrides that a group would have, against the bounds that the broker's own configs set.

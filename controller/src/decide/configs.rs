@@ -252,6 +252,10 @@ fn alter_one(
     }
     check_level(context, resource, &altered)?;
     validate(context, resource, &after)?;
+    if resource.kind == ConfigResourceKind::Topic {
+        config_defs::tiered::validate_change(&before, &after)
+            .map_err(|refusal| RequestError::new(refusal.code, refusal.message))?;
+    }
     if resource.kind == ConfigResourceKind::Topic
         && context.image.topics().by_name(&resource.name).is_none()
     {
@@ -313,6 +317,24 @@ fn check_min_isr(
     Ok(())
 }
 
+/// A tiered topic is checked against the cluster-wide defaults too, because they can compact it.
+pub(super) fn validate_topic(
+    context: &Context<'_>,
+    configs: &BTreeMap<String, String>,
+) -> Result<(), config_defs::Refusal> {
+    let settings = &context.settings.static_configs;
+    let dynamic = context.image.configs().of(&ConfigResource::broker_default());
+    match dynamic.filter(|_| configs.contains_key(config_defs::tiered::TOPIC_ENABLE)) {
+        Some(dynamic) => {
+            let mut defaults = settings.clone();
+            let of_logs = dynamic.iter().filter(|(name, _)| name.starts_with("log."));
+            defaults.extend(of_logs.map(|(name, value)| (name.to_string(), value.to_string())));
+            config_defs::validate_topic(configs, &defaults)
+        }
+        None => config_defs::validate_topic(configs, settings),
+    }
+}
+
 fn validate(
     context: &Context<'_>,
     resource: &ConfigResource,
@@ -320,7 +342,7 @@ fn validate(
 ) -> Result<(), RequestError> {
     let settings = &context.settings.static_configs;
     match resource.kind {
-        ConfigResourceKind::Topic => config_defs::validate_topic(configs, settings),
+        ConfigResourceKind::Topic => validate_topic(context, configs),
         ConfigResourceKind::Group => config_defs::validate_group(configs, settings),
         ConfigResourceKind::ClientMetrics => {
             config_defs::validate_client_metrics(&resource.name, configs)

@@ -204,7 +204,7 @@ fn creation_configs(
             format!("Null value not supported for topic configs: {}", nulls.join(",")),
         ));
     }
-    config_defs::validate_topic(&configs, &context.settings.static_configs)
+    super::configs::validate_topic(context, &configs)
         .map_err(|refusal| RequestError::new(refusal.code, refusal.message))?;
     Ok(configs)
 }
