@@ -23,7 +23,7 @@ pub struct LogPositions {
     pub recovery_point: Offset,
     /// Offset before which everything is committed.
     pub high_watermark: Offset,
-    /// The log start, where it is above the first segment's base.
+    /// The log start, if the log is tiered or does not start at its first segment's base.
     pub log_start: Option<Offset>,
     /// Offset before which everything was cleaned, where the log was ever compacted.
     pub first_dirty: Option<Offset>,

@@ -14,6 +14,7 @@ use crate::dirs::LogDir;
 use crate::failure::failed;
 use crate::format::{names, partition_metadata};
 use crate::log::evidence::Evidence;
+use crate::log::tiered::UnreadRemotePart;
 use crate::log::tracker::Tracker;
 use crate::log::{DirectoryFailed, Log, LogConfig, LogError, LogSlice, OpenArgs, ReadError};
 
@@ -47,6 +48,8 @@ pub struct LogCopy {
     /// Whether it is known where the log begins.
     has_begun: bool,
     source_start: Option<Offset>,
+    /// The source's records below `source_start`, if it is tiered.
+    source_remote: Option<UnreadRemotePart>,
     /// The source's count of rewrites when the copy began.
     source_rewrites: Option<u64>,
 }
@@ -80,7 +83,8 @@ impl LogCopy {
     /// compaction. Call this before each read of the source. Never blocks.
     #[must_use]
     pub fn follows(&mut self, source: &Log) -> bool {
-        self.set_source_start(source.log_start_offset());
+        self.set_source_start(source.local_log_start_offset());
+        self.source_remote = source.remote_part();
         *self.source_rewrites.get_or_insert(source.rewrites) == source.rewrites
             && !source.is_cutting()
     }
@@ -123,7 +127,7 @@ impl LogCopy {
             return Err(CopyError::Source("it was truncated or compacted meanwhile".to_owned()));
         }
         loop {
-            let from = self.end().max(log.log_start_offset());
+            let from = self.end().max(log.local_log_start_offset());
             match log.read(from, STEP_BYTES, log.written(), true) {
                 Ok(slice) if slice.len == 0 => break,
                 Ok(slice) => self.take(&slice, now)?,
@@ -135,14 +139,13 @@ impl LogCopy {
         }
         // Records that are gone leave their offsets: these are not given again.
         if self.end() < log.written() {
-            if self.end() > log.log_start_offset() {
+            if self.end() > log.local_log_start_offset() {
                 return Err(CopyError::Source(
                     "the log ends in offsets without records".to_owned(),
                 ));
             }
             self.has_begun = true;
-            self.log.truncate_fully_and_start_at(log.written());
-            self.log.run_blocking()?;
+            self.start_at(log.written())?;
         }
         self.log.request_sync();
         self.log.run_blocking()?;
@@ -151,17 +154,25 @@ impl LogCopy {
         Ok(self.log.run_blocking()?)
     }
 
-    fn begin(&mut self, offset: Offset) -> Result<(), DirectoryFailed> {
+    fn begin(&mut self, offset: Offset) -> Result<(), CopyError> {
         let offset = self.source_start.map_or(offset, |start| start.min(offset));
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         // Retention has overtaken the copy. The gap may have held the marker of a transaction that
         // the copy would then keep open forever.
         let is_overtaken = self.source_start.is_some() && offset > self.log.staged();
         if (is_first && offset != self.log.staged()) || is_overtaken {
-            self.log.truncate_fully_and_start_at(offset);
-            self.log.run_blocking()?;
+            self.start_at(offset)?;
         }
         Ok(())
+    }
+
+    fn start_at(&mut self, offset: Offset) -> Result<(), CopyError> {
+        match self.source_remote.as_ref().map(UnreadRemotePart::read) {
+            Some(Ok(part)) => self.log.restart_after_remote(part),
+            Some(Err(error)) => return Err(CopyError::Source(error.to_string())),
+            None => self.log.truncate_fully_and_start_at(offset),
+        }
+        Ok(self.log.run_blocking()?)
     }
 }
 
@@ -192,7 +203,13 @@ impl LogDir {
             Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
         let (mut log, _) = Log::open_with(fs, dir, config, args, evidence, Some(tracker))?;
         log.set_identity(partition_metadata::encode(topic_id).into_bytes());
-        Ok(LogCopy { log, has_begun: false, source_start: None, source_rewrites: None })
+        Ok(LogCopy {
+            log,
+            has_begun: false,
+            source_start: None,
+            source_remote: None,
+            source_rewrites: None,
+        })
     }
 
     /// Gives a whole copy the partition's name. Durable on return; the partition can be opened then.

@@ -32,7 +32,9 @@ use crate::format::{clean_shutdown, partition_metadata};
 use crate::journal::{self, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
-use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
+use crate::log::{
+    Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport, RemotePart,
+};
 use crate::mutation::Safeguard;
 use crate::set_aside::Reason;
 use crate::small_files;
@@ -477,8 +479,58 @@ impl LogDir {
         unique: Uuid,
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), LogError> {
+        self.open_any_log(partition, topic_id, config, (unique, now), false)
+    }
+
+    /// As [`LogDir::open_log`] for a topic with `remote.storage.enable`. If Kafka wrote the log last,
+    /// its checkpointed log start counts also where that lies below the first segment.
+    ///
+    /// # Errors
+    /// As for [`Log::open`].
+    pub fn open_tiered_log(
+        &self,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+        unique: Uuid,
+        now: Timestamp,
+    ) -> Result<(Log, RecoveryReport), LogError> {
+        self.open_any_log(partition, topic_id, config, (unique, now), true)
+    }
+
+    /// Creates and closes an empty log that continues after `part`. Blocks.
+    ///
+    /// # Errors
+    /// As for [`Log::open`].
+    pub fn create_log_after_remote(
+        &self,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        part: RemotePart,
+        unique: Uuid,
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        // The topic's settings are unknown, so no producer may expire.
+        let config = LogConfig { producer_id_expiration_ms: i64::MAX, ..LogConfig::default() };
+        let (mut log, _) = self.open_tiered_log(partition, topic_id, config, unique, now)?;
+        log.restart_after_remote(part);
+        log.run_blocking()?;
+        Ok(self.close_log(partition, log)?)
+    }
+
+    fn open_any_log(
+        &self,
+        partition: &TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+        (unique, now): (Uuid, Timestamp),
+        is_tiered: bool,
+    ) -> Result<(Log, RecoveryReport), LogError> {
         let dir = self.partition_path(&partition.topic, partition.partition);
-        let evidence = self.evidence(partition, topic_id, unique)?;
+        let mut evidence = self.evidence(partition, topic_id, unique)?;
+        if is_tiered {
+            evidence.expect_remote_part();
+        }
         let recorded = self.checkpoints.durable().get(partition);
         let (offsets, has_manifest) = (evidence.offsets, evidence.manifest.is_some());
         let clean_shutdown = {
@@ -519,6 +571,7 @@ impl LogDir {
         if let Some(own) = recorded.map(|recorded| recorded.offsets)
             && !has_manifest
             && own.flushed.max(own.high_watermark) == log.written()
+            && own.log_start > log.first_segment_offset()
             && !Safeguard::CheckpointOrder.is_disabled()
         {
             // The manifest is lost, but the log is as Kelda left it.
@@ -679,7 +732,8 @@ impl Log {
         let positions = LogPositions {
             recovery_point: self.recovery_point(),
             high_watermark: self.high_watermark(),
-            log_start: (log_start > self.first_segment_offset()).then_some(log_start),
+            log_start: (log_start != self.first_segment_offset() || self.is_tiered())
+                .then_some(log_start),
             first_dirty: self.first_dirty_offset(),
         };
         if !self.is_cutting() || Safeguard::CheckpointOrder.is_disabled() {

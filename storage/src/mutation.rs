@@ -61,6 +61,8 @@ pub enum Protection {
     QuorumIdentity,
     /// A record counts as durable only after its direct write has completed.
     DirectAcknowledgement,
+    /// Local retention deletes a segment only after its upload has finished.
+    UploadBeforeDeletion,
 }
 
 thread_local! {

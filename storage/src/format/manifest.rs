@@ -164,6 +164,9 @@ pub(crate) struct Manifest {
     /// The CRC-32C of the partition directory's name, which tells a log from a copy of it under
     /// another name. Earlier releases ignore this field, and drop it when they write.
     pub(crate) name_crc: Option<u32>,
+    /// The log start, if the records from there to `offsets.log_start` are only in remote storage.
+    /// Earlier releases ignore this field, and see the local segments as the whole log.
+    pub(crate) remote_start: Option<Offset>,
     /// The file had lines for leader epochs, which Kafka's file does not have yet.
     pub(crate) has_epoch_lines: bool,
 }
@@ -187,6 +190,7 @@ impl Manifest {
             rules,
             segments,
             name_crc: None,
+            remote_start: None,
             has_epoch_lines: false,
         }
     }
@@ -202,6 +206,9 @@ impl Manifest {
         text += &format!(" {}", segments.len());
         text.extend(segments.iter().map(|(base, entry)| entry.encode(*base)));
         text.extend(name_crc.map(|crc| format!(" {crc}")));
+        if let Some(start) = self.remote_start {
+            text += &format!("{} {start}", if name_crc.is_none() { " -" } else { "" });
+        }
         checked_line::encode(&text).into_bytes()
     }
 
@@ -259,6 +266,7 @@ impl Manifest {
             manifest.segments.insert(base, entry);
         }
         manifest.name_crc = fields.take();
+        manifest.remote_start = fields.offset();
         Some(manifest)
     }
 }

@@ -89,7 +89,7 @@ impl Log {
                     base_offset: past.base_offset(),
                     last_offset: past.last_offset,
                     log_append_time: (past.timestamp.0 >= 0).then_some(past.timestamp),
-                    log_start_offset: self.log_start,
+                    log_start_offset: self.log_start_offset(),
                 }));
             }
         }
@@ -111,7 +111,7 @@ impl Log {
             base_offset,
             last_offset: header.last_offset(),
             log_append_time,
-            log_start_offset: self.log_start,
+            log_start_offset: self.log_start_offset(),
         }))
     }
 
@@ -144,7 +144,7 @@ impl Log {
             base_offset: header.base_offset,
             last_offset: header.last_offset(),
             log_append_time: None,
-            log_start_offset: self.log_start,
+            log_start_offset: self.log_start_offset(),
         })
     }
 
@@ -186,6 +186,9 @@ impl Log {
         let (base, position) = (active.base, active.size);
         active.add(header, self.config.index_interval_bytes);
         active.modified = now;
+        if position == 0 {
+            active.first_append = Some(now);
+        }
         if header.producer_id.0 >= 0 {
             if let Some(marker) = marker {
                 let aborted = self.producers.append_marker(header, marker);

@@ -41,6 +41,10 @@ impl Log {
             offset: segment.base.max(self.log_start),
             segment: Some(Arc::clone(&segment.files)),
         });
-        end.into_iter().chain(segments).collect()
+        let remote = self.remote_start.map(|offset| Beginning {
+            offset,
+            segment: self.segments.first().map(|segment| Arc::clone(&segment.files)),
+        });
+        end.into_iter().chain(segments).chain(remote).collect()
     }
 }

@@ -28,6 +28,10 @@ pub(crate) struct Evidence {
     pub(crate) suspect: Option<(Offset, u64)>,
     /// Why the log is not complete even if all its files are intact.
     pub(crate) doubt: Option<Doubt>,
+    /// The log start, if it may lie below the first segment.
+    pub(crate) remote_start: Option<Offset>,
+    /// The entry of `log-start-offset-checkpoint`, if there is no manifest.
+    pub(crate) checkpointed_start: Option<Offset>,
 }
 
 /// A reason to distrust a log that only a repair or the leader can remove.
@@ -62,7 +66,15 @@ impl Evidence {
     pub(crate) fn of_manifest(mut manifest: Manifest, newer: Offsets) -> Self {
         let offsets = manifest.offsets.merged(newer);
         manifest.segments.retain(|_, entry| entry.end <= offsets.flushed);
-        Self { manifest: Some(manifest), offsets, expected_end: offsets.flushed, ..Self::default() }
+        let (expected_end, remote_start) = (offsets.flushed, manifest.remote_start);
+        Self { manifest: Some(manifest), offsets, expected_end, remote_start, ..Self::default() }
+    }
+
+    /// Notes that the topic is tiered. Kafka records the start of such a log only in its checkpoint.
+    pub(crate) fn expect_remote_part(&mut self) {
+        if self.manifest.is_none() {
+            self.remote_start = Some(self.checkpointed_start.unwrap_or_default());
+        }
     }
 
     /// `in_cache` says that no write was lost to a power failure since the log was last opened.
@@ -138,7 +150,8 @@ impl Evidence {
                 offsets.log_start = offsets.log_start.min(kafka.high_watermark);
             }
         }
-        Ok(Self { offsets, expected_end: offsets.flushed, ..Self::default() })
+        let checkpointed_start = kafka.log_start;
+        Ok(Self { offsets, expected_end: offsets.flushed, checkpointed_start, ..Self::default() })
     }
 
     /// The offset below which records and indexes are durable.

@@ -46,8 +46,8 @@ pub(super) enum Outcome {
     Settled,
     /// The active segment could not be reopened for lack of a descriptor.
     NoDescriptor,
-    /// This log start is durable.
-    LogStart(Offset),
+    /// This local log start is durable, and so is the log start if it is lower.
+    LogStart(Offset, Option<Offset>),
     /// Files were renamed or removed.
     Deleted,
     /// The log was cut and read anew.

@@ -51,6 +51,7 @@ pub(super) struct Loaded {
     /// Offsets of the producer snapshots.
     pub(super) snapshots: BTreeSet<Offset>,
     pub(super) log_start: Offset,
+    pub(super) remote_start: Option<Offset>,
     pub(super) recovery_point: Offset,
     /// Bytes from the recovery point on.
     pub(super) unscanned_bytes: u64,
@@ -190,8 +191,9 @@ impl Loader<'_> {
         }
         log_start = log_start.max(segments[0].base);
         let (mut epochs, mut epochs_dirty) = self.epochs(&segments)?;
+        let remote_start = self.remote_start((!epochs_dirty).then_some(&epochs), log_start);
         epochs_dirty |= epochs.truncate_end(end);
-        epochs_dirty |= epochs.truncate_start(log_start);
+        epochs_dirty |= epochs.truncate_start(remote_start.unwrap_or(log_start));
         let producers = self.producers(&mut segments, &mut epochs, &mut epochs_dirty, end)?;
         let recovery_point = trusted_end.min(end);
         let unscanned_bytes = self.bytes_from(&segments, recovery_point)?;
@@ -214,6 +216,7 @@ impl Loader<'_> {
                 manifest.rules = HeaderRules { contiguous_from, epochs_from, epochs };
                 manifest.segments = std::mem::take(&mut self.entries);
                 manifest.offsets.log_start = log_start;
+                manifest.remote_start = remote_start;
                 manifest.offsets.flushed = manifest.offsets.flushed.max(recovery_point);
             })
         });
@@ -243,11 +246,23 @@ impl Loader<'_> {
             epochs_from,
             snapshots: self.listing.snapshots,
             log_start,
+            remote_start,
             recovery_point,
             unscanned_bytes,
             names: self.names,
             report: self.report,
         })
+    }
+
+    /// The log start, if it is below `local_start`. A checkpoint may be older than the epochs in
+    /// `file`, which start at the log start, or one offset before it if Kelda wrote them.
+    fn remote_start(&self, file: Option<&Epochs>, local_start: Offset) -> Option<Offset> {
+        let start = self.evidence.remote_start?;
+        let first = file.and_then(|epochs| epochs.entries().first()).map(|it| it.start_offset);
+        match first.filter(|first| *first > start && self.evidence.manifest.is_none()) {
+            Some(first) => (first.0 < local_start.0 - 1).then_some(first),
+            None => (start < local_start).then_some(start),
+        }
     }
 
     /// Fails if a log whose last segment this is has lost records.

@@ -24,6 +24,7 @@ use super::read_ahead::ReadAhead;
 use super::retention::Graveyard;
 use super::sealed::Sealed;
 use super::segment::{SavedEntries, Segment};
+use super::tiered::{RemotePart, Tiering};
 use super::tracker::Tracker;
 use super::truncate::Cut;
 use super::write::{Front, Writer};
@@ -99,8 +100,15 @@ pub struct Log {
     pub(super) contiguous_from: Offset,
     pub(super) epochs_from: Offset,
 
+    /// The local log start.
     pub(super) log_start: Offset,
     pub(super) durable_log_start: Offset,
+    /// The log start, if it is below the local log start.
+    pub(super) remote_start: Option<Offset>,
+    pub(super) durable_remote_start: Option<Offset>,
+    pub(super) tiering: Option<Tiering>,
+    /// What precedes the log after the pending truncation.
+    pub(super) restart: Option<Box<RemotePart>>,
     pub(super) high_watermark: Offset,
     pub(super) written: Offset,
     pub(super) flushed: Offset,
@@ -230,6 +238,10 @@ impl Log {
             contiguous_from: loaded.contiguous_from,
             epochs_from: loaded.epochs_from,
             durable_log_start: loaded.log_start,
+            remote_start: loaded.remote_start,
+            durable_remote_start: loaded.remote_start,
+            tiering: None,
+            restart: None,
             log_start: loaded.log_start,
             high_watermark: loaded.log_start,
             written: end,
@@ -276,6 +288,7 @@ impl Log {
         (new.writer, new.read_ahead) = (self.writer.restarted(), self.read_ahead.take());
         new.read_ahead.iter_mut().for_each(|it| it.clear());
         new.rewrites = self.rewrites + 1;
+        new.set_local_retention(self.tiering.map(|tiering| tiering.retention));
         // An earlier segment that a later truncation reaches may have been lent as well.
         new.has_lent_uncommitted = self.has_lent_uncommitted;
         new.must_roll = self.has_lent_uncommitted;
@@ -326,10 +339,10 @@ impl Log {
         &self.config
     }
 
-    /// First offset that may be read.
+    /// First offset that may be read, here or from remote storage.
     #[must_use]
     pub fn log_start_offset(&self) -> Offset {
-        self.log_start
+        self.remote_start.unwrap_or(self.log_start)
     }
 
     /// The log start that survives a crash. A background job brings it up to the log start. For a
@@ -337,9 +350,9 @@ impl Log {
     #[must_use]
     pub fn durable_log_start(&self) -> Offset {
         if self.tracker.is_none() || Safeguard::CheckpointOrder.is_disabled() {
-            return self.log_start;
+            return self.log_start_offset();
         }
-        self.durable_log_start
+        self.durable_remote_start.unwrap_or(self.durable_log_start)
     }
 
     /// Shares the offsets with the log directory, unless a truncation is lowering them.
@@ -371,7 +384,7 @@ impl Log {
     pub fn last_stable_offset(&self) -> Offset {
         debug_assert!(!self.producers.awaits_marker_below(self.high_watermark));
         let unstable = self.producers.first_unstable().unwrap_or(self.high_watermark);
-        unstable.min(self.high_watermark).max(self.log_start)
+        unstable.min(self.high_watermark).max(self.log_start_offset())
     }
 
     /// Offset before which everything is committed.
@@ -497,11 +510,12 @@ impl Log {
     /// Returns the log start. Whole segments below it are deleted by the next retention pass.
     pub fn advance_log_start(&mut self, offset: Offset) -> Offset {
         let offset = offset.min(self.high_watermark);
-        if offset > self.log_start {
-            self.log_start = offset;
+        if offset > self.log_start_offset() {
+            self.remote_start = (offset < self.log_start).then_some(offset);
+            self.log_start = self.log_start.max(offset);
             self.epochs_dirty |= self.epochs.truncate_start(offset);
         }
-        self.log_start
+        self.log_start_offset()
     }
 
     /// Timed work: `flush.ms`, producer expiry, removal of deleted files, closing of idle files.
@@ -600,7 +614,7 @@ impl Log {
         split.filter(|_| offset < self.high_watermark).map_or(0, |it| u64::from(it.written))
     }
 
-    fn start_cut(&mut self, cut: Cut) {
+    pub(super) fn start_cut(&mut self, cut: Cut) {
         let offset = match cut {
             Cut::To(offset) | Cut::StartAt(offset) => offset,
         };
@@ -614,7 +628,8 @@ impl Log {
         self.hints = Hints::default();
         self.high_watermark_before_cut = self.high_watermark_before_cut.max(self.high_watermark);
         self.high_watermark = self.high_watermark.min(offset).max(self.log_start);
-        self.cut = Some(cut);
+        self.set_remote_end(Offset(0));
+        (self.cut, self.restart) = (Some(cut), None);
     }
 
     /// The refusal that appends get now, if any.

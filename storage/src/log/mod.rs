@@ -38,9 +38,11 @@ mod segment_reader;
 pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tiered;
 pub(crate) mod tracker;
 pub(crate) mod truncate;
 mod types;
+mod upload;
 mod verify;
 mod work;
 mod write;
@@ -58,10 +60,12 @@ pub use patch::{Patch, PatchStep};
 pub use pieces::{IoBudget, MemoryCharge, MemoryUse};
 pub use read_ahead::PendingRead;
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
+pub use tiered::{LocalRetention, RemotePart};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,
 };
+pub use upload::{SealedSegment, SegmentIndexes};
 pub(crate) use write::journaled::Pin;
 
 pub use crate::failure::{Damage, DirectoryFailed};

@@ -11,6 +11,8 @@ use super::jobs::{self, Outcome};
 use super::log::Log;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
+use super::tiered::LocalRetention;
+use crate::mutation::Protection;
 
 /// Segments that left the log and whose files are still there.
 #[derive(Debug, Default)]
@@ -78,6 +80,16 @@ impl Log {
             return;
         }
         let count = self.deletable(now);
+        if self.tiering.is_some() && !Protection::UploadBeforeDeletion.is_disabled() {
+            let sealed = &self.segments[..count.min(self.segments.len() - 1)];
+            let uploaded = sealed.partition_point(|segment| segment.end <= self.remote_end());
+            if count == self.segments.len() {
+                // Only a sealed segment can be uploaded.
+                self.graveyard.rolling = true;
+                self.roll(self.staged, now);
+            }
+            return self.drop_first(uploaded);
+        }
         if count == self.segments.len() {
             // The log keeps an active segment: a new one takes over, and this one goes when that exists.
             self.graveyard.rolling = true;
@@ -96,10 +108,9 @@ impl Log {
 
     /// How many of the oldest segments may go; Kafka's `deletableSegments`.
     fn deletable(&self, now: Timestamp) -> usize {
-        let mut excess = match self.config.retention_bytes {
-            Some(limit) if self.config.cleanup_policy.delete => {
-                self.size_bytes.saturating_sub(limit)
-            }
+        let deletes = self.config.cleanup_policy.delete || self.tiering.is_some();
+        let mut excess = match self.retention().bytes {
+            Some(limit) if deletes => self.size_bytes.saturating_sub(limit),
             _ => 0,
         };
         let last = self.segments.len() - 1;
@@ -108,8 +119,7 @@ impl Log {
             let below_start = at < last && segment.end <= self.log_start;
             // Compaction may have left nothing of a segment, not even an age.
             let is_empty = segment.size == 0 && at < last;
-            let expired =
-                self.config.cleanup_policy.delete && (is_empty || self.is_expired(segment, now));
+            let expired = deletes && (is_empty || self.is_expired(segment, now));
             let size = u64::from(segment.size);
             let too_much = excess > 0 && size > 0 && excess >= size;
             let is_free =
@@ -135,8 +145,14 @@ impl Log {
         }
     }
 
+    /// The limits on the local segments.
+    fn retention(&self) -> LocalRetention {
+        let total = LocalRetention::new(self.config.retention_ms, self.config.retention_bytes);
+        self.tiering.map_or(total, |tiering| tiering.retention)
+    }
+
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
-        let Some(retention_ms) = self.config.retention_ms else { return false };
+        let Some(retention_ms) = self.retention().ms else { return false };
         self.expiry_time(now).0.saturating_sub(segment.newest().0) > retention_ms
     }
 
@@ -159,22 +175,31 @@ impl Log {
         }
         self.sealed = Sealed::of(&self.segments);
         let first = self.segments[0].base;
-        if first > self.log_start {
+        if first > self.log_start && self.tiering.is_some() {
+            self.remote_start = Some(self.log_start_offset());
             self.log_start = first;
+        } else if first > self.log_start {
+            (self.log_start, self.remote_start) = (first, None);
             self.epochs_dirty |= self.epochs.truncate_start(first);
         }
     }
 
     /// The job that makes the log start durable. It runs before segments below it are deleted.
     pub(super) fn log_start_job(&self) -> Option<LogJob> {
-        if self.durable_log_start >= self.log_start {
+        if self.has_durable_starts() {
             return None;
         }
         let tracker = self.tracker.clone()?;
         let (log_start, first_segment) = (self.log_start, self.first_segment_offset());
+        let remote_start = self.remote_start;
         Some(LogJob::new("log start", Slot::Back, move || {
-            tracker.save_log_start(log_start, first_segment).map(|()| Outcome::LogStart(log_start))
+            tracker.save_log_start(log_start, remote_start, first_segment)?;
+            Ok(Outcome::LogStart(log_start, remote_start))
         }))
+    }
+
+    fn has_durable_starts(&self) -> bool {
+        self.durable_log_start >= self.log_start && self.durable_remote_start == self.remote_start
     }
 
     /// The next job on deleted files.

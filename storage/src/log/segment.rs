@@ -241,6 +241,8 @@ pub(super) struct Segment {
     pub(super) born: Timestamp,
     /// The wall clock at its last append. After a restart, only known without `max_timestamp`.
     pub(super) modified: Timestamp,
+    /// The wall clock at its first append, if this process made that.
+    pub(super) first_append: Option<Timestamp>,
     /// Bytes since the last index entry.
     pub(super) since_index: u64,
     /// Up to where space was taken ahead.
@@ -264,6 +266,7 @@ impl Segment {
             max_timestamp: None,
             born,
             modified: born,
+            first_append: None,
             since_index: 0,
             reserved: 0,
             overallocated: false,
@@ -306,6 +309,12 @@ impl Segment {
     /// The time from which retention and compaction count the segment's age.
     pub(super) fn newest(&self) -> Timestamp {
         self.max_timestamp.map_or(self.modified, |(timestamp, _)| timestamp)
+    }
+
+    /// When the segment got its first record, as far as that is known.
+    pub(super) fn first_append(&self) -> Timestamp {
+        let recorded = self.first_timestamp.filter(|timestamp| timestamp.0 >= 0);
+        self.first_append.unwrap_or_else(|| recorded.map_or(self.born, |it| it.min(self.born)))
     }
 
     /// `offset` counted from the base, at least 0.

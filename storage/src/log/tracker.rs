@@ -257,11 +257,13 @@ impl Tracker {
     pub(super) fn save_log_start(
         &self,
         log_start: Offset,
+        remote_start: Option<Offset>,
         first_segment: Offset,
     ) -> Result<(), DirectoryFailed> {
         let mut locked = self.lock()?;
         let written = locked.update(|manifest| {
             manifest.offsets.log_start = log_start;
+            manifest.remote_start = remote_start;
             manifest.segments.retain(|base, _| *base >= first_segment);
         });
         match written {

@@ -13,12 +13,14 @@ use super::files::SegmentFiles;
 use super::jobs::{self, failed};
 use super::load::{self, Loaded};
 use super::scan::{Scanner, Step};
+use super::tiered::RemotePart;
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};
 use crate::disk::{FileSystem, OpenMode};
 use crate::format::manifest::Offsets;
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
+use crate::format::{epoch_checkpoint, producer_snapshot};
 use crate::{small_files, unreadable};
 
 /// What a truncation does to the files; the log is then read anew.
@@ -42,6 +44,10 @@ pub(super) struct Truncation {
     pub(super) segments: Vec<Extent>,
     /// The high watermark before the truncation.
     pub(super) high_watermark: Offset,
+    /// The log start before the truncation, if it is below the local log start.
+    pub(super) remote_start: Option<Offset>,
+    /// What precedes the log after [`Cut::StartAt`].
+    pub(super) restart: Option<Box<RemotePart>>,
 }
 
 impl Truncation {
@@ -49,8 +55,21 @@ impl Truncation {
         let (Cut::To(offset) | Cut::StartAt(offset)) = self.cut;
         let starts_anew = matches!(self.cut, Cut::StartAt(_));
         let last = self.segments.iter().rfind(|segment| !starts_anew && segment.base < offset);
+        // The snapshot at the first segment has the transactions that started in remote storage.
+        let last =
+            last.or(self.segments.first().filter(|_| !starts_anew && self.remote_start.is_some()));
         let kept = last.map(|segment| self.kept_part(*segment, offset)).transpose()?;
-        let Self { fs, dir, tracker, config, mut args, high_watermark, .. } = self;
+        let Self {
+            fs,
+            dir,
+            tracker,
+            config,
+            mut args,
+            high_watermark,
+            mut remote_start,
+            restart,
+            ..
+        } = self;
         let mut stray = None;
         if let Some(tracker) = &tracker
             && offset.max(args.log_start) < high_watermark
@@ -63,6 +82,12 @@ impl Truncation {
             tracker.count_set_aside();
             stray = Some(path);
         }
+        if let (Some(tracker), Some(log_start), None) = (&tracker, remote_start, kept) {
+            // A crash that leaves no segment, and so no snapshot, must leave an empty log.
+            tracker.lower(Offset(0))?;
+            let offsets = Offsets { log_start, ..Offsets::default() };
+            tracker.reset(offsets, |manifest| manifest.remote_start = remote_start)?;
+        }
         discard(&*fs, &dir, tracker.as_deref(), kept, stray.as_deref())?;
         if starts_anew {
             let path = dir.join(EPOCH_CHECKPOINT);
@@ -71,16 +96,27 @@ impl Truncation {
         }
         if kept.is_none() {
             args.log_start = offset;
+            remote_start = restart.as_ref().map(|part| part.log_start).filter(|it| *it < offset);
+        }
+        if let Some(part) = &restart {
+            write_remote_part(&*fs, &dir, part, tracker.is_none())?;
         }
         let end = kept.map_or(offset, |kept| kept.end);
         let mut evidence =
             Evidence::of_recovery_point(args.recovery_point.min(end), args.log_start);
+        evidence.remote_start = remote_start;
         if let Some(tracker) = &tracker {
             let start = Offsets { log_start: args.log_start, ..Offsets::default() };
             if starts_anew {
-                tracker.reset(start, |manifest| manifest.rules.epochs.clear())?;
+                tracker.reset(start, |manifest| {
+                    manifest.rules.epochs = restart.map(|part| part.epochs).unwrap_or_default();
+                    manifest.remote_start = remote_start;
+                })?;
             } else {
-                tracker.lock()?.update(|manifest| manifest.offsets.log_start = start.log_start)?;
+                tracker.lock()?.update(|manifest| {
+                    manifest.offsets.log_start = start.log_start;
+                    manifest.remote_start = remote_start;
+                })?;
             }
             evidence = Evidence::of_manifest(tracker.manifest(), start);
         }
@@ -113,6 +149,24 @@ impl Truncation {
         };
         find().map_err(|cause| failed("reading of", &files.path(LOG_SUFFIX), files.explain(cause)))
     }
+}
+
+/// Writes the files from which loading takes the state at the end of `part`. Durable on return.
+/// Until the log starts there, loading removes the snapshot again.
+fn write_remote_part(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    part: &RemotePart,
+    with_epochs: bool,
+) -> Result<(), DirectoryFailed> {
+    let write = |name: &str, bytes| {
+        let path = dir.join(name);
+        small_files::replace(fs, &path, bytes).map_err(|cause| failed("writing of", &path, cause))
+    };
+    if with_epochs {
+        write(EPOCH_CHECKPOINT, epoch_checkpoint::encode(&part.epochs).into_bytes())?;
+    }
+    write(&names::file_name(part.end, SNAPSHOT_SUFFIX), producer_snapshot::encode(&part.producers))
 }
 
 /// Removes everything after `kept`, the part of the last segment that stays, or moves it to `stray`.

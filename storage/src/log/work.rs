@@ -228,7 +228,19 @@ impl Log {
             .filter(|it| tracker.is_some() && matches!(cut, Cut::To(end) if it.base < end))
             .map(|it| Arc::clone(&it.files))
             .collect();
-        let work = Truncation { fs, dir, tracker, config, args, cut, segments, high_watermark };
+        let (remote_start, restart) = (self.remote_start, self.restart.take());
+        let work = Truncation {
+            fs,
+            dir,
+            tracker,
+            config,
+            args,
+            cut,
+            segments,
+            high_watermark,
+            remote_start,
+            restart,
+        };
         Some(LogIo::Job(LogJob::new("truncate", Slot::Front, move || {
             jobs::sync_segments(&unsynced)?;
             work.run().map(|loaded| Outcome::Reloaded(Box::new(loaded)))
@@ -297,7 +309,9 @@ impl Log {
                 }
             }
             Outcome::Saved(saved) => self.saved(saved),
-            Outcome::LogStart(offset) => self.durable_log_start = offset,
+            Outcome::LogStart(local, remote) => {
+                (self.durable_log_start, self.durable_remote_start) = (local, remote);
+            }
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
             Outcome::NoDescriptor => self.is_open_deferred = true,
@@ -387,7 +401,7 @@ impl Log {
             || (self.writer.is_direct() && self.writer.unwritten().is_some())
             || self.sync_wanted.is_some()
             || !self.saves.is_empty()
-            || self.durable_log_start() < self.log_start
+            || self.durable_log_start() < self.log_start_offset()
             || self.graveyard.has_work()
             || self.segments.last().is_some_and(|segment| !segment.created);
         !in_flight && (self.dead.is_some() || !asked)

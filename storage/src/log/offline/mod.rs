@@ -222,6 +222,8 @@ impl OfflineDir {
             evidence.suspect = found.rewrites.keys().next().map(|base| (*base, u64::MAX));
         }
         evidence.doubt = None;
+        // The topic may be tiered. If it is not, the broker moves the log start to the first segment.
+        evidence.remote_start = evidence.remote_start.or(evidence.checkpointed_start);
         for path in &found.rebuildable {
             // Without a manifest, only a missing offset index makes recovery rebuild the others.
             let is_index =

@@ -15,3 +15,4 @@ mod power_loss;
 mod recovery;
 mod repair;
 mod testkit;
+mod tiered;

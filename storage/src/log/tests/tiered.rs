@@ -1,0 +1,229 @@
+//! A log whose start lies below its first segment, also across crashes and hand-overs to Kafka.
+
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId};
+
+use super::node::{
+    Fallible, Harm, NOW, Node, Stop, TOPIC, UNIQUE, config, files, formatted, open_dir, partition,
+};
+use super::testkit::{Spec, batch, marker};
+use crate::disk::sim::{PowerLoss, SimDisk};
+use crate::format::names::{EPOCH_CHECKPOINT, LOG_START_CHECKPOINT, MANIFEST};
+use crate::format::producer_snapshot;
+use crate::log::{LocalRetention, Log, ReadError, RemotePart};
+
+const START: Offset = Offset(4);
+
+fn tier(node: &mut Node, remote_end: Offset) -> Fallible {
+    node.log.set_local_retention(Some(LocalRetention::new(Some(1), None)));
+    node.log.set_remote_end(remote_end);
+    node.log.start_retention(NOW);
+    node.log.run_blocking()
+}
+
+/// The base offset of the third segment.
+fn third(log: &Log) -> Offset {
+    let first = log.sealed_segment(START).expect("sealed");
+    log.sealed_segment(first.end_offset()).expect("sealed").end_offset()
+}
+
+fn tiered() -> Node {
+    let mut node = Node::filled();
+    let end = third(&node.log);
+    tier(&mut node, end).expect("deleted");
+    assert_eq!(starts(&node.log), (START, end));
+    node
+}
+
+fn starts(log: &Log) -> (Offset, Offset) {
+    (log.log_start_offset(), log.local_log_start_offset())
+}
+
+fn restart(disk: &SimDisk) -> Node {
+    Node::start(disk, config()).expect("no damage")
+}
+
+/// A source whose first two segments end within a transaction, and those segments as a remote part.
+fn open_transaction() -> (Node, RemotePart) {
+    let mut node = restart(&formatted(2));
+    let first = Spec { producer: Some((5, 0, 0)), attributes: 0x10, ..Spec::default() };
+    node.append(batch(first), 1).expect("appended");
+    for _ in 0..30 {
+        node.append(batch(Spec::default()), 2).expect("appended");
+    }
+    assert!(node.log.sealed_segment(Offset(0)).is_none(), "the transaction is undecided");
+    node.append(marker(5, 0, true, 1000), 2).expect("appended");
+    let end = third(&node.log);
+    let segment = node.log.sealed_segment(Offset(end.0 - 1)).expect("sealed");
+    let indexes = segment.read_indexes().expect("read");
+    let producers = producer_snapshot::parse(&indexes.producer_snapshot).expect("producers");
+    (node, RemotePart::new(Offset(0), end, segment.epochs(), producers))
+}
+
+fn assert_continues_transaction(log: &Log, end: Offset) {
+    assert_eq!((starts(log), log.written()), ((Offset(0), end), end));
+    assert_eq!(log.last_stable_offset(), Offset(0));
+    let epochs = [0, 1].map(|offset| log.leader_epoch_at(Offset(offset)));
+    assert_eq!(epochs, [Some(LeaderEpoch(1)), Some(LeaderEpoch(2))]);
+}
+
+#[test]
+fn local_retention_stops_at_what_is_remote() {
+    let mut node = Node::filled();
+    let (segments, end) = (node.log.segment_count(), third(&node.log));
+    tier(&mut node, Offset(0)).expect("checked");
+    assert_eq!(node.log.segment_count(), segments + 1, "the expired active segment is rolled");
+    assert_eq!(starts(&node.log), (START, START));
+    tier(&mut node, Offset(end.0 + 1)).expect("deleted");
+    assert_eq!(starts(&node.log), (START, end));
+    assert!(matches!(node.log.read(START, 100, end, true), Err(ReadError::OutOfRange { .. })));
+    let written = node.log.written();
+    tier(&mut node, written).expect("deleted");
+    assert_eq!((starts(&node.log), node.log.size_bytes()), ((START, written), 0));
+}
+
+#[test]
+fn both_starts_and_the_epochs_survive_every_stop() {
+    for stop in [Stop::Clean, Stop::Kill, Stop::PowerLoss] {
+        let mut node = tiered();
+        assert_eq!(node.log.advance_log_start(Offset(6)), Offset(6));
+        node.log.run_blocking().expect("saved");
+        assert_eq!(node.log.durable_log_start(), Offset(6));
+        let expected = (starts(&node.log), node.log.leader_epochs().to_vec());
+        assert_eq!(node.log.leader_epoch_at(Offset(6)), Some(LeaderEpoch(0)));
+        let node = restart(&node.stop(stop));
+        assert_eq!((starts(&node.log), node.log.leader_epochs().to_vec()), expected, "{stop:?}");
+        assert_eq!(node.scrub().expect("no damage"), 0);
+    }
+}
+
+#[test]
+fn a_power_loss_during_local_retention_never_moves_the_log_start() {
+    for change in 0.. {
+        let mut node = Node::filled();
+        let end = third(&node.log);
+        node.disk.power_off_at(node.disk.changes() + change);
+        let is_done = tier(&mut node, end).is_ok() && !node.disk.is_off();
+        for style in [PowerLoss::DropUnsynced, PowerLoss::KeepUnsynced, PowerLoss::Random] {
+            let (start, local) = starts(&restart(&node.disk.power_loss(style)).log);
+            assert_eq!(start, START, "change {change}, {style:?}");
+            assert!(local == end || (local == START && !is_done), "change {change}: {local}");
+        }
+        if is_done {
+            return assert!(change > 3);
+        }
+    }
+}
+
+#[test]
+fn a_lost_local_segment_is_still_damage() {
+    let disk = tiered().stop(Stop::Clean);
+    let first = files(&disk, ".log").into_keys().next().expect("a segment");
+    Harm::Remove.apply(&disk, &first);
+    let failure = Node::start(&disk, config()).expect_err("damaged");
+    assert_eq!(failure.damage().expect("damage").path, first);
+}
+
+#[test]
+fn without_tiering_retention_moves_the_log_start_past_the_remote_records() {
+    let mut node = tiered();
+    node.log.set_local_retention(None);
+    node.log.set_config(crate::log::LogConfig { retention_ms: Some(1), ..config() });
+    node.log.start_retention(NOW);
+    node.log.run_blocking().expect("deleted");
+    let end = node.log.written();
+    assert_eq!(starts(&restart(&node.stop(Stop::Kill)).log), (end, end));
+}
+
+#[test]
+fn kafkas_files_alone_describe_a_tiered_log() {
+    for lost in [None, Some(LOG_START_CHECKPOINT)] {
+        let node = tiered();
+        let local = node.log.local_log_start_offset();
+        let disk = node.stop(Stop::Clean);
+        let text = |name| files(&disk, name).into_values().next().expect("a file");
+        assert_eq!(text(LOG_START_CHECKPOINT), b"0\n1\nt 0 4\n");
+        assert!(text(EPOCH_CHECKPOINT).starts_with(b"0\n4\n0 0\n"));
+        for path in [MANIFEST].into_iter().chain(lost).flat_map(|it| files(&disk, it).into_keys()) {
+            Harm::Remove.apply(&disk, &path);
+        }
+        assert_eq!(starts(&restart(&disk.kill()).log), (local, local), "the topic is not tiered");
+        let dir = open_dir(&disk).expect("opened");
+        let opened = dir.open_tiered_log(&partition(), TOPIC, config(), UNIQUE, NOW);
+        let start = if lost.is_some() { Offset(0) } else { START };
+        assert_eq!(starts(&opened.expect("no damage").0), (start, local));
+    }
+}
+
+#[test]
+fn a_restarted_log_completes_a_transaction_of_its_remote_part() {
+    let (_, part) = open_transaction();
+    let (disk, end) = (formatted(3), part.end);
+    let dir = open_dir(&disk).expect("opened");
+    dir.create_log_after_remote(&partition(), TOPIC, part, UNIQUE, NOW).expect("created");
+    dir.close(1).expect("closed");
+    let mut node = restart(&disk.power_loss(PowerLoss::DropUnsynced));
+    assert_continues_transaction(&node.log, end);
+
+    node.append(batch(Spec::default()), 2).expect("appended");
+    node.log.truncate_to(end);
+    node.log.run_blocking().expect("truncated");
+    assert_continues_transaction(&node.log, end);
+
+    node.append(marker(5, 0, true, 1000), 3).expect("appended");
+    let aborted = node.log.aborted_transactions(end, end).expect("in memory");
+    let aborted: Vec<_> = aborted.iter().map(|it| (it.producer_id, it.first_offset)).collect();
+    assert_eq!(aborted, [(ProducerId(5), Offset(0))]);
+}
+
+#[test]
+fn a_power_loss_during_a_restart_leaves_a_prefix_or_the_new_log() {
+    let (_, part) = open_transaction();
+    for change in 0.. {
+        let (mut node, _) = open_transaction();
+        let first = node.log.sealed_segment(Offset(0)).expect("sealed").end_offset();
+        tier(&mut node, first).expect("deleted");
+        node.log.truncate_to(Offset(first.0 + 2));
+        node.log.run_blocking().expect("truncated");
+        node.disk.power_off_at(node.disk.changes() + change);
+        node.log.restart_after_remote(part.clone());
+        let is_done = node.log.run_blocking().is_ok() && !node.disk.is_off();
+        for style in [PowerLoss::DropUnsynced, PowerLoss::KeepUnsynced, PowerLoss::Random] {
+            let log = restart(&node.disk.power_loss(style)).log;
+            assert_eq!(log.log_start_offset(), Offset(0), "change {change}, {style:?}");
+            if is_done || log.written() == part.end {
+                assert_continues_transaction(&log, part.end);
+            } else if log.written() > Offset(0) {
+                assert_eq!(log.local_log_start_offset(), first, "change {change}, {style:?}");
+                assert!(log.oldest_transaction().is_some(), "change {change}, {style:?}");
+            }
+        }
+        if is_done {
+            return assert!(change > 5);
+        }
+    }
+}
+
+#[test]
+fn a_copy_in_another_directory_keeps_the_remote_part() {
+    let (mut source, part) = open_transaction();
+    tier(&mut source, part.end).expect("deleted");
+    let target = open_dir(&formatted(4)).expect("opened");
+    let mut copy = target.begin_copy(&partition(), TOPIC, config(), UNIQUE, NOW).expect("begun");
+    copy.take_rest(&mut source.log, NOW).expect("copied");
+    target.finish_copy(&partition(), copy).expect("renamed");
+    let mut log = target.open_log(&partition(), TOPIC, config(), UNIQUE, NOW).expect("opened").0;
+    assert_eq!(starts(&log), (Offset(0), part.end));
+    assert_eq!(log.leader_epochs(), source.log.leader_epochs());
+    assert_eq!(log.aborted_transactions(part.end, part.end).expect("in memory").len(), 1);
+}
+
+#[test]
+fn a_damaged_segment_fails_its_verification() {
+    let node = Node::filled();
+    let segment = node.log.sealed_segment(START).expect("sealed");
+    assert_eq!(segment.verify(0, u64::MAX).expect("intact"), u64::from(segment.size_bytes()));
+    let path = files(&node.disk, ".log").into_keys().next().expect("a segment");
+    Harm::Flip(70).apply(&node.disk, &path);
+    let failure = node.log.read_failure(segment.verify(0, u64::MAX).expect_err("damaged"));
+    assert_eq!(failure.expect("a failure").damage().expect("damage").path, path);
+}

@@ -1,0 +1,196 @@
+//! A log whose oldest records are only in remote storage (KIP-405).
+//!
+//! ```text
+//! log start <= local log start <= log end
+//! ```
+//!
+//! Inside this crate `log_start` always means the local log start, so recovery and the damage
+//! checks expect no file below it. A lower log start is one more field of the manifest, and it
+//! bounds only the epoch history. Both offsets are durable before a segment is deleted.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use protocol_compat::ids::{Offset, Timestamp};
+
+use super::log::Log;
+use super::truncate::Cut;
+use crate::disk::FileSystem;
+use crate::format::epoch_checkpoint::EpochEntry;
+use crate::format::names::{self, DELETED_SUFFIX, SNAPSHOT_SUFFIX};
+use crate::format::producer_snapshot::{self, ProducerEntry};
+use crate::small_files;
+
+/// The retention of a log whose segments are uploaded. It replaces `retention.ms` and
+/// `retention.bytes`, and never moves the log start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LocalRetention {
+    /// `local.retention.ms`; `None` is unlimited.
+    pub ms: Option<i64>,
+    /// `local.retention.bytes`; `None` is unlimited.
+    pub bytes: Option<u64>,
+}
+
+impl LocalRetention {
+    /// The limits by time and by size.
+    #[must_use]
+    pub fn new(ms: Option<i64>, bytes: Option<u64>) -> Self {
+        Self { ms, bytes }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tiering {
+    pub(super) retention: LocalRetention,
+    /// Remote storage has every local record below this offset.
+    pub(super) remote_end: Offset,
+}
+
+/// What a log must know of records that are only in remote storage.
+#[derive(Clone, Debug)]
+pub struct RemotePart {
+    pub(super) log_start: Offset,
+    pub(super) end: Offset,
+    pub(super) epochs: Vec<EpochEntry>,
+    pub(super) producers: Vec<ProducerEntry>,
+}
+
+impl RemotePart {
+    /// Describes the records from `log_start` up to `end`, with the producers as they were at `end`.
+    /// Epochs that do not rise are dropped.
+    #[must_use]
+    pub fn new(
+        log_start: Offset,
+        end: Offset,
+        epochs: &[EpochEntry],
+        mut producers: Vec<ProducerEntry>,
+    ) -> Self {
+        let mut rising = Vec::with_capacity(epochs.len());
+        for entry in epochs.iter().filter(|entry| entry.start_offset < end) {
+            entry.add_to(&mut rising);
+        }
+        producers.sort_unstable_by_key(|producer| producer.producer_id);
+        Self { log_start: log_start.min(end).max(Offset(0)), end, epochs: rising, producers }
+    }
+}
+
+/// A [`RemotePart`] whose producer snapshot is not read yet.
+#[derive(Clone, Debug)]
+pub(crate) struct UnreadRemotePart {
+    part: RemotePart,
+    fs: Arc<dyn FileSystem>,
+    snapshot: Option<PathBuf>,
+}
+
+impl UnreadRemotePart {
+    /// Blocks.
+    pub(crate) fn read(&self) -> std::io::Result<RemotePart> {
+        let fs = &*self.fs;
+        let Some(path) = &self.snapshot else { return Ok(self.part.clone()) };
+        let mut deleted = path.clone().into_os_string();
+        deleted.push(DELETED_SUFFIX);
+        let bytes = match small_files::read_if_present(fs, path)? {
+            Some(bytes) => bytes,
+            None => small_files::read(fs, deleted.as_ref())?,
+        };
+        let producers = producer_snapshot::parse(&bytes).map_err(std::io::Error::other)?;
+        Ok(RemotePart { producers, ..self.part.clone() })
+    }
+}
+
+impl Log {
+    /// The first offset that [`Log::read`] serves. Records between the log start and this offset are
+    /// only in remote storage.
+    #[must_use]
+    pub fn local_log_start_offset(&self) -> Offset {
+        self.log_start
+    }
+
+    /// Starts or ends tiering. Without it, retention deletes segments whether or not they were
+    /// uploaded, and moves the log start past the remote records.
+    pub fn set_local_retention(&mut self, retention: Option<LocalRetention>) {
+        let remote_end = self.tiering.map_or(Offset(0), |tiering| tiering.remote_end);
+        self.tiering = retention.map(|retention| Tiering { retention, remote_end });
+    }
+
+    /// Whether local retention applies: see [`Log::set_local_retention`].
+    #[must_use]
+    pub fn is_tiered(&self) -> bool {
+        self.tiering.is_some()
+    }
+
+    /// Declares that remote storage has every local record below `end`. Local retention stops
+    /// there. A truncation withdraws the declaration.
+    pub fn set_remote_end(&mut self, end: Offset) {
+        if let (Some(tiering), None) = (&mut self.tiering, self.cut) {
+            tiering.remote_end = end;
+        }
+    }
+
+    /// The first offset that is not known to be in remote storage or deleted.
+    #[must_use]
+    pub fn remote_end(&self) -> Offset {
+        self.tiering.map_or(self.log_start, |tiering| tiering.remote_end.max(self.log_start))
+    }
+
+    /// Where each leader epoch starts, down to the log start.
+    #[must_use]
+    pub fn leader_epochs(&self) -> &[EpochEntry] {
+        self.epochs.entries()
+    }
+
+    /// When the oldest segment with records at or above `offset` got its first record. After a
+    /// restart this is the timestamp of its first batch.
+    #[must_use]
+    pub fn first_append_from(&self, offset: Offset) -> Option<Timestamp> {
+        let later = &self.segments[self.segments.partition_point(|it| it.end <= offset)..];
+        later.iter().find(|segment| segment.size > 0).map(|segment| segment.first_append())
+    }
+
+    /// The offsets, the size and the age for retention of each local segment, oldest first.
+    pub fn local_segments(&self) -> impl Iterator<Item = (Range<Offset>, u64, Timestamp)> {
+        self.segments.iter().map(|it| (it.base..it.end, it.written.into(), it.newest()))
+    }
+
+    /// The bytes of the segments that have records at or above `offset`.
+    #[must_use]
+    pub fn bytes_from(&self, offset: Offset) -> u64 {
+        let later = &self.segments[self.segments.partition_point(|it| it.end <= offset)..];
+        later.iter().map(|segment| u64::from(segment.written)).sum()
+    }
+
+    /// The number of full segments that have records at or above `offset`.
+    #[must_use]
+    pub fn full_segments_from(&self, offset: Offset) -> usize {
+        let full = &self.segments[..self.segments.len() - 1];
+        full.len() - full.partition_point(|it| it.end <= offset)
+    }
+
+    /// Starts a new segment unless the active one is empty. Returns whether it did.
+    pub fn roll_active_segment(&mut self, now: Timestamp) -> bool {
+        let has_records = self.segments.last().is_some_and(|it| it.size > 0 && it.created);
+        let rolls = has_records && self.refusal().is_none();
+        if rolls {
+            self.roll(self.staged, now);
+        }
+        rolls
+    }
+
+    /// Drops every local record and continues after `part`. As with [`Log::truncate_to`], a job
+    /// changes the files, and appends are rejected until it has ended.
+    pub fn restart_after_remote(&mut self, part: RemotePart) {
+        self.start_cut(Cut::StartAt(part.end));
+        self.restart = Some(Box::new(part));
+    }
+
+    /// The records below the first segment, if the log start is there.
+    pub(crate) fn remote_part(&self) -> Option<UnreadRemotePart> {
+        let end = self.log_start;
+        let part = RemotePart::new(self.remote_start?, end, self.epochs.entries(), Vec::new());
+        let path = || self.dir.join(names::file_name(end, SNAPSHOT_SUFFIX));
+        let snapshot = self.snapshots.contains(&end).then(path);
+        Some(UnreadRemotePart { part, fs: Arc::clone(&self.fs), snapshot })
+    }
+}
