@@ -1,1 +1,36 @@
-//! Object stores for tiered storage, and a disk cache for their objects.
+//! Object stores for tiered storage, and a cache for their objects.
+//!
+//! ```text
+//!   Cache (cache/)    parts in memory and on disk, shared downloads, read-ahead
+//!     │
+//!   Store (store.rs)  checks keys and ranges, and runs each call on the `objects` thread
+//!     │
+//!   Backend           directory.rs, or cloud/ for S3, GCS and Azure; chosen by config/
+//! ```
+//!
+//! A put is atomic and durable once it returns. A call retries for a few seconds and then fails:
+//! the caller decides whether to try again. No error or `Debug` output contains a secret.
+
+mod backend;
+mod cache;
+mod cloud;
+mod config;
+mod directory;
+mod error;
+mod pacer;
+mod payload;
+pub mod probe;
+mod store;
+
+pub use async_trait::async_trait;
+pub use backend::{Backend, Object, Page, PutMode};
+pub use cache::{Cache, CacheConfig, CacheStats};
+pub use config::StoreConfig;
+pub use error::{Error, ErrorKind};
+pub use payload::Payload;
+pub use store::Store;
+
+/// Locks a mutex whose data stays consistent if a holder panics.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -234,6 +234,8 @@ impl Levels {
         let mut all = self.given.clone();
         all.extend(self.set.iter().map(|(logger, level)| (logger.clone(), *level)));
         all.extend(RENAMED.iter().map(|(module, logger)| ((*module).to_owned(), self.of(logger))));
+        // This library logs every retry, which would fill the log while a store is down.
+        all.extend((self.of(ROOT) == "INFO").then(|| ("object_store".to_owned(), "WARN")));
         let each = all.iter().map(|(logger, level)| {
             let (_, ours) = LEVELS.iter().find(|(name, _)| name == level).unwrap_or(&LEVELS[3]);
             if logger == ROOT { (*ours).to_owned() } else { format!("{logger}={ours}") }

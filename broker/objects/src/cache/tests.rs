@@ -1,0 +1,206 @@
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use async_trait::async_trait;
+use futures_util::FutureExt;
+use tokio::sync::RwLock;
+
+use super::*;
+use crate::{Backend, Object, Payload, PutMode};
+
+const PART: u64 = 4096;
+const MEMORY: u64 = 16 * PART;
+/// The size of every object of [`Generated`].
+const SIZE: u64 = 100 * PART + 17;
+
+/// A store whose objects are computed from their positions and its version.
+#[derive(Default)]
+struct Generated {
+    gets: Mutex<Vec<(String, u64)>>,
+    version: AtomicU8,
+    /// Gets wait while a test holds this.
+    gate: RwLock<()>,
+}
+
+fn content(version: u8, range: Range<u64>) -> Bytes {
+    range.map(|at| (at % 251) as u8 ^ version).collect()
+}
+
+#[async_trait]
+impl Backend for Generated {
+    async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
+        let (range, version) = (range.unwrap(), self.version.load(Ordering::Relaxed));
+        lock(&self.gets).push((key.to_owned(), range.start / PART));
+        let _open = self.gate.read().await;
+        if key == "missing" {
+            return Err(Error::not_found(key));
+        }
+        Ok(content(version, range.start..range.end.min(SIZE)))
+    }
+
+    async fn put(&self, _: &str, _: Payload, _: PutMode) -> Result<(), Error> {
+        unreachable!("a cache only reads")
+    }
+
+    async fn head(&self, _: &str) -> Result<Object, Error> {
+        unreachable!("a cache only reads")
+    }
+
+    async fn list(&self, _: &str) -> Result<Vec<Object>, Error> {
+        unreachable!("a cache only reads")
+    }
+
+    async fn delete(&self, _: &[String]) -> Result<(), Error> {
+        unreachable!("a cache only reads")
+    }
+}
+
+struct Rig {
+    backend: Arc<Generated>,
+    cache: Cache,
+}
+
+impl Rig {
+    fn new(directory: impl Into<PathBuf>, disk_parts: u64) -> Self {
+        let backend = Arc::<Generated>::default();
+        let config = CacheConfig::new(directory, disk_parts * PART, MEMORY);
+        Self { cache: Cache::open(Store::with_backend(backend.clone()), &config), backend }
+    }
+
+    /// Reads and checks a range, and waits for the work that the read started.
+    async fn read(&self, key: &str, range: Range<u64>) {
+        let expected = content(0, range.start..range.end.min(SIZE));
+        assert_eq!(self.cache.read(key, SIZE, range).await.unwrap(), expected);
+        let is_busy = |state: &State| state.writes > 0 || !state.downloads.is_empty();
+        while is_busy(&lock(&self.cache.0.state)) {
+            assert!(self.cache.stats().memory_bytes <= MEMORY);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Reads a little of each of these parts, backwards so that it is no scan.
+    async fn touch(&self, parts: Range<u64>) {
+        for part in parts.rev() {
+            self.read("a", part * PART + 5..part * PART + 50).await;
+        }
+    }
+
+    fn gets(&self) -> usize {
+        lock(&self.backend.gets).len()
+    }
+}
+
+#[tokio::test]
+async fn any_range_has_the_objects_bytes_and_the_bounds_hold() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 20);
+    for step in 0..300_u64 {
+        let start = step * step * 7919 % (SIZE + 100);
+        let length = [0, 1, 700, PART, PART + 1, 3 * PART, 30 * PART][step as usize % 7];
+        rig.read("a", start..start + length).await;
+        let stats = rig.cache.stats();
+        assert!(stats.memory_bytes <= MEMORY && stats.disk_bytes <= 20 * PART, "{stats:?}");
+    }
+    let file = rig.cache.0.disk.as_ref().unwrap().file().unwrap();
+    assert!(file.metadata().unwrap().len() <= 20 * PART);
+    assert!(rig.cache.stats().disk_hits > 0);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn readers_share_a_download_that_outlives_them() {
+    let rig = Rig::new("", 0);
+    let closed = rig.backend.gate.write().await;
+    for _ in 0..10 {
+        assert!(rig.cache.read("a", SIZE, 0..10).now_or_never().is_none());
+    }
+    drop(closed);
+    while rig.cache.stats().downloaded_bytes == 0 {
+        tokio::task::yield_now().await;
+    }
+    assert!(rig.cache.read("a", SIZE, 0..10).now_or_never().is_some());
+    assert_eq!(rig.gets(), 1);
+}
+
+#[tokio::test]
+async fn a_scan_waits_once_downloads_each_part_once_and_spares_the_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 200);
+    // Each read repeats the end of the one before, as a Fetch does after a partial batch.
+    for start in (0..SIZE).step_by(900) {
+        rig.read("a", start..start + 1000).await;
+    }
+    let stats = rig.cache.stats();
+    assert_eq!((rig.gets(), stats.misses, stats.disk_bytes), (101, 1, 0));
+}
+
+#[tokio::test]
+async fn more_scans_than_fit_in_memory_continue_from_the_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 200);
+    for start in (0..8 * PART).step_by(1024) {
+        for object in 0..30 {
+            rig.read(&object.to_string(), start..start + 1024).await;
+        }
+    }
+    assert!(rig.gets() <= 30 * 9, "{} downloads", rig.gets());
+}
+
+#[tokio::test]
+async fn a_damaged_cache_file_causes_only_downloads() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 100);
+    rig.touch(0..40).await;
+    rig.touch(0..40).await;
+    assert_eq!(rig.gets(), 40);
+    let file = rig.cache.0.disk.as_ref().unwrap().file().unwrap();
+    file.write_all_at(&[0xff], 7).unwrap();
+    file.set_len(10 * PART).unwrap();
+    rig.touch(0..40).await;
+    assert!(rig.gets() > 40 && rig.cache.stats().disk_errors > 1);
+}
+
+#[tokio::test]
+async fn an_unusable_cache_directory_fails_no_read() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let rig = Rig::new(file.path().join("cache"), 100);
+    rig.touch(0..40).await;
+    rig.touch(0..40).await;
+    let stats = rig.cache.stats();
+    assert!(stats.disk_errors > 0 && stats.disk_bytes == 0, "{stats:?}");
+}
+
+#[tokio::test]
+async fn invalidation_forgets_memory_disk_and_running_downloads() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(directory.path(), 100);
+    rig.touch(0..40).await;
+    let closed = rig.backend.gate.write().await;
+    rig.cache.prefetch("a", SIZE, 50 * PART..51 * PART);
+    while rig.gets() == 40 {
+        tokio::task::yield_now().await;
+    }
+    rig.backend.version.store(1, Ordering::Relaxed);
+    rig.cache.invalidate("a");
+    drop(closed);
+    while rig.cache.stats().downloaded_bytes == 40 * PART {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(rig.cache.read("a", SIZE, 0..SIZE).await.unwrap(), content(1, 0..SIZE));
+}
+
+#[tokio::test]
+async fn errors_name_the_object_and_are_not_cached() {
+    let rig = Rig::new("", 0);
+    for attempt in 1..3 {
+        let error = rig.cache.read("missing", SIZE, 0..10).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.key(), rig.gets()),
+            (ErrorKind::NotFound, "missing", attempt)
+        );
+    }
+    let error = rig.cache.read("a", SIZE + 1, SIZE - 1..SIZE).await.unwrap_err();
+    assert_eq!((error.kind(), error.key()), (ErrorKind::Corrupt, "a"));
+    let error = rig.cache.read("a", u64::MAX, 0..u64::MAX).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Corrupt);
+}

@@ -1,0 +1,177 @@
+//! Builds the client of each service from checked settings.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+
+use super::Client;
+use super::credentials::{self, GcsKey, Reloading};
+use super::failure::Failures;
+use crate::config::{AwsCredentials, Azure, Bucket, GcsCredentials, S3, Service};
+use crate::{Error, ErrorKind};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a read may receive nothing.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one attempt may take.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);
+/// A call starts no new attempt after this time.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Reads,
+    Writes,
+}
+
+pub(super) fn build(
+    bucket: &Bucket,
+    purpose: Purpose,
+    failures: &Failures,
+) -> Result<Box<dyn Client>, Error> {
+    let is_plain = bucket.endpoint.as_ref().is_some_and(|it| it.starts_with("http://"));
+    let mut options = ClientOptions::new()
+        .with_allow_http(is_plain)
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout(ATTEMPT_TIMEOUT);
+    if purpose == Purpose::Reads {
+        options = options.with_read_timeout(SILENCE_TIMEOUT);
+    }
+    let retry = RetryConfig {
+        backoff: BackoffConfig {
+            init_backoff: Duration::from_millis(50),
+            max_backoff: Duration::from_secs(2),
+            base: 2.0,
+        },
+        // One failed part loses a whole upload.
+        max_retries: if purpose == Purpose::Reads { 4 } else { 6 },
+        retry_timeout: RETRY_TIMEOUT,
+    };
+    let built = match &bucket.service {
+        Service::S3(s3) => {
+            // An image without a trust store can still reach a server without TLS.
+            let needs_tls = !is_plain || matches!(s3.credentials, AwsCredentials::Environment(_));
+            let options = options.with_no_system_certificates(!needs_tls);
+            s3_builder(bucket, s3, options, retry)?.build().map(boxed)
+        }
+        Service::Gcs(credentials) => gcs_builder(bucket, credentials)?
+            .with_client_options(options)
+            .with_retry(retry)
+            .build()
+            .map(boxed),
+        Service::Azure(azure) => azure_builder(bucket, azure)
+            .with_client_options(options)
+            .with_retry(retry)
+            .build()
+            .map(boxed),
+    };
+    built.map_err(|error| {
+        let detail = format!("cannot create the object store client: {}", failures.cause(&error));
+        Error::new(ErrorKind::Invalid, "", detail)
+    })
+}
+
+fn boxed(client: impl Client) -> Box<dyn Client> {
+    Box::new(client)
+}
+
+fn s3_builder(
+    bucket: &Bucket,
+    s3: &S3,
+    options: ClientOptions,
+    retry: RetryConfig,
+) -> Result<AmazonS3Builder, Error> {
+    let options = options
+        .with_allow_invalid_certificates(!s3.checks_certificate)
+        .with_timeout(s3.attempt_timeout.or(s3.call_timeout).unwrap_or(ATTEMPT_TIMEOUT));
+    // Amazon's certificate does not cover a host name with a dotted bucket.
+    let path_style =
+        s3.path_style.unwrap_or_else(|| bucket.endpoint.is_some() || bucket.name.contains('.'));
+    let mut builder = AmazonS3Builder::new()
+        .with_bucket_name(&bucket.name)
+        .with_region(&s3.region)
+        .with_client_options(options)
+        .with_retry(RetryConfig {
+            retry_timeout: s3.call_timeout.unwrap_or(RETRY_TIMEOUT),
+            ..retry
+        })
+        .with_virtual_hosted_style_request(!path_style)
+        // SHA-256 of every byte would cost about as much CPU time as the rest of the broker.
+        .with_unsigned_payload(!s3.sends_checksums)
+        // Not every compatible server has the bulk request.
+        .with_disable_bulk_delete(true);
+    if s3.sends_checksums {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    if let Some(endpoint) = &bucket.endpoint {
+        let with_bucket = endpoint.replacen("://", &format!("://{}.", bucket.name), 1);
+        builder = builder.with_endpoint(if path_style { endpoint } else { &with_bucket });
+    }
+    Ok(match &s3.credentials {
+        AwsCredentials::Keys { id, secret, token } => {
+            let builder = builder.with_access_key_id(&id.0).with_secret_access_key(&secret.0);
+            token.iter().fold(builder, |builder, token| builder.with_token(&token.0))
+        }
+        AwsCredentials::File(path) => {
+            builder.with_credentials(Arc::new(Reloading::new(path, credentials::aws_keys)?))
+        }
+        AwsCredentials::Environment(variables) => {
+            variables.iter().fold(builder, |builder, (name, value)| {
+                match name.to_ascii_lowercase().parse() {
+                    Ok(key) => builder.with_config(key, &value.0),
+                    Err(_) => builder,
+                }
+            })
+        }
+    })
+}
+
+fn gcs_builder(
+    bucket: &Bucket,
+    credentials: &GcsCredentials,
+) -> Result<GoogleCloudStorageBuilder, Error> {
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_bucket_name(&bucket.name)
+        .with_disable_bulk_delete(true);
+    if let Some(endpoint) = &bucket.endpoint {
+        builder = builder.with_base_url(endpoint);
+    }
+    let (json, path) = match credentials {
+        GcsCredentials::Json(json) => (json.0.clone(), None),
+        GcsCredentials::File(path) => (credentials::read(path)?, Some(path)),
+        GcsCredentials::Environment => return Ok(builder),
+    };
+    Ok(match (GcsKey::parse(&json), path) {
+        (Some(GcsKey::ServiceAccount), _) => builder.with_service_account_key(json),
+        (Some(GcsKey::Token(token)), None) => builder.with_bearer_token(token),
+        (Some(GcsKey::Token(_)), Some(path)) => {
+            builder.with_credentials(Arc::new(Reloading::new(path, credentials::gcs_token)?))
+        }
+        (Some(GcsKey::User), Some(path)) => {
+            builder.with_application_credentials(path.to_string_lossy())
+        }
+        (Some(GcsKey::User) | None, _) => {
+            let detail = "the GCS credentials must be JSON with a service account key or an \
+                          access_token, or the file of an authorized user";
+            return Err(Error::new(ErrorKind::Invalid, "", detail));
+        }
+    })
+}
+
+fn azure_builder(bucket: &Bucket, azure: &Azure) -> MicrosoftAzureBuilder {
+    let mut builder =
+        MicrosoftAzureBuilder::new().with_account(&azure.account).with_container_name(&bucket.name);
+    if let Some(endpoint) = &bucket.endpoint {
+        builder = builder.with_endpoint(endpoint.clone());
+    }
+    azure.credentials.iter().fold(builder, |builder, (name, value)| {
+        match name.to_ascii_lowercase().parse() {
+            Ok(key) => builder.with_config(key, &value.0),
+            Err(_) => builder,
+        }
+    })
+}

@@ -1,0 +1,140 @@
+//! Turns the client library's errors into messages that name the likely mistake.
+//!
+//! The library's text has the request's URL and the response's body, and both can hold credentials.
+//! A message therefore takes only the status, a few elements of the body, and the innermost cause.
+
+use crate::config::{Bucket, Secret, Service};
+use crate::{Error, ErrorKind};
+
+const MAX_QUOTED_CHARS: usize = 200;
+
+pub(super) struct Failures {
+    bucket: String,
+    region: String,
+    server: String,
+    secrets: Vec<Secret>,
+}
+
+impl Failures {
+    pub(super) fn new(bucket: &Bucket) -> Self {
+        let (region, provider) = match &bucket.service {
+            Service::S3(s3) => (s3.region.clone(), format!("S3 in {}", s3.region)),
+            Service::Gcs(_) => (String::new(), "GCS".to_owned()),
+            Service::Azure(azure) => (String::new(), format!("Azure account {}", azure.account)),
+        };
+        let server = bucket.endpoint.clone().unwrap_or(provider);
+        Self { bucket: bucket.name.clone(), region, server, secrets: bucket.secrets() }
+    }
+
+    /// The error of a request for an object that may not exist.
+    pub(super) fn of_read(&self, key: &str, error: &object_store::Error) -> Error {
+        let text = error.to_string();
+        let code = element(&text, "Code").unwrap_or_default();
+        let (kind, problem) = match error {
+            _ if let Some(mistake) = self.mistake(code, &text) => mistake,
+            object_store::Error::NotFound { .. } => return Error::not_found(key),
+            // S3 responds to concurrent conditional puts with 409, and may fail them all.
+            object_store::Error::AlreadyExists { .. } if code != "ConditionalRequestConflict" => {
+                return Error::already_exists(key);
+            }
+            _ => match status(&text) {
+                Some(401 | 403) => {
+                    (ErrorKind::Denied, format!("access to the bucket {} is denied", self.bucket))
+                }
+                Some(416) => (ErrorKind::Corrupt, "is shorter than expected".to_owned()),
+                Some(400 | 404 | 405 | 411 | 501) if code != "RequestTimeout" => {
+                    (ErrorKind::Invalid, format!("{} rejected the request", self.server))
+                }
+                Some(_) => (ErrorKind::Unavailable, format!("{} failed the request", self.server)),
+                None => {
+                    let detail =
+                        format!("request to {} failed: {}", self.server, self.cause(error));
+                    return Error::new(ErrorKind::Unavailable, key, detail);
+                }
+            },
+        };
+        Error::new(kind, key, format!("{problem}{}", self.response(&text)))
+    }
+
+    /// The error of a put or a listing, for which 404 does not mean that the object is absent.
+    pub(super) fn of_write(&self, key: &str, error: &object_store::Error) -> Error {
+        let failure = self.of_read(key, error);
+        if failure.kind() != ErrorKind::NotFound {
+            return failure;
+        }
+        let response = self.response(&error.to_string());
+        let detail = format!("{} found no such bucket or upload{response}", self.server);
+        Error::new(ErrorKind::Unavailable, key, detail)
+    }
+
+    /// Recognizes a wrong key, bucket, region or clock.
+    fn mistake(&self, code: &str, text: &str) -> Option<(ErrorKind, String)> {
+        let denied = |problem: &str| Some((ErrorKind::Denied, problem.to_owned()));
+        let wrong_clock = || denied("this machine's clock differs too much from the server's");
+        let wrong_region = || {
+            let expected = element(text, "Region").filter(|it| *it != self.region);
+            let expected = expected.map(|it| format!(": the bucket is in {}", self.quoted(it)));
+            let problem =
+                format!("the region {} is wrong{}", self.region, expected.unwrap_or_default());
+            Some((ErrorKind::Invalid, problem))
+        };
+        match code {
+            "InvalidAccessKeyId" => denied("the access key id is unknown to the server"),
+            "SignatureDoesNotMatch" => denied("the secret key is wrong"),
+            "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "AuthenticationRequired" => {
+                denied("the token is wrong or has expired")
+            }
+            "RequestTimeTooSkewed" => wrong_clock(),
+            "AuthenticationFailed" if text.contains("date header too") => wrong_clock(),
+            "AuthenticationFailed" => {
+                denied("the account key or SAS token is wrong or has expired")
+            }
+            "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName" => {
+                let problem =
+                    format!("the bucket {} does not exist at {}", self.bucket, self.server);
+                Some((ErrorKind::Invalid, problem))
+            }
+            "AuthorizationHeaderMalformed" if text.contains("region") => wrong_region(),
+            "PermanentRedirect" | "IllegalLocationConstraintException" | "InvalidRegion" => {
+                wrong_region()
+            }
+            "" if text.contains("redirect without LOCATION") => wrong_region(),
+            _ => None,
+        }
+    }
+
+    /// The status, code and message of a response, in parentheses.
+    fn response(&self, text: &str) -> String {
+        let status = status(text).map(|status| format!("HTTP {status}"));
+        let elements = ["Code", "Message"].map(|name| Some(self.quoted(element(text, name)?)));
+        let parts: Vec<_> = [status].into_iter().chain(elements).flatten().collect();
+        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+    }
+
+    /// The innermost cause of an error that has no response.
+    pub(super) fn cause(&self, error: &object_store::Error) -> String {
+        let mut cause: &dyn std::error::Error = error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        // A query can hold a signature, and a body can repeat the request.
+        let text = cause.to_string();
+        self.quoted(text.split(['?', '<']).next().unwrap_or_default())
+    }
+
+    fn quoted(&self, text: &str) -> String {
+        let mut text = text.lines().next().unwrap_or_default().to_owned();
+        for secret in &self.secrets {
+            text = text.replace(&secret.0, "[hidden]");
+        }
+        text.chars().filter(|c| !c.is_control()).take(MAX_QUOTED_CHARS).collect()
+    }
+}
+
+fn status(text: &str) -> Option<u16> {
+    text.split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
+fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+}

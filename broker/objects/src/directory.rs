@@ -1,0 +1,405 @@
+//! A plain directory as a store: the key is the file's path below the root.
+//!
+//! A put writes a file in [`UPLOADS`], syncs it, renames it and syncs every directory up to the
+//! root. A missing root means that the store is unavailable, as when a file system is unmounted.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Once};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use rustix::fs::{Advice, CWD, RenameFlags};
+use rustix::io::Errno;
+
+use crate::backend::{all_pages, checked_length};
+use crate::pacer::Pacer;
+use crate::payload::read_exact_at;
+use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, lock};
+
+/// The directory of unfinished puts, which listings omit.
+const UPLOADS: &str = ".kelda-uploads";
+/// An unfinished put that has not grown for this long was left by a crash.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// A put can be cancelled or paced after each step.
+const STEP_BYTES: u64 = 8 << 20;
+const PAGE_OBJECTS: usize = 10_000;
+/// A read of at least this size is taken for a scan, and the kernel reads ahead of it.
+const SCAN_BYTES: usize = 256 << 10;
+const READ_AHEAD_BYTES: u64 = 8 << 20;
+
+pub(crate) struct Directory {
+    root: Arc<Root>,
+    pacer: Pacer,
+}
+
+struct Root {
+    path: PathBuf,
+    may_create: bool,
+    first_use: Once,
+    swept_at: Mutex<Option<Instant>>,
+}
+
+/// An unfinished put. Dropping it removes its file, and [`UPLOADS`] if that is then empty.
+struct Upload {
+    file: File,
+    path: PathBuf,
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+        // A directory that a command created as root would lock the broker out.
+        let _ = self.path.parent().map(fs::remove_dir);
+    }
+}
+
+impl Directory {
+    pub(crate) fn new(path: PathBuf, may_create: bool, pacer: Pacer) -> Self {
+        let root = Root { path, may_create, first_use: Once::new(), swept_at: Mutex::new(None) };
+        Self { root: Arc::new(root), pacer }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        key: &str,
+        work: impl FnOnce(&Root, &str) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (root, owned) = (self.root.clone(), key.to_owned());
+        let task = tokio::task::spawn_blocking(move || {
+            root.first_use.call_once(|| root.create());
+            work(&root, &owned)
+        });
+        task.await.unwrap_or_else(|_| {
+            Err(Error::new(ErrorKind::Unavailable, key, "the file operation ended unexpectedly"))
+        })
+    }
+}
+
+#[async_trait]
+impl Backend for Directory {
+    async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
+        let begin = |root: &Root, key: &str| root.begin().map_err(|error| root.failed(key, &error));
+        let mut upload = self.blocking(key, begin).await?;
+        for start in (0..payload.len()).step_by(STEP_BYTES as usize) {
+            let (payload, end) = (payload.clone(), payload.len().min(start + STEP_BYTES));
+            self.pacer.admit(end - start).await;
+            let step = move |root: &Root, key: &str| match upload.append(&payload, start..end) {
+                Ok(()) => Ok(upload),
+                Err(error) => Err(root.failed(key, &error)),
+            };
+            upload = self.blocking(key, step).await?;
+        }
+        self.blocking(key, move |root, key| root.publish(&upload, key, mode)).await
+    }
+
+    async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
+        self.blocking(key, move |root, key| root.read(key, range)).await
+    }
+
+    async fn head(&self, key: &str) -> Result<Object, Error> {
+        self.blocking(key, |root, key| match fs::metadata(root.path.join(key)) {
+            Ok(metadata) if metadata.is_file() => Ok(object(key.to_owned(), &metadata)),
+            Ok(_) => Err(Error::not_found(key)),
+            Err(error) => Err(root.lookup_failed(key, &error)),
+        })
+        .await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
+        all_pages(self, prefix).await
+    }
+
+    async fn list_page(&self, prefix: &str, token: Option<String>) -> Result<Page, Error> {
+        self.blocking(prefix, move |root, prefix| {
+            root.page(prefix, &token.unwrap_or_default(), PAGE_OBJECTS)
+        })
+        .await
+    }
+
+    async fn delete(&self, keys: &[String]) -> Result<(), Error> {
+        let keys = keys.to_vec();
+        self.blocking("", move |root, _| root.delete(&keys)).await
+    }
+}
+
+impl Upload {
+    fn append(&self, payload: &Payload, mut range: Range<u64>) -> io::Result<()> {
+        // The kernel copies or clones the range where it can, and a read and a write do the rest.
+        while let Some(source) = payload.as_file().filter(|_| !range.is_empty()) {
+            let (mut from, mut to, length) = (range.start, range.start, range.end - range.start);
+            let (from, to) = (Some(&mut from), Some(&mut to));
+            match rustix::fs::copy_file_range(source, from, &self.file, to, length as usize) {
+                Ok(0) | Err(_) => break,
+                Ok(copied) => range.start += copied as u64,
+            }
+        }
+        self.file.write_all_at(&payload.read(range.clone())?, range.start)?;
+        if payload.len() > STEP_BYTES {
+            // Starts the write-back, so that the last sync does not stall the logs on this disk.
+            let start = range.end.saturating_sub(STEP_BYTES);
+            let _ = rustix::fs::fadvise(&self.file, start, None, Advice::DontNeed);
+        }
+        Ok(())
+    }
+}
+
+impl Root {
+    /// Creates the root for a new user. A failure shows in the operation that follows.
+    fn create(&self) {
+        if self.may_create && !self.path.is_dir() && fs::create_dir_all(&self.path).is_ok() {
+            for directory in self.path.ancestors().skip(1) {
+                let _ = sync(directory);
+            }
+        }
+    }
+
+    fn begin(&self) -> io::Result<Upload> {
+        let uploads = self.path.join(UPLOADS);
+        self.sweep(&uploads);
+        let path = uploads.join(uuid::Uuid::new_v4().to_string());
+        let file =
+            despite_removals(|| create_dir(&uploads).and_then(|()| File::create_new(&path)))?;
+        Ok(Upload { file, path })
+    }
+
+    fn sweep(&self, uploads: &Path) {
+        {
+            let mut swept_at = lock(&self.swept_at);
+            if swept_at.is_some_and(|at| at.elapsed() < ABANDONED_AFTER) {
+                return;
+            }
+            *swept_at = Some(Instant::now());
+        }
+        for entry in fs::read_dir(uploads).into_iter().flatten().flatten() {
+            let modified = entry.metadata().and_then(|metadata| metadata.modified());
+            if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    fn publish(&self, upload: &Upload, key: &str, mode: PutMode) -> Result<(), Error> {
+        let failed = |error: io::Error| self.failed(key, &error);
+        upload.file.sync_all().map_err(failed)?;
+        despite_removals(|| self.rename(&upload.path, key, mode)).map_err(|error| {
+            let exists = error.kind() == io::ErrorKind::AlreadyExists;
+            if exists { Error::already_exists(key) } else { failed(error) }
+        })?;
+        parents(key).chain([""]).try_for_each(|it| sync(&self.path.join(it))).map_err(failed)
+    }
+
+    fn rename(&self, from: &Path, key: &str, mode: PutMode) -> io::Result<()> {
+        for parent in parents(key).rev() {
+            create_dir(&self.path.join(parent))?;
+        }
+        let to = self.path.join(key);
+        match mode {
+            PutMode::Overwrite => fs::rename(from, to),
+            PutMode::Create => {
+                match rustix::fs::renameat_with(CWD, from, CWD, &to, RenameFlags::NOREPLACE) {
+                    // NFS lacks the flag.
+                    Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to),
+                    renamed => Ok(renamed?),
+                }
+            }
+        }
+    }
+
+    fn read(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
+        let failed = |error: io::Error| self.lookup_failed(key, &error);
+        let file = File::open(self.path.join(key)).map_err(failed)?;
+        let metadata = file.metadata().map_err(failed)?;
+        let range = range.unwrap_or(0..metadata.len());
+        if !metadata.is_file() {
+            return Err(Error::not_found(key));
+        } else if range.end > metadata.len() {
+            return Err(Error::too_short(key, range.end));
+        }
+        let length = checked_length(key, &range)?;
+        let bytes = read_exact_at(&file, range.start, length).map_err(failed)?;
+        if length >= SCAN_BYTES {
+            // Consecutive reads advise consecutive ranges.
+            let (start, length) = (range.start + READ_AHEAD_BYTES, NonZeroU64::new(length as u64));
+            let _ = rustix::fs::fadvise(&file, start, length, Advice::WillNeed);
+        }
+        Ok(bytes)
+    }
+
+    /// Up to `limit` objects with `prefix` whose keys sort after `after`.
+    fn page(&self, prefix: &str, after: &str, limit: usize) -> Result<Page, Error> {
+        let mut objects = Vec::new();
+        // Keys to visit, last first. A directory's key is empty or ends with a slash.
+        let mut stack = vec![prefix[..prefix.rfind('/').map_or(0, |at| at + 1)].to_owned()];
+        while objects.len() < limit
+            && let Some(key) = stack.pop()
+        {
+            let visited = if key.is_empty() || key.ends_with('/') {
+                self.children(&key).map(|mut children| {
+                    children.retain(|child| {
+                        let holds_token = child.ends_with('/') && after.starts_with(child.as_str());
+                        child.starts_with(prefix) && (child.as_str() > after || holds_token)
+                    });
+                    children.sort_unstable_by(|a, b| b.cmp(a));
+                    stack.append(&mut children);
+                })
+            } else {
+                fs::metadata(self.path.join(&key)).map(|it| objects.push(object(key, &it)))
+            };
+            match visited.map_err(|error| self.lookup_failed(prefix, &error)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        let next = objects.last().filter(|_| !stack.is_empty()).map(|last| last.key.clone());
+        Ok(Page::new(objects, next))
+    }
+
+    fn children(&self, directory: &str) -> io::Result<Vec<String>> {
+        let mut children = Vec::new();
+        for entry in fs::read_dir(self.path.join(directory))? {
+            let entry = entry?;
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            // Only root may read `lost+found`, which a file system has at its top.
+            if name == UPLOADS || name == "lost+found" {
+                continue;
+            }
+            let kind = entry.file_type()?;
+            let is_dir = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
+            children.push(format!("{directory}{name}{}", if is_dir { "/" } else { "" }));
+        }
+        Ok(children)
+    }
+
+    fn delete(&self, keys: &[String]) -> Result<(), Error> {
+        let mut changed = BTreeSet::new();
+        for key in keys {
+            match fs::remove_file(self.path.join(key)).map_err(|it| self.lookup_failed(key, &it)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            let is_kept = |parent: &&str| fs::remove_dir(self.path.join(parent)).is_err();
+            changed.insert(parents(key).find(is_kept).unwrap_or_default());
+        }
+        for directory in changed {
+            match sync(&self.path.join(directory)) {
+                Err(error) if !is_absent(&error) => return Err(self.failed(directory, &error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The error of an operation on an object that may not exist.
+    fn lookup_failed(&self, key: &str, error: &io::Error) -> Error {
+        if is_absent(error) && self.path.is_dir() {
+            Error::not_found(key)
+        } else {
+            self.failed(key, error)
+        }
+    }
+
+    fn failed(&self, key: &str, error: &io::Error) -> Error {
+        let root = self.path.display();
+        let (kind, detail) = match error.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                (ErrorKind::Denied, format!("{error} in {root}"))
+            }
+            _ if !self.path.is_dir() => (
+                ErrorKind::Unavailable,
+                format!("the directory {root} does not exist or cannot be opened"),
+            ),
+            _ => (ErrorKind::Unavailable, format!("{error} in {root}")),
+        };
+        Error::new(kind, key, detail)
+    }
+}
+
+/// Repeats an attempt while a concurrent call removes the empty directory that it just created.
+fn despite_removals<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..64 {
+        match attempt() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => return result,
+        }
+    }
+    attempt()
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// The directories between the root and an object, innermost first.
+fn parents(key: &str) -> impl DoubleEndedIterator<Item = &str> {
+    key.rmatch_indices('/').map(|(at, _)| &key[..at])
+}
+
+fn create_dir(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+fn object(key: String, metadata: &Metadata) -> Object {
+    let millis = metadata.mtime().saturating_mul(1000);
+    Object::new(key, metadata.len(), millis.saturating_add(metadata.mtime_nsec() / 1_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    fn directory(path: &Path) -> Directory {
+        Directory::new(path.to_owned(), true, Pacer::new(None))
+    }
+
+    #[tokio::test]
+    async fn pages_of_every_size_list_each_key_once_in_order() {
+        let root = tempfile::tempdir().unwrap();
+        let store = directory(root.path());
+        let keys = ["a-b/0/x", "a.c", "a/0/x", "a/0/y", "a/1/x", "a0", "b/x"];
+        for key in keys {
+            store.put(key, vec![1].into(), PutMode::Create).await.unwrap();
+        }
+        for prefix in ["", "a", "a/", "a/0/x", "a.c/", "c/"] {
+            let expected: Vec<_> = keys.into_iter().filter(|it| it.starts_with(prefix)).collect();
+            for limit in 1..9 {
+                let (mut listed, mut token) = (Vec::new(), Some(String::new()));
+                while let Some(after) = token {
+                    let page = store.root.page(prefix, &after, limit).unwrap();
+                    listed.extend(page.objects.into_iter().map(|it| it.key));
+                    token = page.next;
+                }
+                assert_eq!(listed, expected, "prefix {prefix:?} in pages of {limit}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_put_removes_only_abandoned_uploads() {
+        let root = tempfile::tempdir().unwrap();
+        let uploads = root.path().join(UPLOADS);
+        fs::create_dir(&uploads).unwrap();
+        let old = File::create(uploads.join("old")).unwrap();
+        old.set_modified(SystemTime::now() - 2 * ABANDONED_AFTER).unwrap();
+        File::create(uploads.join("recent")).unwrap();
+        directory(root.path()).put("key", vec![1].into(), PutMode::Overwrite).await.unwrap();
+        let left: Vec<_> =
+            fs::read_dir(&uploads).unwrap().map(|it| it.unwrap().file_name()).collect();
+        assert_eq!(left, ["recent"]);
+    }
+}

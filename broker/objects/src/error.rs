@@ -1,0 +1,96 @@
+//! The error of every call in this crate.
+
+use std::{fmt, io};
+
+/// What a caller can do about an [`Error`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The store responded, and has no such object.
+    NotFound,
+    /// A conditional put found an object.
+    AlreadyExists,
+    /// The store rejected the credentials, or they lack a permission.
+    Denied,
+    /// The store is unreachable, overloaded or failing. A retry may succeed.
+    Unavailable,
+    /// The object is shorter or larger than it can be.
+    Corrupt,
+    /// A setting, key or request is wrong, or the bucket does not exist.
+    Invalid,
+}
+
+/// A failed call. The message names the object or the setting, and contains no secret.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Error {
+    kind: ErrorKind,
+    key: String,
+    detail: String,
+}
+
+impl Error {
+    /// An error about the object `key`, which is empty if the error concerns no object.
+    #[must_use]
+    pub fn new(kind: ErrorKind, key: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { kind, key: key.into(), detail: detail.into() }
+    }
+
+    pub(crate) fn setting(name: &str, problem: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Invalid, "", format!("{name}: {problem}"))
+    }
+
+    pub(crate) fn not_found(key: &str) -> Self {
+        Self::new(ErrorKind::NotFound, key, "does not exist")
+    }
+
+    pub(crate) fn already_exists(key: &str) -> Self {
+        Self::new(ErrorKind::AlreadyExists, key, "already exists")
+    }
+
+    pub(crate) fn too_short(key: &str, end: u64) -> Self {
+        Self::new(ErrorKind::Corrupt, key, format!("is shorter than the expected {end} bytes"))
+    }
+
+    /// The class of the error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// The object's key, or the prefix of a listing.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// The message without the key.
+    #[must_use]
+    pub fn detail(&self) -> &str {
+        &self.detail
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.key.is_empty() {
+            write!(f, "object {}: ", self.key)?;
+        }
+        f.write_str(&self.detail)
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind {
+            ErrorKind::NotFound => io::ErrorKind::NotFound,
+            ErrorKind::AlreadyExists => io::ErrorKind::AlreadyExists,
+            ErrorKind::Denied => io::ErrorKind::PermissionDenied,
+            ErrorKind::Unavailable => io::ErrorKind::Other,
+            ErrorKind::Corrupt => io::ErrorKind::InvalidData,
+            ErrorKind::Invalid => io::ErrorKind::InvalidInput,
+        };
+        Self::new(kind, error)
+    }
+}

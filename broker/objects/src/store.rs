@@ -1,0 +1,229 @@
+//! The handle through which every thread uses a store.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+use crate::backend::{is_valid_key, is_valid_prefix};
+use crate::config::Location;
+use crate::directory::Directory;
+use crate::pacer::Pacer;
+use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, StoreConfig, cloud};
+
+/// Threads for file operations and name lookups. They start on demand and end when idle.
+const BLOCKING_THREADS: usize = 16;
+
+/// An object store. Its methods can be awaited on any runtime, and dropping a future cancels its
+/// call. The `objects` thread ends with the last clone.
+#[derive(Clone)]
+pub struct Store {
+    backend: Arc<dyn Backend>,
+    thread: Option<Arc<Thread>>,
+    prefix: Arc<str>,
+    description: Arc<str>,
+    is_directory: bool,
+}
+
+struct Thread {
+    runtime: Handle,
+    _stop_on_drop: oneshot::Sender<()>,
+}
+
+impl Thread {
+    fn start() -> std::io::Result<Self> {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(BLOCKING_THREADS)
+            .thread_name("objects-file")
+            .build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        std::thread::Builder::new().name("objects".to_owned()).spawn(move || {
+            let _ = runtime.block_on(stopped);
+            runtime.shutdown_background();
+        })?;
+        Ok(Self { runtime: handle, _stop_on_drop: stop })
+    }
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Store {
+    /// Starts the `objects` thread. Sends no request, so it succeeds while the store is down.
+    ///
+    /// # Errors
+    /// The credentials cannot be parsed, or the thread cannot start.
+    pub fn open(config: &StoreConfig) -> Result<Self, Error> {
+        let pacer = Pacer::new(config.upload_rate);
+        let backend: Arc<dyn Backend> = match &config.location {
+            Location::Directory(root) => {
+                Arc::new(Directory::new(root.clone(), !config.is_read_only, pacer))
+            }
+            Location::Bucket(bucket) => cloud::open(bucket, pacer)?,
+        };
+        let thread = Thread::start().map_err(|error| {
+            let detail = format!("cannot start the objects thread: {error}");
+            Error::new(ErrorKind::Unavailable, "", detail)
+        })?;
+        Ok(Self {
+            backend,
+            thread: Some(Arc::new(thread)),
+            prefix: config.prefix().into(),
+            description: config.to_string().into(),
+            is_directory: config.root().is_some(),
+        })
+    }
+
+    /// A store that runs `backend` on the caller's runtime, with an empty prefix.
+    #[must_use]
+    pub fn with_backend(backend: Arc<dyn Backend>) -> Self {
+        let (prefix, description) = ("".into(), "a custom object store".into());
+        Self { backend, thread: None, prefix, description, is_directory: false }
+    }
+
+    /// The same store with another [`Self::prefix`].
+    #[must_use]
+    pub fn with_prefix(self, prefix: &str) -> Self {
+        Self { prefix: prefix.into(), ..self }
+    }
+
+    /// What this cluster's keys start with. The store does not add it: methods take whole keys.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Writes an object atomically. The object is durable when the call returns.
+    ///
+    /// # Errors
+    /// After any error but [`ErrorKind::AlreadyExists`], the whole object may exist or appear later.
+    pub async fn put(
+        &self,
+        key: &str,
+        payload: impl Into<Payload>,
+        mode: PutMode,
+    ) -> Result<(), Error> {
+        let (backend, owned, payload) = (self.backend.clone(), checked(key)?, payload.into());
+        self.run(key, async move { backend.put(&owned, payload, mode).await }).await
+    }
+
+    /// Reads an object, or exactly the bytes of a range. One call returns at most 1 GiB.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Corrupt`] if the object ends before the range does.
+    pub async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
+        let (backend, owned, wanted) = (self.backend.clone(), checked(key)?, range.clone());
+        if range.as_ref().is_some_and(Range::is_empty) {
+            return Ok(Bytes::new());
+        }
+        let bytes = self.run(key, async move { backend.get(&owned, range).await }).await?;
+        match wanted {
+            Some(range) if bytes.len() as u64 != range.end - range.start => {
+                Err(Error::too_short(key, range.end))
+            }
+            _ => Ok(bytes),
+        }
+    }
+
+    /// Looks up an object's size and time.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`], which S3 also gives here for a missing bucket.
+    pub async fn head(&self, key: &str) -> Result<Object, Error> {
+        let (backend, owned) = (self.backend.clone(), checked(key)?);
+        self.run(key, async move { backend.head(&owned).await }).await
+    }
+
+    /// Lists all objects whose keys start with the string `prefix`, sorted by key.
+    ///
+    /// # Errors
+    /// A missing bucket or root directory is an error, not an empty list.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
+        let (backend, owned) = (self.backend.clone(), checked_prefix(prefix)?);
+        self.run(prefix, async move {
+            let mut objects = backend.list(&owned).await?;
+            objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+            Ok(objects)
+        })
+        .await
+    }
+
+    /// Lists one page of [`Self::list`]; `token` is the previous page's [`Page::next`].
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn list_page(&self, prefix: &str, token: Option<String>) -> Result<Page, Error> {
+        let (backend, owned) = (self.backend.clone(), checked_prefix(prefix)?);
+        self.run(prefix, async move { backend.list_page(&owned, token).await }).await
+    }
+
+    /// Deletes objects, in no particular order. An absent object is not an error.
+    ///
+    /// # Errors
+    /// Some of the objects may have been deleted.
+    pub async fn delete(&self, keys: &[impl AsRef<str>]) -> Result<(), Error> {
+        let owned = keys.iter().map(|key| checked(key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let Some(first) = owned.first().cloned() else { return Ok(()) };
+        let backend = self.backend.clone();
+        self.run(&first, async move { backend.delete(&owned).await }).await
+    }
+
+    /// Whether reads come from files, which the kernel caches.
+    pub(crate) fn is_directory(&self) -> bool {
+        self.is_directory
+    }
+
+    /// The runtime of the `objects` thread, or else the caller's.
+    pub(crate) fn runtime(&self) -> Handle {
+        self.thread.as_ref().map_or_else(Handle::current, |thread| thread.runtime.clone())
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        key: &str,
+        call: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let Some(thread) = &self.thread else { return call.await };
+        let task = thread.runtime.spawn(call);
+        let _cancel = AbortOnDrop(task.abort_handle());
+        task.await.unwrap_or_else(|_| {
+            Err(Error::new(ErrorKind::Unavailable, key, "the request ended unexpectedly"))
+        })
+    }
+}
+
+fn checked(key: &str) -> Result<String, Error> {
+    if is_valid_key(key) { Ok(key.to_owned()) } else { Err(invalid(key)) }
+}
+
+fn checked_prefix(prefix: &str) -> Result<String, Error> {
+    if is_valid_prefix(prefix) { Ok(prefix.to_owned()) } else { Err(invalid(prefix)) }
+}
+
+fn invalid(key: &str) -> Error {
+    let shown: String = key.escape_debug().take(1024).collect();
+    Error::new(ErrorKind::Invalid, shown, "is not a valid key")
+}
+
+/// The store's URL.
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.description)
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Store").field(&self.description).finish()
+    }
+}
