@@ -8,6 +8,8 @@
 #   gssapi     the system package that kcat needs for Kerberos
 #   packages   system packages to build and test the tarball, the .deb and the Helm chart
 #   kubernetes helm, etcd and the Kubernetes servers, from conda-forge into $KELDA_CACHE
+#   minio      the S3 server of the tiered storage tests, from conda-forge into $KELDA_CACHE
+#   seaweedfs  a second S3 server, in the same way
 #   browser    Chromium and its driver, for the tests of the web console
 #   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
@@ -113,6 +115,21 @@ install_kubernetes() {
     kubernetes-server=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0
 }
 
+# install_s3_server DIRECTORY PROGRAM PACKAGE
+install_s3_server() (
+  cache=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}
+  mkdir -p "$cache"
+  # Test processes run this concurrently.
+  exec 9> "$cache/$1.lock"
+  flock 9
+  if PATH=$cache/$1/bin:$PATH hash "$2" 2> /dev/null; then return; fi
+  if ! command -v micromamba > /dev/null; then
+    echo "setup.sh: install micromamba, or put this on PATH: $2" >&2
+    exit 1
+  fi
+  micromamba create -qy -p "$cache/$1" -c conda-forge "$3"
+)
+
 downloads=false
 for group in "$@"; do
   case $group in
@@ -157,6 +174,8 @@ for group in "$@"; do
       need systemd-analyze systemd
       ;;
     kubernetes) install_kubernetes ;;
+    minio) install_s3_server minio minio minio-server=2025.01.20 ;;
+    seaweedfs) install_s3_server seaweedfs weed seaweedfs=4.18 ;;
     browser) install_browser ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;

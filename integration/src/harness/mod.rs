@@ -14,6 +14,8 @@ mod paths;
 mod ports;
 mod program;
 mod recovery;
+pub mod s3;
+pub mod s3_proxy;
 mod skip;
 mod spawn;
 
