@@ -16,6 +16,7 @@ pub mod net;
 mod partition;
 mod produce;
 pub mod quota;
+mod remote_log;
 pub mod replica;
 mod replication;
 mod runtime;

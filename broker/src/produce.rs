@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
+use kelda_tiered::record::TOPIC as REMOTE_METADATA;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{ProduceRules, check, check_framing};
@@ -211,7 +212,8 @@ fn take(
     acks: Acks,
     target: AppendTarget,
 ) {
-    if partition.space.take(incoming.size_bytes()) {
+    // Uploads need their metadata to free the disk.
+    if partition.space.take(incoming.size_bytes()) || &*partition.topic.name == REMOTE_METADATA {
         partition::append(core, partition, incoming, acks, target);
         return;
     }

@@ -96,6 +96,34 @@ groups:
         annotations:
           summary: "{{ $labels.logDirectory }} on {{ $labels.instance }} will be full within a day"
           description: "kafka_log_log_size shows the size of each partition."
+      - alert: KafkaRemoteUploadsStalled
+        expr: kafka_server_brokertopicmetrics_remotecopylagsegments{topic!=""} > 0 and increase(kafka_server_brokertopicmetrics_remotecopybytes_total{topic!=""}[15m]) == 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not upload the segments of {{ $labels.topic }}"
+          description: "Local retention waits for the uploads, so the disk fills. The broker's log and kelda doctor name the cause. An open transaction or remote.copy.lag.ms also delays uploads."
+      - alert: KafkaRemoteUploadsFallBehind
+        expr: kafka_server_brokertopicmetrics_remotecopylagsegments{topic!=""} > 10 and deriv(kafka_server_brokertopicmetrics_remotecopylagbytes{topic!=""}[30m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The uploads of {{ $labels.topic }} on {{ $labels.instance }} are slower than its producers"
+          description: "Check the object store, remote.log.manager.copy.max.bytes.per.second and remote.log.manager.copier.thread.pool.size."
+      - alert: KafkaRemoteReadErrors
+        expr: increase(kafka_server_brokertopicmetrics_remotefetcherrors_total{topic!=""}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read remote segments of {{ $labels.topic }}"
+          description: "The object store is unavailable, or an object is missing or damaged. The broker's log names the object."
+      - alert: KafkaRemoteDeletesStalled
+        expr: kafka_server_brokertopicmetrics_remotedeletelagsegments{topic!=""} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not delete the expired segments of {{ $labels.topic }}"
+          description: "The credentials may lack the permission to delete. The broker's log names the cause."
       - alert: KeldaCertificateExpiry
         expr: min by (instance, listener, subject) (kelda_tls_certificate_expiry_timestamp_seconds{store="keystore"}) - time() < 14 * 86400
         labels: {severity: warning}

@@ -2,7 +2,10 @@
 
 use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
+use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
@@ -24,11 +27,14 @@ use crate::fetch::remote_offsets;
 use crate::net::context::Context;
 use crate::partition::Partition;
 use crate::partition::each_partition::on_replica_in;
+use crate::runtime::clock::monotonic;
 
 /// The replica id of consumers. The isolation level applies only to them.
 const CONSUMER: i32 = -1;
 /// The replica id of tools that compare replicas. A follower answers them from its own log.
 const DEBUGGING: i32 = -2;
+/// The partitions of a topic that are searched at once, since each may wait for the object store.
+const REMOTE_SEARCHES: usize = 32;
 
 /// Whether a version knows a special timestamp; all versions know times.
 fn is_known(timestamp: i64, version: i16) -> bool {
@@ -69,29 +75,36 @@ pub async fn handle(
     };
     let from_any = request.replica_id.0 == DEBUGGING;
     let tags = remote_offsets::response_tags(core, &request).await;
+    let own_timeout = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+    let remote_deadline = core.shared.remote_storage.as_ref().map(|storage| {
+        monotonic()
+            + own_timeout
+                .map_or_else(|| storage.config().list_offsets_timeout, Duration::from_millis)
+    });
+    let concurrent = if remote_deadline.is_some() { REMOTE_SEARCHES } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in distinct(topic.partitions, |partition| partition.partition_index) {
+        let name = &topic.name;
+        let find = async |partition: ListOffsetsPartition| {
             let epoch = partition.current_leader_epoch;
             let asked = Asked {
                 timestamp: partition.timestamp,
                 epoch: (context.version >= 4 && epoch != -1).then_some(LeaderEpoch(epoch)),
                 bound,
+                remote_deadline,
             };
             let index = PartitionIndex(partition.partition_index);
-            let found = if !repeated.is_empty() && repeated.contains(&(topic.name.clone(), index.0))
-            {
+            let found = if !repeated.is_empty() && repeated.contains(&(name.clone(), index.0)) {
                 Err(ErrorCode::InvalidRequest)
             } else if !is_known(asked.timestamp, context.version) {
                 Err(ErrorCode::UnsupportedVersion)
             } else {
                 let place = (index, asked.epoch);
-                on_replica_in(core, &topic.name, place, from_any, asked, find_boxed).await
+                on_replica_in(core, name, place, from_any, asked, find_boxed).await
             };
             let found = found.map_err(|code| known_code(code, context.version));
             let answer = ListOffsetsPartitionResponse::default().with_partition_index(index.0);
-            partitions.push(match found {
+            match found {
                 Ok(found) => answer
                     .with_timestamp(found.timestamp)
                     .with_offset(found.offset)
@@ -101,8 +114,10 @@ pub async fn handle(
                     .with_timestamp(-1)
                     .with_offset(-1)
                     .with_leader_epoch(-1),
-            });
-        }
+            }
+        };
+        let asked = distinct(topic.partitions, |partition| partition.partition_index);
+        let partitions = stream::iter(asked).map(find).buffered(concurrent).collect().await;
         topics.push(
             ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions),
         );

@@ -155,6 +155,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
         let topic = known.unwrap_or_else(|| {
             let name = topic_image.name();
             let topic = Rc::new(Topic::new(Arc::clone(name), id, configs.of(name)));
+            topic.tiered.set(configs.tiered(name, &topic.config()));
             core.partitions.add_topic(Rc::clone(&topic));
             topic
         });
@@ -204,6 +205,7 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
         let node = shared.node_id();
         let settings = dynamic::effective(&shared.config.settings, image.configs(), node);
         shared.cleaner.configure(&settings);
+        shared.remote_storage.iter().for_each(|storage| storage.configure(&settings));
         shared.directories.cordon(&settings);
         shared.throttles.configure(&settings, monotonic());
         shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use controller::MetadataImage;
 use controller::image::configs::{ConfigMap, ConfigResource, ConfigResourceKind};
+use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::{TopicConfig, is_topic_default};
 use kelda_coordinator::topics::is_internal;
 
@@ -32,6 +33,10 @@ impl<'a> TopicConfigs<'a> {
         Rc::clone(self.by_overrides.entry(configs.of_topic(topic)).or_insert_with(read))
     }
 
+    pub(super) fn tiered(&self, topic: &str, config: &TopicConfig) -> TieredTopic {
+        config.tiered(self.core.config(), self.image.configs(), topic)
+    }
+
     /// Reconfigures the topics that the changes since `before` affect.
     pub(super) fn apply<'r>(
         &mut self,
@@ -57,7 +62,8 @@ impl<'a> TopicConfigs<'a> {
 
     fn configure(&mut self, topic: &Topic) {
         let config = self.of(&topic.name);
-        if config == topic.config() {
+        let tiered = self.tiered(&topic.name, &config);
+        if topic.tiered.replace(tiered) == tiered && config == topic.config() {
             return;
         }
         topic.set_config(Rc::clone(&config));
@@ -66,6 +72,7 @@ impl<'a> TopicConfigs<'a> {
                 let mut replica = partition.replica.borrow_mut();
                 replica.set_min_isr(partition.min_isr());
                 replica.set_log_config(config.log.clone());
+                replica.log_mut().set_local_retention(topic.local_retention(self.core));
             }
             // A lower minimum ISR or durability can commit records that a coordinator waits for.
             partition::progress(self.core, &partition);

@@ -34,6 +34,7 @@ impl Core {
                 self.following.leave(key);
                 self.leadership_ended(partition);
                 self.entrances.refuse(self, partition);
+                self.remote_logs.closed(key);
             }
             PartitionEvent::HighWatermarkMoved => {
                 self.each_coordinator(|it| it.high_watermark_moved(self, partition));

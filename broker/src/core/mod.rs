@@ -48,6 +48,7 @@ use crate::partition::journals::Journals;
 use crate::partition::moves::Moves;
 use crate::partition::outcome::{AppendTarget, RemoteProduces};
 use crate::partition::{Partitions, Topic};
+use crate::remote_log::RemoteLogs;
 use crate::replica::Released;
 use crate::replica::waiters::Polls;
 use crate::replication::alter_partition::InSync;
@@ -130,6 +131,7 @@ pub struct Core {
     pub(crate) listeners: OpenListeners,
     pub(crate) journals: Journals,
     pub(crate) alarms: Alarms,
+    pub(crate) remote_logs: RemoteLogs,
     pub(crate) memory: Rc<Account>,
     /// The newest ACLs, so that a revocation does not wait for earlier metadata to be applied.
     pub(crate) acls: RefCell<AclImage>,
@@ -177,6 +179,7 @@ impl Core {
             accepting: RefCell::default(),
             listeners: OpenListeners::default(),
             alarms: Alarms::default(),
+            remote_logs: RemoteLogs::default(),
             nodes: Nodes::default(),
             handover: Handover::default(),
             in_sync: InSync::default(),

@@ -29,6 +29,7 @@ use crate::net::limits::ConnectionLimits;
 use crate::partition::refused::RefusedBatches;
 use crate::quota::Quotas;
 use crate::quota::replication::Throttles;
+use crate::remote_log::RemoteStorage;
 use crate::runtime::budget::{Budget, BudgetMetrics};
 use crate::runtime::clock::monotonic;
 use crate::runtime::cluster_clock::ClusterClock;
@@ -187,6 +188,8 @@ pub struct Shared {
     pub(crate) clock: ClusterClock,
     pub(crate) memory: Arc<Budget>,
     pub(crate) costs: Costs,
+    /// `None` unless tiered storage is enabled.
+    pub(crate) remote_storage: Option<Arc<RemoteStorage>>,
 }
 
 /// What a broker is made of.
@@ -237,6 +240,7 @@ impl Shared {
         Self {
             memory,
             costs: Costs::default(),
+            remote_storage: None,
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),

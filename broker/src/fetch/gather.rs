@@ -6,6 +6,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::TopicRef;
@@ -93,7 +94,17 @@ impl Visits {
             }
             bytes += u64::from(read.size_bytes());
         }
-        bytes >= min_bytes
+        bytes >= min_bytes && (bytes > 0 || !self.states.contains(&State::Loading))
+    }
+
+    /// How long the request may wait. Without any records it waits `remote.fetch.max.wait.ms` for
+    /// remote ones, even if its own limit is lower.
+    pub(super) fn max_wait(&self, core: &Core, own: Duration) -> Duration {
+        let is_loading = |_: &_| {
+            self.states.contains(&State::Loading) && self.reads.iter().all(|it| it.slice.is_none())
+        };
+        let storage = core.shared.remote_storage.as_ref().filter(is_loading);
+        storage.map_or(own, |storage| own.max(storage.config().fetch_max_wait))
     }
 
     /// Visits the partitions at these positions, and reads no more than the response has room for.

@@ -62,7 +62,10 @@ pub(crate) async fn read_without_session(
     let mut visitor = Visitor { core, rules, poll: None, session: None, waits_with_records };
     if wait.max.is_zero() || all.len() <= PROBED_MAX {
         visits.visit(visitor, &all).await;
-        if wait.max.is_zero() || all.is_empty() || visits.is_enough(wait.min_bytes) {
+        if visits.max_wait(core, wait.max).is_zero()
+            || all.is_empty()
+            || visits.is_enough(wait.min_bytes)
+        {
             return;
         }
         visitor.rules.is_again = true;
@@ -86,12 +89,20 @@ pub(super) async fn poll_until_enough(
     until: impl Future<Output = ()>,
     mut changed: impl FnMut(&mut Visits) -> Option<Vec<usize>>,
 ) {
-    let mut timeout = pin!(tokio::time::sleep_until(Instant::now() + wait.max));
+    let began = Instant::now();
+    let mut timeout = pin!(tokio::time::sleep_until(began + wait.max));
     let mut until = pin!(until);
     let all = visits.allowed();
     visits.visit(visitor, &all).await;
     visitor.rules.is_again = true;
-    while !wait.max.is_zero() && !visits.is_enough(wait.min_bytes) {
+    loop {
+        let max = visits.max_wait(visitor.core, wait.max);
+        if max.is_zero() || visits.is_enough(wait.min_bytes) {
+            break;
+        }
+        if timeout.deadline() != began + max {
+            timeout.as_mut().reset(began + max);
+        }
         tokio::select! {
             biased;
             () = &mut timeout => break,

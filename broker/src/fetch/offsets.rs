@@ -2,15 +2,17 @@
 
 use std::io::ErrorKind;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::time::Instant;
 
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{LeaderEpoch, Timestamp};
-use storage::log::{Lookup, ReadError, TimestampOffset};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use storage::log::{Log, Lookup, ReadError, TimestampOffset};
 
 use crate::core::Core;
 use crate::partition::Partition;
 use crate::partition::each_partition::check_epoch;
+use crate::remote_log::read::offsets::RemoteOffsets;
 
 pub(crate) const LATEST: i64 = -1;
 
@@ -29,6 +31,8 @@ pub(crate) struct Asked {
     pub(crate) timestamp: i64,
     pub(crate) epoch: Option<LeaderEpoch>,
     pub(crate) bound: Bound,
+    /// When a search of remote segments gives up, if not after the configured timeout.
+    pub(crate) remote_deadline: Option<Instant>,
 }
 
 /// The offset that counts as the end of the log.
@@ -49,6 +53,11 @@ pub(crate) struct Found {
 
 impl Found {
     const NOTHING: Self = Self { timestamp: -1, offset: -1, epoch: -1 };
+
+    fn at(log: &Log, offset: Offset) -> Self {
+        let epoch = log.leader_epoch_at(offset).map_or(-1, |epoch| epoch.0);
+        Self { timestamp: -1, offset: offset.0, epoch }
+    }
 }
 
 /// The first offset of records from a time on; `None` where there are none. For the partition's own core.
@@ -60,7 +69,8 @@ pub async fn offset_at(
     partition: &Rc<Partition>,
     timestamp: i64,
 ) -> Result<Option<i64>, ErrorCode> {
-    let asked = Asked { timestamp, epoch: None, bound: Bound::HighWatermark };
+    let asked =
+        Asked { timestamp, epoch: None, bound: Bound::HighWatermark, remote_deadline: None };
     let found = find(Rc::clone(core), Rc::clone(partition), asked).await?;
     Ok((found != Found::NOTHING).then_some(found.offset))
 }
@@ -91,23 +101,28 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
             LATEST => {
                 return Ok(Found { timestamp: -1, offset: end.0, epoch: epoch_of_end });
             }
-            EARLIEST | EARLIEST_LOCAL => {
-                let start = log.log_start_offset();
-                let epoch = log.leader_epoch_at(start).map_or(-1, |epoch| epoch.0);
-                return Ok(Found { timestamp: -1, offset: start.0, epoch });
-            }
-            // There is no other tier.
-            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Found::NOTHING),
-            MAX_TIMESTAMP => Lookup::MaxTimestamp,
-            time => Lookup::AtLeast(Timestamp(time)),
+            EARLIEST => return Ok(Found::at(log, log.log_start_offset())),
+            EARLIEST_LOCAL => return Ok(Found::at(log, log.local_log_start_offset())),
+            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => None,
+            MAX_TIMESTAMP => Some(Lookup::MaxTimestamp),
+            time => Some(Lookup::AtLeast(Timestamp(time))),
         };
         (lookup, end)
     };
-    let mut found = search(&core, &partition, lookup).await?;
+    // A slow object store must not keep the partition from being closed.
+    let (remote, weak) =
+        (RemoteOffsets::of(&core, &partition, asked.remote_deadline), Rc::downgrade(&partition));
+    drop(partition);
+    let Some(lookup) = lookup else {
+        let Some(remote) = remote else { return Ok(Found::NOTHING) };
+        let highest = remote.highest().await?;
+        return Ok(tiered_end(open(&weak)?.replica.borrow().log(), highest, asked.timestamp));
+    };
+    let mut found = search(&core, &weak, remote.as_ref(), lookup).await?;
     if matches!(&found, Err(ReadError::Directory(failed)) if failed.cause.kind() == ErrorKind::NotFound)
     {
         // Retention was faster: the log has other segments now.
-        found = search(&core, &partition, lookup).await?;
+        found = search(&core, &weak, remote.as_ref(), lookup).await?;
     }
     match found {
         Ok(Some(found)) if found.offset < end => Ok(Found {
@@ -117,22 +132,53 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
         }),
         Ok(_) => Ok(Found::NOTHING),
         Err(error) => {
+            let partition = open(&weak)?;
             tracing::warn!(partition = %partition.name(), %error, "offset lookup by timestamp failed");
             Err(crate::partition::read_error::report(&core, &partition, &error))
         }
     }
 }
 
+fn open(partition: &Weak<Partition>) -> Result<Rc<Partition>, ErrorCode> {
+    partition.upgrade().ok_or(ErrorCode::NotLeaderOrFollower)
+}
+
+/// The last offset in remote storage, or the first that is not.
+fn tiered_end(log: &Log, highest: Option<Offset>, timestamp: i64) -> Found {
+    let start = log.log_start_offset();
+    match (timestamp, highest) {
+        (LATEST_TIERED, Some(highest)) => Found::at(log, highest),
+        (EARLIEST_PENDING_UPLOAD, Some(highest)) => {
+            Found::at(log, Offset(highest.0 + 1).max(start))
+        }
+        (EARLIEST_PENDING_UPLOAD, None) if start == log.local_log_start_offset() => {
+            Found::at(log, start)
+        }
+        _ => Found::NOTHING,
+    }
+}
+
 async fn search(
     core: &Core,
-    partition: &Partition,
+    partition: &Weak<Partition>,
+    remote: Option<&RemoteOffsets>,
     lookup: Lookup,
 ) -> Result<Result<Option<TimestampOffset>, ReadError>, ErrorCode> {
+    let older = match remote {
+        Some(remote) => remote.find(lookup).await?,
+        None => None,
+    };
+    if older.is_some() && lookup != Lookup::MaxTimestamp {
+        return Ok(Ok(older));
+    }
+    let partition = open(partition)?;
     // Also readers of committed records are told of nothing where the record that is found is not yet one.
     let job = {
         let replica = partition.replica.borrow();
         replica.log().lookup(lookup, replica.log().high_watermark())
     };
     let found = core.shared.pool.call_long(move || job.run()).await;
-    found.map_err(|_| ErrorCode::NotLeaderOrFollower)
+    let is_newer = |local: &TimestampOffset| older.is_none_or(|it| local.timestamp > it.timestamp);
+    let found = found.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+    Ok(found.map(|local| local.filter(is_newer).or(older)))
 }

@@ -21,6 +21,7 @@ use super::offsets::LATEST;
 use crate::core::Core;
 use crate::net::nodes;
 use crate::partition::{Partition, reader};
+use crate::remote_log::read::offsets::RemoteOffsets;
 
 /// A topic, a partition and an offset.
 pub(crate) type Position = (Arc<str>, PartitionIndex, Offset);
@@ -148,7 +149,7 @@ async fn local_timestamps(core: &Rc<Core>, positions: Arc<[Position]>) -> Vec<i6
 
 /// The timestamps at the positions that this core owns, by index into `positions`.
 async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(usize, i64)> {
-    let mut slices = Vec::new();
+    let (mut slices, mut times) = (Vec::new(), Vec::new());
     for (index, (topic, partition, offset)) in positions.iter().enumerate() {
         if index % POSITIONS_A_STEP == POSITIONS_A_STEP - 1 {
             tokio::task::yield_now().await;
@@ -156,10 +157,25 @@ async fn owned_timestamps(core: Rc<Core>, positions: Arc<[Position]>) -> Vec<(us
         let Some(topic) = core.partitions.topic_by_name(topic) else { continue };
         let place = topic.place(*partition);
         let Some(partition) = place.here() else { continue };
+        if let Some(time) = tiered_timestamp(&core, partition, *offset) {
+            times.push((index, time));
+            continue;
+        }
         slices.extend(slice(&core, partition, *offset).await.map(|slice| (index, slice)));
     }
     let read = core.shared.pool.call_long(move || slices.into_iter().filter_map(time_of).collect());
-    read.await.unwrap_or_default()
+    [times, read.await.unwrap_or_default()].concat()
+}
+
+/// For an offset that is only in remote storage, the largest timestamp of its segment. A scrape must
+/// not wait for the object store.
+fn tiered_timestamp(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Option<i64> {
+    let replica = partition.replica.borrow();
+    let offset = offset.max(replica.log().log_start_offset());
+    if offset >= replica.log().local_log_start_offset() {
+        return None;
+    }
+    RemoteOffsets::of(core, partition, None)?.segment_timestamp(offset)
 }
 
 async fn slice(core: &Rc<Core>, partition: &Rc<Partition>, offset: Offset) -> Option<LogSlice> {

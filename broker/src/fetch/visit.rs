@@ -16,6 +16,7 @@ use crate::core::Core;
 use crate::partition::each_partition::{check_epoch, refusal};
 use crate::partition::read_error::report;
 use crate::partition::{Partition, Place, reader};
+use crate::remote_log::read::windows::{self, Served, Wanted};
 use crate::replica::Replica;
 use crate::replica::waiters::{FollowerSession, PollRef};
 use crate::replication::alter_partition;
@@ -29,6 +30,8 @@ pub(super) enum State {
     Active,
     /// Records are available, but were not read for lack of a share of the response.
     Deferred,
+    /// Remote records are being loaded, and a watch fires when they are ready.
+    Loading,
     /// The client may not read the partition.
     Denied,
 }
@@ -192,7 +195,7 @@ fn is_throttled(core: &Core, partition: &Partition, rules: ReadRules) -> bool {
 /// Reads a partition and sets its watch in one step, so that no change falls between the two.
 /// Without `max_bytes`, only the log's offsets are read.
 fn read_once(
-    core: &Core,
+    core: &Rc<Core>,
     partition: &Partition,
     Part { asked, slot, .. }: &Part,
     max_bytes: Option<u32>,
@@ -204,7 +207,8 @@ fn read_once(
     if let Some(read) = rejection(&mut replica, asked, rules) {
         return Ok((read, State::Active));
     }
-    let (log, from) = (replica.log_mut(), asked.fetch_offset);
+    let cuts = replica.cuts();
+    let (log, mut from) = (replica.log_mut(), asked.fetch_offset);
     let mut read = Read::nothing_of(log);
     read.has_commits =
         rules.tells_commits && asked.high_watermark.is_some_and(|it| it < log.high_watermark());
@@ -214,9 +218,34 @@ fn read_once(
         None => log.high_watermark(),
     };
     let mut state = if from >= end && watch.is_some() { State::AtRest } else { State::Active };
+    let local_start = log.local_log_start_offset();
+    let mut is_remote = (log.log_start_offset()..local_start).contains(&from) && !log.is_cutting();
+    if is_remote && rules.follower.is_some() {
+        return Ok((Read { error: ErrorCode::OffsetMovedToTieredStorage, ..read }, State::Active));
+    }
+    if is_remote {
+        read.aborted = rules.read_committed.then(Vec::new);
+        let (limit, read_committed) = (limit(asked).min(rules.max_bytes), rules.read_committed);
+        let wanted =
+            |max_bytes| Wanted { from, end, max_bytes, limit, read_committed, local_start, cuts };
+        match max_bytes.filter(|_| from < end).map(|it| windows::read(core, partition, wanted(it)))
+        {
+            None if from < end => state = State::Deferred,
+            None => {}
+            Some(Served::Records(slice, aborted)) => {
+                (read.slice, read.has_commits) = (Some(slice), true);
+                read.aborted = rules.read_committed.then_some(aborted);
+            }
+            Some(Served::Loading) => state = State::Loading,
+            Some(Served::Local(offset)) => (from, is_remote) = (offset, offset < local_start),
+            Some(Served::Failed(code)) => return Ok(failed(code)),
+        }
+    }
     // During a truncation the files no longer match the log in memory.
     if log.is_cutting() {
         state = State::Active;
+    } else if is_remote {
+        // Nothing is read from the local log.
     } else if let Some(max_bytes) = max_bytes.filter(|_| !is_throttled) {
         let slice = log.read(from, max_bytes, end, true)?;
         if rules.read_committed {

@@ -77,6 +77,21 @@ pub(crate) async fn try_create_dead_letter_topic(
     create_as(core, None, None, vec![topic]).await
 }
 
+/// Creates a topic of the brokers' own with these partitions, replicas and configs.
+pub(crate) async fn create_with(
+    core: &Rc<Core>,
+    name: &str,
+    (partitions, replicas): (i32, i16),
+    configs: &[(&str, String)],
+) -> Result<(), ErrorCode> {
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text(name)))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replicas)
+        .with_configs(configs.iter().map(|(name, value)| setting(name, value)).collect());
+    create_as(core, None, None, vec![topic]).await
+}
+
 /// Logs every failure, and returns the last one.
 async fn create_as(
     core: &Rc<Core>,

@@ -304,6 +304,15 @@ impl Directories {
     /// # Errors
     /// Its directory is offline or not ours, or the log cannot be read.
     pub fn open_partition(&self, request: &OpenLog) -> Result<(DirectoryId, Log), OpenError> {
+        self.open_log(request, false)
+    }
+
+    /// As [`Self::open_partition`]. The log of a tiered topic may start below its first segment.
+    pub(crate) fn open_log(
+        &self,
+        request: &OpenLog,
+        is_tiered: bool,
+    ) -> Result<(DirectoryId, Log), OpenError> {
         let directory = self.choose(request)?;
         let partition =
             TopicPartition { topic: Arc::clone(&request.topic), partition: request.index };
@@ -311,16 +320,16 @@ impl Directories {
         directory
             .finish_deletions()
             .map_err(|error| OpenError::Log { directory: id, error: error.into() })?;
-        let (log, report) = directory
-            .log_dir
-            .open_log(
-                &partition,
-                request.topic_id,
-                request.config.clone(),
-                Uuid::new_v4(),
-                request.now,
-            )
-            .map_err(|error| OpenError::Log { directory: id, error })?;
+        let open = if is_tiered { LogDir::open_tiered_log } else { LogDir::open_log };
+        let (log, report) = open(
+            &directory.log_dir,
+            &partition,
+            request.topic_id,
+            request.config.clone(),
+            Uuid::new_v4(),
+            request.now,
+        )
+        .map_err(|error| OpenError::Log { directory: id, error })?;
         directory.partitions.fetch_add(1, Ordering::Relaxed);
         if report.scanned && (report.cut_bytes > 0 || report.scanned_bytes > 0) {
             tracing::info!(

@@ -19,6 +19,7 @@ pub mod lag;
 pub mod own;
 pub(crate) mod peers;
 pub(crate) mod security;
+mod tiered;
 pub mod view;
 
 #[doc(hidden)]
@@ -34,6 +35,7 @@ use kelda_exposition::text::{Labels, Text};
 
 use self::group_lags::GroupLags;
 use crate::core::shared::Shared;
+use crate::remote_log::stats::Stats;
 use crate::runtime::clock::monotonic;
 
 pub use crate::runtime::stats::counters::{Counters, Flow, Traffic};
@@ -69,6 +71,8 @@ struct Cores {
     offsets: usize,
     /// `None` if the `exporter` dialect is omitted.
     lags: Option<GroupLags>,
+    /// `None` without tiered storage.
+    tiered: Option<Stats>,
 }
 
 impl Snapshot {
@@ -118,7 +122,13 @@ impl Cores {
         } else {
             None
         };
-        Some(Self { scrape, offsets: sources.iter().map(|group| group.offsets).sum(), lags })
+        let tiered = unless_blocked(shared, tiered::collect(shared)).await?;
+        Some(Self {
+            scrape,
+            offsets: sources.iter().map(|group| group.offsets).sum(),
+            lags,
+            tiered,
+        })
     }
 
     fn write(&self, text: &mut Text, shared: &Shared, translate: impl FnOnce(String) -> String) {
@@ -131,6 +141,7 @@ impl Cores {
         if dialects.needs_jmx() {
             let mut buffered = Text::default();
             jmx::broker(&mut buffered, shared, scrape, self.offsets);
+            self.tiered.iter().for_each(|stats| tiered::write_jmx(&mut buffered, stats));
             jmx::topics(if dialects.is_translated() { &mut buffered } else { text }, scrape);
             text.append(&translate(buffered.finish()));
             dialects.write_columns(text, &jmx::partitions::COLUMNS, &rows);
@@ -140,6 +151,7 @@ impl Cores {
             exporter::write_measured(text, shared, scrape, &rows, lags);
         }
         own::write(text, shared, scrape);
+        self.tiered.iter().for_each(|stats| tiered::write_own(text, shared, stats));
         text.each(
             "kelda_metrics_omitted_partitions",
             "Partitions that have no series of their own because of kelda.metrics.partitions.max.",

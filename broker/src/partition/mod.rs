@@ -160,6 +160,8 @@ pub struct Partition {
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
     pub(crate) is_withdrawn: Cell<bool>,
+    /// See [`Partition::remote_size_bytes`].
+    pub(crate) remote_size: Cell<u64>,
 }
 
 /// How long after a leader began requests wait for it to know its high watermark: not each anew, whatever a disk does.
@@ -170,6 +172,12 @@ impl Partition {
     #[must_use]
     pub fn min_isr(&self) -> usize {
         self.topic.config().min_insync_replicas.min(self.replica_count.get())
+    }
+
+    /// The bytes of the log that are in remote storage, as of the last periodic check. Segments that
+    /// are also local count too.
+    pub(crate) fn remote_size_bytes(&self) -> u64 {
+        self.remote_size.get()
     }
 
     /// Keeps the log from deleting by a time that its other replicas may not have reached.
@@ -409,6 +417,7 @@ impl Partitions {
             is_sync_awaited: Cell::new(false),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
+            remote_size: Cell::new(0),
         });
         if at == slots.len() {
             slots.push(None);

@@ -265,7 +265,7 @@ fn next_slice(partition: &Partition, from: Offset) -> Result<Option<LogSlice>, R
     let mut replica = partition.replica.borrow_mut();
     let log = replica.log_mut();
     // Retention may have been faster than the copy.
-    let (from, end) = (from.max(log.log_start_offset()), log.written());
+    let (from, end) = (from.max(log.local_log_start_offset()), log.written());
     let slice = log.read(from, STEP_BYTES, end, true)?;
     // A slice ends with its segment: a short one says little unless it is of the last.
     let is_last = from >= log.active_segment_offset();

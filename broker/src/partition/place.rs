@@ -295,8 +295,9 @@ async fn open_at(
     assigned: Option<DirectoryId>,
 ) {
     let request = open_request(core, topic, index, assigned);
-    let directories = Arc::clone(&core.shared.directories);
-    match core.shared.pool.call(move || directories.open_partition(&request)).await {
+    let (directories, is_tiered) =
+        (Arc::clone(&core.shared.directories), topic.tiered.get().is_enabled);
+    match core.shared.pool.call(move || directories.open_log(&request, is_tiered)).await {
         Ok(result) => opened(core, topic, index, image, result),
         Err(stopped) => {
             topic.set_place(index, Place::NotLeader);
@@ -333,6 +334,7 @@ pub(super) fn opened(
         Ok((directory, mut log)) => {
             // The topic's settings may have changed during a long recovery.
             log.set_config(topic.config().log.clone());
+            log.set_local_retention(topic.local_retention(core));
             core.journals.attach(&mut log);
             let place = (directory, core.shared.directories.space(directory));
             super::io_budget::attach(&core.shared, &place.1, &mut log);

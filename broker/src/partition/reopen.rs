@@ -130,5 +130,6 @@ async fn open(
     }
     let request = place::open_request(core, topic, index, directory);
     let directories = Arc::clone(&core.shared.directories);
-    attempt.run(core, is_damaged, move |_| directories.open_partition(&request)).await
+    let is_tiered = topic.tiered.get().is_enabled;
+    attempt.run(core, is_damaged, move |_| directories.open_log(&request, is_tiered)).await
 }

@@ -1,12 +1,15 @@
 //! A topic, seen from one core: its settings, and where each partition is.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::core::Core;
+use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+use storage::log::LocalRetention;
 
 use super::Partition;
 use crate::replica::Leadership;
@@ -55,6 +58,7 @@ pub struct Topic {
     /// What passed through it on this core.
     pub traffic: Traffic,
     config: RefCell<Rc<TopicConfig>>,
+    pub(crate) tiered: Cell<TieredTopic>,
     places: RefCell<Vec<Place>>,
     /// The partitions that were led here when their logs were closed.
     leaderships: RefCell<BTreeMap<PartitionIndex, Leadership>>,
@@ -69,6 +73,7 @@ impl Topic {
             id,
             traffic: Traffic::default(),
             config: RefCell::new(config),
+            tiered: Cell::default(),
             places: RefCell::default(),
             leaderships: RefCell::default(),
         }
@@ -92,6 +97,13 @@ impl Topic {
     #[must_use]
     pub fn config(&self) -> Rc<TopicConfig> {
         Rc::clone(&self.config.borrow())
+    }
+
+    /// The retention of local segments, if this broker uploads the topic's segments.
+    pub(crate) fn local_retention(&self, core: &Core) -> Option<LocalRetention> {
+        let (tiered, storage) = (self.tiered.get(), core.shared.remote_storage.as_ref()?);
+        (tiered.is_enabled && !tiered.is_copy_disabled && !storage.config().is_read_only)
+            .then(|| LocalRetention::new(tiered.local_retention_ms, tiered.local_retention_bytes))
     }
 
     /// Takes new settings.

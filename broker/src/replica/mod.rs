@@ -23,7 +23,9 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::hot::fetch_response::EpochAndOffset;
 use protocol_compat::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, Timestamp};
-use storage::log::{AppendError, Appended, Durability, LeaderAppend, Log, LogConfig, StageOutcome};
+use storage::log::{
+    AppendError, Appended, Durability, LeaderAppend, Log, LogConfig, RemotePart, StageOutcome,
+};
 
 use crate::replica::copies::Copies;
 use crate::replica::isr::{Assignment, Ends, Isr, NewIsr, Outcome};
@@ -638,6 +640,15 @@ impl<T> Replica<T> {
         self.cuts += 1;
         self.log.discard_and_start_at(offset);
         self.restart_following(offset);
+    }
+
+    /// Drops the local log, and continues at `end`, after the remote records that `part` describes.
+    pub(crate) fn restart_after_remote(&mut self, part: RemotePart, end: Offset) {
+        self.cuts += 1;
+        self.log.restart_after_remote(part);
+        if let Role::Follower { high_watermark, .. } = &mut self.role {
+            *high_watermark = end;
+        }
     }
 
     fn restart_following(&mut self, offset: Offset) {

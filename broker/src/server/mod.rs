@@ -38,6 +38,7 @@ use crate::log_dirs::Directories;
 use crate::log_dirs::descriptors::Descriptors;
 use crate::net::listener;
 use crate::partition::{Partition, Place};
+use crate::remote_log::{self, RemoteStorage};
 use crate::replication::handover;
 use crate::runtime::bind::{self, SocketOptions};
 use crate::runtime::clock::monotonic;
@@ -194,6 +195,7 @@ impl Server {
         let config = Arc::new(config);
         let fs = host::file_system();
         let security = Security::load(&config).map_err(ServerError::Refused)?;
+        let remote_storage = RemoteStorage::open(&config)?;
         let sockets = bind_all(&config)?;
         let controller_sockets = member::bind_controllers(&config)?;
         let admin = bind_admin(&config)?;
@@ -242,7 +244,7 @@ impl Server {
         let listening = |(name, socket): &(Arc<str>, BoundListener)| {
             Some((Arc::clone(name), socket.local_addr().ok()?))
         };
-        let shared = Arc::new(Shared::with_security(
+        let mut shared = Shared::with_security(
             Parts {
                 config,
                 cluster_id: identity.cluster_id.as_str().into(),
@@ -255,7 +257,9 @@ impl Server {
                 listening: sockets.iter().filter_map(listening).collect(),
             },
             security,
-        ));
+        );
+        shared.remote_storage = remote_storage;
+        let shared = Arc::new(shared);
         let mut threads = Vec::with_capacity(inboxes.len());
         for (id, inbox) in shared.placement.cores().zip(inboxes) {
             let setting = shared.config.engine;
@@ -395,6 +399,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     tokio::task::spawn_local(crate::log_dirs::cleaner::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));
+    tokio::task::spawn_local(remote_log::clean_up_deleted_topics(Rc::clone(core)));
     let moving = Rc::clone(core);
     tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
     tokio::task::spawn_local(crate::log_dirs::checkpoint_regularly(Rc::clone(core)));

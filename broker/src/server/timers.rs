@@ -7,6 +7,7 @@ use crate::coordination::host;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::net::CloseReason;
+use crate::remote_log;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
 use crate::share::state::{PRUNE_INTERVAL, prune};
@@ -91,6 +92,7 @@ async fn run_periodic(core: Rc<Core>) {
             counters.idle.set(f64::midpoint(counters.idle.get(), ratio));
             tick_partitions(&core);
             core.journals.tick(&core);
+            remote_log::read::windows::tick(&core);
             close_idle(&core);
             crate::net::connection::reclaim_memory(&core);
         }
@@ -137,6 +139,7 @@ fn tick_partitions(core: &Rc<Core>) {
         partition.check_clock(core);
         partition.replica.borrow_mut().log_mut().tick(core.wall_clock());
         core.partitions.poll_log(core, partition);
+        remote_log::replicas::visit(core, partition);
         removed.extend(partition.removed());
         crate::replication::alter_partition::check_lag(core, partition);
     });

@@ -20,7 +20,7 @@ use protocol_compat::batch::{
     BATCH_OVERHEAD_BYTES, BatchBuilder, BatchError, BatchIter, BatchOptions, NewRecord, Record,
     records,
 };
-use protocol_compat::ids::{PartitionIndex, Timestamp};
+use protocol_compat::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::acquire::read_from;
 use super::state::Held;
@@ -36,6 +36,7 @@ use crate::partition::Topic;
 use crate::partition::each_partition::on_partition;
 use crate::partition::read_error::report_io_to_owner;
 use crate::produce::append_own;
+use crate::remote_log::read::windows::is_loading;
 use crate::replica::Acks;
 use crate::replication::handover::produce_request;
 
@@ -46,6 +47,8 @@ const LETTERS_MAX: i64 = 10_000;
 /// How long a topic that cannot take letters now is left alone; then twice as long each time.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The pause between two checks whether remote records are loaded.
+const REMOTE_PAUSE: Duration = Duration::from_millis(20);
 /// The first flexible version, which brokers of every supported release accept.
 const PRODUCE_VERSION: i16 = 9;
 
@@ -163,6 +166,10 @@ async fn deliver(
             let has_failed = || core.shared.replicas.offline((key.topic, key.partition)).is_some();
             if read.error != ErrorCode::None && has_failed() {
                 return Err(Undelivered::Unreadable);
+            }
+            if read.slice.is_none() && is_loading(core, (key.topic, key.partition), Offset(from)) {
+                tokio::time::sleep(REMOTE_PAUSE).await;
+                continue;
             }
             slice = read.slice;
         }

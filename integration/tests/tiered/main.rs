@@ -1,1 +1,5 @@
 //! Tiered storage, object stores and the restore of a cluster.
+
+mod cluster;
+mod log;
+mod tiers;

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
     BrokerId as WireId, ListOffsetsRequest, ListOffsetsResponse, TopicName,
@@ -28,6 +29,7 @@ use crate::net::link::{frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
+use crate::remote_log::rebuild::after_remote_segments;
 use crate::runtime::budget::Kind;
 
 const FETCH: i16 = 1;
@@ -313,6 +315,15 @@ impl<'a> Fetcher<'a> {
                     }
                 }
                 Taken::Lost => lost.push((place, partition)),
+                Taken::Refused(ErrorCode::OffsetMovedToTieredStorage)
+                    if self.core.shared.remote_storage.is_some() =>
+                {
+                    let rebuild = after_remote_segments(self.core, &partition, self.feed.leader);
+                    self.pause(place, async move {
+                        OptionFuture::from(rebuild).await;
+                        sleep(PARTITION_RETRY).await;
+                    });
+                }
                 Taken::Refused(code) => {
                     tracing::debug!(partition = %partition.name(), code = code.name(), "replica fetch failed");
                     refused.get_or_insert((partition, code));
@@ -456,6 +467,7 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
     let is_refused = !partition.space.has_spare(bytes as u64) && is_being_added();
     (!is_refused && partition.space.take(bytes))
         || is_internal(&partition.topic.name)
+        || &*partition.topic.name == kelda_tiered::record::TOPIC
         || are_markers(records)
 }
 

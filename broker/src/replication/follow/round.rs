@@ -148,7 +148,7 @@ fn take<T>(replica: &mut Replica<T>, fetched: Fetched, now: Timestamp) -> Taken 
             tracing::info!(dir = %replica.log().dir().display(), %end, epoch = %parted.epoch, leader_end = %parted.end_offset, "truncated log at diverging epoch");
         }
         // After an unclean election, the logs may diverge before this one starts.
-        let is_before_start = replica.common_end(parted) < replica.log().log_start_offset();
+        let is_before_start = replica.common_end(parted) < replica.log().local_log_start_offset();
         if parted.end_offset < fetched.log_start_offset || is_before_start {
             // All that it has is others', as is what it remembers of producers; or nobody can tell.
             replica.start_at(fetched.log_start_offset.max(Offset(0)));

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use kelda_objects::{Cache, CacheConfig, Store, StoreConfig};
 use socket2::SockRef;
 use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
@@ -35,6 +36,11 @@ const NICENESS: i32 = 10;
 
 pub(crate) fn file_system() -> Arc<dyn FileSystem> {
     Arc::new(PlainFs)
+}
+
+/// The object store of tiered storage, behind its cache.
+pub(crate) fn object_store(store: &StoreConfig, cache: &CacheConfig) -> io::Result<Cache> {
+    Ok(Cache::open(Store::open(store)?, cache))
 }
 
 pub(crate) fn set_keepalive(stream: &TcpStream) -> io::Result<()> {

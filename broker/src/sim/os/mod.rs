@@ -14,6 +14,7 @@ use std::io;
 pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
 pub(crate) use self::threads::*;
+pub(crate) use crate::runtime::host::system::object_store;
 
 /// A run must not depend on the memory of the machine.
 pub(crate) fn memory_bytes() -> usize {

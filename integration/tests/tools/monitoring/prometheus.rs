@@ -133,6 +133,8 @@ impl Prometheus {
                 .filter(|word| word.starts_with("kafka_") || word.starts_with("kelda_"))
                 // This cluster has no certificates. `secured/tls.rs` checks their metric.
                 .filter(|word| !word.starts_with("kelda_tls_"))
+                // Nor has it tiered storage. `tiered/log.rs` checks those metrics.
+                .filter(|word| !word.starts_with("kafka_server_brokertopicmetrics_remote"))
                 .try_for_each(|metric| self.await_series(metric))?;
         }
         Ok(())

@@ -1,0 +1,68 @@
+//! Why work on the remote tier failed.
+
+use std::fmt::Display;
+
+use kelda_objects::ErrorKind;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{LeaderEpoch, Offset};
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Error {
+    /// Names the object.
+    #[error(transparent)]
+    Object(#[from] kelda_objects::Error),
+    #[error("a request for __remote_log_metadata failed with {}", .0.name())]
+    Metadata(ErrorCode),
+    #[error("a request to the partition's leader failed with {}", .0.name())]
+    Leader(ErrorCode),
+    #[error("__remote_log_metadata has no segment for offset {0}")]
+    NoSegment(Offset),
+    #[error("the local segment at offset {0} cannot be read")]
+    Local(Offset),
+    #[error("the local segment at offset {0} has no leader epoch, so no replica could find it")]
+    NoEpoch(Offset),
+    #[error("the replica cannot append the remote batch at offset {0} of leader epoch {1}")]
+    Rejected(Offset, LeaderEpoch),
+    /// The replica was closed or truncated, its role or its topic's configs changed, or this broker
+    /// may no longer write to the store.
+    #[error("the work is no longer wanted")]
+    Cancelled,
+}
+
+impl Error {
+    pub(super) fn damaged(key: &str, reason: impl Display) -> Self {
+        kelda_objects::Error::new(ErrorKind::Corrupt, key, format!("is damaged: {reason}")).into()
+    }
+
+    /// Whether the error is likely to end without an operator.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Object(error) => error.kind() == ErrorKind::Unavailable,
+            Self::Metadata(code) | Self::Leader(code) => code.is_retriable(),
+            _ => false,
+        }
+    }
+
+    /// The error code for a client.
+    pub(super) fn code(&self) -> ErrorCode {
+        match self {
+            Self::Object(error) if error.kind() == ErrorKind::Corrupt => ErrorCode::CorruptMessage,
+            Self::Cancelled => ErrorCode::NotLeaderOrFollower,
+            _ => ErrorCode::KafkaStorageError,
+        }
+    }
+}
+
+impl From<crate::runtime::pool::PoolStopped> for Error {
+    fn from(_: crate::runtime::pool::PoolStopped) -> Self {
+        Self::Cancelled
+    }
+}
+
+/// The error of a response's code.
+pub(super) fn check(code: i16) -> Result<(), ErrorCode> {
+    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
+        ErrorCode::None => Ok(()),
+        code => Err(code),
+    }
+}

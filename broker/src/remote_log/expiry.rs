@@ -1,0 +1,120 @@
+//! The leader's retention of remote segments, and their deletion when tiering is disabled.
+
+use std::time::Duration;
+
+use kelda_tiered::Segment;
+use kelda_tiered::rules::{Limits, Tiers};
+use protocol_compat::ids::Offset;
+
+use super::deletion::{self, SEGMENTS_MAX};
+use super::error::Error;
+use super::handle::{Handle, local_segments};
+use super::replicas::Tiered;
+use super::stats::Amount;
+
+/// The pause between two checks whether the log start is durable.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Moves the log start, and then deletes the segments that the log no longer needs.
+pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
+    let config = handle.leader()?.topic.tiered.get();
+    if config.is_enabled {
+        advance(handle, retained_start(handle)?)?;
+    } else {
+        forget_remote_part(handle)?;
+    }
+    let deletes_all = !config.is_enabled && config.deletes_on_disable;
+    let mut is_counted = false;
+    while config.is_enabled || deletes_all {
+        while handle.with_log(|log| log.durable_log_start() < log.log_start_offset())? {
+            tokio::time::sleep(PAUSE).await;
+        }
+        if handle.leader()?.topic.tiered.get() != config {
+            return Err(Error::Cancelled);
+        }
+        let (segments, lag) = obsolete(handle, tiered, deletes_all, !is_counted)?;
+        if !std::mem::replace(&mut is_counted, true) {
+            tiered.delete_lag.set(lag);
+        }
+        if segments.is_empty() {
+            break;
+        }
+        let deleted =
+            deletion::delete(&handle.core, &handle.storage, &handle.name, &segments).await;
+        tiered.publish_remote_end(handle)?;
+        deleted?;
+        let (left, done) = (tiered.delete_lag.get(), amount(segments.iter().map(|it| it.size)));
+        tiered.delete_lag.set(Amount {
+            segments: left.segments.saturating_sub(done.segments),
+            bytes: left.bytes.saturating_sub(done.bytes),
+        });
+    }
+    tiered.delete_lag.set(Amount::default());
+    Ok(())
+}
+
+/// Makes the log of a topic that is not tiered start at its first local record.
+pub(super) fn forget_remote_part(handle: &Handle) -> Result<(), Error> {
+    advance(handle, handle.with_log(|log| log.local_log_start_offset())?)
+}
+
+/// The log start that retention, and the deletions of earlier leaders, call for.
+fn retained_start(handle: &Handle) -> Result<Offset, Error> {
+    let (partition, core) = (handle.leader()?, &handle.core);
+    let doubt_ms = if partition.replica_count.get() == 1 { 0 } else { core.clock_doubt_ms() };
+    handle.with_tiers(|log, catalog, history| {
+        let start = log.log_start_offset();
+        let first =
+            catalog.following(start, history).next().map_or(Offset(i64::MAX), |it| it.first);
+        let start = start.max(catalog.deleted_end().min(first).min(log.local_log_start_offset()));
+        let config = log.config();
+        if !config.cleanup_policy.delete {
+            return start;
+        }
+        let limits = Limits::new(config.retention_ms, config.retention_bytes);
+        let now = core.wall_clock().0.saturating_sub(doubt_ms);
+        Tiers::new(catalog, history, start, &local_segments(log)).expired_until(limits, now)
+    })
+}
+
+fn advance(handle: &Handle, start: Offset) -> Result<(), Error> {
+    let partition = handle.leader()?;
+    let mut replica = partition.replica.borrow_mut();
+    let before = replica.log().log_start_offset();
+    let start = replica.log_mut().advance_log_start(start);
+    if start > before {
+        tracing::info!(partition = %handle.name, from = %before, to = %start, "moved the log start past remote segments");
+        replica.announce();
+        handle.core.partitions.mark_dirty(&handle.core, &partition);
+    }
+    Ok(())
+}
+
+/// The next segments to delete. With `counts_all`, also the amount of all that are due.
+fn obsolete(
+    handle: &Handle,
+    tiered: &Tiered,
+    deletes_all: bool,
+    counts_all: bool,
+) -> Result<(Vec<Segment>, Amount), Error> {
+    handle.with_tiers(|log, catalog, history| {
+        let all: Box<dyn Iterator<Item = Segment>> = match deletes_all {
+            true => Box::new(catalog.unfinished().cloned().chain(catalog.finished())),
+            false => {
+                Box::new(Tiers::new(catalog, history, log.log_start_offset(), &[]).obsolete(None))
+            }
+        };
+        let uploads = tiered.uploads.borrow();
+        let mut all = all.filter(|segment| !uploads.contains(&segment.id));
+        let next: Vec<Segment> = all.by_ref().take(SEGMENTS_MAX).collect();
+        let rest = all.take_while(|_| counts_all).map(|it| it.size);
+        let lag = amount(next.iter().map(|it| it.size).chain(rest));
+        (next, lag)
+    })
+}
+
+fn amount(sizes: impl Iterator<Item = u32>) -> Amount {
+    let mut amount = Amount::default();
+    sizes.for_each(|size| amount.add(Amount { segments: 1, bytes: size.into() }));
+    amount
+}

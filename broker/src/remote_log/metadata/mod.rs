@@ -1,0 +1,296 @@
+//! This broker's view of `__remote_log_metadata`: a catalog for each partition that it describes.
+//!
+//! A partition of the topic is read only when a replica on this broker needs it, and then from where
+//! the last read ended. A writer reads its own records back, so the log's order decides every race.
+
+mod snapshot;
+mod topic;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use kelda_tiered::record::{TOPIC, partition_for};
+use kelda_tiered::{Catalog, Record, TopicIdPartition};
+use protocol_compat::ErrorCode;
+use protocol_compat::batch::{self, BatchIter};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use self::topic::Fetched;
+use super::error::Error;
+use super::{RemoteStorage, lock};
+use crate::core::Core;
+
+/// A snapshot is written after this many records, or after a quarter of its size if that is more.
+const SNAPSHOT_RECORDS_MIN: usize = 1_000;
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+/// The bytes that are applied before the core serves requests again.
+const STEP_BYTES: usize = 64 << 10;
+
+type Catalogs = BTreeMap<(TopicId, PartitionIndex), Arc<Catalog>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Metadata {
+    shards: Mutex<BTreeMap<PartitionIndex, Arc<Shard>>>,
+    /// Held while the topic is created. Holds whether a failure was explained.
+    creation: tokio::sync::Mutex<bool>,
+}
+
+/// One partition of the topic.
+#[derive(Debug)]
+pub(super) struct Shard {
+    topic_id: TopicId,
+    index: PartitionIndex,
+    /// A catalog is copied if it changes while a reader or a snapshot holds it.
+    catalogs: Mutex<Catalogs>,
+    is_loaded: AtomicBool,
+    /// The reads that have started.
+    rounds: AtomicU64,
+    reader: tokio::sync::Mutex<Reader>,
+    is_saving: AtomicBool,
+}
+
+/// Where the next read continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Position {
+    offset: Offset,
+    /// The leader epoch of the last batch, by which the leader detects a truncation.
+    epoch: Option<LeaderEpoch>,
+}
+
+#[derive(Debug, Default)]
+struct Reader {
+    /// `None` until the snapshot was read.
+    position: Option<Position>,
+    unsaved_records: usize,
+    /// The number and the result of the last complete read.
+    last_round: Option<(u64, Result<(), ErrorCode>)>,
+}
+
+impl Metadata {
+    /// `None` if the topic does not exist.
+    fn shard_of(&self, core: &Core, name: &TopicIdPartition) -> Option<Arc<Shard>> {
+        let image = core.image();
+        let topic = image.topics().by_name(TOPIC)?;
+        let count = i32::try_from(topic.partition_count()).ok().filter(|count| *count > 0)?;
+        Some(self.shard(topic.id(), partition_for(name.topic_id, name.partition, count)))
+    }
+
+    pub(super) fn shard(&self, topic_id: TopicId, index: PartitionIndex) -> Arc<Shard> {
+        let mut shards = lock(&self.shards);
+        if let Some(shard) = shards.get(&index).filter(|shard| shard.topic_id == topic_id) {
+            return Arc::clone(shard);
+        }
+        let (catalogs, is_loaded, rounds, reader, is_saving) = Default::default();
+        let shard = Shard { topic_id, index, catalogs, is_loaded, rounds, reader, is_saving };
+        let shard = Arc::new(shard);
+        shards.insert(index, Arc::clone(&shard));
+        shard
+    }
+
+    async fn existing_shard(
+        &self,
+        core: &Rc<Core>,
+        storage: &RemoteStorage,
+        name: &TopicIdPartition,
+    ) -> Result<Arc<Shard>, Error> {
+        if self.shard_of(core, name).is_none() {
+            let mut is_explained = self.creation.lock().await;
+            if self.shard_of(core, name).is_none() {
+                let created = topic::create(core, &storage.config(), &mut is_explained).await;
+                created.map_err(Error::Metadata)?;
+            }
+        }
+        self.shard_of(core, name).ok_or(Error::Metadata(ErrorCode::UnknownTopicOrPartition))
+    }
+}
+
+/// Whether the topic exists.
+pub(super) fn exists(core: &Core) -> bool {
+    core.image().topics().by_name(TOPIC).is_some()
+}
+
+/// The remote segments of a partition as of the last read. The caller must drop the catalog before
+/// it waits. Fails until the metadata was read once.
+pub(super) fn catalog(
+    core: &Core,
+    storage: &RemoteStorage,
+    name: &TopicIdPartition,
+) -> Result<Arc<Catalog>, Error> {
+    let not_loaded = Error::Metadata(ErrorCode::ReplicaNotAvailable);
+    let Some(shard) = storage.metadata.shard_of(core, name) else { return Err(not_loaded) };
+    let catalogs = lock(&shard.catalogs);
+    if !shard.is_loaded.load(Ordering::SeqCst) {
+        return Err(not_loaded);
+    }
+    let known = catalogs.get(&(name.topic_id, name.partition)).cloned();
+    Ok(known.unwrap_or_else(|| Arc::new(Catalog::new(name.clone()))))
+}
+
+/// Reads every record about a partition that was committed before the call. Creates the topic.
+pub(super) async fn sync(
+    core: &Rc<Core>,
+    storage: &RemoteStorage,
+    name: &TopicIdPartition,
+) -> Result<(), Error> {
+    storage.metadata.existing_shard(core, storage, name).await?.sync(core).await
+}
+
+/// Commits records about a partition, and reads them back. After an error they may be committed.
+pub(super) async fn append(
+    core: &Rc<Core>,
+    storage: &RemoteStorage,
+    name: &TopicIdPartition,
+    records: &[Record],
+) -> Result<(), Error> {
+    if records.is_empty() {
+        return Ok(());
+    }
+    let shard = storage.metadata.existing_shard(core, storage, name).await?;
+    let values: Vec<Bytes> = records.iter().map(Record::encode).collect();
+    let last = topic::append(core, shard.index, &values).await.map_err(Error::Metadata)?;
+    shard.sync(core).await?;
+    // A new leader's high watermark can lag behind what its predecessor committed.
+    match shard.reader.lock().await.position {
+        Some(position) if position.offset > last => Ok(()),
+        _ => Err(Error::Metadata(ErrorCode::OffsetNotAvailable)),
+    }
+}
+
+impl Shard {
+    /// Reads up to the high watermark. Calls that wait together share one read.
+    pub(super) async fn sync(self: &Arc<Self>, core: &Rc<Core>) -> Result<(), Error> {
+        let earlier = self.rounds.load(Ordering::SeqCst);
+        let mut reader = self.reader.lock().await;
+        if let Some((_, result)) = reader.last_round.filter(|(round, _)| *round > earlier) {
+            return result.map_err(Error::Metadata);
+        }
+        let round = self.rounds.fetch_add(1, Ordering::SeqCst) + 1;
+        let result = self.read(core, &mut reader).await;
+        reader.last_round = Some((round, result));
+        self.save_if_due(core, &mut reader);
+        result.map_err(Error::Metadata)
+    }
+
+    /// The partitions that have catalogs.
+    pub(super) fn partitions(&self) -> Vec<TopicIdPartition> {
+        lock(&self.catalogs).values().map(|catalog| catalog.partition().clone()).collect()
+    }
+
+    /// Drops the catalog of a deleted topic's partition once it is empty.
+    pub(super) fn forget(&self, name: &TopicIdPartition) {
+        let (mut catalogs, key) = (lock(&self.catalogs), (name.topic_id, name.partition));
+        if catalogs.get(&key).is_some_and(|catalog| catalog.is_empty()) {
+            catalogs.remove(&key);
+        }
+    }
+
+    async fn read(&self, core: &Rc<Core>, reader: &mut Reader) -> Result<(), ErrorCode> {
+        if reader.position.is_none() {
+            let (position, catalogs) = snapshot::read(core, self.topic_id, self.index).await;
+            (reader.position, *lock(&self.catalogs)) = (Some(position), catalogs);
+        }
+        let mut end = None;
+        loop {
+            let position = reader.position.unwrap_or_default();
+            match topic::fetch(core, self.index, position).await? {
+                Fetched::Records { records, high_watermark } => {
+                    self.apply(reader, &records).await?;
+                    let next = reader.position.unwrap_or_default().offset;
+                    if next >= *end.get_or_insert(high_watermark) {
+                        self.is_loaded.store(true, Ordering::SeqCst);
+                        return Ok(());
+                    }
+                    if next == position.offset {
+                        return Err(ErrorCode::OffsetNotAvailable);
+                    }
+                }
+                Fetched::StartsAt(offset) => {
+                    if position.offset > Offset(0) {
+                        tracing::warn!(partition = %self.index, from = %position.offset, to = %offset, "records of __remote_log_metadata were deleted before this broker read them");
+                    }
+                    reader.position = Some(Position { offset, epoch: None });
+                }
+                Fetched::Truncated if position == Position::default() => {
+                    return Err(ErrorCode::OffsetOutOfRange);
+                }
+                Fetched::Truncated => {
+                    tracing::warn!(partition = %self.index, offset = %position.offset, "__remote_log_metadata was truncated: reading it from the start");
+                    let mut catalogs = lock(&self.catalogs);
+                    self.is_loaded.store(false, Ordering::SeqCst);
+                    catalogs.clear();
+                    (reader.position, end) = (Some(Position::default()), None);
+                }
+            }
+        }
+    }
+
+    async fn apply(&self, reader: &mut Reader, records: &Bytes) -> Result<(), ErrorCode> {
+        let mut step_bytes = 0;
+        for batch in BatchIter::new(records) {
+            let batch = batch.ok().filter(|batch| batch.header.crc_matches(batch.bytes));
+            let batch = batch.ok_or(ErrorCode::CorruptMessage)?;
+            let (header, from) = (batch.header, reader.position.unwrap_or_default().offset);
+            if header.next_offset() <= from {
+                continue;
+            }
+            if !header.attributes.is_control() {
+                reader.unsaved_records += self.apply_batch(&records.slice_ref(batch.bytes))?;
+            }
+            let epoch = Some(header.partition_leader_epoch).filter(|epoch| epoch.0 >= 0);
+            reader.position = Some(Position { offset: header.next_offset(), epoch });
+            step_bytes += batch.bytes.len();
+            if step_bytes >= STEP_BYTES {
+                step_bytes = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of records. Clients can write to the topic, so an invalid one is skipped.
+    fn apply_batch(&self, bytes: &Bytes) -> Result<usize, ErrorCode> {
+        let records = batch::records(bytes, DECOMPRESSED_BYTES_MAX).map_err(|error| error.code)?;
+        let (mut catalogs, mut count, mut invalid) = (lock(&self.catalogs), 0, None);
+        for record in records {
+            let record = record.map_err(|error| error.code)?;
+            count += 1;
+            match Record::decode(record.value.as_deref().unwrap_or_default()) {
+                Ok(record) => {
+                    let name = &record.partition;
+                    let catalog = catalogs.entry((name.topic_id, name.partition));
+                    let catalog = catalog.or_insert_with(|| Arc::new(Catalog::new(name.clone())));
+                    Arc::make_mut(catalog).apply(&record);
+                }
+                Err(error) => invalid = Some((record.offset, error)),
+            }
+        }
+        if let Some((offset, error)) = invalid {
+            tracing::warn!(partition = %self.index, %offset, %error, "skipped an invalid record of __remote_log_metadata");
+        }
+        Ok(count)
+    }
+
+    fn save_if_due(self: &Arc<Self>, core: &Core, reader: &mut Reader) {
+        let Some(position) = reader.position else { return };
+        if reader.unsaved_records < SNAPSHOT_RECORDS_MIN {
+            return;
+        }
+        let catalogs = lock(&self.catalogs);
+        let size = catalogs.values().map(|catalog| catalog.count() + 1).sum::<usize>();
+        if reader.unsaved_records < size / 4 || self.is_saving.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        reader.unsaved_records = 0;
+        let (shard, catalogs) = (Arc::clone(self), catalogs.clone());
+        let (fs, path) = (Arc::clone(&core.shared.fs), snapshot::path(core, self.index));
+        core.shared.pool.spawn_long(move || {
+            if let Err(error) = snapshot::write(&*fs, &path, shard.topic_id, position, catalogs) {
+                tracing::warn!(path = %path.display(), %error, "failed to write a snapshot of the remote log metadata");
+            }
+            shard.is_saving.store(false, Ordering::SeqCst);
+        });
+    }
+}

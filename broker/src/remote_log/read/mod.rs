@@ -1,0 +1,100 @@
+//! Reads records that are only in remote storage.
+//!
+//! ```text
+//!   windows.rs   Fetch: verified batches in memory, loaded in the background
+//!   offsets.rs   ListOffsets
+//!   aborted.rs   the aborted transactions of a segment
+//!   segment.rs   the objects of one segment
+//! ```
+
+mod aborted;
+pub(crate) mod offsets;
+pub(super) mod segment;
+pub(crate) mod windows;
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kelda_tiered::Found;
+use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use tokio::sync::Semaphore;
+
+use self::segment::Objects;
+use self::windows::Window;
+use super::error::Error;
+use super::handle::Handle;
+
+/// The manifests that a core keeps.
+const OPENED_MAX: usize = 256;
+/// The `.indexes` objects that a core reads at the same time.
+const INDEX_READS_MAX: usize = 8;
+
+/// The remote reads of one core.
+#[derive(Debug)]
+pub(super) struct Reads {
+    windows: RefCell<BTreeMap<(TopicId, PartitionIndex), Vec<Rc<Window>>>>,
+    /// The memory for windows: the free KiB, and their total.
+    memory: OnceCell<(Arc<Semaphore>, u32)>,
+    opened: RefCell<VecDeque<Rc<Objects>>>,
+    index_slots: Semaphore,
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        let (windows, memory, opened) = Default::default();
+        Self { windows, memory, opened, index_slots: Semaphore::new(INDEX_READS_MAX) }
+    }
+}
+
+impl Reads {
+    pub(super) fn forget(&self, key: (TopicId, PartitionIndex)) {
+        self.windows.borrow_mut().remove(&key);
+    }
+
+    fn remember(&self, objects: &Rc<Objects>) {
+        let mut opened = self.opened.borrow_mut();
+        opened.truncate(OPENED_MAX - 1);
+        opened.push_front(Rc::clone(objects));
+    }
+}
+
+enum Located {
+    Remote(Found),
+    Local,
+}
+
+/// The tier and the segment from which the log continues at `offset`.
+async fn locate(handle: &Handle, offset: Offset) -> Result<Located, Error> {
+    // A restore has reported the offsets that it could not find. Any other gap is an error.
+    let restored = controller::history::restore_epoch(&handle.core.image());
+    let find = |skips_lost: bool| {
+        handle.with_tiers(|log, catalog, history| {
+            if offset >= log.local_log_start_offset() {
+                return Some(Located::Local);
+            }
+            let found = catalog.following(offset, history).next()?;
+            let is_restored = found.segment.epochs.iter().all(|it| Some(it.epoch) < restored);
+            let is_lost = skips_lost && is_restored && offset >= catalog.deleted_end();
+            (found.first == offset || is_lost).then_some(Located::Remote(found))
+        })
+    };
+    handle.load().await?;
+    if let Some(located) = find(false)? {
+        return Ok(located);
+    }
+    handle.sync().await?;
+    find(true)?.ok_or(Error::NoSegment(offset))
+}
+
+/// Whether retention or DeleteRecords explain a failed read at `offset`. The next request then gets
+/// OFFSET_OUT_OF_RANGE, at the latest once the leader has moved its log start.
+async fn is_deleted(handle: &Handle, offset: Offset) -> bool {
+    let _ = handle.sync().await;
+    let is_deleted = handle.with_tiers(|log, catalog, history| {
+        offset < log.log_start_offset()
+            || (offset < catalog.deleted_end() && catalog.find(offset, history).is_none())
+    });
+    is_deleted.unwrap_or(false)
+}

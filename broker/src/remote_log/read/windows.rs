@@ -1,0 +1,455 @@
+//! Serves Fetch requests from windows: runs of verified remote batches in memory.
+//!
+//! A request never waits here. If no window has its offset, a task loads one and then fires the
+//! replica's watches. A window outlives the request that asked for it. When a reader reaches the end
+//! of one, the next is loaded ahead.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use protocol_compat::ErrorCode;
+use protocol_compat::hot::fetch_response::AbortedTransaction;
+use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use storage::disk::File;
+use storage::log::LogSlice;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::aborted::{self, Aborted};
+use super::segment::{Batches, Cursor};
+use super::{Located, is_deleted, locate};
+use crate::core::Core;
+use crate::partition::Partition;
+use crate::remote_log::error::Error;
+use crate::remote_log::handle::Handle;
+use crate::remote_log::limits::Backoff;
+use crate::remote_log::replicas::report;
+use crate::remote_log::stats::{Count, count};
+use crate::runtime::budget::{Kind, LocalCharge};
+use crate::runtime::clock::monotonic;
+
+const WINDOW_BYTES: std::ops::RangeInclusive<u32> = 256 << 10..=8 << 20;
+/// The windows of one partition.
+const WINDOWS_MAX: usize = 64;
+/// A window that no request has asked for is dropped after this time, or after the shorter one if
+/// another reader waits for memory.
+const IDLE: Duration = Duration::from_secs(10);
+const IDLE_UNDER_PRESSURE: Duration = Duration::from_secs(1);
+const EVICTION_PAUSE: Duration = Duration::from_millis(20);
+/// A failed read is reported only after this time, so that a client does not retry in a loop.
+const FAILURE_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a request wants of a partition, from an offset below the local log start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) from: Offset,
+    /// The high watermark or the last stable offset; above `from`.
+    pub(crate) end: Offset,
+    /// The room in this response, and the request's usual limit for the partition.
+    pub(crate) max_bytes: u32,
+    pub(crate) limit: u32,
+    pub(crate) read_committed: bool,
+    /// The replica's local log start, and its count of truncations.
+    pub(crate) local_start: Offset,
+    pub(crate) cuts: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum Served {
+    Records(LogSlice, Vec<AbortedTransaction>),
+    /// The replica's watches fire when there is a result.
+    Loading,
+    /// The remote segments have no more records, and the log continues at this local offset.
+    Local(Offset),
+    Failed(ErrorCode),
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    from: Offset,
+    read_committed: bool,
+    cuts: u64,
+    wanted_at: Cell<Instant>,
+    /// A reader has got its last batch.
+    is_spent: Cell<bool>,
+    /// `None` while it is loading.
+    content: RefCell<Option<Result<Content, ErrorCode>>>,
+}
+
+#[derive(Debug)]
+struct Content {
+    batches: Batches,
+    /// The offset at which the next window starts.
+    next: Offset,
+    /// `None` if the remote segments had no batch left.
+    reader: Option<Reader>,
+    _memory: (OwnedSemaphorePermit, LocalCharge),
+}
+
+/// What one window passes on to the next.
+#[derive(Clone, Debug)]
+struct Reader {
+    cursor: Cursor,
+    aborted: Option<Aborted>,
+    has_prefetched: bool,
+}
+
+impl Content {
+    /// The offset below which the window can serve a request.
+    fn end(&self, read_committed: bool) -> Offset {
+        if !read_committed || !self.batches.is_transactional {
+            return self.next;
+        }
+        let aborted = self.reader.as_ref().and_then(|reader| reader.aborted.as_ref());
+        aborted.map_or(Offset(0), |aborted| aborted.until.min(self.next))
+    }
+
+    /// The records, and whether they include the window's last batch.
+    fn serve(&self, wanted: &Wanted) -> (Served, bool) {
+        let Batches { bytes, ends, is_transactional } = &self.batches;
+        let end = wanted.end.min(self.end(wanted.read_committed));
+        let first = ends.partition_point(|(last, _)| *last < wanted.from);
+        let start = first.checked_sub(1).map_or(0, |at| ends[at].1);
+        let visible = &ends[first..ends.partition_point(|(last, _)| *last < end).max(first)];
+        let count = visible.partition_point(|(_, end)| end - start <= wanted.max_bytes).max(1);
+        let Some(&(last, stop)) = visible.get(count - 1) else { return (Served::Loading, false) };
+        let slice = LogSlice {
+            file: Arc::new(Records([(0, bytes.clone())])),
+            pos: start.into(),
+            len: stop - start,
+            first_batch_size: visible[0].1 - start,
+        };
+        let aborted = self.reader.as_ref().and_then(|reader| reader.aborted.as_ref());
+        let aborted = aborted.filter(|_| wanted.read_committed && *is_transactional);
+        let list = aborted.map_or(&[][..], |aborted| &aborted.list);
+        let mut found = Vec::new();
+        for entry in &list[list.partition_point(|it| it.last_offset < wanted.from)..] {
+            if entry.first_offset <= last {
+                let (producer_id, first_offset) = (entry.producer_id.0, entry.first_offset.0);
+                found.push(AbortedTransaction { producer_id, first_offset });
+            }
+            if entry.last_stable_offset > last && entry.last_offset < Offset(i64::MAX) {
+                break;
+            }
+        }
+        (Served::Records(slice, found), first + count == ends.len())
+    }
+}
+
+impl Window {
+    fn has(&self, from: Offset, read_committed: bool) -> bool {
+        match &*self.content.borrow() {
+            Some(Ok(content)) => (self.from..content.end(read_committed)).contains(&from),
+            Some(Err(_)) | None => self.from == from && self.read_committed == read_committed,
+        }
+    }
+
+    fn is_loading(&self) -> bool {
+        self.content.borrow().is_none()
+    }
+
+    /// Its reader, if the next window starts at `offset`.
+    fn reader_at(&self, offset: Offset) -> Option<Reader> {
+        let content = self.content.borrow();
+        let content = content.as_ref()?.as_ref().ok()?;
+        content.reader.clone().filter(|_| content.next == offset)
+    }
+}
+
+/// Serves remote records from memory, or starts to load them. Does not borrow the replica.
+pub(crate) fn read(core: &Rc<Core>, partition: &Partition, mut wanted: Wanted) -> Served {
+    let place = partition.topic.place(partition.index);
+    let Some(partition) = place.here() else {
+        return Served::Failed(ErrorCode::NotLeaderOrFollower);
+    };
+    let Some(handle) = Handle::new(core, partition, wanted.cuts) else {
+        return Served::Failed(ErrorCode::KafkaStorageError);
+    };
+    let mut all = core.remote_logs.reads.windows.borrow_mut();
+    let windows = all.entry((partition.topic.id, partition.index)).or_default();
+    windows.retain(|window| window.cuts == wanted.cuts);
+    loop {
+        let found = windows.iter().filter(|it| it.has(wanted.from, wanted.read_committed));
+        let window = found.min_by_key(|it| it.is_loading()).cloned();
+        let reader = windows.iter().find_map(|it| it.reader_at(wanted.from));
+        windows.retain(|it| !it.is_spent.get() || it.reader_at(wanted.from).is_none());
+        let Some(window) = window else {
+            start(&handle, windows, wanted, reader, None);
+            return Served::Loading;
+        };
+        window.wanted_at.set(core.now());
+        let content = window.content.borrow();
+        match &*content {
+            None => return Served::Loading,
+            Some(Err(code)) => {
+                windows.retain(|it| !Rc::ptr_eq(it, &window));
+                return Served::Failed(*code);
+            }
+            // Compaction has left no record at the end of a segment.
+            Some(Ok(it)) if it.batches.ends.last().is_none_or(|(last, _)| *last < wanted.from) => {
+                window.is_spent.set(true);
+                wanted.from = it.next;
+                if it.next >= wanted.local_start.min(wanted.end) {
+                    return Served::Local(it.next);
+                }
+            }
+            Some(Ok(it)) => {
+                let (served, is_last) = it.serve(&wanted);
+                window.is_spent.set(window.is_spent.get() || is_last);
+                let ahead = Wanted { from: it.next, ..wanted };
+                if it.next < wanted.local_start.min(wanted.end)
+                    && !windows.iter().any(|it| it.has(ahead.from, ahead.read_committed))
+                    && let Some(memory) = spare_memory(core, window_bytes(core, wanted.limit))
+                {
+                    start(&handle, windows, ahead, it.reader.clone(), Some(memory));
+                }
+                return served;
+            }
+        }
+    }
+}
+
+/// Whether a window of the partition is loading at this offset.
+pub(crate) fn is_loading(core: &Core, key: (TopicId, PartitionIndex), from: Offset) -> bool {
+    let all = core.remote_logs.reads.windows.borrow();
+    all.get(&key).is_some_and(|windows| windows.iter().any(|it| it.from >= from && it.is_loading()))
+}
+
+/// Drops the windows that readers have left. A load ends with its window.
+pub(crate) fn tick(core: &Core) {
+    evict(core, |window| {
+        core.now().saturating_duration_since(window.wanted_at.get()) >= IDLE && !window.is_loading()
+    });
+}
+
+fn evict(core: &Core, is_needless: impl Fn(&Window) -> bool) {
+    core.remote_logs.reads.windows.borrow_mut().retain(|_, windows| {
+        windows.retain(|window| !is_needless(window));
+        !windows.is_empty()
+    });
+}
+
+/// Windows get half of the core's read-ahead share, so that local cold reads keep the other half.
+fn memory(core: &Core) -> &(Arc<Semaphore>, u32) {
+    core.remote_logs.reads.memory.get_or_init(|| {
+        let bytes = core.shared.memory.limit(Kind::ReadAhead) / 2 / core.shared.placement.count();
+        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(64, 1 << 20);
+        (Arc::new(Semaphore::new(kib as usize)), kib)
+    })
+}
+
+fn window_bytes(core: &Core, limit: u32) -> u32 {
+    limit.clamp(*WINDOW_BYTES.start(), *WINDOW_BYTES.end()).min(memory(core).1 << 8)
+}
+
+/// Memory for reading ahead, which leaves a quarter for readers that wait.
+fn spare_memory(core: &Core, bytes: u32) -> Option<OwnedSemaphorePermit> {
+    let (free, total) = memory(core);
+    let is_spare = free.available_permits() >= ((bytes >> 10) + total / 4) as usize;
+    is_spare.then(|| Arc::clone(free).try_acquire_many_owned(bytes >> 10).ok())?
+}
+
+async fn take_memory(core: &Core, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
+    let (free, total) = memory(core);
+    let mut acquire = pin!(Arc::clone(free).acquire_many_owned((bytes >> 10).min(*total)));
+    let mut pause = Duration::ZERO;
+    loop {
+        if let Ok(permit) = timeout(pause, &mut acquire).await {
+            return permit.map_err(|_| Error::Cancelled);
+        }
+        let now = monotonic();
+        evict(core, |window| {
+            let idle = now.saturating_duration_since(window.wanted_at.get());
+            window.is_spent.get() || (!window.is_loading() && idle >= IDLE_UNDER_PRESSURE)
+        });
+        pause = EVICTION_PAUSE;
+    }
+}
+
+fn start(
+    handle: &Handle,
+    windows: &mut Vec<Rc<Window>>,
+    wanted: Wanted,
+    reader: Option<Reader>,
+    memory: Option<OwnedSemaphorePermit>,
+) {
+    if windows.len() >= WINDOWS_MAX {
+        let loaded = (0..windows.len()).filter(|at| !windows[*at].is_loading());
+        let Some(oldest) = loaded.min_by_key(|at| windows[*at].wanted_at.get()) else { return };
+        windows.swap_remove(oldest);
+    }
+    let window = Rc::new(Window {
+        from: wanted.from,
+        read_committed: wanted.read_committed,
+        cuts: wanted.cuts,
+        wanted_at: Cell::new(handle.core.now()),
+        is_spent: Cell::new(false),
+        content: RefCell::new(None),
+    });
+    tokio::task::spawn_local(fill(handle.clone(), Rc::downgrade(&window), wanted, reader, memory));
+    windows.push(window);
+}
+
+/// Loads a window. While the store is unavailable, it retries for as long as requests ask for it.
+async fn fill(
+    handle: Handle,
+    window: Weak<Window>,
+    wanted: Wanted,
+    reader: Option<Reader>,
+    mut memory: Option<OwnedSemaphorePermit>,
+) {
+    let (core, name) = (&handle.core, &handle.name);
+    let is_wanted = || {
+        window
+            .upgrade()
+            .is_some_and(|it| monotonic().saturating_duration_since(it.wanted_at.get()) < IDLE)
+    };
+    let mut backoff = Backoff::default();
+    let content = loop {
+        count(core, &name.topic, Count::FetchRequests, 1);
+        let error = match load(&handle, wanted, reader.clone(), memory.take()).await {
+            Ok(content) => break Some(Ok(content)),
+            Err(Error::Cancelled) => break None,
+            Err(error) => error,
+        };
+        if !error.is_transient() && is_deleted(&handle, wanted.from).await {
+            sleep(FAILURE_PAUSE).await;
+            break None;
+        }
+        count(core, &name.topic, Count::FetchErrors, 1);
+        report(core, name, "failed to read remote records", &error);
+        if !error.is_transient() {
+            sleep(FAILURE_PAUSE).await;
+            break Some(Err(error.code()));
+        }
+        backoff.pause().await;
+        if !is_wanted() {
+            break None;
+        }
+    };
+    match (window.upgrade(), content) {
+        (Some(window), None) => evict(core, |it| std::ptr::eq(it, &*window)),
+        (Some(window), content) => {
+            window.wanted_at.set(monotonic());
+            window.content.replace(content);
+        }
+        (None, _) => {}
+    }
+    if let Some(partition) = handle.partition.upgrade() {
+        partition.replica.borrow_mut().watchers().wake();
+    }
+}
+
+async fn load(
+    handle: &Handle,
+    wanted: Wanted,
+    mut reader: Option<Reader>,
+    memory: Option<OwnedSemaphorePermit>,
+) -> Result<Content, Error> {
+    let (core, mut next) = (&handle.core, wanted.from);
+    let bytes = window_bytes(core, wanted.limit);
+    let permit = match memory {
+        Some(permit) => permit,
+        None => take_memory(core, bytes).await?,
+    };
+    let (batches, reader) = loop {
+        let mut current = match reader.take().filter(|it| !it.cursor.is_done()) {
+            Some(reader) => reader,
+            None => {
+                let Located::Remote(found) = locate(handle, next).await? else {
+                    break (Batches::default(), None);
+                };
+                let mut cursor =
+                    Cursor::open(handle, found.segment, Offset(found.last.0 + 1)).await?;
+                cursor.seek(handle, found.first).await?;
+                Reader { cursor, aborted: None, has_prefetched: false }
+            }
+        };
+        let batches = current.cursor.next(handle, bytes).await?;
+        let last =
+            batches.as_ref().and_then(|it| it.ends.last()).filter(|_| !current.cursor.is_done());
+        next = last.map_or_else(|| current.cursor.end(), |(last, _)| Offset(last.0 + 1));
+        let Some(batches) = batches else { continue };
+        let is_known = current.aborted.as_ref().is_some_and(|aborted| aborted.until >= next);
+        if wanted.read_committed && batches.is_transactional && !is_known {
+            current.aborted = Some(aborted::find(handle, &current.cursor).await?);
+        }
+        if current.cursor.is_near_end() && !std::mem::replace(&mut current.has_prefetched, true) {
+            tokio::task::spawn_local(prefetch(handle.clone(), current.cursor.end()));
+        }
+        break (batches, Some(current));
+    };
+    let charge = core.memory.force(Kind::ReadAhead, batches.bytes.len());
+    Ok(Content { batches, next, reader, _memory: (permit, charge) })
+}
+
+/// Fetches the manifest and the first records of the segment that starts at `offset`.
+async fn prefetch(handle: Handle, offset: Offset) {
+    let found = handle.with_tiers(|log, catalog, history| {
+        catalog.find(offset, history).filter(|_| offset < log.local_log_start_offset())
+    });
+    if let Ok(Some(found)) = found
+        && found.segment.start_offset == offset
+        && handle.storage.config().fetch_bytes_per_second.is_none()
+        && let Ok(cursor) = Cursor::open(&handle, found.segment, offset).await
+    {
+        cursor.prefetch(&handle);
+    }
+}
+
+/// A window's bytes as the file of a slice.
+#[derive(Debug)]
+struct Records([(u64, Bytes); 1]);
+
+impl File for Records {
+    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        let rest = usize::try_from(position).ok().and_then(|at| self.0[0].1.get(at..));
+        io::Read::read(&mut rest.unwrap_or_default(), buffer)
+    }
+
+    fn read_at_nowait(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read_at(buffer, position)
+    }
+
+    fn is_cached(&self, _: u64, _: u32) -> bool {
+        true
+    }
+
+    fn drop_cached(&self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write_all_at(&self, _: &[Bytes], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn reserve(&self, _: u64, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.0[0].1.len() as u64)
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn in_memory(&self) -> &[(u64, Bytes)] {
+        &self.0
+    }
+}

@@ -1,0 +1,261 @@
+//! Restarts a follower after the remote segments, when its leader no longer has its next records.
+//!
+//! The follower takes the epochs and the producers from a remote segment that the leader confirms.
+//! After an unclean election, only the beginning of the last segments may belong to the leader's log.
+//! Their snapshots are then useless, so the follower starts earlier and copies those batches itself.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, TopicName,
+};
+use kafka_protocol::protocol::Request;
+use kelda_client::client::text;
+use kelda_tiered::Segment;
+use protocol_compat::ErrorCode;
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use storage::log::RemotePart;
+
+use super::error::{Error, check};
+use super::handle::Handle;
+use super::metadata;
+use super::read::segment::Cursor;
+use super::replicas::retry;
+use super::stats::{Count, count};
+use crate::core::Core;
+use crate::net::nodes;
+use crate::partition::{self, Partition};
+
+pub(super) const EARLIEST: i64 = -2;
+const EARLIEST_LOCAL: i64 = -4;
+const LIST_OFFSETS_VERSION: i16 = 8;
+const OFFSET_FOR_LEADER_EPOCH_VERSION: i16 = 4;
+/// The segments that are considered for one offset.
+const CANDIDATES_MAX: usize = 4_096;
+const COPIED_BYTES: u32 = 1 << 20;
+
+/// Handles OFFSET_MOVED_TO_TIERED_STORAGE. The follower fetches again once the future has ended.
+pub(crate) fn after_remote_segments(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    leader: BrokerId,
+) -> Option<impl Future<Output = ()> + use<>> {
+    let handle = Handle::of(core, partition)?;
+    let replica = partition.replica.borrow();
+    let (epoch, end) = (replica.leader_epoch(), replica.log().staged());
+    let mut rebuild = Rebuild { handle: handle.clone(), leader, epoch, end, ends: BTreeMap::new() };
+    Some(async move {
+        let (core, topic) = (&handle.core, &handle.name.topic);
+        let attempt = async || {
+            count(core, topic, Count::RebuildRequests, 1);
+            rebuild.run().await.inspect_err(|error| {
+                count(
+                    core,
+                    topic,
+                    Count::RebuildErrors,
+                    (!matches!(error, Error::Cancelled)).into(),
+                );
+            })
+        };
+        retry(&handle, "failed to restart a follower after its remote segments: retrying", attempt)
+            .await;
+    })
+}
+
+struct Rebuild {
+    handle: Handle,
+    leader: BrokerId,
+    epoch: LeaderEpoch,
+    /// The follower's log end.
+    end: Offset,
+    /// Where the leader's log ends each epoch; `None` if it does not have the epoch.
+    ends: BTreeMap<LeaderEpoch, Option<Offset>>,
+}
+
+impl Rebuild {
+    /// The partition, unless its leader or its log have changed meanwhile.
+    fn follower(&self) -> Result<Rc<Partition>, Error> {
+        let partition = self.handle.partition()?;
+        let replica = partition.replica.borrow();
+        let state = (replica.leads(), replica.leader_epoch(), replica.log().staged());
+        drop(replica);
+        if state == (false, self.epoch, self.end) { Ok(partition) } else { Err(Error::Cancelled) }
+    }
+
+    async fn run(&mut self) -> Result<(), Error> {
+        self.follower()?;
+        self.ends.clear();
+        let local_start = self.list_offset(EARLIEST_LOCAL).await?;
+        let log_start = self.list_offset(EARLIEST).await?;
+        if self.end >= local_start || log_start >= local_start {
+            return Ok(());
+        }
+        self.handle.sync().await?;
+        let is_empty = self.handle.with_log(|log| log.size_bytes() == 0)?;
+        let mut skips_tiered = is_empty && self.handle.storage.config().follower_skips_tiered;
+
+        let (mut start, mut copied, mut base) = (local_start, Vec::new(), None);
+        while start > log_start && base.is_none() {
+            let (segment, is_whole) = self.segment_before(start, skips_tiered).await?;
+            if is_whole {
+                start = Offset(segment.end_offset.0 + 1);
+                base = Some(segment);
+            } else {
+                copied.push((segment.clone(), start));
+                (start, skips_tiered) = (segment.start_offset, false);
+            }
+        }
+        let part = match base {
+            Some(segment) => self.read_state(segment, log_start).await?,
+            None => RemotePart::new(start, start, &[], Vec::new()),
+        };
+        self.restart(part, start).await?;
+        tracing::info!(partition = %self.handle.name, %log_start, local_log_start = %start, "restarted the replica after its remote segments");
+        for (segment, end) in copied.into_iter().rev() {
+            self.copy(segment, end).await?;
+        }
+        Ok(())
+    }
+
+    /// A segment from which the log can reach `offset`, and whether all of it is on the leader's
+    /// history. With `prefers_last`, the whole segment that reaches furthest.
+    async fn segment_before(
+        &mut self,
+        offset: Offset,
+        prefers_last: bool,
+    ) -> Result<(Segment, bool), Error> {
+        let Handle { core, storage, name, .. } = &self.handle;
+        let last = Offset(offset.0 - 1);
+        let mut candidates: Vec<Segment> = {
+            let catalog = metadata::catalog(core, storage, name)?;
+            let segments = catalog.finished_from(last);
+            segments.take_while(|it| prefers_last || it.start_offset <= last).collect()
+        };
+        let mut partial = None;
+        candidates.sort_by_key(|it| if prefers_last { -it.end_offset.0 } else { it.end_offset.0 });
+        for segment in candidates.into_iter().take(CANDIDATES_MAX) {
+            if self.leader_has(&segment, segment.end_offset).await? {
+                return Ok((segment, true));
+            }
+            if partial.is_none() && self.leader_has(&segment, last).await? {
+                partial = Some((segment, false));
+            }
+        }
+        partial.ok_or(Error::NoSegment(last))
+    }
+
+    /// Whether the leader's log equals the segment up to `offset`.
+    async fn leader_has(&mut self, segment: &Segment, offset: Offset) -> Result<bool, Error> {
+        let entry = segment.epochs.iter().rfind(|entry| entry.start_offset <= offset);
+        let Some(epoch) = entry.map(|entry| entry.epoch) else { return Ok(false) };
+        if !self.ends.contains_key(&epoch) {
+            let end = self.end_of_epoch(epoch).await.map_err(Error::Leader)?;
+            self.ends.insert(epoch, end);
+        }
+        Ok(self.ends[&epoch] > Some(offset))
+    }
+
+    async fn read_state(&self, segment: Segment, log_start: Offset) -> Result<RemotePart, Error> {
+        let end = Offset(segment.end_offset.0 + 1);
+        let cursor = Cursor::open(&self.handle, segment, end).await?;
+        cursor
+            .with_indexes(&self.handle, |indexes| {
+                let has_producers = !indexes.producer_snapshot.is_empty();
+                let producers = if has_producers { indexes.producers()? } else { Vec::new() };
+                Ok(RemotePart::new(log_start, end, &indexes.epochs()?, producers))
+            })
+            .await
+    }
+
+    async fn restart(&mut self, part: RemotePart, start: Offset) -> Result<(), Error> {
+        let (partition, core) = (self.follower()?, Rc::clone(&self.handle.core));
+        partition.replica.borrow_mut().restart_after_remote(part, start);
+        self.handle = Handle::of(&core, &partition).ok_or(Error::Cancelled)?;
+        self.end = start;
+        self.settle(partition).await
+    }
+
+    /// Appends the segment's batches below `end`.
+    async fn copy(&mut self, segment: Segment, end: Offset) -> Result<(), Error> {
+        if self.end >= end {
+            return Ok(());
+        }
+        let mut cursor = Cursor::open(&self.handle, segment, end).await?;
+        cursor.seek(&self.handle, self.end).await?;
+        while let Some(batches) = cursor.next(&self.handle, COPIED_BYTES).await? {
+            let partition = self.follower()?;
+            for (header, bytes) in batches.iter() {
+                let rejected =
+                    || Error::Rejected(header.base_offset, header.partition_leader_epoch);
+                let batch = partition::trusted_batch(bytes).map_err(|_| rejected())?;
+                let mut replica = partition.replica.borrow_mut();
+                let appended = replica.append_replicated(batch, self.handle.core.wall_clock());
+                appended.map_err(|_| rejected())?;
+                self.end = header.next_offset();
+            }
+            self.settle(partition).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&self, partition: Rc<Partition>) -> Result<(), Error> {
+        self.handle.core.partitions.mark_dirty(&self.handle.core, &partition);
+        partition.settled().await.then_some(()).ok_or(Error::Cancelled)
+    }
+
+    async fn list_offset(&self, timestamp: i64) -> Result<Offset, Error> {
+        let Handle { core, name, .. } = &self.handle;
+        let partition = (&*name.topic, name.partition);
+        let found = list_offset(core, self.leader, partition, Some(self.epoch), timestamp).await;
+        found.map_err(Error::Leader)
+    }
+
+    async fn end_of_epoch(&self, epoch: LeaderEpoch) -> Result<Option<Offset>, ErrorCode> {
+        let Handle { core, name, .. } = &self.handle;
+        let partition = OffsetForLeaderPartition::default()
+            .with_partition(name.partition.0)
+            .with_current_leader_epoch(self.epoch.0)
+            .with_leader_epoch(epoch.0);
+        let topic = OffsetForLeaderTopic::default().with_topic(TopicName(text(&name.topic)));
+        let request = OffsetForLeaderEpochRequest::default()
+            .with_replica_id(core.shared.node_id().0.into())
+            .with_topics(vec![topic.with_partitions(vec![partition])]);
+        let api = (OffsetForLeaderEpochRequest::KEY, OFFSET_FOR_LEADER_EPOCH_VERSION);
+        let response: Option<OffsetForLeaderEpochResponse> =
+            nodes::ask(core, self.leader, api, &request).await;
+        let found = response.and_then(|mut it| it.topics.pop()?.partitions.pop());
+        let found = found.ok_or(ErrorCode::NetworkException)?;
+        check(found.error_code)?;
+        Ok((found.leader_epoch == epoch.0).then_some(Offset(found.end_offset)))
+    }
+}
+
+/// Asks another broker for one of the special offsets of a partition that it leads.
+pub(super) async fn list_offset(
+    core: &Rc<Core>,
+    leader: BrokerId,
+    (topic, index): (&str, PartitionIndex),
+    epoch: Option<LeaderEpoch>,
+    timestamp: i64,
+) -> Result<Offset, ErrorCode> {
+    let partition = ListOffsetsPartition::default()
+        .with_partition_index(index.0)
+        .with_current_leader_epoch(epoch.map_or(-1, |epoch| epoch.0))
+        .with_timestamp(timestamp);
+    let topic = ListOffsetsTopic::default().with_name(TopicName(text(topic)));
+    let request = ListOffsetsRequest::default()
+        .with_replica_id(core.shared.node_id().0.into())
+        .with_topics(vec![topic.with_partitions(vec![partition])]);
+    let response: Option<ListOffsetsResponse> =
+        nodes::ask(core, leader, (ListOffsetsRequest::KEY, LIST_OFFSETS_VERSION), &request).await;
+    let found = response.and_then(|mut it| it.topics.pop()?.partitions.pop());
+    let found = found.ok_or(ErrorCode::NetworkException)?;
+    check(found.error_code)?;
+    if found.offset >= 0 { Ok(Offset(found.offset)) } else { Err(ErrorCode::OffsetNotAvailable) }
+}

@@ -1,0 +1,266 @@
+//! Uploads the sealed segments of a partition that this broker leads.
+
+use std::cell::Cell;
+use std::io;
+use std::pin::pin;
+
+use futures_util::{StreamExt, stream};
+use kelda_objects::{Payload, PutMode};
+use kelda_tiered::rules::{Limits, Tiers};
+use kelda_tiered::{History, Indexes, Manifest, Record, Segment, SegmentId, State, layout};
+use protocol_compat::ids::{Offset, Uuid};
+use storage::disk::FileRef;
+use storage::log::SealedSegment;
+
+use super::error::Error;
+use super::handle::{Handle, local_segments};
+use super::replicas::{Tiered, retry};
+use super::stats::{Count, count};
+use super::{deletion, metadata};
+use crate::partition::read_error::report_io;
+
+/// The concurrent uploads of one partition, so that small segments keep up despite the latency.
+const CONCURRENT: usize = 8;
+/// The segments that are planned together.
+const PLANNED_MAX: usize = 256;
+/// The bytes that one job of the pool verifies.
+const VERIFIED_BYTES: u64 = 16 << 20;
+const FAILED: &str = "failed to upload a segment: retrying";
+
+/// Uploads until no segment is due, or until the replica may no longer upload.
+pub(super) async fn run(handle: &Handle, tiered: &Tiered) {
+    loop {
+        let plan = async || {
+            check(handle)?;
+            tiered.sync_once(handle).await?;
+            tiered.publish_remote_end(handle)?;
+            plan(handle)
+        };
+        let segments = retry(handle, FAILED, plan).await.unwrap_or_default();
+        if segments.is_empty() || !upload_all(handle, tiered, segments).await {
+            return;
+        }
+    }
+}
+
+fn check(handle: &Handle) -> Result<(), Error> {
+    let is_tiered = handle.leader()?.replica.borrow().log().is_tiered();
+    is_tiered.then_some(()).ok_or(Error::Cancelled)
+}
+
+/// The segments that are due, oldest first.
+fn plan(handle: &Handle) -> Result<Vec<SealedSegment>, Error> {
+    let topic = handle.leader()?.topic.tiered.get();
+    let (max_age, now) = (handle.storage.config().upload_max_age, handle.core.wall_clock().0);
+    handle.with_tiers(|log, catalog, history| {
+        let (all, mut planned) = (local_segments(log), Vec::new());
+        let mut local = &all[..];
+        while planned.len() < PLANNED_MAX {
+            let tiers = Tiers::new(catalog, history, log.log_start_offset(), local);
+            let first = log.first_append_from(tiers.first_pending());
+            let age_ms = first.and_then(|first| u128::try_from(now.saturating_sub(first.0)).ok());
+            let lag = match max_age {
+                Some(max_age) if age_ms >= Some(max_age.as_millis()) => Limits::default(),
+                _ => Limits::new(topic.copy_lag_ms, topic.copy_lag_bytes),
+            };
+            let next = tiers.next_upload(log.last_stable_offset(), lag, now);
+            let Some(segment) = next.and_then(|it| log.sealed_segment(it.base)) else { break };
+            local = &local[local.partition_point(|it| it.base < segment.end_offset())..];
+            planned.push(segment);
+        }
+        planned
+    })
+}
+
+/// One segment on its way to the store.
+struct Upload {
+    local: SealedSegment,
+    id: SegmentId,
+    /// Set once COPY_SEGMENT_STARTED is committed. Objects may exist from then on.
+    started: Option<Segment>,
+    is_verified: bool,
+    is_stored: bool,
+}
+
+/// Returns whether all segments were finished.
+async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegment>) -> bool {
+    let is_cancelled = Cell::new(false);
+    let copy = async |local| {
+        let id = SegmentId(Uuid::new_v4());
+        tiered.uploads.borrow_mut().insert(id);
+        let mut upload = Upload { local, id, started: None, is_verified: false, is_stored: false };
+        let attempt = async || match is_cancelled.get() {
+            true => Err(Error::Cancelled),
+            false => upload.attempt(handle).await,
+        };
+        upload.is_stored = retry(handle, FAILED, attempt).await.is_some();
+        upload
+    };
+    let (sender, mut stored) = tokio::sync::mpsc::channel(CONCURRENT);
+    let store = async move {
+        let mut uploads = pin!(stream::iter(segments).map(copy).buffered(CONCURRENT));
+        while let Some(upload) = uploads.next().await {
+            let _ = sender.send(upload).await;
+        }
+    };
+    let finish = async {
+        let mut uploads = Vec::new();
+        while stored.recv_many(&mut uploads, CONCURRENT).await > 0 {
+            let ready = uploads.iter().take_while(|it| it.is_stored && !is_cancelled.get()).count();
+            let (ready, abandoned) = uploads.split_at(ready);
+            if !finish(handle, tiered, ready).await || !abandoned.is_empty() {
+                is_cancelled.set(true);
+            }
+            // No COPY_SEGMENT_FINISHED was sent for these, so no replica can rely on their objects.
+            discard(handle, abandoned.iter().filter_map(|it| it.started.as_ref())).await;
+            for upload in uploads.drain(..) {
+                tiered.uploads.borrow_mut().remove(&upload.id);
+            }
+        }
+    };
+    tokio::join!(store, finish);
+    !is_cancelled.get()
+}
+
+/// Appends COPY_SEGMENT_FINISHED. Returns false if that was cancelled, with an unknown outcome.
+async fn finish(handle: &Handle, tiered: &Tiered, uploads: &[Upload]) -> bool {
+    let Handle { core, storage, name, .. } = handle;
+    let segments = || uploads.iter().filter_map(|upload| upload.started.as_ref());
+    let append = async || {
+        check(handle)?;
+        let records = deletion::updates(core, name, segments(), State::CopyFinished);
+        metadata::append(core, storage, name, &records).await?;
+        tiered.publish_remote_end(handle)
+    };
+    let is_finished = uploads.is_empty() || retry(handle, FAILED, append).await.is_some();
+    // A new leader, or the deletion of the topic, may have overtaken the upload.
+    let catalog = metadata::catalog(core, storage, name).ok();
+    let is_deleted = |segment: &&Segment| {
+        let state = catalog.as_ref().map(|catalog| catalog.state(segment.id));
+        matches!(state, Some(Some(State::DeleteStarted)))
+            || (state == Some(None) && is_finished)
+            || core.image().topics().deleted().any(|id| id == name.topic_id)
+    };
+    let deleted: Vec<&Segment> = segments().filter(is_deleted).collect();
+    drop(catalog);
+    discard(handle, deleted.into_iter()).await;
+    is_finished
+}
+
+/// Deletes the objects of uploads that will never be read. After a failure the next leader does it.
+async fn discard(handle: &Handle, segments: impl Iterator<Item = &Segment>) {
+    let segments: Vec<Segment> = segments.cloned().collect();
+    if !segments.is_empty() {
+        let _ =
+            deletion::delete_objects(&handle.core, &handle.storage, &handle.name, &segments).await;
+    }
+}
+
+impl Upload {
+    async fn attempt(&mut self, handle: &Handle) -> Result<(), Error> {
+        self.check(handle)?;
+        let _slot = handle.storage.uploads.take().await;
+        self.check(handle)?;
+        let (core, topic) = (&handle.core, &handle.name.topic);
+        count(core, topic, Count::CopyRequests, 1);
+        let result = self.copy(handle).await;
+        match &result {
+            Ok(()) => count(core, topic, Count::CopyBytes, self.local.size_bytes().into()),
+            Err(Error::Cancelled) => {}
+            Err(_) => count(core, topic, Count::CopyErrors, 1),
+        }
+        result
+    }
+
+    fn check(&self, handle: &Handle) -> Result<(), Error> {
+        let is_deleted =
+            handle.with_log(|log| log.log_start_offset() >= self.local.end_offset())?;
+        if is_deleted || self.local.is_obsolete() { Err(Error::Cancelled) } else { check(handle) }
+    }
+
+    async fn copy(&mut self, handle: &Handle) -> Result<(), Error> {
+        let Handle { core, storage, name, .. } = handle;
+        let size = u64::from(self.local.size_bytes());
+        storage.copy_rate.take(size).await;
+        // Every replica deletes its copy after the upload, so a damaged one must not be the source.
+        let mut position = if self.is_verified { size } else { 0 };
+        while position < size {
+            position = self.read(handle, move |it| it.verify(position, VERIFIED_BYTES)).await?;
+        }
+        self.is_verified = true;
+        let files = self.read(handle, SealedSegment::read_indexes).await?;
+        let indexes = Indexes::new(
+            files.offset.into(),
+            files.time.into(),
+            files.producer_snapshot.into(),
+            self.local.epochs(),
+            files.transaction.into(),
+        );
+        self.check(handle)?;
+        let segment = match &self.started {
+            Some(segment) => segment.clone(),
+            None => {
+                let segment = self.describe(handle, &indexes)?;
+                metadata::append(core, storage, name, &[Record::add(name, &segment)]).await?;
+                self.started.insert(segment).clone()
+            }
+        };
+        let records = self.read(handle, move |it| payload(it.open()?, size)).await?;
+        let store = storage.store();
+        let [records_key, indexes_key, manifest_key] = layout::keys(store.prefix(), name, &segment);
+        let manifest = Manifest::new(name, &segment, &indexes, storage.chunk_size).encode();
+        let joined = indexes.join();
+        drop(indexes);
+        let (records, joined) = tokio::join!(
+            store.put(&records_key, records, PutMode::Overwrite),
+            store.put(&indexes_key, joined, PutMode::Overwrite),
+        );
+        // A truncation may have changed the file while the store was reading it.
+        self.check(handle)?;
+        records.and(joined)?;
+        store.put(&manifest_key, manifest, PutMode::Overwrite).await?;
+        tracing::debug!(partition = %name, key = records_key, "uploaded a segment");
+        Ok(())
+    }
+
+    fn describe(&self, handle: &Handle, indexes: &Indexes) -> Result<Segment, Error> {
+        let Self { local, id, .. } = self;
+        let (base, last) = (local.base_offset(), Offset(local.end_offset().0 - 1));
+        let epochs = History::new(local.epochs(), local.end_offset()).of_segment(base, last);
+        if epochs.is_empty() {
+            return Err(Error::NoEpoch(base));
+        }
+        let (size, timestamp) = (local.size_bytes(), local.max_timestamp().0);
+        let mut segment = Segment::new(*id, base, last, size, timestamp, epochs);
+        segment.txn_index_empty = indexes.transaction.is_empty();
+        segment.broker = handle.core.shared.node_id();
+        segment.event_timestamp = handle.core.wall_clock().0;
+        Ok(segment)
+    }
+
+    /// Reads the local segment on the pool. Damage takes the replica offline.
+    async fn read<T: Send + 'static>(
+        &self,
+        handle: &Handle,
+        read: impl FnOnce(&SealedSegment) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let local = self.local.clone();
+        let cause = match handle.core.shared.pool.call_long(move || read(&local)).await? {
+            Ok(value) => return Ok(value),
+            Err(cause) => cause,
+        };
+        self.check(handle)?;
+        let _ = report_io(&handle.core, &handle.partition()?, cause);
+        Err(Error::Local(self.local.base_offset()))
+    }
+}
+
+fn payload(file: FileRef, size: u64) -> io::Result<Payload> {
+    if let Some(descriptor) = file.fd() {
+        return Ok(Payload::file(std::fs::File::from(descriptor.try_clone_to_owned()?), size));
+    }
+    Ok(Payload::reader(size, move |position, buffer| match file.read_at(buffer, position)? {
+        count if count == buffer.len() => Ok(()),
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
+    }))
+}
