@@ -56,8 +56,9 @@ impl Truncation {
         let starts_anew = matches!(self.cut, Cut::StartAt(_));
         let last = self.segments.iter().rfind(|segment| !starts_anew && segment.base < offset);
         // The snapshot at the first segment has the transactions that started in remote storage.
-        let last =
-            last.or(self.segments.first().filter(|_| !starts_anew && self.remote_start.is_some()));
+        let last = last.or_else(|| {
+            self.segments.first().filter(|_| !starts_anew && self.remote_start.is_some())
+        });
         let kept = last.map(|segment| self.kept_part(*segment, offset)).transpose()?;
         let Self {
             fs,
