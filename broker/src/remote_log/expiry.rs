@@ -25,7 +25,11 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
     }
     let deletes_all = !config.is_enabled && config.deletes_on_disable;
     let mut is_counted = false;
-    while config.is_enabled || deletes_all {
+    if !config.is_enabled && !deletes_all {
+        tiered.delete_lag.set(Amount::default());
+        return Ok(());
+    }
+    loop {
         while handle.with_log(|log| log.durable_log_start() < log.log_start_offset())? {
             tokio::time::sleep(PAUSE).await;
         }

@@ -31,10 +31,12 @@ const OPENED_MAX: usize = 256;
 /// The `.indexes` objects that a core reads at the same time.
 const INDEX_READS_MAX: usize = 8;
 
+type Windows = BTreeMap<(TopicId, PartitionIndex), Vec<Rc<Window>>>;
+
 /// The remote reads of one core.
 #[derive(Debug)]
 pub(super) struct Reads {
-    windows: RefCell<BTreeMap<(TopicId, PartitionIndex), Vec<Rc<Window>>>>,
+    windows: RefCell<Windows>,
     /// The memory for windows: the free KiB, and their total.
     memory: OnceCell<(Arc<Semaphore>, u32)>,
     opened: RefCell<VecDeque<Rc<Objects>>>,

@@ -64,7 +64,8 @@ impl Chunks {
     }
 
     pub(super) fn object_size(&self) -> u64 {
-        self.frames.as_ref().and_then(|it| it.last().copied()).unwrap_or(self.file_size.into())
+        let last_frame = self.frames.as_ref().and_then(|it| it.last().copied());
+        last_frame.unwrap_or_else(|| self.file_size.into())
     }
 
     fn clamp(&self, range: Range<u64>) -> Range<u64> {
