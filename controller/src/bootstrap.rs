@@ -32,6 +32,8 @@ pub const METADATA_DIR: &str = "__cluster_metadata-0";
 pub(crate) const METADATA_TOPIC_ID: TopicId = TopicId(Uuid::from_u128(1));
 /// Written by formats of releases before 4.4, in place of the first snapshot.
 pub(crate) const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
+/// Marks the directories of a node that `kelda restore` has not finished.
+pub(crate) const RESTORE_MARKER: &str = "kelda-restore-plan";
 const META_BYTES_MAX: u64 = 64 * 1024;
 
 /// What formatting needs to know.
@@ -194,6 +196,27 @@ pub fn prepare(
     config: &BootstrapConfig,
     fs: &dyn FileSystem,
 ) -> Result<NodeIdentity, ControllerError> {
+    check_restore(config, fs)?;
+    prepare_directories(config, fs)
+}
+
+fn check_restore(config: &BootstrapConfig, fs: &dyn FileSystem) -> Result<(), ControllerError> {
+    // The survey reports a directory that cannot be read.
+    match config.metadata_dir().filter(|dir| fs.exists(&dir.join(RESTORE_MARKER)).unwrap_or(false))
+    {
+        Some(dir) => Err(ControllerError::Refused(format!(
+            "the restore of {} is unfinished: run `kelda restore --apply` again",
+            dir.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// As [`prepare`], also during a restore.
+pub(crate) fn prepare_directories(
+    config: &BootstrapConfig,
+    fs: &dyn FileSystem,
+) -> Result<NodeIdentity, ControllerError> {
     let Survey { metadata_dir, mut found, failures, cluster_id, is_lost } =
         survey(config, fs, Access::Write)?;
     if is_lost {
@@ -268,6 +291,7 @@ pub fn prepare(
 /// # Errors
 /// As [`prepare`], except for failed writes.
 pub fn check(config: &BootstrapConfig, fs: &dyn FileSystem) -> Result<(), ControllerError> {
+    check_restore(config, fs)?;
     for (path, error) in survey(config, fs, Access::Read)?.failures {
         tracing::warn!(%error, "log directory {} is offline", path.display());
     }
@@ -448,6 +472,7 @@ fn new_cluster_id(config: &BootstrapConfig) -> String {
 fn may_stand_in_an_empty_dir(entry: &DirEntry) -> bool {
     names::is_allowed_in_empty_dir(&entry.name)
         || entry.name == IDENTITY_COPY
+        || entry.name == RESTORE_MARKER
         || (entry.is_dir && entry.name == METADATA_DIR)
         || is_hidden_state(entry)
 }

@@ -32,6 +32,7 @@ pub mod raft;
 pub mod records;
 pub mod repair;
 mod requests;
+pub mod restore;
 pub mod scram;
 pub mod token;
 

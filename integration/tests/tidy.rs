@@ -82,7 +82,7 @@ const STORAGE: [&str; 2] = [
     "checkpointer>log journal>dirs log>dirs log>journal set_aside>dirs set_aside>log",
 ];
 const CONTROLLER: [&str; 2] = [
-    "repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \
+    "restore repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \
         decide log_report history config_defs image acl records token scram clock error",
     "acl>image bootstrap>controller controller>requests core>controller core>driver decide>mixed \
         identity>bootstrap log_report>decide mixed>MetadataImage mixed>Timeouts peers>bootstrap \

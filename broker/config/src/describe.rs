@@ -332,7 +332,9 @@ fn known_of(name: &str) -> Option<&'static Definition> {
     })
 }
 
-fn is_sensitive(name: &str) -> bool {
+/// Whether a broker config is a password, or is unknown and may be one.
+#[must_use]
+pub fn is_sensitive(name: &str) -> bool {
     known_of(name).is_none_or(|known| known.kind == ConfigType::Password)
 }
 

@@ -95,6 +95,7 @@ fn advance(core: Rc<Core>, partition: Rc<Partition>, offset: i64) -> LogStart {
             start
         };
         core.partitions.mark_dirty(&core, &partition);
+        crate::remote_log::backup::expedite(&core.shared);
         Ok(start)
     })
 }

@@ -28,6 +28,8 @@ enum Command {
     Serve(serve::Serve),
     #[command(flatten)]
     Tool(Tool),
+    /// Rebuild a node of a lost cluster from the bucket of its tiered storage.
+    Restore(kelda_tools::Restore),
     /// Print a shell completion script: `source <(kelda completions bash)`.
     Completions {
         /// The shell.
@@ -54,6 +56,7 @@ pub fn main() -> ExitCode {
     let result = match Cli::parse_from(&arguments).command {
         Command::Serve(serve) => serve.run(),
         Command::Tool(tool) => tool.run_with(crate::server::preflight::run),
+        Command::Restore(restore) => restore.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kelda", &mut script);

@@ -52,7 +52,7 @@ impl Handle {
     pub(super) fn leader(&self) -> Result<Rc<Partition>, Error> {
         let partition = self.partition()?;
         let leads = partition.replica.borrow().leads();
-        if leads && super::may_write(&self.core) { Ok(partition) } else { Err(Error::Cancelled) }
+        if leads && super::may_expire(&self.core) { Ok(partition) } else { Err(Error::Cancelled) }
     }
 
     pub(super) fn with_log<T>(&self, read: impl FnOnce(&Log) -> T) -> Result<T, Error> {

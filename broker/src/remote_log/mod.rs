@@ -24,6 +24,7 @@
 //! - **A read** returns only batches with valid checksums, and never skips a missing object.
 //! - **No task holds a partition** while it waits for the store, so closing one never waits for it.
 
+pub(crate) mod backup;
 mod deletion;
 mod error;
 mod expiry;
@@ -64,6 +65,7 @@ pub(crate) struct RemoteStorage {
     chunk_size: u32,
     config: Mutex<Arc<TieredConfig>>,
     metadata: Metadata,
+    backup: backup::Backup,
     uploads: Slots,
     copy_rate: Rate,
     fetch_rate: Rate,
@@ -84,6 +86,7 @@ impl RemoteStorage {
             chunk_size: store.chunk_size(),
             config: Mutex::new(Arc::new(tiered)),
             metadata: Metadata::default(),
+            backup: backup::Backup::default(),
             uploads: Slots::default(),
             copy_rate: Rate::default(),
             fetch_rate: Rate::default(),
@@ -114,8 +117,13 @@ impl RemoteStorage {
     }
 }
 
-/// Whether this broker may upload, expire or delete now. Callers try again later if not.
+/// Whether this broker may upload or delete objects now. Callers try again later if not.
 fn may_write(core: &Core) -> bool {
+    may_expire(core) && core.shared.remote_storage.as_ref().is_some_and(|it| it.backup.has_lease())
+}
+
+/// Whether this broker may move log starts. That needs no lease, so retention outlasts an outage.
+fn may_expire(core: &Core) -> bool {
     let shared = &core.shared;
     shared.remote_storage.as_ref().is_some_and(|storage| !storage.config().is_read_only)
         && shared.state.has_recovered()

@@ -45,7 +45,7 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) {
 
 fn check(handle: &Handle) -> Result<(), Error> {
     let is_tiered = handle.leader()?.replica.borrow().log().is_tiered();
-    is_tiered.then_some(()).ok_or(Error::Cancelled)
+    (is_tiered && super::may_write(&handle.core)).then_some(()).ok_or(Error::Cancelled)
 }
 
 /// The segments that are due, oldest first.

@@ -400,6 +400,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
     tokio::task::spawn_local(crate::partition::scrubber::run(Rc::clone(core)));
     tokio::task::spawn_local(crate::metrics::history::run(Rc::clone(core)));
     tokio::task::spawn_local(remote_log::clean_up_deleted_topics(Rc::clone(core)));
+    remote_log::backup::start(core);
     let moving = Rc::clone(core);
     tokio::task::spawn_local(async move { crate::partition::moves::resume(&moving).await });
     tokio::task::spawn_local(crate::log_dirs::checkpoint_regularly(Rc::clone(core)));

@@ -22,6 +22,7 @@ pub mod output;
 mod owner;
 mod produce;
 mod releases;
+mod restore;
 mod scram;
 mod security;
 pub mod stock;
@@ -34,6 +35,7 @@ use clap::Subcommand;
 use kelda_client::{CliError, refusal};
 
 pub use self::doctor::startup::{Preflight, Startup};
+pub use self::restore::Restore;
 use self::topic::{create_topic, delete_topics};
 
 /// A command that does not run a broker.

@@ -77,7 +77,7 @@ fn feature(text: &str) -> Result<(String, i16), String> {
 /// Who votes first in the metadata quorum of a new cluster, where `controller.quorum.voters` does not say it.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-struct FirstVoters {
+pub(super) struct FirstVoters {
     /// Make this controller the only initial voter.
     #[arg(long, short)]
     standalone: bool,
@@ -108,7 +108,10 @@ fn initial_controller(text: &str) -> Result<InitialController, String> {
 
 impl FirstVoters {
     /// As the log directories get them; `None` is this node alone, or as `controller.quorum.voters` says.
-    fn of(self, config: &BrokerConfig) -> Result<Option<Vec<InitialController>>, CliError> {
+    pub(super) fn of(
+        self,
+        config: &BrokerConfig,
+    ) -> Result<Option<Vec<InitialController>>, CliError> {
         let is_given =
             self.standalone || self.no_initial_controllers || self.initial_controllers.is_some();
         let is_fixed = matches!(config.quorum, QuorumConfig::Static(_));

@@ -33,7 +33,10 @@ impl Log {
     }
 
     /// Does all pending work on the calling thread.
-    pub(crate) fn run_blocking(&mut self) -> Result<(), DirectoryFailed> {
+    ///
+    /// # Errors
+    /// A failing disk.
+    pub fn run_blocking(&mut self) -> Result<(), DirectoryFailed> {
         while let Some(io) = self.next_io() {
             match io {
                 LogIo::Write { file, pos, chunks } => {

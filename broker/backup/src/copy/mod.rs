@@ -1,0 +1,248 @@
+//! The incremental copy of a compacted partition, which its leader writes.
+//!
+//! Objects are named `LEADEREPOCH-SEQUENCE` and never change. A `.chunk` holds record batches, and the
+//! highest `.index` lists the chunks with their checksums. A leader deletes an object only after it has
+//! written an index without it, and has then seen no object of a later leader. A new leader writes a
+//! `.fence` before it reads the index, so its predecessor deletes no chunk that it takes over.
+
+mod chain;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kelda_objects::{Object, PutMode, Store};
+use protocol_compat::batch::crc32c;
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use storage::log::Log;
+
+pub(crate) use self::chain::Chunk;
+use self::chain::{Chain, Index};
+use crate::{Error, format, intact};
+
+/// The chunks that a chain gains in one step, so that a large partition does not delay the others.
+const STEP_CHUNKS: usize = 16;
+/// How often the objects of an idle partition are compared with its index.
+const CHECK_INTERVAL_MS: i64 = 3_600_000;
+const INDEX: &str = ".index";
+
+/// The log of a leader in one epoch. Both reads fail once the broker may not copy it any more.
+pub trait Source {
+    /// Inspects the log.
+    ///
+    /// # Errors
+    /// [`Error::Cancelled`].
+    fn with_log<T>(&self, read: impl FnOnce(&Log) -> T) -> Result<T, Error>;
+
+    /// Reads one chunk of verified batches below the high watermark, and the offset after them.
+    fn read(&self, from: Offset) -> impl Future<Output = Result<(Bytes, Offset), Error>>;
+
+    /// The wall clock.
+    fn now(&self) -> Timestamp;
+}
+
+pub(crate) fn directory(store: &Store, topic: TopicId, index: PartitionIndex) -> String {
+    format::key(store, &format!("logs/{topic}/{index}/"))
+}
+
+/// The newest intact index among a partition's objects.
+pub(crate) async fn read_index(
+    store: &Store,
+    objects: &[Object],
+    damage: &mut Vec<String>,
+) -> Result<Index, Error> {
+    for object in objects.iter().rev().filter(|it| it.key.ends_with(INDEX)) {
+        if let Some(index) = intact(format::get(store, &object.key).await, damage)? {
+            return Ok(index);
+        }
+    }
+    Ok(Index::default())
+}
+
+pub(crate) async fn read_chunk(
+    store: &Store,
+    directory: &str,
+    chunk: &Chunk,
+) -> Result<Bytes, Error> {
+    let key = format!("{directory}{}", chunk.name);
+    let bytes = store.get(&key, None).await?;
+    if crc32c(&bytes).cast_signed() != chunk.crc {
+        return Err(Error::damaged(&key, "wrong checksum"));
+    }
+    Ok(bytes)
+}
+
+/// Deletes the copies of deleted topics. The caller has saved metadata without them.
+///
+/// # Errors
+/// A request failed.
+pub async fn delete_topics(store: &Store, deleted: &BTreeSet<TopicId>) -> Result<(), Error> {
+    let (prefix, mut token) = (format::key(store, "logs/"), None);
+    let topic = |key: &str| key.strip_prefix(&prefix)?.split('/').next()?.parse().ok();
+    loop {
+        let page = store.list_page(&prefix, token).await?;
+        let keys = page.objects.iter().map(|it| &it.key);
+        let keys = keys.filter(|key| topic(key).is_some_and(|id| deleted.contains(&id)));
+        store.delete(&Vec::from_iter(keys)).await?;
+        token = page.next;
+        if token.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// A leader's view of its partition's copy. A failed call can be repeated.
+#[derive(Debug)]
+pub struct Copier {
+    store: Store,
+    directory: String,
+    epoch: LeaderEpoch,
+    sequence: i64,
+    index: Index,
+    is_saved: bool,
+    checked: Timestamp,
+    removals: Option<u64>,
+}
+
+impl Copier {
+    /// Takes the copy over from earlier leaders.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn open(
+        store: &Store,
+        (topic, partition): (TopicId, PartitionIndex),
+        epoch: LeaderEpoch,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let mut copier = Self {
+            store: store.clone(),
+            directory: directory(store, topic, partition),
+            epoch,
+            // A put of an earlier process may still arrive.
+            sequence: now.0.max(0).saturating_mul(1_000),
+            index: Index::default(),
+            is_saved: false,
+            checked: now,
+            removals: None,
+        };
+        copier.put(".fence", format::encode(&epoch)).await?;
+        let objects = store.list(&copier.directory).await?;
+        let used = objects.iter().filter_map(|it| format::numbers(&it.key));
+        copier.sequence = used.fold(copier.sequence, |highest, it| highest.max(it.1));
+        copier.index = read_index(store, &objects, &mut Vec::new()).await?;
+        Ok(copier)
+    }
+
+    /// Copies a bounded part of the log. Returns whether no work is left.
+    ///
+    /// # Errors
+    /// A request or a read failed.
+    pub async fn step(&mut self, source: &impl Source) -> Result<bool, Error> {
+        let now = source.now();
+        self.close_outdated(source)?;
+        let target = source.with_log(|log| {
+            let chains = &mut self.index.chains;
+            chains.truncate(if chains.get(1).is_some_and(|it| it.is_closed) { 1 } else { 2 });
+            if chains.len() < 2 && chains.iter().all(|it| it.is_closed || it.is_wasteful(log)) {
+                chains.push(Chain::new(log, now));
+            }
+            log.high_watermark()
+        })?;
+        let is_complete = |chain: &Chain| !chain.is_closed && chain.end >= target;
+        for at in 0..self.index.chains.len() {
+            self.extend(source, at, target).await?;
+            if is_complete(&self.index.chains[at]) {
+                self.index.chains[at].synced = now;
+            }
+        }
+        if self.index.chains.get(1).is_some_and(is_complete) {
+            self.index.chains.remove(0);
+            self.is_saved = false;
+        }
+        if !self.is_saved || now.0.saturating_sub(self.checked.0) >= CHECK_INTERVAL_MS {
+            self.save(source).await?;
+        }
+        Ok(self.index.chains.iter().all(is_complete))
+    }
+
+    /// Deletes the chunks of a partition that is no longer compacted.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn clear(&mut self, source: &impl Source) -> Result<(), Error> {
+        self.index = Index::default();
+        self.save(source).await
+    }
+
+    fn close_outdated(&mut self, source: &impl Source) -> Result<(), Error> {
+        source.with_log(|log| {
+            for chain in &mut self.index.chains {
+                chain.is_closed = !chain.continues(log, self.removals, source.now());
+            }
+            self.removals = Some(log.removed_deletes().count);
+        })
+    }
+
+    async fn extend(
+        &mut self,
+        source: &impl Source,
+        at: usize,
+        target: Offset,
+    ) -> Result<(), Error> {
+        for _ in 0..STEP_CHUNKS {
+            let Chain { end: start, is_closed, .. } = self.index.chains[at];
+            if is_closed || start >= target {
+                break;
+            }
+            let (bytes, end) = source.read(start).await?;
+            self.close_outdated(source)?;
+            if self.index.chains[at].is_closed {
+                break;
+            }
+            let epoch = source.with_log(|log| log.leader_epoch_at(Offset(end.0 - 1)))?;
+            let (size, crc) = (bytes.len() as i64, crc32c(&bytes).cast_signed());
+            let name = self.put(".chunk", bytes).await?;
+            let chain = &mut self.index.chains[at];
+            chain.chunks.push(Chunk { name, start, end, size, crc });
+            (chain.end, chain.epoch, self.is_saved) = (end, epoch, false);
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, extension: &str, bytes: Bytes) -> Result<String, Error> {
+        self.sequence = self.sequence.saturating_add(1);
+        let name = format!("{:010}-{:020}{extension}", self.epoch.0, self.sequence);
+        self.store.put(&format!("{}{name}", self.directory), bytes, PutMode::Overwrite).await?;
+        Ok(name)
+    }
+
+    /// Writes the index, closes chains that have lost an object, and deletes unused objects.
+    async fn save(&mut self, source: &impl Source) -> Result<(), Error> {
+        self.put(INDEX, format::encode(&self.index)).await?;
+        let mut unused = BTreeMap::new();
+        for object in self.store.list(&self.directory).await? {
+            let Some((epoch, _)) = format::numbers(&object.key) else { continue };
+            if epoch > self.epoch.0 {
+                return Err(Error::Failed(format!(
+                    "object {} has a later leader epoch",
+                    object.key
+                )));
+            }
+            unused.insert(object.key, object.size);
+        }
+        for chain in &mut self.index.chains {
+            for chunk in &chain.chunks {
+                let size = unused.remove(&format!("{}{}", self.directory, chunk.name));
+                chain.is_closed |= size != Some(chunk.size.unsigned_abs());
+            }
+        }
+        // The index before this one stays, in case this one gets damaged.
+        let (indexes, mut keys): (Vec<_>, Vec<_>) =
+            unused.keys().partition(|it| it.ends_with(INDEX));
+        keys.extend(indexes.into_iter().rev().skip(2));
+        source.with_log(|_| ())?;
+        self.store.delete(&keys).await?;
+        (self.is_saved, self.checked) = (true, source.now());
+        Ok(())
+    }
+}

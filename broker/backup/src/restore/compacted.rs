@@ -1,0 +1,58 @@
+//! Plans a compacted partition from its copy. The log ends before the first damaged chunk, because
+//! that chunk may have held tombstones and transaction markers.
+
+use std::collections::BTreeMap;
+
+use kelda_objects::Store;
+use protocol_compat::batch::BatchIter;
+
+use super::groups::Groups;
+use super::plan::Draft;
+use crate::positions::Position;
+use crate::{Error, copy, format, intact};
+
+/// Verifies the copy and completes the draft. `groups` gets every batch.
+pub(super) async fn plan(
+    store: &Store,
+    draft: &mut Draft,
+    position: &Position,
+    mut groups: Option<&mut Groups>,
+) -> Result<(), Error> {
+    let directory = copy::directory(store, draft.name.topic_id, draft.name.partition);
+    let objects = store.list(&directory).await?;
+    let epochs = objects.iter().filter_map(|it| Some(format::numbers(&it.key)?.0));
+    draft.epoch.0 = epochs.max().unwrap_or(0);
+    let index = copy::read_index(store, &objects, &mut draft.findings.damage).await?;
+    let chain = index.chains.into_iter().next().unwrap_or_default();
+    let (mut end, mut open, mut chunks) = (position.log_start, BTreeMap::new(), Vec::new());
+    for chunk in chain.chunks.into_iter().filter(|it| it.end > position.log_start) {
+        let bytes = copy::read_chunk(store, &directory, &chunk).await;
+        let Some(bytes) = intact(bytes, &mut draft.findings.damage)? else { break };
+        let mut start = chunk.start;
+        for batch in BatchIter::new(&bytes) {
+            let batch = batch.map_err(Error::failed)?;
+            let header = batch.header;
+            if header.attributes.is_control() {
+                open.remove(&header.producer_id);
+            } else if header.attributes.is_transactional() {
+                open.entry(header.producer_id)
+                    .or_insert((header.producer_epoch, header.base_offset));
+            }
+            if let Some(groups) = &mut groups {
+                groups.replay(&header, &bytes.slice_ref(batch.bytes))?;
+            }
+            (start, end) = (start.min(header.base_offset), end.max(header.next_offset()));
+        }
+        chunks.push((start, chunk));
+    }
+    if let Some((start, first)) = chunks.first().filter(|_| end > position.log_start) {
+        let log = &mut draft.log;
+        (log.log_start, log.local_start, log.end) =
+            (first.start.max(position.log_start), *start, end);
+        log.chunks = chunks.into_iter().map(|(_, chunk)| chunk).collect();
+        open.into_iter().for_each(|(producer, (epoch, first))| draft.abort(producer, epoch, first));
+    }
+    draft.report_missing(end..chain.end, "lost from the bucket");
+    draft.report_missing(end.max(chain.end)..position.high_watermark, "not in the backup");
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Moves the offsets of groups into the restored logs. A group beyond the end of a log would skip the
+//! new records that get those offsets.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use controller::MetadataImage;
+use kelda_coordinator::group::records::{self, OffsetValue, Record, offset_record};
+use kelda_coordinator::share::records::ShareRecord;
+use kelda_coordinator::share::{ShareKey, ShareState};
+use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC};
+use protocol_compat::batch::{self, BatchHeader};
+use protocol_compat::ids::{Offset, PartitionIndex, ProducerId};
+use storage::format::marker;
+
+use super::plan::Draft;
+use crate::Error;
+use crate::positions::Key;
+
+const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+
+/// The commit of each group, topic and partition, with the offset of its record.
+type Commits = BTreeMap<(String, String, PartitionIndex), (Offset, Option<OffsetValue>)>;
+
+/// The offsets in one partition of a coordinator's topic.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    is_share_state: bool,
+    commits: Commits,
+    pending: BTreeMap<ProducerId, Commits>,
+    /// The last snapshot with the latest start offset, and the offset after all delivered records.
+    shares: BTreeMap<ShareKey, (ShareState, i64)>,
+}
+
+impl Groups {
+    /// `None` for a topic that holds no offsets.
+    pub(super) fn of(topic: &str) -> Option<Self> {
+        let is_share_state = topic == SHARE_STATE_TOPIC;
+        (is_share_state || topic == OFFSETS_TOPIC)
+            .then(|| Self { is_share_state, ..Self::default() })
+    }
+
+    /// Applies a batch. Records that cannot be decoded are left to the coordinator.
+    pub(super) fn replay(&mut self, header: &BatchHeader, bytes: &Bytes) -> Result<(), Error> {
+        if header.attributes.is_control() {
+            let commits = matches!(marker::parse(header, bytes), Ok(Some(it)) if !it.aborted);
+            for (key, commit) in self.pending.remove(&header.producer_id).unwrap_or_default() {
+                if commits && self.commits.get(&key).is_none_or(|known| known.0 < commit.0) {
+                    self.commits.insert(key, commit);
+                }
+            }
+            return Ok(());
+        }
+        for record in batch::records(bytes, DECOMPRESSED_BYTES_MAX).map_err(Error::failed)? {
+            let record = record.map_err(Error::failed)?;
+            let (key, value) = (record.key.as_deref().unwrap_or_default(), record.value.as_deref());
+            if self.is_share_state {
+                if let Ok(Some(record)) = ShareRecord::read(key, value) {
+                    self.replay_share(record);
+                }
+            } else if let Ok(Record::Offset { group, topic, partition, value }) =
+                records::read(key, value)
+            {
+                let commits = match header.attributes.is_transactional() {
+                    true => self.pending.entry(header.producer_id).or_default(),
+                    false => &mut self.commits,
+                };
+                commits.insert((group.into(), topic.into(), partition), (record.offset, value));
+            }
+        }
+        Ok(())
+    }
+
+    fn replay_share(&mut self, record: ShareRecord) {
+        let reach = |it: &ShareState| {
+            it.batches.iter().fold(it.start_offset, |end, it| end.max(it.last + 1))
+        };
+        match record {
+            ShareRecord::Snapshot(key, Some(state)) => {
+                let end = reach(&state);
+                self.shares.insert(key, (state, end));
+            }
+            ShareRecord::Snapshot(key, None) => drop(self.shares.remove(&key)),
+            ShareRecord::Update(key, update) => {
+                if let Some(((state, end), update)) = self.shares.get_mut(&key).zip(update) {
+                    state.start_offset = state.start_offset.max(update.start_offset);
+                    *end = reach(&update).max(*end);
+                }
+            }
+        }
+    }
+
+    /// Appends a correction for each offset outside its log. `logs` has the restored offsets.
+    pub(super) fn clamp(
+        self,
+        draft: &mut Draft,
+        image: &MetadataImage,
+        logs: &BTreeMap<Key, Range<Offset>>,
+    ) -> Result<(), Error> {
+        let (mut records, lines) = (Vec::new(), &mut draft.findings.groups);
+        for ((group, topic, index), (_, value)) in self.commits {
+            let Some(value) = value.filter(|it| it.offset.0 >= 0) else { continue };
+            let id = image.topics().by_name(&topic).map(|it| it.id());
+            let id = id.filter(|id| value.topic_id.is_none_or(|own| own == *id));
+            let (log, from) = (id.and_then(|id| logs.get(&(id, index))), value.offset);
+            let to = log.map(|log| from.max(log.start).min(log.end));
+            if to != Some(from) {
+                let shown = to.map_or_else(|| "none".to_owned(), |to| to.to_string());
+                lines.push(format!("group {group:?}, {topic}-{index}: from {from} to {shown}"));
+                let value = to.map(|offset| OffsetValue { offset, leader_epoch: None, ..value });
+                records.push(offset_record(&group, &topic, index, value.as_ref()));
+            }
+        }
+        for (key, (mut state, reach)) in self.shares {
+            let log = logs.get(&(key.topic, key.partition)).filter(|log| log.end.0 < reach);
+            let Some((log, topic)) = log.zip(image.topics().by_id(key.topic)) else { continue };
+            let (from, to) = (state.start_offset, state.start_offset.min(log.end.0));
+            let (group, topic, index) = (&key.group, topic.name(), key.partition);
+            lines.push(format!("share group {group:?}, {topic}-{index}: from {from} to {to}"));
+            state.snapshot_epoch = state.snapshot_epoch.saturating_add(1);
+            (state.start_offset, state.done_count, state.batches) = (to, 0, Vec::new());
+            records.push(ShareRecord::Snapshot(key, Some(state)).write());
+        }
+        draft.append(records.into_iter().map(|it| (Some(it.key), it.value)))
+    }
+}

@@ -1,0 +1,243 @@
+//! Rebuilds the log directories of a node from the bucket.
+//!
+//! The first node waits for the leases to expire, makes a plan, takes the prefix over and stores the
+//! plan in the bucket. The other nodes find it there. A node keeps a copy of the plan until it has
+//! written everything. That file lets it resume, and keeps it from starting too early.
+
+mod cluster;
+mod compacted;
+mod groups;
+mod plan;
+mod survey;
+mod tiered;
+mod write;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use controller::QuorumConfig;
+use controller::bootstrap::{BootstrapConfig, ScramUser};
+use kelda_config::BrokerConfig;
+use kelda_config::tiered::{STORAGE_URL, TieredConfig};
+use kelda_objects::{ErrorKind, Store, StoreConfig};
+use protocol_compat::ids::{BrokerId, Timestamp};
+use storage::disk::plain::PlainFs;
+
+use self::plan::Plan;
+use crate::owner::{self, Claim, Leases};
+use crate::{Error, format, intact};
+
+/// The operator's choices.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Carries the plan out, instead of only reporting it.
+    pub applies: bool,
+    /// Continues although objects are missing or damaged.
+    pub accepts_damage: bool,
+    /// Replaces the plan of an unfinished restore.
+    pub replans: bool,
+    /// The brokers of the new cluster. Without any, it has those of the backup.
+    pub brokers: BTreeSet<BrokerId>,
+    /// Credentials to add to those of the backup.
+    pub users: Vec<ScramUser>,
+}
+
+/// What a restore tells its caller.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    /// A step begins.
+    Step(&'a str),
+    /// What was done to how many of all partitions.
+    Progress(&'static str, usize, usize),
+    /// The cluster id, the new brokers and the time of the backup.
+    Plan(&'a str, &'a [BrokerId], Timestamp),
+    /// A heading of the plan's report, and its lines.
+    Section(&'static str, &'a [String]),
+}
+
+struct Restore<'a> {
+    store: Store,
+    config: &'a BrokerConfig,
+    tiered: TieredConfig,
+    options: &'a Options,
+    now: Timestamp,
+    observer: &'a dyn Fn(Event<'_>),
+}
+
+/// Plans a restore and, if the options say so, writes the directories of `node`. Blocks its thread
+/// while it writes.
+///
+/// # Errors
+/// The restore was refused or interrupted. The same call continues it.
+pub async fn run(
+    config: &BrokerConfig,
+    node: &BootstrapConfig,
+    options: &Options,
+    now: Timestamp,
+    observer: &dyn Fn(Event<'_>),
+) -> Result<(), Error> {
+    let settings =
+        TieredConfig::of(&config.settings).zip(StoreConfig::from_settings(&config.settings)?);
+    let (tiered, store) =
+        settings.ok_or_else(|| Error::Failed(format!("{STORAGE_URL} is not set")))?;
+    let restore = Restore { store: Store::open(&store)?, config, tiered, options, now, observer };
+    if !options.applies {
+        let plan = match restore.ownership().await?.plan {
+            Some(plan) => plan,
+            None => restore.survey().await?,
+        };
+        restore.report(&plan);
+        return Ok(());
+    }
+    let plan = match controller::restore::unfinished(node, &PlainFs).map_err(Error::failed)? {
+        Some(plan) => restore.resume(format::decode(controller::restore::MARKER, &plan)?).await?,
+        None if restore.tiered.is_read_only => restore.rehearse(node).await?,
+        None => restore.take_over().await?,
+    };
+    restore.check_node(&plan)?;
+    restore.report(&plan);
+    restore.write(&plan, node).await
+}
+
+/// Who holds the prefix.
+struct Ownership {
+    generations: Vec<i32>,
+    leases: Leases,
+    /// The claim and the plan of a restore whose cluster has not started yet.
+    pending: Option<Claim>,
+    plan: Option<Plan>,
+}
+
+impl Restore<'_> {
+    async fn ownership(&self) -> Result<Ownership, Error> {
+        let store = &self.store;
+        let (generations, leases) = (owner::generations(store).await?, Leases::read(store).await?);
+        let (mut pending, mut plan) = (None, None);
+        if let Some(last) = generations.last().filter(|it| Some(**it) > leases.generation()) {
+            let claim = format::get::<Claim>(store, &owner::key(store, *last)).await;
+            pending = intact(claim, &mut Vec::new())?.filter(|it| it.is_restore);
+        }
+        if let Some(claim) = pending.as_ref().filter(|_| !self.options.replans) {
+            plan = match format::get(store, &claim.plan_key(store)).await {
+                Err(Error::Object(error)) if error.kind() == ErrorKind::NotFound => None,
+                result => Some(result?),
+            };
+        }
+        Ok(Ownership { generations, leases, pending, plan })
+    }
+
+    /// Returns the plan that all nodes share, and makes it if this node is the first.
+    async fn take_over(&self) -> Result<Plan, Error> {
+        let store = &self.store;
+        let Ownership { generations, leases, pending, plan } = self.ownership().await?;
+        if let Some(plan) = plan {
+            (self.observer)(Event::Step("using the plan of the restore in progress"));
+            return Ok(plan);
+        }
+        let wait = leases.duration(self.now.0);
+        if !wait.is_zero() {
+            let step = format!("waiting {} s to confirm that no broker is running", wait.as_secs());
+            (self.observer)(Event::Step(&step));
+            leases.watch(store, wait).await?;
+        }
+        let mut plan = self.accepted_plan().await?;
+        leases.watch(store, Duration::ZERO).await?;
+        plan.owner = match pending {
+            Some(claim) if !self.options.replans => claim,
+            replaced => {
+                let known = generations.iter().copied().chain(leases.generation());
+                let generation = known.fold(plan.owner.generation, i32::max).saturating_add(1);
+                let claim = Claim { generation, ..plan.owner };
+                let claim = format::create(store, &owner::key(store, generation), claim).await?;
+                let old = generations.iter().map(|it| owner::key(store, *it));
+                store
+                    .delete(&Vec::from_iter(old.chain(replaced.map(|it| it.plan_key(store)))))
+                    .await?;
+                claim
+            }
+        };
+        format::create(store, &plan.owner.plan_key(store), plan).await
+    }
+
+    /// A read-only node cannot share a plan, and takes nothing from the owner.
+    async fn rehearse(&self, node: &BootstrapConfig) -> Result<Plan, Error> {
+        let voters = match (&node.initial_controllers, &node.quorum) {
+            (Some(voters), _) => voters.len(),
+            (None, QuorumConfig::Static(voters)) => voters.len(),
+            _ => 1,
+        };
+        if voters != 1 || !self.config.roles.controller || self.options.brokers.len() > 1 {
+            return Err(Error::failed(
+                "with kelda.remote.storage.read.only=true, only a cluster of one node can be restored",
+            ));
+        }
+        self.accepted_plan().await
+    }
+
+    async fn resume(&self, plan: Plan) -> Result<Plan, Error> {
+        let is_current = self.tiered.is_read_only
+            || owner::generations(&self.store).await?.pop() == Some(plan.owner.generation);
+        if self.options.replans || !is_current {
+            return Err(Error::failed(
+                "the log directories hold a part of an earlier plan: empty them and try again",
+            ));
+        }
+        (self.observer)(Event::Step("resuming an interrupted restore"));
+        Ok(plan)
+    }
+
+    async fn accepted_plan(&self) -> Result<Plan, Error> {
+        let plan = self.survey().await?;
+        self.check_node(&plan)?;
+        if !plan.findings.damage.is_empty() && !self.options.accepts_damage {
+            self.report(&plan);
+            return Err(Error::failed(
+                "objects are missing or damaged, and nothing was changed: put them back, or pass \
+                 --accept-damage to restore without them",
+            ));
+        }
+        Ok(plan)
+    }
+
+    fn check_node(&self, plan: &Plan) -> Result<(), Error> {
+        let (config, given, cluster_id) =
+            (self.config, &self.options.brokers, &plan.owner.cluster_id);
+        let ids = Vec::from_iter(plan.brokers.iter().map(|id| id.0));
+        if let Some(own) = config.cluster_id.as_ref().filter(|own| *own != cluster_id) {
+            return Err(Error::Failed(format!(
+                "the backup is of cluster {cluster_id}, but this node is configured for cluster {own}"
+            )));
+        }
+        if !given.is_empty() && !given.iter().eq(&plan.brokers) {
+            return Err(Error::Failed(format!(
+                "the restore in progress has the brokers {ids:?}: pass --new-plan to replace it"
+            )));
+        }
+        if config.roles.broker != plan.brokers.contains(&config.node_id) {
+            return Err(Error::Failed(format!(
+                "the plan has the brokers {ids:?}, which does not match the roles of node {}: pass \
+                 --brokers with the ids of all new brokers",
+                config.node_id
+            )));
+        }
+        Ok(())
+    }
+
+    fn report(&self, plan: &Plan) {
+        (self.observer)(Event::Plan(&plan.owner.cluster_id, &plan.brokers, plan.backup_time));
+        let findings = &plan.findings;
+        let sections = [
+            ("Contents", &plan.summary),
+            ("Missing or damaged objects", &findings.damage),
+            ("Missing records", &findings.missing),
+            ("Open transactions to abort, which may have been committed", &findings.aborted),
+            ("Group offsets to move", &findings.groups),
+            ("Notes", &findings.notes),
+        ];
+        for (heading, lines) in sections.into_iter().filter(|(_, lines)| !lines.is_empty()) {
+            (self.observer)(Event::Section(heading, lines));
+        }
+    }
+}

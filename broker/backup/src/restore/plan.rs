@@ -1,0 +1,128 @@
+//! What a restore writes, and what it reports. All nodes use one plan, so their replicas are identical.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kelda_tiered::TopicIdPartition;
+use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+use protocol_compat::ids::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId,
+    Uuid,
+};
+use protocol_compat::wire::structures;
+use storage::format::marker::{self, EndTxnMarker};
+
+use crate::Error;
+use crate::copy::Chunk;
+use crate::owner::Claim;
+
+const BATCH_BYTES: usize = 256 << 10;
+
+structures! {
+    pub(super) struct Plan {
+        owner: Claim,
+        brokers: Vec<BrokerId>,
+        /// Above every Raft and leader epoch of the lost cluster.
+        epoch: LeaderEpoch,
+        /// The end offset and the records of the metadata snapshot.
+        offset: Offset,
+        records: Vec<Bytes>,
+        logs: Vec<LogPlan>,
+        backup_time: Timestamp,
+        summary: Vec<String>,
+        findings: Findings,
+    }
+
+    /// A log: remote records up to `local_start`, then the chunks, then the batches of `tail`.
+    pub(super) struct LogPlan {
+        topic_id: TopicId = TopicId(Uuid::nil()),
+        index: PartitionIndex,
+        log_start: Offset,
+        local_start: Offset,
+        /// The offset after the last restored record.
+        end: Offset,
+        epochs: Vec<(LeaderEpoch, Offset)>,
+        /// The producer snapshot at `local_start`, or nothing.
+        producers: Bytes,
+        chunks: Vec<Chunk>,
+        /// New batches, which get their offsets and the plan's epoch when they are written.
+        tail: Vec<Bytes>,
+    }
+
+    /// The differences between the lost cluster and the restored one, one to a line.
+    pub(super) struct Findings {
+        damage: Vec<String>,
+        missing: Vec<String>,
+        aborted: Vec<String>,
+        groups: Vec<String>,
+        notes: Vec<String>,
+    }
+}
+
+impl Findings {
+    pub(super) fn extend(&mut self, other: Self) {
+        self.damage.extend(other.damage);
+        self.missing.extend(other.missing);
+        self.aborted.extend(other.aborted);
+        self.groups.extend(other.groups);
+        self.notes.extend(other.notes);
+    }
+}
+
+/// The plan of one partition while it is made.
+#[derive(Debug)]
+pub(super) struct Draft {
+    pub(super) name: TopicIdPartition,
+    pub(super) log: LogPlan,
+    pub(super) findings: Findings,
+    /// The highest leader epoch in the partition's objects.
+    pub(super) epoch: LeaderEpoch,
+    pub(super) now: Timestamp,
+}
+
+impl Draft {
+    /// A log without records that continues at `end`.
+    pub(super) fn empty(name: TopicIdPartition, end: Offset, now: Timestamp) -> Self {
+        let log = LogPlan {
+            topic_id: name.topic_id,
+            index: name.partition,
+            log_start: end,
+            local_start: end,
+            end,
+            ..LogPlan::default()
+        };
+        Self { name, log, findings: Findings::default(), epoch: LeaderEpoch(0), now }
+    }
+
+    pub(super) fn report_missing(&mut self, offsets: Range<Offset>, reason: &str) {
+        if !offsets.is_empty() {
+            let (name, first, last) = (&self.name, offsets.start, offsets.end.0 - 1);
+            self.findings.missing.push(format!("{name}: offsets {first} to {last} ({reason})"));
+        }
+    }
+
+    pub(super) fn abort(&mut self, producer: ProducerId, epoch: ProducerEpoch, first: Offset) {
+        let marker = EndTxnMarker { aborted: true, coordinator_epoch: 0, timestamp: self.now };
+        self.log.tail.push(marker::build(producer, epoch, &marker));
+        let line = format!("{}: producer {producer}, from offset {first}", self.name);
+        self.findings.aborted.push(line);
+    }
+
+    /// Appends records with these keys and values.
+    pub(super) fn append(
+        &mut self,
+        records: impl Iterator<Item = (Option<Bytes>, Option<Bytes>)>,
+    ) -> Result<(), Error> {
+        let mut records = records.peekable();
+        while records.peek().is_some() {
+            let mut batch = BatchBuilder::new(BatchOptions::default());
+            while let Some((key, value)) = records.next_if(|_| batch.size_bytes() < BATCH_BYTES) {
+                let (key, value) = (key.as_deref(), value.as_deref());
+                let record = NewRecord { timestamp: self.now, key, value, headers: &[] };
+                batch.push(record).map_err(Error::failed)?;
+            }
+            self.log.tail.push(batch.build().map_err(Error::failed)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,261 @@
+//! Plans a tiered partition from the manifests of its remote segments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use kelda_objects::Store;
+use kelda_tiered::layout::{self, Kind};
+use kelda_tiered::{
+    Catalog, EpochEntry, Found, History, Manifest, Segment, SegmentId, TopicIdPartition,
+};
+use protocol_compat::ids::{LeaderEpoch, Offset};
+use storage::format::producer_snapshot::ProducerEntry;
+use storage::format::txn_index::AbortedTxn;
+
+use super::plan::Draft;
+use crate::positions::Position;
+use crate::{Error, intact};
+
+const CONCURRENT_READS: usize = 16;
+/// More segments than a leader uploads while an earlier upload is unfinished.
+const OVERTAKING_MAX: usize = 16;
+
+/// The sizes of each segment's objects, in the order of [`Kind::ALL`].
+pub(super) type Listing = BTreeMap<(Offset, SegmentId), [Option<u64>; 3]>;
+
+/// The segment objects of the whole prefix.
+pub(super) async fn list(store: &Store) -> Result<BTreeMap<TopicIdPartition, Listing>, Error> {
+    let (mut all, mut token) = (BTreeMap::<_, Listing>::new(), None);
+    loop {
+        let page = store.list_page(store.prefix(), token).await?;
+        for object in page.objects {
+            if let Some(key) = layout::parse_key(store.prefix(), &object.key) {
+                let sizes = all.entry(key.partition).or_default().entry((key.start_offset, key.id));
+                sizes.or_default()[key.kind as usize] = Some(object.size);
+            }
+        }
+        token = page.next;
+        if token.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+async fn read_manifest(store: &Store, key: &str) -> Result<Manifest, Error> {
+    Manifest::parse(&store.get(key, None).await?).map_err(|error| Error::damaged(key, error))
+}
+
+/// Reads a segment's manifest, and compares it with the listing.
+async fn read_segment(
+    store: &Store,
+    name: &TopicIdPartition,
+    (start, id): (Offset, SegmentId),
+    sizes: [Option<u64>; 3],
+) -> Result<Segment, Error> {
+    let keys =
+        layout::keys(store.prefix(), name, &Segment::new(id, start, start, 0, 0, Vec::new()));
+    let manifest = read_manifest(store, &keys[2]).await?;
+    for (at, expected) in [manifest.object_size(), manifest.indexes_size()].into_iter().enumerate()
+    {
+        let size = match sizes[at] {
+            Some(size) => size,
+            None => store.head(&keys[at]).await?.size,
+        };
+        if size != expected {
+            return Err(Error::damaged(&keys[at], format!("{size} bytes instead of {expected}")));
+        }
+    }
+    match manifest.segment() {
+        Some((of, it)) if (of, it.start_offset, it.id) == (name, start, id) => Ok(it.clone()),
+        _ => Err(Error::damaged(&keys[2], "it does not describe this segment")),
+    }
+}
+
+/// The state of the log at the end of a segment.
+struct State {
+    epochs: Vec<EpochEntry>,
+    snapshot: Bytes,
+    open: Vec<ProducerEntry>,
+    aborted: Vec<AbortedTxn>,
+}
+
+/// `None` if the segment's indexes are damaged.
+async fn read_state(
+    store: &Store,
+    draft: &mut Draft,
+    segment: &Segment,
+) -> Result<Option<State>, Error> {
+    let [_, key, manifest] = layout::keys(store.prefix(), &draft.name, segment);
+    let read = async {
+        let (manifest, object) =
+            (read_manifest(store, &manifest).await?, store.get(&key, None).await?);
+        let state = manifest.split(&object).and_then(|indexes| {
+            let snapshot = Bytes::copy_from_slice(&indexes.producer_snapshot);
+            let mut open = if snapshot.is_empty() { Vec::new() } else { indexes.producers()? };
+            open.retain(|producer| producer.txn_first_offset.0 >= 0);
+            Ok(State { epochs: indexes.epochs()?, snapshot, open, aborted: indexes.aborted()? })
+        });
+        state.map_err(|error| Error::damaged(&key, error))
+    };
+    intact(read.await, &mut draft.findings.damage)
+}
+
+fn last_epoch(segment: &Segment) -> LeaderEpoch {
+    segment.epochs.last().map(|it| it.epoch).unwrap_or_default()
+}
+
+fn after(offset: Offset) -> Offset {
+    Offset(offset.0.saturating_add(1))
+}
+
+/// Completes the draft, and returns the segments for `__remote_log_metadata`.
+pub(super) async fn plan(
+    store: &Store,
+    draft: &mut Draft,
+    position: &Position,
+    listing: Listing,
+) -> Result<Vec<Segment>, Error> {
+    let (name, mut segments) = (draft.name.clone(), Vec::new());
+    // Objects without a manifest belong to an unfinished upload or deletion.
+    let finished =
+        listing.into_iter().filter(|(_, sizes)| sizes[Kind::Manifest as usize].is_some());
+    let reads = stream::iter(finished).map(|(id, sizes)| read_segment(store, &name, id, sizes));
+    let mut reads = pin!(reads.buffered(CONCURRENT_READS));
+    while let Some(result) = reads.next().await {
+        segments.extend(intact(result, &mut draft.findings.damage)?);
+    }
+    draft.epoch = segments.iter().map(last_epoch).max().unwrap_or_default();
+
+    let (mut spans, mut next) = (Vec::new(), position.log_start);
+    if let Some((found, state)) = choose(store, draft, position, &mut segments).await? {
+        for span in found {
+            if spans.last().is_some_and(|last: &Found| after(last.last) < span.first) {
+                let line = format!("{name}: no intact segment holds offset {}", span.first.0 - 1);
+                draft.findings.damage.push(line);
+                end_before_gap(store, draft, &mut spans).await?;
+            }
+            spans.push(span);
+        }
+        draft.log.epochs = state.epochs.iter().map(|it| (it.epoch, it.start_offset)).collect();
+        draft.log.producers = state.snapshot;
+        state.open.iter().for_each(|it| draft.abort(it.producer_id, it.epoch, it.txn_first_offset));
+    }
+    let mut gaps = Vec::new();
+    for (at, span) in spans.iter().enumerate() {
+        let reason = if at == 0 { "deleted since the backup, or lost" } else { "a gap" };
+        draft.report_missing(next..span.first, reason);
+        gaps.extend(Some(next..span.first).filter(|gap| !gap.is_empty()));
+        next = after(span.last);
+    }
+    if let Some(first) = spans.first() {
+        (draft.log.log_start, draft.log.local_start, draft.log.end) = (first.first, next, next);
+    }
+    if next < position.remote_end {
+        draft.findings.damage.push(format!("{name}: no intact segment holds offset {next}"));
+        draft.report_missing(next..position.remote_end, "lost from the bucket");
+    }
+    draft.report_missing(next.max(position.remote_end)..position.high_watermark, "not uploaded");
+
+    // Retention must also learn of expired and redundant segments, to delete them.
+    let used: BTreeSet<_> = spans.iter().map(|span| span.segment.id).collect();
+    segments.retain(|it| {
+        let is_in_gap =
+            gaps.iter().any(|gap| it.start_offset < gap.end && gap.start <= it.end_offset);
+        it.end_offset < next && !is_in_gap && !used.contains(&it.id)
+    });
+    segments.extend(spans.into_iter().map(|span| span.segment));
+    segments.sort_by_key(|it| it.start_offset);
+    Ok(segments)
+}
+
+/// Chooses the segment that ends the log, and returns the segments on its epoch history.
+async fn choose(
+    store: &Store,
+    draft: &mut Draft,
+    position: &Position,
+    segments: &mut Vec<Segment>,
+) -> Result<Option<(Vec<Found>, State)>, Error> {
+    // An unclean election or an earlier restore has replaced the end of such a segment.
+    let is_truncated = |it: &Segment| {
+        position
+            .epochs
+            .iter()
+            .any(|(epoch, start)| *epoch > last_epoch(it) && *start <= it.end_offset)
+    };
+    let mut ends = position.log_start..Offset(i64::MAX);
+    loop {
+        let candidates =
+            segments.iter().filter(|it| ends.contains(&it.end_offset) && !is_truncated(it));
+        let Some(head) = candidates.max_by_key(|it| (last_epoch(it), it.end_offset)).cloned()
+        else {
+            return Ok(None);
+        };
+        let Some(state) = read_state(store, draft, &head).await? else {
+            segments.retain(|it| it.id != head.id);
+            continue;
+        };
+        let mut catalog = Catalog::new(draft.name.clone());
+        for segment in segments.iter() {
+            catalog.insert(segment.clone());
+        }
+        // The uploader's epochs start at its log start, which may be later than the recorded one.
+        let start = state.epochs.first().map_or(ends.start, |it| it.start_offset.max(ends.start));
+        let history = History::new(&state.epochs, after(head.end_offset));
+        let spans: Vec<_> = catalog.following(start, history).collect();
+        if spans.last().is_none_or(|span| span.last != head.end_offset) {
+            let line = format!("{}: segment {} contradicts its epoch index", draft.name, head.id);
+            draft.findings.damage.push(line);
+            segments.retain(|it| it.id != head.id);
+            continue;
+        }
+        // Uploads run concurrently. The log ends before one that never finished, and has no gap there.
+        let mut gaps = spans
+            .windows(2)
+            .map(|pair| after(pair[0].last)..pair[1].first)
+            .rev()
+            .take(OVERTAKING_MAX);
+        match gaps.find(|gap| !gap.is_empty() && gap.start >= position.remote_end) {
+            Some(gap) => {
+                let unreported = gap.start.max(position.high_watermark)..after(head.end_offset);
+                draft.report_missing(unreported, "after an unfinished upload");
+                ends.end = gap.start;
+            }
+            None => return Ok(Some((spans, state))),
+        }
+    }
+}
+
+/// Shortens the spans before a gap until no transaction that may have been aborted crosses their end.
+/// Without its marker, consumers would take such a transaction for committed.
+async fn end_before_gap(
+    store: &Store,
+    draft: &mut Draft,
+    spans: &mut Vec<Found>,
+) -> Result<(), Error> {
+    let mut cut: Option<Offset> = None;
+    while let Some(mut span) = spans.pop() {
+        let state = read_state(store, draft, &span.segment).await?;
+        let Some(state) = state.filter(|_| cut.is_some() || span.is_whole()) else {
+            cut = None;
+            continue;
+        };
+        let open = state.open.iter().map(|it| it.txn_first_offset);
+        let mut end = cut.unwrap_or_else(|| open.fold(after(span.last), Offset::min));
+        for aborted in state.aborted.iter().rev() {
+            if (end..=span.last).contains(&aborted.last_offset) {
+                end = end.min(aborted.first_offset);
+            }
+        }
+        if end > span.first {
+            span.last = span.last.min(Offset(end.0 - 1));
+            span.segment.end_offset = span.last;
+            span.segment.epochs.retain(|it| it.start_offset <= span.last);
+            spans.push(span);
+            break;
+        }
+        cut = Some(end);
+    }
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! One backup: the metadata, then the positions, then the compacted partitions of each core.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use controller::MetadataImage;
+use futures_util::future::join_all;
+use kelda_backup::metadata::Snapshot;
+use kelda_backup::positions::Positions;
+use kelda_backup::{Error, copy};
+use protocol_compat::ids::TopicId;
+
+use super::LOG_INTERVAL;
+use super::logs::{self, Copiers};
+use crate::core::Core;
+use crate::remote_log::{RemoteStorage, lock, may_write};
+use crate::runtime::clock::monotonic;
+use crate::runtime::log_limiter::Quiet;
+
+const TICK: Duration = Duration::from_secs(1);
+/// After this time a round stops copying, so that the next one can save the metadata.
+const COPY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The least time between two rounds after a deletion, a change of topics or a failure.
+const URGENT_INTERVAL: Duration = Duration::from_secs(5);
+
+struct Job {
+    core: Rc<Core>,
+    storage: Arc<RemoteStorage>,
+    /// The image of the last round.
+    image: Arc<MetadataImage>,
+    snapshot: Option<Snapshot>,
+    positions: Option<Positions>,
+    copiers: Vec<Copiers>,
+    /// The last deleted topic when objects were last pruned.
+    pruned: Option<Option<TopicId>>,
+}
+
+pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: Duration) {
+    let (image, snapshot, positions, pruned) = Default::default();
+    let copiers = core.shared.placement.cores().map(|_| Copiers::new()).collect();
+    let mut job =
+        Job { core, storage: Arc::clone(&storage), image, snapshot, positions, copiers, pruned };
+    let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
+    let (mut last_round, mut last_complete) = (None, None);
+    while !job.core.shared.is_stopping() {
+        tokio::time::sleep(interval.min(TICK)).await;
+        let now = monotonic();
+        let has_passed =
+            |time, since: Option<Instant>| since.is_none_or(|since| now - since >= time);
+        if !may_write(&job.core) || !has_passed(interval.min(URGENT_INTERVAL), last_round) {
+            continue;
+        }
+        let is_due = has_passed(interval, last_complete);
+        if !(backup.is_urgent.swap(false, Ordering::Relaxed) || is_due || job.topics_have_changed())
+        {
+            continue;
+        }
+        last_round = Some(now);
+        match job.round(is_due.then(|| now + interval.min(COPY_TIME_MAX))).await {
+            Ok(true) => (last_complete, *lock(&backup.completed)) = (Some(now), now),
+            Ok(false) => {}
+            Err(Error::Cancelled) => last_complete = None,
+            Err(error) => {
+                last_complete = None;
+                backup.errors.fetch_add(1, Ordering::Relaxed);
+                if let Some(held_back) = lines.line(now) {
+                    tracing::warn!(%error, held_back, "failed to back up the cluster: retrying");
+                }
+            }
+        }
+    }
+}
+
+impl Job {
+    fn topics_have_changed(&self) -> bool {
+        let (old, new) = (&self.image, self.core.image());
+        old.offset() != new.offset()
+            && (old.topics().partition_count() != new.topics().partition_count()
+                || old.topics().deleted().last() != new.topics().deleted().last()
+                || old.configs() != new.configs())
+    }
+
+    /// Copies compacted partitions only with a deadline. Returns whether the backup is complete.
+    async fn round(&mut self, deadline: Option<Instant>) -> Result<bool, Error> {
+        self.image = self.core.image();
+        self.save_metadata().await?;
+        self.save_positions().await?;
+        let Some(deadline) = deadline else { return Ok(false) };
+        let (core, image) = (&self.core, &self.image);
+        let copies =
+            core.shared.placement.cores().zip(&mut self.copiers).map(async |(id, slot)| {
+                let (mut copiers, image) = (std::mem::take(slot), Arc::clone(image));
+                let copy = core.on_core_async(id, move |core| async move {
+                    (logs::copy_all(&core, &image, &mut copiers, deadline).await, copiers)
+                });
+                let (result, copiers) = copy.await.map_err(|_| Error::Cancelled)?;
+                *slot = copiers;
+                result
+            });
+        let results = join_all(copies).await;
+        self.prune().await?;
+        results.into_iter().try_fold(true, |all, result| Ok(result? && all))
+    }
+
+    async fn save_metadata(&mut self) -> Result<(), Error> {
+        let owner = self.storage.backup.owner().ok_or(Error::Cancelled)?;
+        let (shared, image) = (&self.core.shared, Arc::clone(&self.image));
+        let config = Arc::clone(&shared.config);
+        let has_security = self.storage.config().backup_includes_security;
+        let encode = move || Snapshot::of(&owner, &config, &image, has_security);
+        let mut snapshot = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
+        self.check_lease()?;
+        snapshot.save(self.storage.store(), self.snapshot.take()).await?;
+        self.snapshot = Some(snapshot);
+        Ok(())
+    }
+
+    async fn save_positions(&mut self) -> Result<(), Error> {
+        let (core, store, node) = (&self.core, self.storage.store(), self.core.shared.node_id());
+        let mut positions = match self.positions.take() {
+            Some(positions) => positions,
+            None => Positions::load(store, node).await?,
+        };
+        for id in core.shared.placement.cores() {
+            positions.merge(
+                core.on_core_async(id, logs::positions).await.map_err(|_| Error::Cancelled)?,
+            );
+        }
+        self.check_lease()?;
+        self.positions.insert(positions).save(store, node, &self.image, core.wall_clock()).await
+    }
+
+    /// A topic that is merely absent may have been lost with the metadata, so its copy stays.
+    async fn prune(&mut self) -> Result<(), Error> {
+        let (store, topics) = (self.storage.store(), self.image.topics());
+        self.check_lease()?;
+        if let Some(owner) = self.storage.backup.owner().filter(|_| self.pruned.is_none()) {
+            owner.prune(store).await?;
+        }
+        let last = topics.deleted().last();
+        if last != self.pruned.flatten() {
+            let deleted = topics.deleted().filter(|id| topics.by_id(*id).is_none());
+            copy::delete_topics(store, &BTreeSet::from_iter(deleted)).await?;
+        }
+        self.pruned = Some(last);
+        Ok(())
+    }
+
+    fn check_lease(&self) -> Result<(), Error> {
+        may_write(&self.core).then_some(()).ok_or(Error::Cancelled)
+    }
+}

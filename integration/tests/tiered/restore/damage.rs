@@ -1,0 +1,176 @@
+//! Interrupted restores, and buckets with missing or damaged objects.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use integration::harness::{eventually, run, spawn_bound};
+use integration::wire::transactions::{Generation, Transactional};
+
+use super::{
+    COMPACTED, LIMIT, Single, assert_has, await_backup, await_uploads, one_node, put, refusal,
+    restore, restore_command, values,
+};
+use crate::tiers::{Bucket, TIERED, base, expect, fill, name, value};
+
+fn flip_a_bit(path: &Path) -> Result<()> {
+    let mut bytes = fs::read(path)?;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    Ok(fs::write(path, bytes)?)
+}
+
+/// A node with 100 remote records in `events`, and three chunks of `table`.
+fn with_records() -> Result<Single> {
+    let mut it = Single::start(&[]);
+    fill(&mut it.create("events", &TIERED)?, "events", 104)?;
+    let mut client = it.create("table", &COMPACTED)?;
+    await_uploads(&mut client, "events", 100)?;
+    for key in ["a", "b", "c"] {
+        put(&mut client, "table", key, Some(key))?;
+        await_backup(&it.cluster)?;
+    }
+    Ok(it)
+}
+
+#[test]
+fn a_killed_restore_cannot_be_started_and_resumes_where_it_was() -> Result<()> {
+    let mut it = with_records()?;
+    it.back_up_and_destroy()?;
+    restore(it.node(), &["--apply"])?;
+    it.node().lose_disk();
+
+    // With the plan in the bucket, a pipe stops the restore at the second chunk.
+    let chunks = it.copies(".chunk");
+    let second = fs::read(&chunks[1])?;
+    fs::remove_file(&chunks[1])?;
+    run(Command::new("mkfifo").arg(&chunks[1]), LIMIT)?;
+    let mut process = spawn_bound(&restore_command(it.node(), &["--apply"]))?;
+    let segment = it.node().data().join("table-0/00000000000000000000.log");
+    let written = eventually(|| {
+        ensure!(fs::read(&segment)?.starts_with(&fs::read(&chunks[0])?), "not written yet");
+        Ok(())
+    });
+    process.kill()?;
+    assert_eq!(process.wait()?.code(), None);
+    written?;
+
+    it.node().spawn();
+    assert!(!it.node().wait().success() && it.node().has_logged("is unfinished"));
+    fs::remove_file(&chunks[1])?;
+    assert_has(&refusal(it.node(), &["--apply"]), &name(&chunks[1]));
+    fs::write(&chunks[1], second)?;
+    // The first chunk is not downloaded again.
+    fs::remove_file(&chunks[0])?;
+    it.restore(&[])?;
+    assert_eq!(values(&it.router, "table")?, ["a", "b", "c"]);
+    expect(&mut it.node().connect(), "events", 0..100)?;
+
+    // The next backup replaces the copy that has lost a chunk.
+    await_backup(&it.cluster)?;
+    assert!(!restore(it.node(), &[])?.contains("damaged"));
+    Ok(())
+}
+
+#[test]
+fn missing_and_damaged_objects_are_named_and_need_consent() -> Result<()> {
+    let empty = Bucket::new();
+    assert_has(&refusal(one_node(&empty.settings(&[])).node(1), &["--apply"]), "no intact backup");
+
+    let mut it = with_records()?;
+    it.create("latest", &[])?;
+    it.back_up_and_destroy()?;
+    let object = |suffix, at: usize| it.bucket.objects("events", suffix).swap_remove(at);
+    let (missing, short, invalid) = (object(".log", 2), object(".log", 4), object("manifest", 6));
+    let flipped = [
+        object(".indexes", 9),
+        it.copies(".chunk").swap_remove(1),
+        it.copies(".index").swap_remove(1),
+        it.backup_objects("metadata").swap_remove(1),
+    ];
+    fs::remove_file(&missing)?;
+    fs::write(&short, "short")?;
+    fs::write(&invalid, "{")?;
+    let owners = it.backup_objects("owners");
+    flipped.iter().chain(&owners).try_for_each(|path| flip_a_bit(path))?;
+
+    assert_has(&refusal(it.node(), &["--apply"]), "--accept-damage");
+    assert!(it.backup_objects("owners") == owners && !it.node().data().exists());
+    let report = it.restore(&["--accept-damage"])?;
+    flipped
+        .iter()
+        .chain([&missing, &short, &invalid])
+        .for_each(|it| assert_has(&report, &name(it)));
+    let lost = [2, 4, 6, 9];
+    lost.iter().for_each(|at| assert_has(&report, &format!("events-0: offsets {at}0 to {at}9 ")));
+    assert_has(&report, "table-0: offsets 1 to 1 (lost from the bucket)");
+    let kept = (0..100).filter(|offset| !lost.contains(&(offset / 10)));
+    assert_eq!(values(&it.router, "events")?, Vec::from_iter(kept.map(value)));
+    assert_eq!(values(&it.router, "table")?, ["a"]);
+    Ok(())
+}
+
+#[test]
+fn a_log_ends_before_an_unfinished_upload_and_later_segments_never_return() -> Result<()> {
+    let bucket = Bucket::new();
+    let mut cluster = one_node(&bucket.settings(&[]));
+    // This release has no eligible leader replicas.
+    cluster.node(1).format(&["--release-version", "3.9"]);
+    cluster.start_all();
+    let mut it = Single { router: super::router(&cluster), cluster, bucket };
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 24)?;
+    await_backup(&it.cluster)?;
+    let path = it.backup_objects("positions").swap_remove(0);
+    let positions = fs::read(&path)?;
+    fill(&mut client, "events", 64)?;
+    await_uploads(&mut client, "events", 60)?;
+    super::destroy(&mut it.cluster);
+    fs::write(&path, positions)?;
+    let late = it.bucket.objects("events", "manifest").swap_remove(3);
+    let manifest = fs::read(&late)?;
+    fs::remove_file(&late)?;
+    assert_has(&it.restore(&[])?, "events-0: offsets 30 to 59 (after an unfinished upload)");
+    expect(&mut it.node().connect(), "events", 0..30)?;
+
+    fs::write(&late, manifest)?;
+    put(&mut it.node().connect(), "events", "new", Some("new"))?;
+    it.back_up_and_destroy()?;
+    assert_has(&it.restore(&[])?, "events-0: offsets 30 to 30 (not uploaded)");
+    expect(&mut it.node().connect(), "events", 0..30)
+}
+
+#[test]
+fn an_aborted_transaction_stays_hidden_if_its_marker_is_lost() -> Result<()> {
+    let mut it = Single::start(&[]);
+    let mut client = it.create("events", &TIERED)?;
+    let [mut first, mut second] =
+        ["first", "second"].map(|id| Transactional::new(&mut client, id, Generation::Second));
+    fill(&mut client, "events", 14)?;
+    // The cut before the second transaction would also remove the marker of the first.
+    first.write(&mut client, "events", 0, "aborted");
+    fill(&mut client, "events", 31)?;
+    second.write(&mut client, "events", 0, "aborted");
+    first.end(&mut client, false);
+    fill(&mut client, "events", 61)?;
+    second.end(&mut client, false);
+    fill(&mut client, "events", 100)?;
+    // This marker is in the active segment.
+    first.write(&mut client, "events", 0, "aborted");
+    fill(&mut client, "events", 121)?;
+    first.end(&mut client, false);
+    await_uploads(&mut client, "events", 110)?;
+    it.back_up_and_destroy()?;
+
+    let manifests = it.bucket.objects("events", "manifest");
+    let at = manifests.iter().rposition(|it| base(it) <= Some(61)).context("no segment")?;
+    let next = base(&manifests[at + 1]).context("no base offset")?;
+    fs::remove_file(&manifests[at])?;
+    let report = it.restore(&["--accept-damage"])?;
+    assert_has(&report, &format!("events-0: offsets 14 to {} (a gap)", next - 1));
+    assert_has(&report, &format!("events-0: producer {}, from offset 100", first.producer_id));
+    let expected = Vec::from_iter((0..14).chain(next..100).chain(101..110).map(value));
+    assert_eq!(values(&it.router, "events")?[..expected.len()], expected);
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! One cluster to a prefix.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use integration::harness::{Cluster, eventually};
+
+use super::{Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router};
+use crate::tiers::{LATEST_TIERED, TIERED, expect, fill, list, offset};
+
+fn with_records() -> Result<Single> {
+    // The lease lasts for three intervals, which must outlast a stall of a busy machine.
+    let mut it = Single::start(&[("kelda.backup.interval.ms", "2000")]);
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 104)?;
+    await_uploads(&mut client, "events", 100)?;
+    await_backup(&it.cluster)?;
+    Ok(it)
+}
+
+fn await_lockout(cluster: &mut Cluster) -> Result<()> {
+    eventually(|| {
+        ensure!(cluster.node(1).has_logged("owns the prefix"), "no error was logged");
+        Ok(())
+    })?;
+    assert_eq!(cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
+    Ok(())
+}
+
+#[test]
+fn a_live_cluster_keeps_its_prefix_and_a_replaced_one_loses_it() -> Result<()> {
+    let mut old = with_records()?;
+    let mut new = one_node(&old.bucket.settings(&[]));
+    assert_has(&refusal(new.node(1), &["--apply"]), "a live cluster owns");
+    assert!(list(&new.node(1).data()).is_empty());
+    assert_has(&refusal(old.node(), &["--apply"]), "is not empty");
+
+    let mut drill = one_node(&old.bucket.settings(&[("kelda.remote.storage.read.only", "true")]));
+    restore(drill.node(1), &["--apply"])?;
+    drill.start_all();
+    expect(&mut drill.node(1).connect(), "events", 0..100)?;
+    router(&drill).delete("events")?;
+    await_backup(&old.cluster)?;
+
+    old.node().freeze();
+    restore(new.node(1), &["--apply"])?;
+    old.node().thaw();
+    eventually(|| old.router.delete("events"))?;
+    await_lockout(&mut old.cluster)?;
+    new.start_all();
+    await_backup(&new)?;
+    expect(&mut new.node(1).connect(), "events", 0..100)
+}
+
+#[test]
+fn a_node_that_starts_empty_with_the_same_cluster_id_leaves_the_backup_alone() -> Result<()> {
+    let mut it = with_records()?;
+    let cluster_id = it.router.metadata()?.cluster_id.unwrap_or_default();
+    it.node().set("kelda.cluster.id", &cluster_id);
+    let objects = |it: &Single| (it.backup_objects("metadata"), it.bucket.objects("events", ""));
+    super::destroy(&mut it.cluster);
+    let before = objects(&it);
+    for has_owner_object in [true, false] {
+        if !has_owner_object {
+            fs::remove_file(&it.backup_objects("owners")[0])?;
+        }
+        it.node().clear_log();
+        it.cluster.start_all();
+        let mut client = it.create("events", &TIERED)?;
+        fill(&mut client, "events", 200)?;
+        await_lockout(&mut it.cluster)?;
+        expect(&mut client, "events", 0..200)?;
+        assert_eq!(eventually(|| offset(&mut client, "events", LATEST_TIERED))?, -1);
+        super::destroy(&mut it.cluster);
+        assert_eq!(objects(&it), before);
+    }
+    it.restore(&[])?;
+    expect(&mut it.node().connect(), "events", 0..100)
+}
