@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rustix::fs::{Advice, CWD, RenameFlags};
 use rustix::io::Errno;
+use storage::disk::bulk;
 
 use crate::backend::{all_pages, checked_length};
 use crate::pacer::Pacer;
@@ -29,10 +29,11 @@ const UPLOADS: &str = ".kelda-uploads";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// A put can be cancelled or paced after each step.
 const STEP_BYTES: u64 = 8 << 20;
+/// The memory of a put.
+const PIECE_BYTES: u64 = 1 << 20;
 const PAGE_OBJECTS: usize = 10_000;
 /// A read of at least this size is taken for a scan, and the kernel reads ahead of it.
 const SCAN_BYTES: usize = 256 << 10;
-const READ_AHEAD_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Directory {
     root: Arc<Root>,
@@ -130,17 +131,13 @@ impl Backend for Directory {
 }
 
 impl Upload {
-    fn append(&self, payload: &Payload, mut range: Range<u64>) -> io::Result<()> {
-        // The kernel copies or clones the range where it can, and a read and a write do the rest.
-        while let Some(source) = payload.as_file().filter(|_| !range.is_empty()) {
-            let (mut from, mut to, length) = (range.start, range.start, range.end - range.start);
-            let (from, to) = (Some(&mut from), Some(&mut to));
-            match rustix::fs::copy_file_range(source, from, &self.file, to, length as usize) {
-                Ok(0) | Err(_) => break,
-                Ok(copied) => range.start += copied as u64,
+    fn append(&self, payload: &Payload, range: Range<u64>) -> io::Result<()> {
+        for mut position in range.clone().step_by(PIECE_BYTES as usize) {
+            for piece in payload.read(position..range.end.min(position + PIECE_BYTES))? {
+                bulk::write(&self.file, position, &piece)?;
+                position += piece.len() as u64;
             }
         }
-        self.file.write_all_at(&payload.read(range.clone())?, range.start)?;
         if payload.len() > STEP_BYTES {
             // Starts the write-back, so that the last sync does not stall the logs on this disk.
             let start = range.end.saturating_sub(STEP_BYTES);
@@ -223,13 +220,13 @@ impl Root {
             return Err(Error::too_short(key, range.end));
         }
         let length = checked_length(key, &range)?;
-        let bytes = read_exact_at(&file, range.start, length).map_err(failed)?;
-        if length >= SCAN_BYTES {
-            // Consecutive reads advise consecutive ranges.
-            let (start, length) = (range.start + READ_AHEAD_BYTES, NonZeroU64::new(length as u64));
-            let _ = rustix::fs::fadvise(&file, start, length, Advice::WillNeed);
+        if let Some(bytes) = bulk::read(&file, range.start, length) {
+            return Ok(bytes);
         }
-        Ok(bytes)
+        if length >= SCAN_BYTES {
+            let _ = rustix::fs::fadvise(&file, 0, None, Advice::Sequential);
+        }
+        read_exact_at(&file, range.start, length).map_err(failed)
     }
 
     /// Up to `limit` objects with `prefix` whose keys sort after `after`.

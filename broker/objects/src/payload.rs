@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use object_store::PutPayload;
 
 use crate::{Error, ErrorKind};
 
-type Reader = dyn Fn(u64, &mut [u8]) -> io::Result<()> + Send + Sync;
+type Reader = dyn Fn(Range<u64>) -> io::Result<Vec<Bytes>> + Send + Sync;
 
 #[derive(Clone)]
 enum Source {
@@ -33,13 +34,14 @@ impl Payload {
         Self { source: Source::File(file.into()), len }
     }
 
-    /// `len` bytes from a function that fills a buffer from a position, and may block.
+    /// `len` bytes from a function that returns a range in pieces, and may block. A put reads each
+    /// range once and in order, and stores nothing if a read fails.
     #[must_use]
     pub fn reader(
         len: u64,
-        read_exact_at: impl Fn(u64, &mut [u8]) -> io::Result<()> + Send + Sync + 'static,
+        read: impl Fn(Range<u64>) -> io::Result<Vec<Bytes>> + Send + Sync + 'static,
     ) -> Self {
-        Self { source: Source::Reader(Arc::new(read_exact_at)), len }
+        Self { source: Source::Reader(Arc::new(read)), len }
     }
 
     /// The length in bytes.
@@ -59,14 +61,7 @@ impl Payload {
     /// # Errors
     /// The file cannot be read, or is shorter than the payload.
     pub fn to_bytes(&self) -> io::Result<Bytes> {
-        self.read(0..self.len)
-    }
-
-    pub(crate) fn as_file(&self) -> Option<&File> {
-        match &self.source {
-            Source::File(file) => Some(file),
-            Source::Bytes(_) | Source::Reader(_) => None,
-        }
+        Ok(self.read(0..self.len)?.concat().into())
     }
 
     pub(crate) fn is_in_memory(&self) -> bool {
@@ -74,21 +69,21 @@ impl Payload {
     }
 
     /// Reads a range within the payload. Blocks unless the payload is in memory.
-    pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
+    pub(crate) fn read(&self, range: Range<u64>) -> io::Result<Vec<Bytes>> {
         let length = (range.end - range.start) as usize;
         match &self.source {
-            Source::Bytes(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
-            Source::File(file) => read_exact_at(file, range.start, length),
-            Source::Reader(read) => {
-                let mut buffer = vec![0; length];
-                read(range.start, &mut buffer)?;
-                Ok(buffer.into())
-            }
+            Source::Bytes(bytes) => Ok(vec![bytes.slice(range.start as usize..range.end as usize)]),
+            Source::File(file) => Ok(vec![read_exact_at(file, range.start, length)?]),
+            Source::Reader(read) => read(range),
         }
     }
 
     /// Reads a range without blocking the `objects` thread.
-    pub(crate) async fn part(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
+    pub(crate) async fn part(
+        &self,
+        key: &str,
+        range: Range<u64>,
+    ) -> Result<impl Into<PutPayload>, Error> {
         let read = if self.is_in_memory() {
             self.read(range)
         } else {
@@ -97,7 +92,7 @@ impl Payload {
                 .await
                 .unwrap_or_else(|error| Err(io::Error::other(error)))
         };
-        read.map_err(|error| {
+        read.map(PutPayload::from_iter).map_err(|error| {
             Error::new(ErrorKind::Unavailable, key, format!("cannot read the local file: {error}"))
         })
     }

@@ -3,28 +3,26 @@
 use std::cell::Cell;
 use std::io;
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, stream};
 use kelda_objects::{Payload, PutMode};
 use kelda_tiered::rules::{Limits, Tiers};
 use kelda_tiered::{History, Indexes, Manifest, Record, Segment, SegmentId, State, layout};
 use protocol_compat::ids::{Offset, Uuid};
-use storage::disk::FileRef;
-use storage::log::SealedSegment;
+use storage::log::{SealedSegment, SegmentReader};
 
 use super::error::Error;
 use super::handle::{Handle, local_segments};
 use super::replicas::{Tiered, retry};
 use super::stats::{Count, count};
-use super::{deletion, metadata};
+use super::{deletion, lock, metadata};
 use crate::partition::read_error::report_io;
 
 /// The concurrent uploads of one partition, so that small segments keep up despite the latency.
 const CONCURRENT: usize = 8;
 /// The segments that are planned together.
 const PLANNED_MAX: usize = 256;
-/// The bytes that one job of the pool verifies.
-const VERIFIED_BYTES: u64 = 16 << 20;
 const FAILED: &str = "failed to upload a segment: retrying";
 
 /// Uploads until no segment is due, or until the replica may no longer upload.
@@ -78,7 +76,6 @@ struct Upload {
     id: SegmentId,
     /// Set once COPY_SEGMENT_STARTED is committed. Objects may exist from then on.
     started: Option<Segment>,
-    is_verified: bool,
     is_stored: bool,
 }
 
@@ -88,7 +85,7 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
     let copy = async |local| {
         let id = SegmentId(Uuid::new_v4());
         tiered.uploads.borrow_mut().insert(id);
-        let mut upload = Upload { local, id, started: None, is_verified: false, is_stored: false };
+        let mut upload = Upload { local, id, started: None, is_stored: false };
         let attempt = async || match is_cancelled.get() {
             true => Err(Error::Cancelled),
             false => upload.attempt(handle).await,
@@ -182,12 +179,6 @@ impl Upload {
         let Handle { core, storage, name, .. } = handle;
         let size = u64::from(self.local.size_bytes());
         storage.copy_rate.take(size).await;
-        // Every replica deletes its copy after the upload, so a damaged one must not be the source.
-        let mut position = if self.is_verified { size } else { 0 };
-        while position < size {
-            position = self.read(handle, move |it| it.verify(position, VERIFIED_BYTES)).await?;
-        }
-        self.is_verified = true;
         let files = self.read(handle, SealedSegment::read_indexes).await?;
         let indexes = Indexes::new(
             files.offset.into(),
@@ -205,7 +196,10 @@ impl Upload {
                 self.started.insert(segment).clone()
             }
         };
-        let records = self.read(handle, move |it| payload(it.open()?, size)).await?;
+        let is_direct = core.config().settings.int("kelda.direct.io.min.bytes") > 0;
+        let reader = self.read(handle, move |it| it.reader(is_direct)).await?;
+        let failure = Arc::default();
+        let records = payload(reader, size, Arc::clone(&failure));
         let store = storage.store();
         let [records_key, indexes_key, manifest_key] = layout::keys(store.prefix(), name, &segment);
         let manifest = Manifest::new(name, &segment, &indexes, storage.chunk_size).encode();
@@ -217,6 +211,9 @@ impl Upload {
         );
         // A truncation may have changed the file while the store was reading it.
         self.check(handle)?;
+        if let Some(cause) = lock(&failure).take() {
+            return self.fail(handle, cause);
+        }
         records.and(joined)?;
         store.put(&manifest_key, manifest, PutMode::Overwrite).await?;
         tracing::debug!(partition = %name, key = records_key, "uploaded a segment");
@@ -238,29 +235,29 @@ impl Upload {
         Ok(segment)
     }
 
-    /// Reads the local segment on the pool. Damage takes the replica offline.
+    /// Reads the local segment on the pool.
     async fn read<T: Send + 'static>(
         &self,
         handle: &Handle,
         read: impl FnOnce(&SealedSegment) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let local = self.local.clone();
-        let cause = match handle.core.shared.pool.call_long(move || read(&local)).await? {
-            Ok(value) => return Ok(value),
-            Err(cause) => cause,
-        };
+        let result = handle.core.shared.pool.call_long(move || read(&local)).await?;
+        result.or_else(|cause| self.fail(handle, cause))
+    }
+
+    /// Reports a failed read of the local segment. Damage takes the replica offline.
+    fn fail<T>(&self, handle: &Handle, cause: io::Error) -> Result<T, Error> {
         self.check(handle)?;
         let _ = report_io(&handle.core, &handle.partition()?, cause);
         Err(Error::Local(self.local.base_offset()))
     }
 }
 
-fn payload(file: FileRef, size: u64) -> io::Result<Payload> {
-    if let Some(descriptor) = file.fd() {
-        return Ok(Payload::file(std::fs::File::from(descriptor.try_clone_to_owned()?), size));
-    }
-    Ok(Payload::reader(size, move |position, buffer| match file.read_at(buffer, position)? {
-        count if count == buffer.len() => Ok(()),
-        _ => Err(io::ErrorKind::UnexpectedEof.into()),
-    }))
+/// Every replica deletes its copy after the upload, so the put of a damaged one must fail.
+fn payload(reader: SegmentReader, size: u64, failure: Arc<Mutex<Option<io::Error>>>) -> Payload {
+    let reader = Mutex::new(reader);
+    Payload::reader(size, move |range| {
+        lock(&reader).read(range).map_err(|cause| lock(&failure).insert(cause).kind().into())
+    })
 }

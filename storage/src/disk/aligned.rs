@@ -79,7 +79,7 @@ pub(crate) fn copy<'a>(chunks: impl Iterator<Item = &'a [u8]> + Clone) -> Bytes 
 }
 
 /// Reads up to `len` bytes into aligned memory with `read`, which returns their number.
-pub(super) fn read<E>(
+pub(crate) fn read<E>(
     len: usize,
     read: impl FnOnce(&mut [u8]) -> Result<usize, E>,
 ) -> Result<Bytes, E> {

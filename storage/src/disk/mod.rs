@@ -9,6 +9,7 @@
 //! engine for kernels that refuse io_uring, and a simulated disk with faults.
 
 pub(crate) mod aligned;
+pub mod bulk;
 mod cachestat;
 pub(crate) mod empty;
 mod eventfd;

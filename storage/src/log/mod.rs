@@ -65,7 +65,7 @@ pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,
 };
-pub use upload::{SealedSegment, SegmentIndexes};
+pub use upload::{SealedSegment, SegmentIndexes, SegmentReader};
 pub(crate) use write::journaled::Pin;
 
 pub use crate::failure::{Damage, DirectoryFailed};

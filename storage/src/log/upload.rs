@@ -1,10 +1,13 @@
 //! A sealed segment with everything that its copy in remote storage needs.
 
+mod reader;
+
 use std::io;
 use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, Timestamp};
 
+pub use self::reader::SegmentReader;
 use super::files::SegmentFiles;
 use super::log::Log;
 use super::reindex::IndexKind;

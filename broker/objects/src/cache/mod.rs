@@ -98,7 +98,7 @@ enum Found {
     Download(Download),
 }
 
-/// The cache of a store. Reads of a plain directory bypass it, because the kernel caches files.
+/// The cache of a store. Reads of a plain directory bypass it.
 #[derive(Clone)]
 pub struct Cache(Arc<Shared>);
 

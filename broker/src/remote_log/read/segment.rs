@@ -17,6 +17,7 @@ use crate::runtime::budget::Kind;
 const INDEXES_BYTES_MAX: u64 = 256 << 20;
 /// The plugin's usual chunk size. A smaller read would decompress the same chunk again.
 const COMPRESSED_READ_BYTES: u32 = 4 << 20;
+const BLOCK_BYTES: u32 = 4 << 10;
 /// A reader this close to the end of a segment starts the download of the next one.
 const PREFETCH_BYTES: u64 = 16 << 20;
 
@@ -300,6 +301,8 @@ impl Cursor {
         let objects = Rc::clone(&self.objects);
         let (key, core) = (&objects.records_key, &handle.core);
         let least = if objects.manifest.is_compressed() { COMPRESSED_READ_BYTES } else { 0 };
+        // A direct read covers whole blocks, which must fit a buffer of `bytes`.
+        let bytes = bytes.saturating_sub(BLOCK_BYTES);
         let mut length = (bytes.max(least) as usize).max(BATCH_OVERHEAD_BYTES);
         while !self.walk.is_done {
             let attempt = async || {
