@@ -76,6 +76,8 @@ download_jars() {
   kafka/kafka.sh classes || echo "setup.sh: no class archive, so Kafka will start slowly" >&2
   for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
   KAFKA_VERSION=3.9.1 kafka/kafka.sh classes || true
+  kafka/tiered.sh fetch
+  kafka/tiered.sh plugin
   for folder in java tools; do compat/compat.sh --installed "$folder"; done
   for folder in */pom.xml; do
     [ "$folder" = kafka/pom.xml ] || ./java.sh "${folder%/*}" --version

@@ -3,4 +3,5 @@
 mod cluster;
 mod log;
 mod restore;
+mod takeover;
 mod tiers;

@@ -6,7 +6,8 @@ use controller::SUPPORTED_FEATURES;
 use controller::config_defs::is_topic_config;
 use controller::mixed::OLDEST_PEER_LEVEL;
 use kelda_client::admin::{Partition, examples, partition_name};
-use kelda_config::{BrokerConfig, dynamic};
+use kelda_config::{BrokerConfig, dynamic, tiered};
+use kelda_objects::StoreConfig;
 use protocol_compat::ids::BrokerId;
 
 use super::facts::{ClusterFacts, DirectoryFacts, FUTURE_TIMESTAMPS, NodeFacts};
@@ -35,6 +36,7 @@ pub(super) fn report(cluster: &ClusterFacts, node: &NodeFacts) -> Report {
     match &node.config {
         Ok(config) => {
             report.check_config(cluster, config);
+            report.check_tiering(cluster, config);
             node.directories.iter().for_each(|it| report.check_directory(cluster, config, it));
         }
         Err(problems) => report.blockers.extend(problems.iter().cloned()),
@@ -153,20 +155,43 @@ impl Report {
     }
 
     fn check_topics(&mut self, cluster: &ClusterFacts) {
-        let (mut tiered, mut ignored) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut ignored = BTreeMap::<_, Vec<_>>::new();
         for (topic, configs) in &cluster.topics {
             for (name, value) in configs {
-                if name == "remote.storage.enable" && value.trim().eq_ignore_ascii_case("true") {
-                    tiered.push(topic.clone());
-                } else if !is_topic_config(name, value) {
+                if !is_topic_config(name, value) {
                     ignored.entry((name, value)).or_default().push(topic.clone());
                 }
             }
         }
-        list(&mut self.blockers, "topics use tiered storage, which Kelda lacks", tiered);
         for ((name, value), topics) in ignored {
             let text = format!("Kelda keeps but ignores {name}={value} of these topics");
             list(&mut self.warnings, &text, topics);
+        }
+    }
+
+    /// Other plugins, encryption and Iceberg are among the problems of the configuration itself.
+    fn check_tiering(&mut self, cluster: &ClusterFacts, config: &BrokerConfig) {
+        let is_true = |value: &String| value.trim().eq_ignore_ascii_case("true");
+        if !config.roles.broker {
+            return;
+        }
+        if !tiered::is_enabled(&config.settings) {
+            let topics = cluster.topics.iter();
+            let topics = topics.filter(|it| it.1.get(tiered::TOPIC_ENABLE).is_some_and(is_true));
+            let text =
+                format!("the file lacks {}=true, which these topics need", tiered::SYSTEM_ENABLE);
+            return list(&mut self.blockers, &text, topics.map(|(name, _)| name.clone()));
+        }
+        if let Err(error) = StoreConfig::from_settings(&config.settings) {
+            self.blockers.push(error.to_string());
+        }
+        let prefix = config.settings.text("remote.log.storage.manager.impl.prefix");
+        let compression = format!("{prefix}compression.enabled");
+        if tiered::property(&config.settings, &compression).as_ref().is_some_and(is_true) {
+            self.warnings.push(format!(
+                "{compression}: Kelda reads the segments that the plugin compressed, but uploads \
+                 segments as they are"
+            ));
         }
     }
 
@@ -302,7 +327,6 @@ mod tests {
             "share.version is 9; Kelda supports 0 to 2",
             "controllers do not fetch from the active controller: 9",
             "partitions are offline or under-replicated: orders-0",
-            "topics use tiered storage, which Kelda lacks: orders",
             "these consumer groups need the feature group.version, which is off: g",
         ];
         assert_eq!(blockers, expected);

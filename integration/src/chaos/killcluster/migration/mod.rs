@@ -1,6 +1,7 @@
 //! Replaces the nodes of an Apache Kafka cluster with Kelda under load, and rolls back.
 
 mod clients;
+mod tiers;
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -13,9 +14,12 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use kafka_protocol::messages as m;
 
 use self::clients::{Consumer, Producer, TOPIC};
+use self::tiers::Tiers;
 use super::{Load, PARTITIONS, leaders};
 use crate::chaos::lanes::{Lane, Target, final_event, producer_id, read_everything, settle};
-use crate::harness::{self, Broker, Controllers, Kind, build_kelda, eventually, kafka_nodes};
+use crate::harness::{
+    self, Broker, Controllers, Kind, PluginStore, build_kelda, eventually, kafka_nodes,
+};
 use crate::history::{Event, Rules, check};
 use crate::wire::batch::now_ms;
 use crate::wire::requests::{text, topic_name};
@@ -49,6 +53,7 @@ const REMOVED_CONFIGS: &[(&str, &str)] =
     &[("message.downconversion.enable", "false"), ("segment.bytes", "100000")];
 /// An idle topic, whose leader epoch files Kafka leaves empty.
 const IDLE: &str = "idle";
+const IDEMPOTENT: &str = "idempotent";
 
 /// One migration.
 #[derive(Clone, Copy, Debug)]
@@ -90,10 +95,29 @@ impl Case {
 /// # Panics
 /// When a node does not start or does not stop cleanly.
 pub fn run(case: Case) -> Result<String> {
-    let nodes = kafka_nodes(case.release, case.controllers, SETTINGS);
+    run_with(case, SETTINGS, None)
+}
+
+/// As [`run`], with Aiven's plugin and topics whose sealed segments are only remote.
+///
+/// # Errors
+/// As [`run`], or a broker does not upload, or does not serve what another one uploaded.
+///
+/// # Panics
+/// As [`run`].
+pub fn run_tiered(case: Case) -> Result<String> {
+    let store = PluginStore::new()?;
+    let summary = run_with(case, &[SETTINGS, &store.settings()].concat(), Some(Tiers::new()))?;
+    let is_manifest =
+        |it: &&std::path::PathBuf| it.extension().is_some_and(|it| it == "rsm-manifest");
+    Ok(format!("{} remote segments, {summary}", store.objects().iter().filter(is_manifest).count()))
+}
+
+fn run_with(case: Case, settings: &[(&str, &str)], tiers: Option<Tiers>) -> Result<String> {
+    let nodes = kafka_nodes(case.release, case.controllers, settings);
     let addresses: Vec<_> = nodes[..BROKERS].iter().map(Broker::address).collect();
     let router = Router::new(addresses.clone());
-    let mut cluster = Mixed { case, nodes, addresses, router, started: Instant::now() };
+    let mut cluster = Mixed { case, nodes, addresses, router, tiers, started: Instant::now() };
     cluster.nodes.iter_mut().for_each(Broker::spawn);
     cluster.nodes[..BROKERS].iter_mut().for_each(Broker::wait_until_served);
     cluster.migrate().with_context(|| harness::save_logs(&cluster.nodes))
@@ -161,6 +185,7 @@ struct Mixed {
     nodes: Vec<Broker>,
     addresses: Vec<String>,
     router: Router,
+    tiers: Option<Tiers>,
     started: Instant,
 }
 
@@ -170,6 +195,7 @@ impl Mixed {
         let resent = Arc::default();
         let clients = self.start_clients(&target, &resent)?;
         clients.await_progress()?;
+        self.check_tiers()?;
         self.await_healthy()?;
         let report =
             self.kelda(&["migrate", "check", &self.nodes[0].settings().to_string_lossy()])?;
@@ -198,9 +224,10 @@ impl Mixed {
     }
 
     fn create_topics(&self) -> Result<Target> {
-        let topic = "idempotent".to_owned();
+        let topic = IDEMPOTENT.to_owned();
+        let tiered = if self.tiers.is_some() { PluginStore::TOPIC_CONFIGS } else { &[] };
         let removed = if self.case.is_before_4() { REMOVED_CONFIGS } else { &[] };
-        for (name, configs) in [(&*topic, &[][..]), (TOPIC, &[]), (IDLE, removed)] {
+        for (name, configs) in [(&*topic, tiered), (TOPIC, tiered), (IDLE, removed)] {
             eventually(|| self.router.create(name, SPREAD, configs))?;
         }
         let leader = leaders(self.addresses.clone(), topic.clone());
@@ -258,13 +285,22 @@ impl Mixed {
         let node = &mut self.nodes[at];
         node.stop();
         node.become_kind(kind);
+        if let Some(tiers) = &self.tiers {
+            // The node must then rebuild its epochs and producers from another broker's upload.
+            tiers.await_only_remote(&self.router)?;
+        }
         self.start(at, clients)?;
+        self.check_tiers()?;
         let topic = unique("admin");
         let through = Router::new(vec![self.addresses[at % BROKERS].clone()]);
         eventually(|| through.create(&topic, &SPREAD[..1], &[]))?;
         through.delete(&topic)?;
         set_topic_config(&mut through.any()?, IDLE, "retention.ms", &format!("{}000000", at + 1));
         Ok(())
+    }
+
+    fn check_tiers(&mut self) -> Result<()> {
+        self.tiers.as_mut().map_or(Ok(()), |tiers| tiers.check(&self.router))
     }
 
     /// Kills the active controller on the way in. On the way back, kills the only node of its kind.
