@@ -139,6 +139,12 @@ bench-store: setup-faults setup-clients $(BENCH_BEFORE)
 	$(CARGO) build --release --locked -p broker -p integration --bin kelda --bin bench
 	"$(BUILD_DIR)/release/bench" --before "$(BENCH_BEFORE)" $(BENCH)
 
+# Tiered storage, against Apache Kafka with Aiven's plugin and against MinIO: docs/bench/tiered.md.
+.PHONY: bench-tiered
+bench-tiered: setup-faults setup-clients $(BENCH_BEFORE)
+	$(CARGO) build --release --locked -p broker -p integration --bin kelda --bin bench
+	"$(BUILD_DIR)/release/bench" --tiered --before "$(BENCH_BEFORE)" $(BENCH)
+
 $(BUILD_DIR)/released/%/optimized/kelda:
 	mkdir -p $(@D)/source
 	git archive $* | tar -x -C $(@D)/source
@@ -186,10 +192,10 @@ upgrade-test: setup-faults setup-clients $(BEFORE)
 
 # Replaces each Kafka release with Kelda under load and rolls back. MIGRATIONS selects the cases.
 KAFKA_RELEASES = 3.9.1 4.0.0 4.1.2 4.2.2 4.3.2 4.4.0
-MIGRATIONS ?= $(KAFKA_RELEASES) $(foreach variant,separate dynamic killed,3.9.1:$(variant) 4.4.0:$(variant))
+MIGRATIONS ?= $(KAFKA_RELEASES) $(foreach variant,separate dynamic killed,3.9.1:$(variant) 4.4.0:$(variant)) 4.3.1:tiered
 .PHONY: migration-test
 migration-test: setup-clients
-	for case in $(MIGRATIONS); do KAFKA_VERSION=$${case%:*} integration/kafka/kafka.sh classes || exit; done
+	for case in $(MIGRATIONS); do KAFKA_VERSION=$${case%%:*} integration/kafka/kafka.sh classes || exit; done
 	KELDA_MIGRATIONS="$(MIGRATIONS)" integration/test.sh --workspace --test migration -- rolling --nocapture
 
 $(BUILD_DIR)/released/%/kelda:

@@ -80,6 +80,7 @@ pub(crate) struct Broker {
     directory: PathBuf,
     port: u16,
     kelda: PathBuf,
+    kafka: PathBuf,
     settings: Vec<String>,
     child: Option<Child>,
 }
@@ -124,7 +125,12 @@ impl Broker {
     ) -> anyhow::Result<Self> {
         let directory = options.scratch.join(name);
         let kelda = options.kelda.clone();
-        let mut broker = Self { kind, directory, port, kelda, settings, child: None };
+        let kafka = if options.is_tiered {
+            kafka_script().with_file_name("tiered.sh")
+        } else {
+            kafka_script()
+        };
+        let mut broker = Self { kind, directory, port, kelda, kafka, settings, child: None };
         broker.empty()?;
         Ok(broker)
     }
@@ -135,7 +141,7 @@ impl Broker {
         let _ = std::fs::remove_dir_all(&self.directory);
         std::fs::create_dir_all(&self.directory)?;
         if self.kind == Kind::Kafka {
-            let status = Command::new(kafka_script())
+            let status = Command::new(&self.kafka)
                 .arg("configure")
                 .arg(&self.directory)
                 .arg(self.port.to_string())
@@ -189,7 +195,7 @@ impl Broker {
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = match self.kind {
             Kind::Kafka => {
-                let mut command = Command::new(kafka_script());
+                let mut command = Command::new(&self.kafka);
                 // A compiler thread that exits would take its CPU time out of `compiler_cpu_seconds`.
                 command.env("KAFKA_OPTS", "-XX:-UseDynamicNumberOfCompilerThreads");
                 command.arg("run").arg(&self.directory);

@@ -9,7 +9,7 @@
 //!   groups.rs   offsets that are committed, members that join and leave      cluster.rs   three brokers, three replicas
 //!   limits.rs   what loopback and disk of the machine can do      bare.rs   the least that a server can do on it
 //!   report.rs   docs/bench/README.md and results.json      plot.rs   the picture
-//!   store/      `make bench-store`, which `--before` selects
+//!   store/      `make bench-store`, which `--before` selects      store/tiered/   `make bench-tiered`
 //! ```
 //!
 //! Rounds are interleaved: each round runs every broker once through all loads, in turn, so that what changes on the
@@ -44,6 +44,7 @@ use broker::Kind;
 #[derive(Clone, Debug)]
 struct Options {
     is_quick: bool,
+    is_tiered: bool,
     rounds: usize,
     brokers: Vec<Kind>,
     loads: Option<Vec<String>>,
@@ -59,13 +60,14 @@ struct Options {
 }
 
 const USAGE: &str =
-    "usage: bench [--quick] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
+    "usage: bench [--quick] [--tiered] [--rounds N] [--brokers kafka,fsync,plain,page-cache] [--loads NAME,...]
              [--once NAME,...] [--kelda BINARY] [--before BINARY] [--port N] [--out DIR] [--scratch DIR]";
 
 impl Options {
     fn parse(mut words: impl Iterator<Item = String>) -> anyhow::Result<Self> {
         let mut options = Self {
             is_quick: false,
+            is_tiered: false,
             rounds: 0,
             brokers: Kind::ALL.to_vec(),
             loads: None,
@@ -80,6 +82,10 @@ impl Options {
         while let Some(word) = words.next() {
             if word == "--quick" {
                 options.is_quick = true;
+                continue;
+            }
+            if word == "--tiered" {
+                options.is_tiered = true;
                 continue;
             }
             let value =
@@ -134,7 +140,13 @@ fn main() -> anyhow::Result<()> {
         );
     }
     std::fs::create_dir_all(&options.scratch)?;
-    let ended = if options.before.is_some() { store::run(&options) } else { run(&options) };
+    let ended = if options.is_tiered {
+        store::tiered::run(&options)
+    } else if options.before.is_some() {
+        store::run(&options)
+    } else {
+        run(&options)
+    };
     let _ = std::fs::remove_dir_all(&options.scratch);
     ended
 }

@@ -5,6 +5,7 @@ mod bare;
 mod clients;
 mod loads;
 mod page;
+pub(crate) mod tiered;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -115,6 +116,8 @@ struct Contest<'a> {
     options: &'a Options,
     entrants: Vec<Entrant>,
     results: Results,
+    /// Writes the page after the named load.
+    write: fn(&Options, &Results, &str) -> Result<()>,
 }
 
 impl Contest<'_> {
@@ -139,18 +142,30 @@ impl Contest<'_> {
         }
         let mut order: Vec<_> = entrants.map(Some).collect();
         order.extend(names.contains(&BARE).then_some(None));
-        self.results.retain(|row, _| row.split('.').next() != Some(load));
+        let mut measured = Vec::new();
         for _ in 0..rounds {
             for entrant in &order {
                 let name = entrant.map_or(BARE, |it| it.name);
-                for (measure, value) in window(*entrant)? {
-                    let row = self.results.entry(format!("{load}.{measure}")).or_default();
-                    row.entry(name.to_owned()).or_default().push(value);
-                }
+                measured.push((name, window(*entrant)?));
             }
             order.rotate_left(1);
         }
-        page::write(self.options, &self.results, load)
+        self.forget(load);
+        for (name, measures) in measured {
+            self.note(load, name, measures);
+        }
+        (self.write)(self.options, &self.results, load)
+    }
+
+    fn forget(&mut self, load: &str) {
+        self.results.retain(|row, _| row.split('.').next() != Some(load));
+    }
+
+    fn note(&mut self, load: &str, entrant: &str, measures: Measures) {
+        for (measure, value) in measures {
+            let row = self.results.entry(format!("{load}.{measure}")).or_default();
+            row.entry(entrant.to_owned()).or_default().push(value);
+        }
     }
 
     fn each(&self, command: &str) -> Result<()> {
@@ -161,7 +176,8 @@ impl Contest<'_> {
 pub(crate) fn run(options: &Options) -> Result<()> {
     let files = options.scratch.join("security");
     kelda(options, "localhost", &format!("security init {} --client app", files.display()))?;
-    let mut contest = Contest { options, entrants: Vec::new(), results: page::read(options)? };
+    let results = page::read(options, "store")?;
+    let mut contest = Contest { options, entrants: Vec::new(), results, write: page::write };
     let wanted =
         [(KAFKA, Kind::Kafka), (BEFORE, Kind::Fsync), (RING, Kind::Fsync), (PLAIN, Kind::Plain)];
     let wanted: Vec<_> =

@@ -25,15 +25,15 @@ const MEASURES: [(&str, &str, bool); 8] = [
 const T_95: [f64; 12] = [12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23, 2.20, 2.18];
 
 /// The earlier results, which a run of only some loads keeps.
-pub(super) fn read(options: &Options) -> Result<Results> {
-    match std::fs::read(options.out.join("store.json")) {
+pub(super) fn read(options: &Options, page: &str) -> Result<Results> {
+    match std::fs::read(options.out.join(format!("{page}.json"))) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Results::new()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
 }
 
 /// The geometric mean of the ratios of each round, and the ends of its interval.
-fn ratio(of: &[f64], to: &[f64]) -> [f64; 3] {
+pub(super) fn ratio(of: &[f64], to: &[f64]) -> [f64; 3] {
     let logs: Vec<f64> = of.iter().zip(to).map(|(of, to)| (of / to).ln()).collect();
     let (count, t) = (logs.len() as f64, T_95[logs.len().clamp(2, T_95.len() + 1) - 2]);
     let mean = logs.iter().sum::<f64>() / count;
@@ -42,7 +42,7 @@ fn ratio(of: &[f64], to: &[f64]) -> [f64; 3] {
     [mean, mean - half, mean + half].map(f64::exp)
 }
 
-fn median(values: &[f64]) -> String {
+pub(super) fn median(values: &[f64]) -> String {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let value = sorted[sorted.len() / 2];
@@ -84,6 +84,11 @@ pub(super) fn write(options: &Options, results: &Results, latest: &str) -> Resul
         eprint!("{}", if load.name == latest { &rows } else { "" });
         table += &rows;
     }
+    save(options, "store", results, &table)
+}
+
+/// Writes the rounds to `PAGE.json`, and the table into `PAGE.md`.
+pub(super) fn save(options: &Options, page: &str, results: &Results, table: &str) -> Result<()> {
     let line = |(row, entrants): (_, &std::collections::BTreeMap<String, Vec<f64>>)| {
         let rounded =
             |values: &[f64]| Vec::from_iter(values.iter().map(|it| (it * 1e3).round() / 1e3));
@@ -92,8 +97,11 @@ pub(super) fn write(options: &Options, results: &Results, latest: &str) -> Resul
     };
     let lines: Vec<_> = results.iter().map(line).collect();
     std::fs::create_dir_all(&options.out)?;
-    std::fs::write(options.out.join("store.json"), format!("{{\n{}\n}}\n", lines.join(",\n")))?;
-    let ([start, end], path) = (MARKS, options.out.join("store.md"));
+    std::fs::write(
+        options.out.join(format!("{page}.json")),
+        format!("{{\n{}\n}}\n", lines.join(",\n")),
+    )?;
+    let ([start, end], path) = (MARKS, options.out.join(format!("{page}.md")));
     let page = std::fs::read_to_string(&path).unwrap_or_default();
     let (before, rest) = page.split_once(start).unwrap_or((&page, ""));
     let after = rest.split_once(end).map_or("", |(_, after)| after);
