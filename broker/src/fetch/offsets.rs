@@ -116,7 +116,9 @@ async fn find(core: Rc<Core>, partition: Rc<Partition>, asked: Asked) -> Result<
     let Some(lookup) = lookup else {
         let Some(remote) = remote else { return Ok(Found::NOTHING) };
         let highest = remote.highest().await?;
-        return Ok(tiered_end(open(&weak)?.replica.borrow().log(), highest, asked.timestamp));
+        let found = tiered_end(open(&weak)?.replica.borrow().log(), highest, asked.timestamp);
+        let is_visible = found.offset < end.0 || asked.bound == Bound::LogEnd;
+        return Ok(if is_visible { found } else { Found::NOTHING });
     };
     let mut found = search(&core, &weak, remote.as_ref(), lookup).await?;
     if matches!(&found, Err(ReadError::Directory(failed)) if failed.cause.kind() == ErrorKind::NotFound)

@@ -28,8 +28,8 @@ const TRANSACTIONS: &str = "transactions";
 /// A tiered topic without records, one without remote segments, and one that is not tiered.
 const OTHERS: [&str; 3] = ["empty", "young", "local"];
 
-/// Kafka seeks the largest timestamp only in the local log, and hides a pending offset at the log end.
-const DIFFERENT: [(&str, i64); 2] = [(TIMES, MAX_TIMESTAMP), (OTHERS[0], EARLIEST_PENDING_UPLOAD)];
+/// Kafka seeks the largest timestamp only in the local log.
+const DIFFERENT: (&str, i64) = (TIMES, MAX_TIMESTAMP);
 
 /// Each is tried on a new tiered topic, and as a change to an existing one.
 const CONFIGS: [&str; 16] = [
@@ -96,7 +96,7 @@ fn list_offsets(client: &mut Client, responses: &mut Responses) -> Result<()> {
         let special = (7..=11).flat_map(|it| (EARLIEST_PENDING_UPLOAD..=0).map(move |at| (it, at)));
         let times = (995..2_100).step_by(15).chain([5_000, 5_001, 10_001, i64::MAX]);
         for (version, time) in special.chain(times.filter(|_| topic == TIMES).map(|it| (11, it))) {
-            for isolation in (0..2).filter(|_| !DIFFERENT.contains(&(topic, time))) {
+            for isolation in (0..2).filter(|_| (topic, time) != DIFFERENT) {
                 // Version 11 has the fields of version 10.
                 let (mut body, known) = (BytesMut::new(), version.min(10));
                 let request = list_offsets_request(topic, 0, time).with_isolation_level(isolation);
