@@ -136,7 +136,8 @@ pub fn property(settings: &Settings, name: &str) -> Option<String> {
     if name == STORAGE_URL
         && let Some(directory) = default_directory(settings)
     {
-        return Some(format!("file://{}", directory.display()));
+        let path = directory.to_string_lossy().replace('%', "%25").replace('?', "%3F");
+        return Some(format!("file://{path}"));
     }
     settings.explicit_value(name).map(str::to_owned)
 }

@@ -20,10 +20,25 @@ pub enum ErrorKind {
     Invalid,
 }
 
+/// A setting that the store's response shows to be wrong.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Mistake {
+    /// The key or token.
+    Credentials,
+    /// The bucket's name.
+    Bucket,
+    /// The region.
+    Region,
+    /// This machine's clock.
+    Clock,
+}
+
 /// A failed call. The message names the object or the setting, and contains no secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Error {
     kind: ErrorKind,
+    mistake: Option<Mistake>,
     key: String,
     detail: String,
 }
@@ -32,7 +47,15 @@ impl Error {
     /// An error about the object `key`, which is empty if the error concerns no object.
     #[must_use]
     pub fn new(kind: ErrorKind, key: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { kind, key: key.into(), detail: detail.into() }
+        Self { kind, mistake: None, key: key.into(), detail: detail.into() }
+    }
+
+    pub(crate) fn of_mistake(mistake: Mistake, key: &str, detail: String) -> Self {
+        let kind = match mistake {
+            Mistake::Credentials | Mistake::Clock => ErrorKind::Denied,
+            Mistake::Bucket | Mistake::Region => ErrorKind::Invalid,
+        };
+        Self { mistake: Some(mistake), ..Self::new(kind, key, detail) }
     }
 
     pub(crate) fn setting(name: &str, problem: impl fmt::Display) -> Self {
@@ -55,6 +78,12 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// The wrong setting, if the response shows one.
+    #[must_use]
+    pub fn mistake(&self) -> Option<Mistake> {
+        self.mistake
     }
 
     /// The object's key, or the prefix of a listing.

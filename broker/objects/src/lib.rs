@@ -26,7 +26,7 @@ pub use async_trait::async_trait;
 pub use backend::{Backend, Object, Page, PutMode};
 pub use cache::{Cache, CacheConfig, CacheStats};
 pub use config::StoreConfig;
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, Mistake};
 pub use payload::Payload;
 pub use store::Store;
 

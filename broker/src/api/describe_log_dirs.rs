@@ -7,6 +7,7 @@ use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
+use kelda_client::admin::Sizes;
 use kelda_client::client::text;
 use protocol_compat::ids::DirectoryId;
 use protocol_compat::{ErrorCode, codec};
@@ -21,6 +22,8 @@ struct Size {
     topic: String,
     partition: i32,
     bytes: u64,
+    /// `None` unless the topic is tiered.
+    remote_bytes: Option<u64>,
     /// What a copy that is being made does not have yet.
     lag: Option<i64>,
 }
@@ -30,6 +33,7 @@ pub async fn handle(
     core: &Rc<Core>,
     request: DescribeLogDirsRequest,
 ) -> codec::DescribeLogDirsResponse {
+    let wants_remote = request.unknown_tagged_fields.contains_key(&Sizes::REMOTE_TAG);
     let wanted = request.topics.map(|topics| {
         let mut wanted: HashMap<String, HashSet<i32>> = HashMap::new();
         for topic in topics {
@@ -46,12 +50,15 @@ pub async fn handle(
                 topics.get(&size.topic).is_some_and(|asked| asked.contains(&size.partition))
             });
             if asked {
+                let remote = size.remote_bytes.filter(|_| wants_remote);
+                let remote = remote.map(|it| (Sizes::REMOTE_TAG, it.to_be_bytes().to_vec().into()));
                 sizes.entry(size.directory).or_default().entry(size.topic).or_default().push(
                     DescribeLogDirsPartition::default()
                         .with_partition_index(size.partition)
                         .with_partition_size(i64::try_from(size.bytes).unwrap_or(i64::MAX))
                         .with_offset_lag(size.lag.unwrap_or(0))
-                        .with_is_future_key(size.lag.is_some()),
+                        .with_is_future_key(size.lag.is_some())
+                        .with_unknown_tagged_fields(remote.into_iter().collect()),
                 );
             }
         }
@@ -111,6 +118,12 @@ fn sizes_here(core: &Rc<Core>) -> Vec<Size> {
             topic: partition.topic.name.to_string(),
             partition: partition.index.0,
             bytes,
+            remote_bytes: partition
+                .topic
+                .tiered
+                .get()
+                .is_enabled
+                .then(|| partition.remote_size_bytes()),
             lag,
         };
         sizes.push(size(partition.directory, replica.log().size_bytes(), None));

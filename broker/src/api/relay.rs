@@ -374,12 +374,13 @@ impl RelayCall<'_> {
         self.request.encode(&Body::new(body).serve(self, decode, handle).await?)
     }
 
-    /// Serves a consumer's request without a session and without waiting.
+    /// Serves a consumer's request without a session. It waits only for remote records.
     async fn fetch(&self, mut body: Bytes) -> Result<Bytes, CloseReason> {
         // The listeners' codec leaves Fetch to the hot path.
         let wanted = m::FetchRequest::decode(&mut body, self.request.version())
             .map_err(|error| CloseReason::BadRequest(error.to_string()))?;
         let mut request = m::FetchRequest::default()
+            .with_max_wait_ms(wanted.max_wait_ms)
             .with_max_bytes(wanted.max_bytes)
             .with_isolation_level(wanted.isolation_level)
             .with_topics(wanted.topics);
@@ -456,7 +457,8 @@ async fn read(
         tells_commits: false,
     };
     let never = std::future::pending();
-    let mut reads = read_enough(core, &planned, rules, 0, Duration::ZERO, never).await;
+    let wait = Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0));
+    let mut reads = read_enough(core, &planned, rules, 0, wait, never).await;
     trim(
         &mut reads,
         topic.partitions.iter().map(|it| size(it.partition_max_bytes)),

@@ -6,6 +6,7 @@ mod acl;
 mod admin;
 mod balance;
 pub mod bench;
+mod bucket;
 mod cluster;
 mod consume;
 mod diagnosis;
@@ -44,7 +45,7 @@ use self::topic::{create_topic, delete_topics};
 pub enum Tool {
     /// Format the log directories of a cluster node.
     Format(new_node::Format),
-    /// Show the state of any Kafka cluster, and rebalance it.
+    /// Show the state of any Kafka cluster, rebalance it, and verify its bucket.
     Cluster(cluster::Command),
     /// Find common problems of this host, a node's settings or a cluster, and name their fixes.
     Doctor(doctor::Doctor),

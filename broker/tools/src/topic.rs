@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
@@ -19,11 +20,15 @@ use kafka_protocol::messages::{
     DescribeConfigsRequest, IncrementalAlterConfigsRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use kelda_client::admin::{Cluster, Place, Sizes, partitions_of};
 use kelda_client::client::{Client, refusal, text};
-use kelda_client::connect::{ConnectArgs, empty, name, not_found, topics};
+use kelda_client::connect::{Connect, ConnectArgs, empty, name, not_found, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
+use kelda_client::refusal::check;
 use kelda_config::nearest::nearest;
+use kelda_config::tiered::TOPIC_ENABLE;
+use kelda_config::valid::boolean;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
@@ -73,7 +78,7 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Show partitions, replicas and configs.
+    /// Show partitions, replicas and configs, and the local and remote sizes of tiered topics.
     Describe {
         /// Topic names. Default: all topics.
         names: Vec<String>,
@@ -127,7 +132,7 @@ impl Topic {
                 create(&mut client, topic, timeout_ms, if_not_exists)
             }
             Action::List { exclude_internal, json } => list(&mut client, exclude_internal, json),
-            Action::Describe { names, json } => describe(&mut client, &names, json),
+            Action::Describe { names, json } => describe(&connect, &mut client, &names, json),
             Action::Alter(alter) => alter.run(&mut client, timeout_ms),
             Action::Delete { names, if_exists, yes } => {
                 internal_topics::confirm_deletion(&mut client, &names, !yes)?;
@@ -279,7 +284,12 @@ fn list(client: &mut Client, exclude_internal: bool, json: bool) -> Result<(), C
     Ok(())
 }
 
-fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), CliError> {
+fn describe(
+    connect: &Connect,
+    client: &mut Client,
+    names: &[String],
+    json: bool,
+) -> Result<(), CliError> {
     let mut found = topics(client, names)?;
     let failed = found.iter().find(|topic| topic.error_code != 0);
     let failed = failed.map(|topic| (name(topic).to_owned(), topic.error_code));
@@ -287,10 +297,16 @@ fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), Cli
     let configs = overrides(client, &found)?;
     let none = BTreeMap::new();
     let of = |topic: &MetadataResponseTopic| configs.get(name(topic)).unwrap_or(&none);
+    let tiered =
+        found.iter().filter(|it| of(it).get(TOPIC_ENABLE).and_then(|it| boolean(it)) == Some(true));
+    let mut sizes = BTreeMap::new();
+    if let Err(error) = leader_sizes(connect, &Vec::from_iter(tiered.cloned()), &mut sizes) {
+        eprintln!("kelda: some sizes are missing: {}", escape::line(&error.to_string()));
+    }
     if json {
-        say!("{}", found.iter().map(|topic| object(topic, of(topic))).collect::<Value>());
+        say!("{}", found.iter().map(|topic| object(topic, of(topic), &sizes)).collect::<Value>());
     } else {
-        found.iter().for_each(|topic| print(topic, of(topic)));
+        found.iter().for_each(|topic| print(topic, of(topic), &sizes));
     }
     match failed {
         None => Ok(()),
@@ -299,11 +315,37 @@ fn describe(client: &mut Client, names: &[String], json: bool) -> Result<(), Cli
     }
 }
 
+/// Adds the sizes that the leaders report, which needs DESCRIBE on the cluster.
+fn leader_sizes(
+    connect: &Connect,
+    topics: &[MetadataResponseTopic],
+    sizes: &mut BTreeMap<Place, Sizes>,
+) -> Result<(), CliError> {
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let (partitions, mut cluster) = (partitions_of(topics), Cluster::connect(connect)?);
+    for broker in cluster.brokers()? {
+        let led = partitions.iter().filter(|(_, it)| it.leader == Some(broker.id));
+        let led = Vec::from_iter(led.map(|(place, _)| place));
+        if !led.is_empty() {
+            let response = cluster.call(&broker.address, &Sizes::request(led))?;
+            check(response.error_code, None)?;
+            sizes.extend(Sizes::of(&response));
+        }
+    }
+    Ok(())
+}
+
 fn ids(nodes: &[BrokerId]) -> Vec<i32> {
     nodes.iter().map(|node| node.0).collect()
 }
 
-fn print(topic: &MetadataResponseTopic, configs: &BTreeMap<String, String>) {
+fn print(
+    topic: &MetadataResponseTopic,
+    configs: &BTreeMap<String, String>,
+    sizes: &BTreeMap<Place, Sizes>,
+) {
     let join = |list: Vec<String>| if list.is_empty() { "-".to_owned() } else { list.join(",") };
     let texts = |nodes: &[BrokerId]| join(ids(nodes).iter().map(ToString::to_string).collect());
     let replicas = topic.partitions.first().map_or(0, |partition| partition.replica_nodes.len());
@@ -315,26 +357,40 @@ fn print(topic: &MetadataResponseTopic, configs: &BTreeMap<String, String>) {
         join(configs.iter().map(|(name, value)| format!("{name}={value}")).collect()),
     );
     for partition in &topic.partitions {
+        let sizes = sizes.get(&(name(topic).to_owned(), partition.partition_index)).map(|it| {
+            let remote = it.remote.map_or_else(|| "-".to_owned(), |it| HumanBytes(it).to_string());
+            format!("  local {}  remote {remote}", HumanBytes(it.local))
+        });
         say!(
-            "  {}  leader {}  epoch {}  replicas {}  isr {}",
+            "  {}  leader {}  epoch {}  replicas {}  isr {}{}",
             partition.partition_index,
             partition.leader_id.0,
             partition.leader_epoch,
             texts(&partition.replica_nodes),
             texts(&partition.isr_nodes),
+            sizes.unwrap_or_default(),
         );
     }
 }
 
-fn object(topic: &MetadataResponseTopic, configs: &BTreeMap<String, String>) -> Value {
+fn object(
+    topic: &MetadataResponseTopic,
+    configs: &BTreeMap<String, String>,
+    sizes: &BTreeMap<Place, Sizes>,
+) -> Value {
     let partitions = topic.partitions.iter().map(|partition| {
-        json!({
+        let mut object = json!({
             "partition": partition.partition_index,
             "leader": partition.leader_id.0,
             "leader_epoch": partition.leader_epoch,
             "replicas": ids(&partition.replica_nodes),
             "isr": ids(&partition.isr_nodes),
-        })
+        });
+        if let Some(sizes) = sizes.get(&(name(topic).to_owned(), partition.partition_index)) {
+            object["local_bytes"] = json!(sizes.local);
+            object["remote_bytes"] = json!(sizes.remote);
+        }
+        object
     });
     json!({
         "name": name(topic),

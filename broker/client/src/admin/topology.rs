@@ -6,11 +6,13 @@ use std::fmt;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::describe_quorum_response::ReplicaState;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{DescribeClusterRequest, DescribeLogDirsRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    DescribeClusterRequest, DescribeLogDirsRequest, DescribeLogDirsResponse, MetadataRequest,
+};
 use kafka_protocol::protocol::Request;
 use protocol_compat::ErrorCode;
 
-use super::{Cluster, Place, ids};
+use super::{Cluster, Place, Sizes, ids};
 use crate::client::ClientError;
 use crate::connect::{name, topics};
 use crate::membership;
@@ -171,7 +173,19 @@ impl Cluster {
     /// The log directories of a broker, with their replicas.
     pub fn log_dirs(&mut self, broker: &Broker) -> Result<Vec<LogDir>, Refusal> {
         let request = DescribeLogDirsRequest::default().with_topics(None);
-        let response = self.call(&broker.address, &request)?;
+        Self::directories(&self.call(&broker.address, &request)?)
+    }
+
+    /// As [`Cluster::log_dirs`], with the sizes of the replicas in both tiers.
+    pub fn log_dirs_and_sizes(
+        &mut self,
+        broker: &Broker,
+    ) -> Result<(Vec<LogDir>, BTreeMap<Place, Sizes>), Refusal> {
+        let response = self.call(&broker.address, &Sizes::request_all())?;
+        Ok((Self::directories(&response)?, Sizes::of(&response)))
+    }
+
+    fn directories(response: &DescribeLogDirsResponse) -> Result<Vec<LogDir>, Refusal> {
         check(response.error_code, None)?;
         let directories = response.results.iter().map(|directory| {
             let replicas = directory.topics.iter().flat_map(|topic| {

@@ -17,7 +17,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     let sizes = visit.sizes(replicas);
     // The bytes that the slowest new replica has, and the size of the largest replica.
     let progress = |place: &Place, it: &Reassignment| {
-        let size = |id: &i32| sizes.get(id).and_then(|sizes| sizes.get(place)).copied();
+        let size = |id: &i32| Some(sizes.get(id)?.get(place)?.local.cast_signed());
         let whole = it.replicas.iter().filter_map(size).max()?;
         Some((it.adding.iter().map(|id| size(id).unwrap_or(0)).min().unwrap_or(whole), whole))
     };

@@ -29,6 +29,8 @@ const RECORDS_MAX: usize = 50;
 const PARTITIONS_MAX: usize = 100;
 /// The limit of one round of Fetch requests, over all brokers.
 const FETCH_BYTES: i32 = 8 << 20;
+/// Without `min_bytes`, a Fetch waits only for remote records. This is below the request timeout.
+const REMOTE_WAIT_MS: i32 = 2_000;
 const STARTS: [(&str, &str); 4] =
     [("", "Newest"), ("oldest", "Oldest"), ("offset", "From offset"), ("time", "From time")];
 
@@ -202,6 +204,12 @@ fn find(
     let hits = search.run(&mut |wanted| fetch(visit, topic, &partitions, is_committed, wanted))?;
     let has_more = search.remaining.values().any(|range| !range.is_empty());
     if has_more && search.remaining == unread {
+        if visit.notices.is_empty() {
+            visit.note(
+                "If they are in remote storage, reload the page when the download is done."
+                    .to_owned(),
+            );
+        }
         // The next page would be this one again.
         let detail = format!("No records could be read. {}", visit.notices.join(" "));
         return Err(CliError::Failed(detail).into());
@@ -235,6 +243,7 @@ fn fetch(
         let wanted =
             FetchTopic::default().with_topic(TopicName(text(topic))).with_partitions(wanted);
         let request = FetchRequest::default()
+            .with_max_wait_ms(REMOTE_WAIT_MS)
             .with_max_bytes(FETCH_BYTES)
             .with_isolation_level(is_committed.into())
             .with_topics(vec![wanted]);

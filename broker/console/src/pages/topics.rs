@@ -48,6 +48,12 @@ fn records(partitions: &Partitions, [starts, ends]: &[Numbers; 2]) -> String {
     count(offsets.map_or(-1, |(end, start)| end.saturating_sub(start)))
 }
 
+/// Appends the headings of the sizes. Only a page with a tiered topic has a remote size.
+fn with_sizes(headings: &[&'static str], remote: &Numbers) -> Vec<&'static str> {
+    [headings, if remote.is_empty() { &[">Size"] } else { &[">Local size", ">Remote size"] }]
+        .concat()
+}
+
 fn replication_factor(partitions: &Partitions) -> usize {
     partitions.iter().map(|(_, it)| it.replicas.len()).min().unwrap_or(0)
 }
@@ -64,14 +70,15 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
     match query.get("sort") {
         "partitions" => topics.sort_by_key(|topic| Reverse(topic.len())),
         "size" => {
-            let sizes = sizes.insert(visit.leader_sizes(&topics.concat()));
-            topics.sort_by_cached_key(|topic| Reverse(total(topic, sizes)));
+            let (local, remote) = sizes.insert(visit.leader_sizes(&topics.concat()));
+            topics
+                .sort_by_cached_key(|topic| Reverse(total(topic, local).max(total(topic, remote))));
         }
         _ => {}
     }
     let (shown, pager) = html::paginate(query, "page", &topics);
     let partitions = shown.concat();
-    let sizes = sizes.unwrap_or_else(|| visit.leader_sizes(&partitions));
+    let (sizes, remote) = sizes.unwrap_or_else(|| visit.leader_sizes(&partitions));
     let bounds = bounds(visit, &partitions);
     let rows = html! {
         @for topic in shown {
@@ -83,6 +90,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
                 td.number { (replication_factor(topic)) }
                 td.number { a href=(topic_path(name, "/records")) { (records(topic, &bounds)) } }
                 td.number { (format::size(total(topic, &sizes))) }
+                @if !remote.is_empty() { td.number { (format::size(total(topic, &remote))) } }
             }
         }
     };
@@ -92,6 +100,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         (html::checkbox(query, "unhealthy", "Only unhealthy"))
         (html::checkbox(query, "internal", "Internal topics"))
     };
+    let headings = with_sizes(&["Topic", "State", ">Partitions", ">Replicas", ">Records"], &remote);
     let partition_count = topics.iter().map(|topic| topic.len()).sum();
     let body = html! {
         div.title {
@@ -101,7 +110,7 @@ pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
         (visit.notices())
         (html::filter(query, "Topic name", &controls))
         @if !shown.is_empty() {
-            (html::table(&["Topic", "State", ">Partitions", ">Replicas", ">Records", ">Size"], &rows))
+            (html::table(&headings, &rows))
             (pager)
         } @else if only_unhealthy {
             (html::no_rows(query, "All topics are in sync", "Each partition has a leader and a full ISR."))
@@ -129,7 +138,7 @@ pub(super) fn heading(topic: &str, partitions: &Partitions, current: &str) -> Ma
 
 pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rendered {
     let all = visit.topic(topic)?;
-    let (sizes, bounds) = (visit.leader_sizes(&all), bounds(visit, &all));
+    let ((sizes, remote), bounds) = (visit.leader_sizes(&all), bounds(visit, &all));
     let only_unhealthy = !query.get("unhealthy").is_empty();
     let selected: Vec<_> =
         all.iter().filter(|(_, it)| !only_unhealthy || is_unhealthy(it)).collect();
@@ -150,10 +159,12 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
                 td { @for id in &partition.replicas { (replica(partition, *id)) } }
                 @for offsets in &bounds { td.number { (count(*offsets.get(place).unwrap_or(&-1))) } }
                 td.number { (format::size(sizes.get(place).copied())) }
+                @if !remote.is_empty() { td.number { (format::size(remote.get(place).copied())) } }
             }
         }
     };
-    let headings = ["Partition", "Leader", "Replicas", ">Start offset", ">End offset", ">Size"];
+    let headings =
+        with_sizes(&["Partition", "Leader", "Replicas", ">Start offset", ">End offset"], &remote);
     let body = html! {
         (heading(topic, &all, "Partitions"))
         (visit.notices())
@@ -162,6 +173,7 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
             (stat("Replication factor", &count(replication_factor(&all)), ""))
             (stat("Records", &records(&all, &bounds), ""))
             (stat("Size of one replica", &format::size(total(&all, &sizes)), ""))
+            @if !remote.is_empty() { (stat("Remote size", &format::size(total(&all, &remote)), "")) }
         }
         @if only_unhealthy {
             div.toolbar { a.button href=(query.path) { "Show all partitions" } }

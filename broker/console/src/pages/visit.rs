@@ -5,12 +5,11 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
+use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{DescribeLogDirsRequest, ListOffsetsRequest};
 use kafka_protocol::protocol::Request;
 use kelda_client::Security;
-use kelda_client::admin::{Broker, Cluster, Partition, Place, by_topic};
+use kelda_client::admin::{Broker, Cluster, Partition, Place, Sizes, by_topic};
 use kelda_client::client::name_of;
 use kelda_client::connect::{Connect, topics};
 use maud::Markup;
@@ -149,31 +148,27 @@ impl Visit {
     pub(super) fn sizes<'a>(
         &mut self,
         replicas: impl Iterator<Item = (i32, &'a Place)>,
-    ) -> BTreeMap<i32, Numbers> {
-        let mut sizes: BTreeMap<i32, Numbers> = BTreeMap::new();
+    ) -> BTreeMap<i32, BTreeMap<Place, Sizes>> {
+        let mut sizes = BTreeMap::new();
         for (id, places) in by_broker(replicas) {
-            let topics =
-                by_topic(places.into_iter().map(|place| (place, place.1))).map(|(name, all)| {
-                    DescribableLogDirTopic::default().with_topic(name).with_partitions(all)
-                });
-            let request = DescribeLogDirsRequest::default().with_topics(Some(topics.collect()));
-            let Some(response) = self.call(id, &request) else { continue };
+            let Some(response) = self.call(id, &Sizes::request(places)) else { continue };
             if response.error_code != 0 {
                 break;
             }
-            for topic in response.results.iter().flat_map(|directory| &directory.topics) {
-                let current = topic.partitions.iter().filter(|it| !it.is_future_key);
-                let place = |index| (topic.name.to_string(), index);
-                let found = current.map(|it| (place(it.partition_index), it.partition_size));
-                sizes.entry(id).or_default().extend(found);
-            }
+            sizes.insert(id, Sizes::of(&response));
         }
         sizes
     }
 
-    /// The sizes of the leaders' logs.
-    pub(super) fn leader_sizes(&mut self, partitions: &[(Place, Partition)]) -> Numbers {
-        self.sizes(partitions.iter().filter_map(leader)).into_values().flatten().collect()
+    /// The local sizes of the leaders' logs, and the remote sizes of those that are tiered.
+    pub(super) fn leader_sizes(&mut self, partitions: &[(Place, Partition)]) -> (Numbers, Numbers) {
+        let (mut local, mut remote) = (Numbers::new(), Numbers::new());
+        for (place, it) in self.sizes(partitions.iter().filter_map(leader)).into_values().flatten()
+        {
+            remote.extend(it.remote.map(|bytes| (place.clone(), bytes.cast_signed())));
+            local.insert(place, it.local.cast_signed());
+        }
+        (local, remote)
     }
 }
 

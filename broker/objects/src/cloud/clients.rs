@@ -109,6 +109,10 @@ fn s3_builder(
     }
     if let Some(endpoint) = &bucket.endpoint {
         let with_bucket = endpoint.replacen("://", &format!("://{}.", bucket.name), 1);
+        if !path_style && url::Url::parse(&with_bucket).is_err() {
+            let problem = "must be true for an endpoint with an IP address";
+            return Err(Error::setting("storage.s3.path.style.access.enabled", problem));
+        }
         builder = builder.with_endpoint(if path_style { endpoint } else { &with_bucket });
     }
     Ok(match &s3.credentials {

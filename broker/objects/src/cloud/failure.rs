@@ -4,7 +4,7 @@
 //! A message therefore takes only the status, a few elements of the body, and the innermost cause.
 
 use crate::config::{Bucket, Secret, Service};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Mistake};
 
 const MAX_QUOTED_CHARS: usize = 200;
 
@@ -30,8 +30,10 @@ impl Failures {
     pub(super) fn of_read(&self, key: &str, error: &object_store::Error) -> Error {
         let text = error.to_string();
         let code = element(&text, "Code").unwrap_or_default();
+        if let Some((mistake, problem)) = self.mistake(code, &text) {
+            return Error::of_mistake(mistake, key, format!("{problem}{}", self.response(&text)));
+        }
         let (kind, problem) = match error {
-            _ if let Some(mistake) = self.mistake(code, &text) => mistake,
             object_store::Error::NotFound { .. } => return Error::not_found(key),
             // S3 responds to concurrent conditional puts with 409, and may fail them all.
             object_store::Error::AlreadyExists { .. } if code != "ConditionalRequestConflict" => {
@@ -68,15 +70,17 @@ impl Failures {
     }
 
     /// Recognizes a wrong key, bucket, region or clock.
-    fn mistake(&self, code: &str, text: &str) -> Option<(ErrorKind, String)> {
-        let denied = |problem: &str| Some((ErrorKind::Denied, problem.to_owned()));
-        let wrong_clock = || denied("this machine's clock differs too much from the server's");
+    fn mistake(&self, code: &str, text: &str) -> Option<(Mistake, String)> {
+        let denied = |problem: &str| Some((Mistake::Credentials, problem.to_owned()));
+        let wrong_clock = || {
+            Some((Mistake::Clock, "this machine's clock differs too much from the server's".into()))
+        };
         let wrong_region = || {
             let expected = element(text, "Region").filter(|it| *it != self.region);
             let expected = expected.map(|it| format!(": the bucket is in {}", self.quoted(it)));
             let problem =
                 format!("the region {} is wrong{}", self.region, expected.unwrap_or_default());
-            Some((ErrorKind::Invalid, problem))
+            Some((Mistake::Region, problem))
         };
         match code {
             "InvalidAccessKeyId" => denied("the access key id is unknown to the server"),
@@ -92,7 +96,7 @@ impl Failures {
             "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName" => {
                 let problem =
                     format!("the bucket {} does not exist at {}", self.bucket, self.server);
-                Some((ErrorKind::Invalid, problem))
+                Some((Mistake::Bucket, problem))
             }
             "AuthorizationHeaderMalformed" if text.contains("region") => wrong_region(),
             "PermanentRedirect" | "IllegalLocationConstraintException" | "InvalidRegion" => {
@@ -106,7 +110,9 @@ impl Failures {
     /// The status, code and message of a response, in parentheses.
     fn response(&self, text: &str) -> String {
         let status = status(text).map(|status| format!("HTTP {status}"));
-        let elements = ["Code", "Message"].map(|name| Some(self.quoted(element(text, name)?)));
+        // Credentials from a file or a role change, so they could not be removed from the message.
+        let message = element(text, "Message").filter(|_| !self.secrets.is_empty());
+        let elements = [element(text, "Code"), message].map(|it| Some(self.quoted(it?)));
         let parts: Vec<_> = [status].into_iter().chain(elements).flatten().collect();
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
     }

@@ -140,11 +140,14 @@ impl Bucket {
 fn checked_endpoint(endpoint: String) -> Result<String, Error> {
     let rest = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:/[]%~".contains(c);
-    if rest.is_some_and(|it| !it.is_empty() && !it.starts_with('/') && it.chars().all(is_plain)) {
+    if rest.is_some_and(|it| !it.is_empty() && !it.starts_with('/') && it.chars().all(is_plain))
+// The client library panics on a URL that it cannot parse.
+&& ::url::Url::parse(&endpoint).is_ok()
+    {
         return Ok(endpoint.trim_end_matches('/').to_owned());
     }
     let problem = "the object store's endpoint must start with http:// or https://, \
-                   and have no credentials or parameters";
+                   and have a valid host and port, and no credentials or parameters";
     Err(Error::new(ErrorKind::Invalid, "", problem))
 }
 

@@ -9,7 +9,7 @@ mod url;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use kelda_config::Settings;
+use kelda_config::{Settings, tiered};
 
 pub(crate) use self::bucket::{AwsCredentials, Azure, Bucket, GcsCredentials, S3, Secret, Service};
 use self::source::Source;
@@ -44,11 +44,15 @@ pub struct StoreConfig {
 
 impl StoreConfig {
     /// The store in a broker's settings and the process's environment; `None` if they name none.
+    /// With tiered storage enabled, the default is a directory beside the first log directory.
     ///
     /// # Errors
     /// A setting is wrong or unsupported, or credentials are missing. The message names it.
     pub fn from_settings(settings: &Settings) -> Result<Option<Self>, Error> {
-        Self::from_properties(|name| settings.explicit_value(name).map(str::to_owned))
+        Self::from_properties(|name| match tiered::is_enabled(settings) {
+            true => tiered::property(settings, name),
+            false => settings.explicit_value(name).map(str::to_owned),
+        })
     }
 
     /// As [`Self::from_settings`], with a function that looks up the settings.

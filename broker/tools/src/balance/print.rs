@@ -112,7 +112,14 @@ pub(super) fn place_objects(places: &[Place]) -> Value {
     places.iter().map(|(topic, index)| json!({"topic": topic, "partition": index})).collect()
 }
 
-fn plan_object(Proposal { snapshot, plan, inherited }: &Proposal) -> Value {
+/// The remote bytes of the partitions that get a new replica.
+fn remote_bytes(Proposal { snapshot, plan, .. }: &Proposal) -> u64 {
+    let copies = plan.moves.iter().filter(|it| it.copies());
+    copies.filter_map(|it| snapshot.remote.get(&it.place).copied()).fold(0, u64::saturating_add)
+}
+
+fn plan_object(proposal: &Proposal) -> Value {
+    let Proposal { snapshot, plan, inherited } = proposal;
     let load = |loads: &BTreeMap<i32, Load>, id: &i32| {
         let Load { replicas, leaders, bytes } = loads.get(id).copied().unwrap_or_default();
         json!({"replicas": replicas, "leaders": leaders, "bytes": bytes})
@@ -127,6 +134,7 @@ fn plan_object(Proposal { snapshot, plan, inherited }: &Proposal) -> Value {
         json!({
             "topic": it.place.0, "partition": it.place.1, "from": it.from, "to": it.to,
             "bytes": it.bytes(), "reason": it.reason.name(),
+            "remote_bytes": snapshot.remote.get(&it.place),
         })
     });
     json!({
@@ -135,6 +143,7 @@ fn plan_object(Proposal { snapshot, plan, inherited }: &Proposal) -> Value {
         "elections": place_objects(&plan.elections),
         "in_progress": inherited.len(),
         "bytes": plan.bytes(),
+        "remote_bytes": remote_bytes(proposal),
     })
 }
 
@@ -177,6 +186,9 @@ fn print_plan(proposal: &Proposal) {
         HumanBytes(plan.bytes()),
         counted(plan.moves.len() - copies + plan.elections.len(), "other leader")
     );
+    if let remote @ 1.. = remote_bytes(proposal) {
+        say!("These partitions have {} in remote storage, which stays there.", HumanBytes(remote));
+    }
     if !inherited.is_empty() {
         say!("In progress from an earlier plan: {}.", counted(inherited.len(), "move"));
     }

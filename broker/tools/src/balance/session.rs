@@ -38,6 +38,8 @@ pub(super) struct Snapshot {
     pub(super) cluster: Cluster,
     /// The partitions that are throttled for a planned move.
     pub(super) planned: BTreeSet<Place>,
+    /// The bytes of tiered partitions in remote storage. No move copies them.
+    pub(super) remote: BTreeMap<Place, u64>,
 }
 
 /// The id that each topic had when it was first observed.
@@ -96,12 +98,19 @@ impl Session {
             let moving = cluster.partitions.iter().filter(|(_, it)| it.is_reassigning());
             let moving = moving.map(|((topic, _), _)| topic.as_str()).collect();
             let planned = throttle::of_topics(admin, moving)?.planned();
-            let mut unlisted = BTreeSet::new();
+            let (mut unlisted, mut remote) = (BTreeSet::new(), BTreeMap::new());
             for broker in admin.brokers()? {
                 let described = if broker.is_fenced {
                     Broker { rack: broker.rack, state: State::Down, disk: None }
                 } else {
-                    let (configs, log_dirs) = (configs(admin, &broker)?, admin.log_dirs(&broker)?);
+                    let configs = configs(admin, &broker)?;
+                    let (log_dirs, sizes) = admin.log_dirs_and_sizes(&broker)?;
+                    let leads = |place: &Place| {
+                        cluster.partitions.get(place).is_some_and(|it| it.leader == Some(broker.id))
+                    };
+                    let tiered =
+                        sizes.into_iter().filter_map(|(place, it)| Some((place, it.remote?)));
+                    remote.extend(tiered.filter(|(place, _)| leads(place)));
                     for replica in log_dirs.iter().flat_map(|directory| &directory.replicas) {
                         cluster.note_size(&replica.place, replica.size);
                         if !cluster.partitions.contains_key(&replica.place) {
@@ -116,7 +125,7 @@ impl Session {
             if !unlisted.is_empty() {
                 metadata(admin, &Vec::from_iter(unlisted), &mut TopicIds::new())?;
             }
-            Ok(Snapshot { cluster, planned })
+            Ok(Snapshot { cluster, planned, remote })
         })
     }
 

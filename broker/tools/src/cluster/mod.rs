@@ -19,6 +19,9 @@ enum Action {
     Status(status::Command),
     /// Spread replicas and leaders evenly over the brokers.
     Rebalance(crate::balance::Rebalance),
+    /// Compare the object store of tiered storage with the cluster's metadata, and find orphans.
+    /// Exits with 6 if an object is missing or damaged.
+    VerifyBucket(crate::bucket::Verify),
 }
 
 impl Command {
@@ -26,6 +29,7 @@ impl Command {
         match self.action {
             Action::Status(status) => status.run(),
             Action::Rebalance(rebalance) => rebalance.run(),
+            Action::VerifyBucket(verify) => verify.run(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `kelda doctor`: checks a node's host and settings, and a running cluster. Each finding names
 //! its cause and its fix.
 
+mod bucket;
 mod cluster;
 mod host;
 mod settings;
@@ -192,7 +193,8 @@ impl Doctor {
             // That user must also be able to read the file, and the secrets that it refers to.
             let settings = self.load().map_or_else(|it| invalid(&it), |it| settings::check(&it));
             let host = if is_stalled { Vec::new() } else { host::check(config) };
-            [settings, Startup::check(preflight, config, node), host].concat()
+            let bucket = if is_stalled { Vec::new() } else { bucket::check(config) };
+            [settings, Startup::check(preflight, config, node), host, bucket].concat()
         })?;
         findings.push(host::descriptors(&directories, process.as_ref()));
         findings.extend(unchecked);
