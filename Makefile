@@ -72,7 +72,7 @@ compat-docs:
 
 # Installs everything in advance. Each target also installs what it needs.
 setup:
-	integration/setup.sh lint runner faults clients packages downloads
+	integration/setup.sh lint runner faults clients packages minio downloads
 
 setup-faults setup-clients setup-packages setup-kubernetes:
 	integration/setup.sh $(@:setup-%=%)
@@ -232,6 +232,11 @@ bench-plan:
 .PHONY: bench-catalog
 bench-catalog:
 	$(CARGO) bench --locked -p kelda-tiered --bench catalog
+
+# Runs the S3 tests of tiered storage on SeaweedFS. `make test` runs them on MinIO.
+.PHONY: seaweedfs-test
+seaweedfs-test:
+	KELDA_TEST_S3=seaweedfs integration/test.sh --workspace --test tiered -- operator::s3::
 
 # Deletes and recreates a topic ROUNDS times on a broker with four cores.
 recreate-loop: ROUNDS = 1000

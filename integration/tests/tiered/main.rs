@@ -2,6 +2,7 @@
 
 mod cluster;
 mod log;
+mod operator;
 mod restore;
 mod takeover;
 mod tiers;
