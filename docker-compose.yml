@@ -4,6 +4,8 @@
 # host, kelda-1:19092 to kelda-3:19092 from containers.
 # `--profile secure` adds a broker with TLS and ACLs: localhost:9492 for users with a certificate,
 # localhost:9494 for users with a password (docs/security.md).
+# `--profile tiered` adds a broker with MinIO as its object store: localhost:9592, with its console
+# on port 9504 (docs/tiered-storage.md).
 # `--profile compat` adds the compatibility suite (integration/compat). Each client is a service
 # that logs its results. The clients run one at a time because their timeouts are short.
 x-cluster: &cluster
@@ -101,6 +103,45 @@ services:
     volumes:
       - data-secure:/var/lib/kafka/data
       - secrets:/etc/kafka/secrets
+    stop_grace_period: 30s
+
+  # The keys are examples, so MinIO's port is not published.
+  minio:
+    profiles: [tiered]
+    image: minio/minio:RELEASE.2025-01-20T14-49-07Z
+    # A directory below the data directory is a bucket.
+    entrypoint: [sh, -c, "mkdir -p /data/kelda && exec minio server /data"]
+    environment:
+      MINIO_ROOT_USER: &access-key example-access-key
+      MINIO_ROOT_PASSWORD: &secret-key example-secret-key
+      MINIO_UPDATE: "off"
+    volumes:
+      - bucket:/data
+
+  # The bucket belongs to this broker's cluster: remove both volumes together.
+  kelda-tiered:
+    profiles: [tiered]
+    build: .
+    image: kelda
+    depends_on: [minio]
+    environment:
+      KAFKA_LISTENERS: PLAINTEXT://:9592,INTERNAL://:9092
+      KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9592,INTERNAL://kelda-tiered:9092
+      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT
+      KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
+      KELDA_REMOTE_STORAGE_URL: s3://kelda/compose?endpoint=http://minio:9000
+      AWS_ACCESS_KEY_ID: *access-key
+      AWS_SECRET_ACCESS_KEY: *secret-key
+      # Short intervals, so that a trial shows its effect soon.
+      KELDA_REMOTE_UPLOAD_MAX_AGE_MS: 10000
+      KAFKA_REMOTE_LOG_MANAGER_TASK_INTERVAL_MS: 5000
+      KAFKA_LOG_RETENTION_CHECK_INTERVAL_MS: 5000
+      KELDA_CONSOLE_ACCESS: open
+    ports:
+      - "9592:9592"
+      - "127.0.0.1:9504:9404"
+    volumes:
+      - data-tiered:/var/lib/kafka/data
     stop_grace_period: 30s
 
   java-4-4:
@@ -257,4 +298,6 @@ volumes:
   data-2:
   data-3:
   data-secure:
+  data-tiered:
+  bucket:
   secrets:

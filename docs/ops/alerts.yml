@@ -124,6 +124,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not delete the expired segments of {{ $labels.topic }}"
           description: "The credentials may lack the permission to delete. The broker's log names the cause."
+      - alert: KeldaRemoteStorageNotOwned
+        expr: kelda_remote_storage_owned == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} may not write to the object store"
+          description: "The store is unreachable, or another cluster owns the prefix. The broker's log names the cause."
+      - alert: KeldaBackupStale
+        expr: kelda_backup_age_seconds > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has completed no backup for 15 minutes"
+          description: "A restore from the bucket would get old metadata and group offsets. The broker's log names the cause."
+      - alert: KeldaMemoryShareExhausted
+        expr: kelda_memory_waiting > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The memory share {{ $labels.kind }} of {{ $labels.instance }} stays exhausted"
+          description: "Raise kelda.memory.bytes, or find the clients that send large requests or read slowly."
       - alert: KeldaCertificateExpiry
         expr: min by (instance, listener, subject) (kelda_tls_certificate_expiry_timestamp_seconds{store="keystore"}) - time() < 14 * 86400
         labels: {severity: warning}

@@ -203,6 +203,23 @@ class Chart(unittest.TestCase):
         self.assertEqual(self.stateful_set("checks")["replicas"], 5)
         self.deploy("checks", {**tls, "updateStrategy": "OnDelete"})
 
+    def test_tiered_storage_takes_its_keys_from_a_secret(self) -> None:
+        self.plane.create_namespace("tiered")
+        keys = {"AWS_ACCESS_KEY_ID": "test-access", "AWS_SECRET_ACCESS_KEY": "test-secret"}
+        self.plane.create_secret("tiered", "keys", keys)
+        # A broker starts without its store, but not without keys.
+        url = "s3://bucket/prefix?region=test&endpoint=http://127.0.0.1:9000"
+        values = {"replicas": 1, "controllers": 1, "tiered": {"url": url, "secretName": "keys"}}
+        self.assert_refused("tiered", {"tiered": {"url": "s3://id:key@bucket"}}, "tiered.url")
+        self.deploy("tiered", values)
+        node = self.node("tiered", 0)
+        self.start([node])
+        node.exec("kelda topic create orders -c remote.storage.enable=true")
+        self.assertIn("s3://bucket/prefix/", node.log.read_text())
+
+        self.deploy("tiered", {**values, "serviceAccountName": "kafka"})
+        self.assertEqual(self.stateful_set("tiered")["template"]["spec"]["serviceAccountName"], "kafka")
+
     def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:
         self.plane.create_namespace("options")
         spread = {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}

@@ -165,6 +165,8 @@ class Process:
             for file, text in self.files_of(volume).items():
                 (directory / file).write_text(self.placed(text))
         self.env = {"PATH": os.environ["PATH"]}
+        for source in self.container.get("envFrom", []):
+            self.env |= self.files_of({"secret": {"secretName": source["secretRef"]["name"]}})
         for variable in self.container["env"]:
             if "value" not in variable:
                 assert variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"

@@ -43,6 +43,19 @@ authorization:
   # Principals besides the nodes that need no ACL, such as User:admin.
   superUsers: []
 
+# Tiered storage. Each topic also needs `remote.storage.enable=true`.
+tiered:
+  # The object store, such as s3://bucket/prefix?region=eu-west-1.
+  url: ""
+  # An existing Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID and
+  # AWS_SECRET_ACCESS_KEY. A pod reads them when it starts.
+  secretName: ""
+  # Use the cloud identity of `serviceAccountName` or of the machine instead of keys.
+  environmentCredentials: false
+
+# An existing ServiceAccount. Default: that of the namespace.
+serviceAccountName: ""
+
 # One volume for each pod. Kubernetes does not allow these values to change after the installation.
 persistence:
   size: 20Gi

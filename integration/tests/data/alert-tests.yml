@@ -320,3 +320,133 @@ tests:
     interval: 1m
     input_series: [{series: 'kelda_disk_engine_info{instance="a",engine="plain",reason=""}', values: 1x61}]
     alert_rule_test: [{alertname: KeldaPlainEngine, eval_time: 61m, exp_alerts: []}]
+
+  - name: KafkaRemoteUploadsStalled fires
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagsegments{instance="a",topic="t"}', values: 2x35}
+      - {series: 'kafka_server_brokertopicmetrics_remotecopybytes_total{instance="a",topic="t"}', values: 9x35}
+    alert_rule_test:
+      - alertname: KafkaRemoteUploadsStalled
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {instance: a, topic: t, severity: critical}
+            exp_annotations:
+              summary: "a does not upload the segments of t"
+              description: "Local retention waits for the uploads, so the disk fills. The broker's log and kelda doctor name the cause. An open transaction or remote.copy.lag.ms also delays uploads."
+  - name: KafkaRemoteUploadsStalled is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagsegments{instance="a",topic="t"}', values: 2x35}
+      - {series: 'kafka_server_brokertopicmetrics_remotecopybytes_total{instance="a",topic="t"}', values: 0+9x35}
+    alert_rule_test: [{alertname: KafkaRemoteUploadsStalled, eval_time: 35m, exp_alerts: []}]
+
+  - name: KafkaRemoteUploadsFallBehind fires
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagsegments{instance="a",topic="t"}', values: 20+1x35}
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagbytes{instance="a",topic="t"}', values: 200+10x35}
+    alert_rule_test:
+      - alertname: KafkaRemoteUploadsFallBehind
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {instance: a, topic: t, severity: warning}
+            exp_annotations:
+              summary: "The uploads of t on a are slower than its producers"
+              description: "Check the object store, remote.log.manager.copy.max.bytes.per.second and remote.log.manager.copier.thread.pool.size."
+  - name: KafkaRemoteUploadsFallBehind is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagsegments{instance="a",topic="t"}', values: 60-1x35}
+      - {series: 'kafka_server_brokertopicmetrics_remotecopylagbytes{instance="a",topic="t"}', values: 600-10x35}
+    alert_rule_test: [{alertname: KafkaRemoteUploadsFallBehind, eval_time: 35m, exp_alerts: []}]
+
+  - name: KafkaRemoteReadErrors fires
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotefetcherrors_total{instance="a",topic="t"}', values: 0+1x15}
+    alert_rule_test:
+      - alertname: KafkaRemoteReadErrors
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {instance: a, topic: t, severity: warning}
+            exp_annotations:
+              summary: "a cannot read remote segments of t"
+              description: "The object store is unavailable, or an object is missing or damaged. The broker's log names the object."
+  - name: KafkaRemoteReadErrors is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotefetcherrors_total{instance="a",topic="t"}', values: 0x12 1x2}
+    alert_rule_test: [{alertname: KafkaRemoteReadErrors, eval_time: 15m, exp_alerts: []}]
+
+  - name: KafkaRemoteDeletesStalled fires
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotedeletelagsegments{instance="a",topic="t"}', values: 1x61}
+    alert_rule_test:
+      - alertname: KafkaRemoteDeletesStalled
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {instance: a, topic: t, severity: warning}
+            exp_annotations:
+              summary: "a does not delete the expired segments of t"
+              description: "The credentials may lack the permission to delete. The broker's log names the cause."
+  - name: KafkaRemoteDeletesStalled is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_brokertopicmetrics_remotedeletelagsegments{instance="a",topic="t"}', values: 0x30 1x30}
+    alert_rule_test: [{alertname: KafkaRemoteDeletesStalled, eval_time: 61m, exp_alerts: []}]
+
+  - name: KeldaRemoteStorageNotOwned fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_remote_storage_owned{instance="a"}', values: 0x6}
+    alert_rule_test:
+      - alertname: KeldaRemoteStorageNotOwned
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "a may not write to the object store"
+              description: "The store is unreachable, or another cluster owns the prefix. The broker's log names the cause."
+  - name: KeldaRemoteStorageNotOwned is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_remote_storage_owned{instance="a"}', values: 1x4 0 0}
+    alert_rule_test: [{alertname: KeldaRemoteStorageNotOwned, eval_time: 6m, exp_alerts: []}]
+
+  - name: KeldaBackupStale fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_backup_age_seconds{instance="a"}', values: 0+60x25}
+    alert_rule_test:
+      - alertname: KeldaBackupStale
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a has completed no backup for 15 minutes"
+              description: "A restore from the bucket would get old metadata and group offsets. The broker's log names the cause."
+  - name: KeldaBackupStale is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_backup_age_seconds{instance="a"}', values: 60x25}
+    alert_rule_test: [{alertname: KeldaBackupStale, eval_time: 25m, exp_alerts: []}]
+
+  - name: KeldaMemoryShareExhausted fires
+    interval: 1m
+    input_series:
+      - {series: 'kelda_memory_waiting{instance="a",kind="read_ahead"}', values: 3x6}
+    alert_rule_test:
+      - alertname: KeldaMemoryShareExhausted
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: a, kind: read_ahead, severity: warning}
+            exp_annotations:
+              summary: "The memory share read_ahead of a stays exhausted"
+              description: "Raise kelda.memory.bytes, or find the clients that send large requests or read slowly."
+  - name: KeldaMemoryShareExhausted is quiet
+    interval: 1m
+    input_series:
+      - {series: 'kelda_memory_waiting{instance="a",kind="read_ahead"}', values: 3 3 3 0 3 3 3}
+    alert_rule_test: [{alertname: KeldaMemoryShareExhausted, eval_time: 6m, exp_alerts: []}]

@@ -44,6 +44,13 @@ ssl.truststore.location: /etc/kelda/tls/{{ .Values.tls.truststoreKey }}
   {{- $_ := set $managed "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" -}}
   {{- $_ := set $managed "super.users" (prepend .Values.authorization.superUsers (printf "User:%s" $tls.subject) | join ";") -}}
 {{- end -}}
+{{- /* With --reuse-values, a release of an earlier chart has no `tiered`. */ -}}
+{{- with (.Values.tiered).url -}}
+  {{- $_ := set $managed "kelda.remote.storage.url" . -}}
+{{- end -}}
+{{- if (.Values.tiered).environmentCredentials -}}
+  {{- $_ := set $managed "kelda.remote.storage.environment.credentials" true -}}
+{{- end -}}
 
 {{- range concat (keys $managed | sortAlpha) (list "node.id" "broker.id" "process.roles" "listeners" "advertised.listeners" "kelda.admin.listener") -}}
   {{- if hasKey $.Values.config . -}}

@@ -39,6 +39,9 @@ spec:
       # A Service named kafka or kelda would inject variables that look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       securityContext:
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
@@ -77,7 +80,11 @@ spec:
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- with .Values.envFrom }}
+          {{- $envFrom := .Values.envFrom | default list }}
+          {{- with (.Values.tiered).secretName }}
+          {{- $envFrom = append $envFrom (dict "secretRef" (dict "name" .)) }}
+          {{- end }}
+          {{- with $envFrom }}
           envFrom:
             {{- toYaml . | nindent 12 }}
           {{- end }}

@@ -133,8 +133,9 @@ impl Prometheus {
                 .filter(|word| word.starts_with("kafka_") || word.starts_with("kelda_"))
                 // This cluster has no certificates. `secured/tls.rs` checks their metric.
                 .filter(|word| !word.starts_with("kelda_tls_"))
-                // Nor has it tiered storage. `tiered/log.rs` checks those metrics.
+                // Nor has it tiered storage. The tests in `tiered/` check those metrics.
                 .filter(|word| !word.starts_with("kafka_server_brokertopicmetrics_remote"))
+                .filter(|it| !it.starts_with("kelda_remote_") && !it.starts_with("kelda_backup_"))
                 .try_for_each(|metric| self.await_series(metric))?;
         }
         Ok(())
