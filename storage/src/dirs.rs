@@ -572,6 +572,8 @@ impl LogDir {
             && !has_manifest
             && own.flushed.max(own.high_watermark) == log.written()
             && own.log_start > log.first_segment_offset()
+            // Local retention records the base of a segment, which is not the log start.
+            && !(is_tiered && log.local_segments().any(|(it, ..)| it.start == own.log_start))
             && !Safeguard::CheckpointOrder.is_disabled()
         {
             // The manifest is lost, but the log is as Kelda left it.

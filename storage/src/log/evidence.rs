@@ -32,6 +32,8 @@ pub(crate) struct Evidence {
     pub(crate) remote_start: Option<Offset>,
     /// The entry of `log-start-offset-checkpoint`, if there is no manifest.
     pub(crate) checkpointed_start: Option<Offset>,
+    /// An operator's repair accepts the loss of the remote records' epochs and producers.
+    pub(crate) is_repair: bool,
 }
 
 /// A reason to distrust a log that only a repair or the leader can remove.

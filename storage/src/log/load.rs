@@ -92,6 +92,8 @@ pub(super) struct Loader<'a> {
     pub(super) entries: BTreeMap<Offset, SegmentEntry>,
     /// The stop was clean and no checkpoint gives the log end, so no write can be unfinished.
     pub(super) must_be_whole: bool,
+    /// Records precede the first segment, so a replay cannot rebuild the epochs and the producers.
+    needs_remote_state: bool,
     reindexer: Reindexer,
     names: Unsynced,
     listing: Listing,
@@ -117,6 +119,7 @@ pub(super) fn load(
         evidence,
         tracker,
         entries: BTreeMap::new(),
+        needs_remote_state: false,
         reindexer: Reindexer::default(),
         fs,
         dir,
@@ -192,6 +195,10 @@ impl Loader<'_> {
         log_start = log_start.max(segments[0].base);
         let (mut epochs, mut epochs_dirty) = self.epochs(&segments)?;
         let remote_start = self.remote_start((!epochs_dirty).then_some(&epochs), log_start);
+        self.needs_remote_state = remote_start.is_some() && !self.evidence.is_repair;
+        if epochs_dirty && self.evidence.manifest.is_none() {
+            self.lacks_remote_state(&segments[0], "leader epochs")?;
+        }
         epochs_dirty |= epochs.truncate_end(end);
         epochs_dirty |= epochs.truncate_start(remote_start.unwrap_or(log_start));
         let producers = self.producers(&mut segments, &mut epochs, &mut epochs_dirty, end)?;
@@ -263,6 +270,16 @@ impl Loader<'_> {
             Some(first) => (first.0 < local_start.0 - 1).then_some(first),
             None => (start < local_start).then_some(start),
         }
+    }
+
+    /// Fails if the log has remote records. Without their epochs it could not find them, and
+    /// without their producers it would serve the records of aborted transactions.
+    pub(super) fn lacks_remote_state(&self, first: &Segment, what: &str) -> Result<(), LogError> {
+        if !self.needs_remote_state {
+            return Ok(());
+        }
+        let reason = format!("the {what} of the remote records before this segment are lost");
+        Err(damaged(Damage::new(first.files.path(LOG_SUFFIX), 0, reason)))
     }
 
     /// Fails if a log whose last segment this is has lost records.

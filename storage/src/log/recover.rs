@@ -470,6 +470,9 @@ impl Loader<'_> {
                 break;
             }
         }
+        if from < segments[0].base || !self.snapshots().contains(&from) {
+            self.lacks_remote_state(&segments[0], "producers")?;
+        }
         self.warm(segments, &mut producers, from)?;
         for at in 0..segments.len() {
             let Segment { base, end, .. } = segments[at];

@@ -81,14 +81,13 @@ impl RemotePart {
 pub(crate) struct UnreadRemotePart {
     part: RemotePart,
     fs: Arc<dyn FileSystem>,
-    snapshot: Option<PathBuf>,
+    snapshot: PathBuf,
 }
 
 impl UnreadRemotePart {
     /// Blocks.
     pub(crate) fn read(&self) -> std::io::Result<RemotePart> {
-        let fs = &*self.fs;
-        let Some(path) = &self.snapshot else { return Ok(self.part.clone()) };
+        let (fs, path) = (&*self.fs, &self.snapshot);
         let mut deleted = path.clone().into_os_string();
         deleted.push(DELETED_SUFFIX);
         let bytes = match small_files::read_if_present(fs, path)? {
@@ -189,8 +188,7 @@ impl Log {
     pub(crate) fn remote_part(&self) -> Option<UnreadRemotePart> {
         let end = self.log_start;
         let part = RemotePart::new(self.remote_start?, end, self.epochs.entries(), Vec::new());
-        let path = || self.dir.join(names::file_name(end, SNAPSHOT_SUFFIX));
-        let snapshot = self.snapshots.contains(&end).then(path);
+        let snapshot = self.dir.join(names::file_name(end, SNAPSHOT_SUFFIX));
         Some(UnreadRemotePart { part, fs: Arc::clone(&self.fs), snapshot })
     }
 }

@@ -170,6 +170,16 @@ fn write_remote_part(
     write(&names::file_name(part.end, SNAPSHOT_SUFFIX), producer_snapshot::encode(&part.producers))
 }
 
+/// Whether a log has an intact producer snapshot at `offset`.
+pub(super) fn has_snapshot(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    offset: Offset,
+) -> Result<bool, DirectoryFailed> {
+    let bytes = evidence::read(fs, &dir.join(names::file_name(offset, SNAPSHOT_SUFFIX)))?;
+    Ok(bytes.is_some_and(|bytes| producer_snapshot::parse(&bytes).is_ok()))
+}
+
 /// Removes everything after `kept`, the part of the last segment that stays, or moves it to `stray`.
 /// A crash at any step leaves a prefix of the log.
 fn discard(
@@ -251,6 +261,9 @@ impl Prefix {
             || !outdated.is_empty()
             || entries.iter().any(|it| it.name.ends_with(SWAP_SUFFIX))
         {
+            return Ok(None);
+        }
+        if evidence.remote_start.is_some() && !has_snapshot(&**fs, &dir, log_start)? {
             return Ok(None);
         }
         let missing = evidence.check_files(&dir, &segments).err().map(|damage| damage.path);

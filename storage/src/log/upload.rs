@@ -41,7 +41,7 @@ pub struct SegmentIndexes {
     pub time: Vec<u8>,
     /// `.txnindex`; empty if no transaction was aborted in the segment.
     pub transaction: Vec<u8>,
-    /// The `.snapshot` at the end of the segment.
+    /// The `.snapshot` at the end of the segment; empty if it is lost.
     pub producer_snapshot: Vec<u8>,
 }
 
@@ -147,8 +147,8 @@ impl SealedSegment {
             return Err(io::ErrorKind::NotFound.into());
         }
         Ok(bytes.filter(|bytes| producer_snapshot::parse(bytes).is_ok()).unwrap_or_else(|| {
-            tracing::warn!(path = %path.display(), "the producer snapshot is missing or damaged: uploading an empty one");
-            producer_snapshot::encode(&[])
+            tracing::warn!(path = %path.display(), "the producer snapshot is missing or damaged: uploading the segment without it");
+            Vec::new()
         }))
     }
 }

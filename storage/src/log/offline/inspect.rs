@@ -366,12 +366,21 @@ impl<'a> Inspector<'a> {
             None => [
                 matches!(topic_id, Some(Err(_))),
                 matches!(epochs, Some(Err(_))),
-                read(names::MANIFEST)?.is_some(),
+                // A tiered log does not open if it has lost both copies of its epochs.
+                read(names::MANIFEST)?.is_some() || self.evidence.suspect.is_some(),
             ],
         };
         let files = [names::PARTITION_METADATA, names::EPOCH_CHECKPOINT, names::MANIFEST];
         let wrong = files.into_iter().zip(wrong).filter(|(_, is_wrong)| *is_wrong);
         self.found.rebuildable.extend(wrong.map(|(name, _)| self.dir.join(name)));
+        let snapshot = self.path(self.evidence.offsets.log_start, SNAPSHOT_SUFFIX);
+        if self.evidence.remote_start.is_some() && evidence::read(self.fs, &snapshot)?.is_none() {
+            self.found.notes.push(format!(
+                "{} is missing: a repair forgets the transactions that began in remote segments",
+                snapshot.display()
+            ));
+            self.found.rebuildable.push(snapshot);
+        }
         Ok(())
     }
 }

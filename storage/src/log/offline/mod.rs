@@ -221,7 +221,7 @@ impl OfflineDir {
             }
             evidence.suspect = found.rewrites.keys().next().map(|base| (*base, u64::MAX));
         }
-        evidence.doubt = None;
+        (evidence.doubt, evidence.is_repair) = (None, true);
         // The topic may be tiered. If it is not, the broker moves the log start to the first segment.
         evidence.remote_start = evidence.remote_start.or(evidence.checkpointed_start);
         for path in &found.rebuildable {
@@ -231,6 +231,9 @@ impl OfflineDir {
             let path = if is_index { path.with_extension("index") } else { path.clone() };
             small_files::remove_if_present(fs, &path)
                 .map_err(|cause| failed("removal of", &path, cause))?;
+        }
+        if let Some(start) = evidence.remote_start {
+            ensure_first_snapshot(fs, dir, start)?;
         }
         if let Some(manifest) = &mut evidence.manifest {
             manifest.segments.retain(|base, _| !found.rewrites.contains_key(base));
@@ -311,6 +314,23 @@ fn forget_lost_batches(
         }
     }
     Ok(())
+}
+
+/// A log with remote records opens only with a producer snapshot at its first segment.
+fn ensure_first_snapshot(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    log_start: Offset,
+) -> Result<(), DirectoryFailed> {
+    let segments = evidence::segment_sizes(&evidence::list(fs, dir)?);
+    match segments.first() {
+        Some(&(base, _)) if base > log_start && !super::truncate::has_snapshot(fs, dir, base)? => {
+            let path = dir.join(names::file_name(base, SNAPSHOT_SUFFIX));
+            small_files::replace(fs, &path, producer_snapshot::encode(&[]))
+                .map_err(|cause| failed("repair of", &path, cause))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Recovers and closes the log, which rebuilds the derived files and proves that it opens.
