@@ -24,6 +24,10 @@ pub(crate) const QUORUM_ID: &str = "kelda.quorum.id";
 pub(crate) const EPOCH_FLOOR: &str = "kelda.epoch.floor";
 pub(crate) const RESTORE_EPOCH: &str = "kelda.restore.epoch";
 pub(crate) const RESTORE_PRODUCER_ID: &str = "kelda.restore.producer.id";
+/// The deleted tiered topics are a ring of entries `kelda.deleted.topic.SLOT`.
+const DELETED_TOPIC: &str = "kelda.deleted.topic.";
+const NEXT_DELETED_SLOT: &str = "kelda.deleted.next";
+const DELETED_SLOTS: usize = 1_024;
 /// The tagged field of BrokerRegistration that holds the broker's quorum id.
 const QUORUM_ID_TAG: i32 = 19_270;
 
@@ -37,8 +41,11 @@ const CLOCK_ORIGIN: i64 = 1_577_836_800;
 const CLOCK_EPOCH_MAX: i32 = 1_500_000_000;
 
 fn get<T: FromStr>(image: &MetadataImage, name: &str) -> Option<T> {
-    let resource = ConfigResource { kind: ConfigResourceKind::Broker, name: RESOURCE.into() };
-    image.configs().get(&resource, name)?.parse().ok()
+    image.configs().get(&resource(), name)?.parse().ok()
+}
+
+fn resource() -> ConfigResource {
+    ConfigResource { kind: ConfigResourceKind::Broker, name: RESOURCE.into() }
 }
 
 pub(crate) fn record(name: &str, value: &impl ToString) -> MetadataRecord {
@@ -85,6 +92,26 @@ pub fn loss_epoch(
     index: PartitionIndex,
 ) -> Option<LeaderEpoch> {
     get(image, &loss_epoch_name(topic, index)).map(LeaderEpoch)
+}
+
+/// The tiered topics that were deleted last. Unlike a RemoveTopic record, this proof survives a
+/// snapshot, so brokers can delete the remote segments after a long outage of the store.
+pub fn deleted_tiered_topics(image: &MetadataImage) -> impl Iterator<Item = TopicId> {
+    let configs = image.configs().of(&resource()).into_iter().flatten();
+    configs
+        .filter(|(name, _)| name.starts_with(DELETED_TOPIC))
+        .filter_map(|(_, id)| id.parse().ok())
+}
+
+/// The records that add to [`deleted_tiered_topics`].
+pub(crate) fn note_deleted(image: &MetadataImage, topics: &[TopicId]) -> Vec<MetadataRecord> {
+    let (mut slot, mut records) = (get(image, NEXT_DELETED_SLOT).unwrap_or(0_usize), Vec::new());
+    for id in topics.iter().take(DELETED_SLOTS) {
+        records.push(record(&format!("{DELETED_TOPIC}{slot}"), id));
+        slot = slot.wrapping_add(1) % DELETED_SLOTS;
+    }
+    records.extend(topics.first().map(|_| record(NEXT_DELETED_SLOT, &slot)));
+    records
 }
 
 /// Tells the controller which quorum the broker's metadata comes from.

@@ -97,8 +97,17 @@ impl TopicConfig {
             Sources { topic: Some(overrides), broker: own, broker_default: all, settings };
         let is_internal = COORDINATOR_TOPICS.contains(&topic) || topic == "__remote_log_metadata";
         let tiered = sources.tiered(&self.log);
+        let is_enabled = tiered.is_enabled && !is_internal && !self.log.cleanup_policy.compact;
+        let is_paused = is_retention_paused(broker, configs);
         TieredTopic {
-            is_enabled: tiered.is_enabled && !is_internal && !self.log.cleanup_policy.compact,
+            is_enabled,
+            // Neither a broker's `log.cleanup.policy` nor outdated metadata is a consent to delete.
+            deletes_on_disable: tiered.deletes_on_disable
+                && is_enabled == tiered.is_enabled
+                && !is_paused,
+            // Metadata from a backup may list remote segments that were deleted since.
+            local_retention_ms: tiered.local_retention_ms.filter(|_| !is_paused),
+            local_retention_bytes: tiered.local_retention_bytes.filter(|_| !is_paused),
             ..tiered
         }
     }

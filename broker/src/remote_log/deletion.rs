@@ -3,26 +3,61 @@
 //! A deleted topic has no leader any more. The leader of each metadata partition therefore deletes
 //! the segments that its partition lists, which also works after a restart or an election.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
+use controller::{MetadataImage, history};
 use kelda_tiered::layout::{self, Kind};
 use kelda_tiered::record::TOPIC;
-use kelda_tiered::{Record, Segment, State, TopicIdPartition};
-use protocol_compat::ids::{LeaderEpoch, PartitionIndex, TopicId};
+use kelda_tiered::{Record, Segment, SegmentId, State, TopicIdPartition};
+use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use super::error::Error;
 use super::replicas::report;
 use super::stats::{Count, count};
-use super::{RemoteStorage, may_write, metadata};
+use super::{RemoteStorage, lock, may_write, metadata};
 use crate::core::Core;
+use crate::runtime::clock::monotonic;
 
 /// The segments that are deleted together.
 pub(super) const SEGMENTS_MAX: usize = 256;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// The passes after a deletion. A later one finds the records of a leader that learned of it late.
-const PASSES: u32 = 3;
+/// The task intervals for which a segment lingers: ten minutes by default.
+const LINGER_INTERVALS: u32 = 20;
+
+/// Segments whose objects were deleted while a former leader may still have been putting them.
+/// They stay in DELETE_SEGMENT_STARTED until a second deletion, so that no object is orphaned.
+#[derive(Debug, Default)]
+pub(super) struct Lingering(Mutex<BTreeMap<SegmentId, Instant>>);
+
+impl Lingering {
+    /// Whether it is too early for the second deletion.
+    pub(super) fn has(&self, id: SegmentId) -> bool {
+        lock(&self.0).get(&id).is_some_and(|due| monotonic() < *due)
+    }
+
+    /// Notes that a segment's objects were deleted. Returns whether that was the last time.
+    fn note(&self, segment: &Segment, time: Duration) -> bool {
+        let mut all = lock(&self.0);
+        let is_last = segment.state == State::CopyFinished || all.contains_key(&segment.id);
+        if !is_last {
+            all.insert(segment.id, monotonic() + time);
+        }
+        is_last
+    }
+
+    /// Forgets the segments that have long been due. An idle partition is checked only each minute.
+    fn prune(&self, time: Duration) {
+        let (now, kept) = (monotonic(), time.max(Duration::from_secs(600)));
+        lock(&self.0).retain(|_, due| now.saturating_duration_since(*due) < kept);
+    }
+}
+
+fn linger_time(storage: &RemoteStorage) -> Duration {
+    storage.config().task_interval.min(Duration::from_secs(3_600)) * LINGER_INTERVALS
+}
 
 pub(super) fn updates<'a>(
     core: &Core,
@@ -46,7 +81,8 @@ pub(super) async fn delete(
         let started = updates(core, name, readable, State::DeleteStarted);
         metadata::append(core, storage, name, &started).await?;
         delete_objects(core, storage, name, segments).await?;
-        let finished = updates(core, name, segments.iter(), State::DeleteFinished);
+        let done = segments.iter().filter(|it| storage.lingering.note(it, linger_time(storage)));
+        let finished = updates(core, name, done, State::DeleteFinished);
         metadata::append(core, storage, name, &finished).await
     };
     count(core, &name.topic, Count::DeleteRequests, segments.len() as u64);
@@ -81,80 +117,62 @@ pub(super) async fn delete_objects(
     Ok(())
 }
 
-/// What decides whether deleted topics can have left work for this broker.
-#[derive(PartialEq, Eq)]
-struct Duty {
-    metadata_topic: TopicId,
-    last_deleted: TopicId,
-    led: Vec<(PartitionIndex, LeaderEpoch)>,
+/// The topics whose deletion is proven. One that is merely absent may have been lost with the
+/// cluster's metadata.
+fn deleted_topics(image: &MetadataImage) -> impl Iterator<Item = TopicId> {
+    image.topics().deleted().chain(history::deleted_tiered_topics(image))
 }
 
-impl Duty {
-    fn of(core: &Core) -> Option<Self> {
-        let image = core.image();
-        let topic = image.topics().by_name(TOPIC)?;
-        let led = topic.partitions().filter(|(_, it)| it.leader == Some(core.shared.node_id()));
-        Some(Self {
-            metadata_topic: topic.id(),
-            last_deleted: image.topics().deleted().last()?,
-            led: led.map(|(index, partition)| (index, partition.leader_epoch)).collect(),
-        })
-    }
-}
-
-/// Runs on the first core until the broker stops.
+/// Runs on the first core until the broker stops. No pass is the last one, because a leader that
+/// learns of a deletion late can append records at any time.
 pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
     let Some(storage) = core.shared.remote_storage.clone() else { return };
-    let (mut known, mut passes) = (None, 0);
     while !core.shared.is_stopping() {
         tokio::time::sleep(storage.config().task_interval.min(CHECK_INTERVAL_MAX)).await;
-        let duty = Duty::of(&core);
-        if duty != known {
-            (known, passes) = (duty, PASSES);
+        storage.lingering.prune(linger_time(&storage));
+        let image = core.image();
+        let has_work = may_write(&core) && deleted_topics(&image).next().is_some();
+        let Some(topic) = image.topics().by_name(TOPIC).filter(|_| has_work) else { continue };
+        for (index, partition) in topic.partitions() {
+            if partition.leader == Some(core.shared.node_id()) {
+                clean_up(&core, &storage, topic.id(), index).await;
+            }
         }
-        let Some(duty) = known.as_ref().filter(|_| passes > 0 && may_write(&core)) else {
-            continue;
-        };
-        let mut is_complete = true;
-        for (index, _) in &duty.led {
-            is_complete &= clean_up(&core, &storage, duty.metadata_topic, *index).await;
-        }
-        passes -= u32::from(is_complete);
     }
 }
 
-/// Returns whether no segment of a deleted topic is left in a metadata partition.
+/// Deletes the segments of deleted topics that a metadata partition lists.
 async fn clean_up(
     core: &Rc<Core>,
     storage: &RemoteStorage,
     metadata_topic: TopicId,
     index: PartitionIndex,
-) -> bool {
+) {
     let shard = storage.metadata.shard(metadata_topic, index);
     if shard.sync(core).await.is_err() {
-        return false;
+        return;
     }
-    // A topic that is merely absent may have been lost with the cluster's metadata.
     let image = core.image();
     let mut names = shard.partitions();
     names.retain(|name| image.topics().by_id(name.topic_id).is_none());
-    let deleted: BTreeSet<_> = image.topics().deleted().take_while(|_| !names.is_empty()).collect();
-    for name in names.iter().filter(|name| deleted.contains(&name.topic_id)) {
+    let mut unproven: BTreeSet<_> = names.iter().map(|name| name.topic_id).collect();
+    for id in deleted_topics(&image).take_while(|_| !names.is_empty()) {
+        unproven.remove(&id);
+    }
+    for name in names.iter().filter(|name| !unproven.contains(&name.topic_id)) {
         match delete_partition(core, storage, name).await {
             Ok(()) => shard.forget(name),
-            Err(Error::Cancelled) => return false,
+            Err(Error::Cancelled) => return,
             Err(error) => {
-                report(
-                    core,
-                    name,
-                    "failed to delete the remote segments of a deleted topic",
-                    &error,
-                );
-                return false;
+                let message = "failed to delete the remote segments of a deleted topic";
+                report(core, name, message, &error);
+                // Any other error may concern this topic's objects alone.
+                if error.is_transient() {
+                    return;
+                }
             }
         }
     }
-    true
 }
 
 async fn delete_partition(
@@ -165,7 +183,8 @@ async fn delete_partition(
     loop {
         let segments: Vec<Segment> = {
             let catalog = metadata::catalog(core, storage, name)?;
-            catalog.unfinished().cloned().chain(catalog.finished()).take(SEGMENTS_MAX).collect()
+            let unfinished = catalog.unfinished().filter(|it| !storage.lingering.has(it.id));
+            unfinished.cloned().chain(catalog.finished()).take(SEGMENTS_MAX).collect()
         };
         if segments.is_empty() {
             return Ok(());

@@ -43,6 +43,14 @@ impl Error {
         }
     }
 
+    /// Whether a concurrent deletion would explain the error.
+    pub(super) fn is_missing(&self) -> bool {
+        match self {
+            Self::Object(error) => error.kind() == ErrorKind::NotFound,
+            other => matches!(other, Self::NoSegment(_)),
+        }
+    }
+
     /// The error code for a client.
     pub(super) fn code(&self) -> ErrorCode {
         match self {

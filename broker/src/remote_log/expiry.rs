@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kelda_config::topic::is_retention_paused;
 use kelda_tiered::Segment;
 use kelda_tiered::rules::{Limits, Tiers};
 use protocol_compat::ids::Offset;
@@ -9,6 +10,7 @@ use protocol_compat::ids::Offset;
 use super::deletion::{self, SEGMENTS_MAX};
 use super::error::Error;
 use super::handle::{Handle, local_segments};
+use super::metadata;
 use super::replicas::Tiered;
 use super::stats::Amount;
 
@@ -58,8 +60,21 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
 }
 
 /// Makes the log of a topic that is not tiered start at its first local record.
+///
+/// Without `remote.log.delete.on.disable`, the topic may merely have lost its configs. The remote
+/// segments then stay in the log, because those below its start are deleted once it is tiered again.
 pub(super) fn forget_remote_part(handle: &Handle) -> Result<(), Error> {
-    advance(handle, handle.with_log(|log| log.local_log_start_offset())?)
+    let core = &handle.core;
+    if is_retention_paused(core.config(), core.image().configs()) {
+        return Ok(());
+    }
+    let mut start = handle.with_log(|log| log.local_log_start_offset())?;
+    if !handle.leader()?.topic.tiered.get().deletes_on_disable && metadata::exists(core) {
+        let first = handle
+            .with_tiers(|log, catalog, _| catalog.finished_from(log.log_start_offset()).next())?;
+        start = first.map_or(start, |segment| segment.start_offset.min(start));
+    }
+    advance(handle, start)
 }
 
 /// The log start that retention, and the deletions of earlier leaders, call for.
@@ -101,6 +116,7 @@ fn obsolete(
     deletes_all: bool,
     counts_all: bool,
 ) -> Result<(Vec<Segment>, Amount), Error> {
+    let epoch = handle.leader()?.replica.borrow().leader_epoch();
     handle.with_tiers(|log, catalog, history| {
         let all: Box<dyn Iterator<Item = Segment>> = match deletes_all {
             true => Box::new(catalog.unfinished().cloned().chain(catalog.finished())),
@@ -109,7 +125,12 @@ fn obsolete(
             }
         };
         let uploads = tiered.uploads.borrow();
-        let mut all = all.filter(|segment| !uploads.contains(&segment.id));
+        let mut all = all.filter(|segment| {
+            // A later epoch means that this leader is deposed, and its log start proves nothing.
+            segment.epochs.iter().all(|it| it.epoch <= epoch)
+                && !uploads.contains(&segment.id)
+                && !handle.storage.lingering.has(segment.id)
+        });
         let next: Vec<Segment> = all.by_ref().take(SEGMENTS_MAX).collect();
         let rest = all.take_while(|_| counts_all).map(|it| it.size);
         let lag = amount(next.iter().map(|it| it.size).chain(rest));

@@ -18,7 +18,7 @@
 //!   and then the other objects, and appends DELETE_SEGMENT_FINISHED.
 //! - **A crash or a leader change** leaves segments in a STARTED state. The next leader completes the
 //!   deletions. It deletes an unfinished upload only once other segments hold its offsets, because
-//!   the former leader may still finish it.
+//!   the former leader may still finish it. It deletes such objects twice, to remove late puts too.
 //! - **Metadata is read on demand**, and a broker's view can be stale. Nothing is deleted because a
 //!   record is absent.
 //! - **A read** returns only batches with valid checksums, and never skips a missing object.
@@ -69,6 +69,7 @@ pub(crate) struct RemoteStorage {
     uploads: Slots,
     copy_rate: Rate,
     fetch_rate: Rate,
+    lingering: deletion::Lingering,
 }
 
 impl RemoteStorage {
@@ -90,6 +91,7 @@ impl RemoteStorage {
             uploads: Slots::default(),
             copy_rate: Rate::default(),
             fetch_rate: Rate::default(),
+            lingering: deletion::Lingering::default(),
         };
         storage.configure(&config.settings);
         Ok(Some(Arc::new(storage)))

@@ -3,6 +3,7 @@
 //! The follower takes the epochs and the producers from a remote segment that the leader confirms.
 //! After an unclean election, only the beginning of the last segments may belong to the leader's log.
 //! Their snapshots are then useless, so the follower starts earlier and copies those batches itself.
+//! It does the same for a segment without a snapshot.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -105,16 +106,14 @@ impl Rebuild {
             let (segment, is_whole) = self.segment_before(start, skips_tiered).await?;
             if is_whole {
                 start = Offset(segment.end_offset.0 + 1);
-                base = Some(segment);
-            } else {
+                base = self.read_state(segment.clone(), log_start).await?;
+            }
+            if base.is_none() {
                 copied.push((segment.clone(), start));
                 (start, skips_tiered) = (segment.start_offset, false);
             }
         }
-        let part = match base {
-            Some(segment) => self.read_state(segment, log_start).await?,
-            None => RemotePart::new(start, start, &[], Vec::new()),
-        };
+        let part = base.unwrap_or_else(|| RemotePart::new(start, start, &[], Vec::new()));
         self.restart(part, start).await?;
         tracing::info!(partition = %self.handle.name, %log_start, local_log_start = %start, "restarted the replica after its remote segments");
         for (segment, end) in copied.into_iter().rev() {
@@ -161,14 +160,20 @@ impl Rebuild {
         Ok(self.ends[&epoch] > Some(offset))
     }
 
-    async fn read_state(&self, segment: Segment, log_start: Offset) -> Result<RemotePart, Error> {
+    /// `None` if the segment was uploaded without its producer snapshot.
+    async fn read_state(
+        &self,
+        segment: Segment,
+        log_start: Offset,
+    ) -> Result<Option<RemotePart>, Error> {
         let end = Offset(segment.end_offset.0 + 1);
         let cursor = Cursor::open(&self.handle, segment, end).await?;
         cursor
             .with_indexes(&self.handle, |indexes| {
-                let has_producers = !indexes.producer_snapshot.is_empty();
-                let producers = if has_producers { indexes.producers()? } else { Vec::new() };
-                Ok(RemotePart::new(log_start, end, &indexes.epochs()?, producers))
+                if indexes.producer_snapshot.is_empty() {
+                    return Ok(None);
+                }
+                Ok(Some(RemotePart::new(log_start, end, &indexes.epochs()?, indexes.producers()?)))
             })
             .await
     }

@@ -1,5 +1,5 @@
 //! The tiered replicas of a core. Their periodic visit starts background tasks where there is work,
-//! so an idle replica has no task and sends no request.
+//! so an idle replica has no task of its own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +7,7 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use kelda_config::tiered::{TieredConfig, TieredTopic};
+use kelda_config::topic::is_retention_paused;
 use kelda_tiered::{SegmentId, TopicIdPartition};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -16,7 +17,7 @@ use super::handle::Handle;
 use super::limits::Backoff;
 use super::read::Reads;
 use super::stats::{Amount, Counters, Stats, TopicStats};
-use super::{expiry, may_write, upload};
+use super::{expiry, may_write, metadata, upload};
 use crate::core::Core;
 use crate::partition::Partition;
 use crate::runtime::clock::monotonic;
@@ -122,21 +123,11 @@ impl Tiered {
             }
         })
     }
-
-    /// Whether a follower has a reason to expect new metadata.
-    fn expects_changes(&self, partition: &Partition) -> bool {
-        let replica = partition.replica.borrow();
-        let log = replica.log();
-        let start = self.measured.get().map(|(start, _)| start);
-        !replica.leads()
-            && (start != Some(log.log_start_offset())
-                || log.is_tiered() && log.full_segments_from(log.remote_end()) > 0)
-    }
 }
 
 /// The periodic visit of a partition. Active partitions get one each second.
 pub(crate) fn visit(core: &Rc<Core>, partition: &Rc<Partition>) {
-    let Some(storage) = &core.shared.remote_storage else { return };
+    let Some(storage) = &core.shared.remote_storage else { return start_locally(core, partition) };
     let term = Term::of(partition);
     let is_relevant = {
         let replica = partition.replica.borrow();
@@ -176,6 +167,22 @@ pub(crate) fn visit(core: &Rc<Core>, partition: &Rc<Partition>) {
     }
 }
 
+/// `kelda log repair` cannot tell whether a topic is tiered, so it may leave a log start below the
+/// first segment. A broker without a store has no such records.
+fn start_locally(core: &Core, partition: &Rc<Partition>) {
+    let mut replica = partition.replica.borrow_mut();
+    let start = replica.log().local_log_start_offset();
+    if replica.log().log_start_offset() < start
+        && core.shared.state.has_recovered()
+        && !partition.topic.tiered.get().is_enabled
+        && !is_retention_paused(core.config(), core.image().configs())
+    {
+        replica.log_mut().advance_log_start(start);
+        replica.announce();
+        core.partitions.mark_dirty(core, partition);
+    }
+}
+
 /// Applies `kelda.remote.upload.max.age.ms`. Followers roll too, so that a new leader has little to
 /// upload again.
 fn roll_for_age(core: &Core, partition: &Rc<Partition>, config: &TieredConfig) {
@@ -196,14 +203,11 @@ fn roll_for_age(core: &Core, partition: &Rc<Partition>, config: &TieredConfig) {
 /// Brings a replica's view up to date, and lets a leader expire segments.
 async fn check(handle: Handle, tiered: Rc<Tiered>) {
     let step = async || {
-        if tiered.expects_changes(&*handle.partition()?) {
-            tiered.synced.set(None);
-        }
         // A topic that was never tiered may have `remote.log.delete.on.disable`.
-        if handle.partition()?.topic.tiered.get().is_enabled
-            || super::metadata::exists(&handle.core)
-        {
+        if handle.partition()?.topic.tiered.get().is_enabled || metadata::exists(&handle.core) {
             tiered.sync_once(&handle).await?;
+            // A leader needs this too: the records of its predecessor can arrive late.
+            metadata::refresh(&handle.core, &handle.storage, &handle.name).await?;
         } else {
             tiered.synced.set(Some(Term::of(&*handle.partition()?)));
             return expiry::forget_remote_part(&handle);
@@ -230,7 +234,8 @@ pub(super) async fn retry<T>(
             Ok(value) => return Some(value),
             Err(Error::Cancelled) => return None,
             // An election, a new topic or retention can make the first attempts fail.
-            Err(Error::Metadata(_) | Error::Leader(_) | Error::NoSegment(_)) if failures < 4 => {}
+            Err(Error::Metadata(_) | Error::Leader(_)) if failures < 4 => {}
+            Err(error) if error.is_missing() && failures < 4 => {}
             Err(error) => report(&handle.core, &handle.name, message, &error),
         }
         failures = failures.saturating_add(1);
@@ -244,8 +249,13 @@ pub(super) fn report(core: &Core, partition: &TopicIdPartition, message: &str, e
     if matches!(error, Error::Metadata(ErrorCode::InvalidReplicationFactor)) {
         return;
     }
+    // A read can outlive its replica, and a stale view can list a segment that has expired.
+    let key = (partition.topic_id, partition.partition);
+    let may_be_deleted = error.is_missing()
+        && (!core.remote_logs.replicas.borrow().contains_key(&key)
+            || metadata::is_stale(core, partition));
     match core.remote_logs.lines.line(monotonic()) {
-        Some(held_back) if error.is_transient() => {
+        Some(held_back) if error.is_transient() || may_be_deleted => {
             tracing::warn!(%partition, %error, held_back, "{message}");
         }
         Some(held_back) => tracing::error!(%partition, %error, held_back, "{message}"),

@@ -35,7 +35,7 @@ impl fmt::Display for TopicIdPartition {
     }
 }
 
-/// The id of one upload attempt. A retry takes a new id.
+/// The id of one upload. Another leader's upload of the same offsets has another id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub Uuid);
 

@@ -21,6 +21,12 @@ pub fn is_system_enabled<'a>(explicit: impl Fn(&str) -> Option<&'a str>) -> bool
     explicit(SYSTEM_ENABLE).and_then(value::boolean).unwrap_or_else(has_url)
 }
 
+/// Whether a topic can have remote segments, given its overrides.
+pub(crate) fn may_have_segments<'a>(overrides: impl Fn(&str) -> Option<&'a str>) -> bool {
+    let is_set = |name| overrides(name).and_then(value::boolean) == Some(true);
+    is_set(TOPIC_ENABLE) || is_set("remote.log.delete.on.disable")
+}
+
 fn flag(configs: &Configs, name: &str) -> bool {
     configs.get(name).and_then(|text| value::boolean(text)).unwrap_or(false)
 }

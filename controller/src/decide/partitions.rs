@@ -224,6 +224,12 @@ fn create_one(
             format!("Topic already has {now} partition(s)."),
         ));
     }
+    if wanted > now && name == "__remote_log_metadata" {
+        return Err(refusal(
+            ErrorCode::InvalidPartitions,
+            "The partition count of __remote_log_metadata cannot change: brokers would no longer find the remote segments.",
+        ));
+    }
     if wanted < now {
         return Err(refusal(
             ErrorCode::InvalidPartitions,

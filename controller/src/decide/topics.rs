@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config_defs::tiered::may_have_segments;
 use crate::records::metadata::{ConfigRecord, MetadataRecord, RemoveTopicRecord, TopicRecord};
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{
@@ -335,7 +336,7 @@ pub(crate) fn delete(
     let keys: Vec<_> = wanted.iter().map(|state| key_of(state).filter(|_| enabled)).collect();
     let duplicates = repeated(keys.iter().flatten());
     let mut told = BTreeSet::new();
-    let mut records = Vec::new();
+    let (mut records, mut tiered) = (Vec::new(), Vec::new());
     let mut response = DeleteTopicsResponse::default();
     for (state, key) in wanted.iter().zip(&keys) {
         let result = if enabled {
@@ -361,6 +362,10 @@ pub(crate) fn delete(
         };
         response.responses.push(match result {
             Ok(topic) => {
+                let overrides = context.image.configs().of_topic(topic.name());
+                if may_have_segments(|name| overrides?.get(name).map(|it| &**it)) {
+                    tiered.push(topic.id());
+                }
                 records.push(MetadataRecord::RemoveTopic(RemoveTopicRecord {
                     topic_id: topic.id().0,
                 }));
@@ -377,6 +382,7 @@ pub(crate) fn delete(
                 .with_error_message(message(&error)),
         });
     }
+    records.extend(crate::history::note_deleted(context.image, &tiered));
     Decision { records, response }
 }
 

@@ -220,6 +220,8 @@ fn delete_records_and_retention_delete_remote_segments() -> Result<()> {
     assert_eq!(node.client.delete_records(TOPIC, 0, 25), (0, 25));
     assert_eq!(node.client.fetch(TOPIC, 0, 24).error_code, OFFSET_OUT_OF_RANGE);
     node.bucket.await_objects(TOPIC, |bases| bases.first() == Some(&20))?;
+    // An interrupted deletion would be repeated, and counted again below.
+    node.await_metric("remotedeletelagsegments", |it| it == 0.0)?;
     node.broker.kill();
     node.start_again();
     expect(&mut node.client, TOPIC, 25..100)?;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use bytes::Bytes;
 use kelda_tiered::record::{TOPIC, partition_for};
@@ -22,6 +23,7 @@ use self::topic::Fetched;
 use super::error::Error;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
+use crate::runtime::clock::monotonic;
 
 /// A snapshot is written after this many records, or after a quarter of its size if that is more.
 const SNAPSHOT_RECORDS_MIN: usize = 1_000;
@@ -50,6 +52,8 @@ pub(super) struct Shard {
     rounds: AtomicU64,
     reader: tokio::sync::Mutex<Reader>,
     is_saving: AtomicBool,
+    /// When the last read ended, if it succeeded.
+    synced_at: Mutex<Option<Instant>>,
 }
 
 /// Where the next read continues.
@@ -83,8 +87,9 @@ impl Metadata {
         if let Some(shard) = shards.get(&index).filter(|shard| shard.topic_id == topic_id) {
             return Arc::clone(shard);
         }
-        let (catalogs, is_loaded, rounds, reader, is_saving) = Default::default();
-        let shard = Shard { topic_id, index, catalogs, is_loaded, rounds, reader, is_saving };
+        let (catalogs, is_loaded, rounds, reader, is_saving, synced_at) = Default::default();
+        let shard =
+            Shard { topic_id, index, catalogs, is_loaded, rounds, reader, is_saving, synced_at };
         let shard = Arc::new(shard);
         shards.insert(index, Arc::clone(&shard));
         shard
@@ -138,6 +143,28 @@ pub(super) async fn sync(
     storage.metadata.existing_shard(core, storage, name).await?.sync(core).await
 }
 
+/// As [`sync`], unless the records were read within half of the task interval. The requests of
+/// periodic checks therefore do not grow with the number of replicas.
+pub(super) async fn refresh(
+    core: &Rc<Core>,
+    storage: &RemoteStorage,
+    name: &TopicIdPartition,
+) -> Result<(), Error> {
+    let shard = storage.metadata.existing_shard(core, storage, name).await?;
+    let synced_at = *lock(&shard.synced_at);
+    let age = synced_at.map(|it| monotonic().saturating_duration_since(it));
+    if age.is_some_and(|age| age < storage.config().task_interval / 2) {
+        return Ok(());
+    }
+    shard.sync(core).await
+}
+
+/// Whether the last read of a partition's records failed.
+pub(super) fn is_stale(core: &Core, name: &TopicIdPartition) -> bool {
+    let shard = core.shared.remote_storage.as_ref().and_then(|it| it.metadata.shard_of(core, name));
+    shard.is_some_and(|shard| lock(&shard.synced_at).is_none())
+}
+
 /// Commits records about a partition, and reads them back. After an error they may be committed.
 pub(super) async fn append(
     core: &Rc<Core>,
@@ -170,6 +197,7 @@ impl Shard {
         let round = self.rounds.fetch_add(1, Ordering::SeqCst) + 1;
         let result = self.read(core, &mut reader).await;
         reader.last_round = Some((round, result));
+        *lock(&self.synced_at) = result.is_ok().then(monotonic);
         self.save_if_due(core, &mut reader);
         result.map_err(Error::Metadata)
     }

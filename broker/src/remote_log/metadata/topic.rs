@@ -82,6 +82,8 @@ pub(super) async fn create(
         ("retention.bytes", "-1".to_owned()),
         ("min.insync.replicas", min_isr.min(replicas).to_string()),
         ("remote.storage.enable", "false".to_owned()),
+        // Replicas delete their segments because of these records.
+        ("unclean.leader.election.enable", "false".to_owned()),
     ];
     auto_create::create_with(core, TOPIC, (config.metadata_partitions, replicas), &configs).await
 }
