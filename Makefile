@@ -100,15 +100,19 @@ bench:
 
 # Power losses at random moments of random loads, random lives of a compacted log, random histories of transactions, replicas and
 # quorums under faults: every seed is a run of its own, and always the same one.
-sim: sim-brokers
+sim: sim-brokers sim-tiered
 	KELDA_SEEDS=$(SEEDS) $(CARGO) test --release --locked -p storage -- power_loss journal_crash compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p broker --lib -- transactions_are_atomic replica::sim
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --release --locked -p controller --lib -- quorums_agree controllers_fail_over
 
 # Three whole nodes under compound faults: docs/simulation.md.
-.PHONY: sim-brokers sim-mutations
+.PHONY: sim-brokers sim-tiered sim-mutations
 sim-brokers:
 	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --profile sim --locked -p broker --lib -- brokers_keep --nocapture
+
+# The same nodes with tiered storage and a faulty object store.
+sim-tiered:
+	KELDA_SEEDS=0-$(SEEDS) $(CARGO) test --profile sim --locked -p broker --lib -- both_tiers_keep --nocapture
 
 # Disables each safeguard in turn, and fails unless the simulation finds the resulting fault.
 sim-mutations:

@@ -18,8 +18,9 @@ use super::cluster::Cluster;
 use super::damage::METADATA_DIRECTORY;
 use super::model::Fetched;
 use super::node::Node;
+use super::os::bucket::BUCKET;
 use super::os::process::Process;
-use super::workload::{CHURN, Workload};
+use super::workload::{CHURN, UNCLEAN, Workload};
 use crate::log_dirs::Directory;
 use crate::server::ServerError;
 
@@ -46,10 +47,15 @@ pub(super) async fn within(
 /// An injected fault must explain each error and each damage report that a node logs.
 pub(super) fn log_line(process: &Process, level: Level, line: &str) {
     let (exposure, was_damaged) = (&process.exposure, process.machine.was_damaged.get());
-    let is_explained = if process.machine.conditions.may_refuse.is_held() {
+    let is_explained = if process.machine.conditions.may_refuse.is_held()
+        || BUCKET.with_borrow(|bucket| bucket.explains(line))
+    {
         true
     } else if line.starts_with("rejected invalid batch from the leader") {
         // The damage is on the leader.
+        true
+    } else if line.starts_with("truncating below the high watermark") && line.contains(UNCLEAN) {
+        // Only this topic has unclean elections without a loss of disks.
         true
     } else if line.contains("damaged") || line.contains("corrupt") {
         was_damaged

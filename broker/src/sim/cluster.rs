@@ -21,6 +21,7 @@ const SETTINGS: &[&str] = &[
     "kelda.admin.listener=",
     "kelda.cluster.id=MkU3OEVBNTcwNTJENDM2Qg",
     "kelda.scrub.interval.ms=5000",
+    "kelda.backup.interval.ms=0",
     "kelda.pool.threads=3",
     "auto.create.topics.enable=false",
     "group.initial.rebalance.delay.ms=0",
@@ -45,6 +46,13 @@ const SNAPSHOT_SETTINGS: &[&str] = &[
     "metadata.max.retention.bytes=4096",
 ];
 
+/// The URL only enables tiered storage: nodes get the simulated bucket.
+const TIERED_SETTINGS: &[&str] = &[
+    "kelda.remote.storage.url=file:///bucket",
+    "remote.log.manager.task.interval.ms=900",
+    "rlmm.config.remote.log.metadata.topic.num.partitions=1",
+];
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Durability {
     Fsync,
@@ -55,12 +63,21 @@ pub(super) struct Cluster {
     pub nodes: [Rc<Node>; 3],
     pub durability: Durability,
     pub takes_snapshots: bool,
+    pub is_tiered: bool,
     pub metadata: MetadataModel,
     settings: Vec<String>,
 }
 
 impl Cluster {
     pub(super) fn start(durability: Durability) -> Rc<Self> {
+        Self::start_with(durability, false)
+    }
+
+    pub(super) fn start_tiered(durability: Durability) -> Rc<Self> {
+        Self::start_with(durability, true)
+    }
+
+    fn start_with(durability: Durability, is_tiered: bool) -> Rc<Self> {
         let takes_snapshots = random::one_in(2);
         let voters = [1, 2, 3].map(|id| format!("{id}@{}", address(id, CONTROLLER_PORT)));
         let mode = if durability == Durability::Fsync { "fsync" } else { "page-cache" };
@@ -75,11 +92,17 @@ impl Cluster {
                 random::pick(&[1000, 5000, 5000])
             ),
         ];
+        if is_tiered {
+            settings.extend(TIERED_SETTINGS.iter().map(ToString::to_string));
+            settings
+                .push(format!("follower.fetch.last.tiered.offset.enable={}", random::one_in(2)));
+        }
         tracing::info!(?settings, takes_snapshots, "SIM cluster");
         let fixed = SETTINGS.iter().chain(SNAPSHOT_SETTINGS.iter().filter(|_| takes_snapshots));
         settings.extend(fixed.map(ToString::to_string));
         let (nodes, metadata) = ([1, 2, 3].map(Node::new), MetadataModel::default());
-        let cluster = Rc::new(Self { nodes, durability, takes_snapshots, metadata, settings });
+        let cluster =
+            Rc::new(Self { nodes, durability, takes_snapshots, is_tiered, metadata, settings });
         for node in &cluster.nodes {
             spawn_local(Rc::clone(node).supervise(Rc::clone(&cluster)));
         }
@@ -102,7 +125,7 @@ impl Cluster {
             format!("advertised.listeners=PLAINTEXT://{broker}"),
             format!("log.dirs={}", log_dirs.join(",")),
             format!("kelda.direct.io.min.bytes={}", random::pick(&[0, 1, 200])),
-            format!("kelda.cores={}", random::within(1..5)),
+            format!("kelda.cores={}", random::within(if self.is_tiered { 1..3 } else { 1..5 })),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
         let settings = Settings::load(None, [], &settings).expect("known settings");

@@ -3,15 +3,17 @@
 //! ```text
 //! runner     one child process for each seed
 //! scenario   rounds of faults (faults, damage), each followed by checks
+//! tiered     the scenario with tiered storage; coverage counts its cases
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
-//! os         threads, sockets, disks, clocks and randomness behind crate::runtime::host
+//! os         threads, sockets, disks, clocks, randomness and a bucket behind crate::runtime::host
 //! ```
 
 mod checks;
 mod client;
 mod cluster;
+mod coverage;
 mod damage;
 mod faults;
 mod model;
@@ -22,6 +24,7 @@ mod random;
 mod runner;
 mod scenario;
 mod tests;
+mod tiered;
 mod trace;
 pub(crate) mod transactions;
 mod workload;

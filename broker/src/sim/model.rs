@@ -15,7 +15,7 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicI
 
 use super::client::{Outcome, ensure};
 use super::os::machine::Condition;
-use super::workload::{BULK, CHURN, COMPACTED};
+use super::workload::{BULK, CHURN, COMPACTED, TIERED_SEGMENT_BYTES};
 use super::{checks, random};
 
 /// The committed metadata, as published by any node.
@@ -130,7 +130,17 @@ pub(super) struct Fetched {
     pub high_watermark: i64,
 }
 
+/// The total retention of a tiered topic.
+#[derive(Clone, Copy)]
+pub(super) enum Retention {
+    Ms(i64),
+    Bytes(usize),
+}
+
 struct SentRecord {
+    timestamp: i64,
+    /// Its share of its batch.
+    bytes: usize,
     key: u8,
     value: Option<Vec<u8>>,
     /// A repair reported its loss.
@@ -169,6 +179,7 @@ pub(super) struct LogModel {
     pub deleted_below: Cell<i64>,
     /// The highest offset of any DeleteRecords request.
     pub kept_from: Cell<i64>,
+    pub retention: Cell<Option<Retention>>,
     sent: RefCell<Vec<SentRecord>>,
     /// The numbers of acknowledged or fetched records, by offset.
     committed: RefCell<BTreeMap<i64, usize>>,
@@ -182,9 +193,19 @@ impl fmt::Display for LogModel {
 
 impl LogModel {
     pub(super) fn new(topic: &TopicImage, index: PartitionIndex, is_compacted: bool) -> Self {
-        let (deleted_below, kept_from, sent, committed) = Default::default();
+        let (deleted_below, kept_from, retention, sent, committed) = Default::default();
         let (topic, topic_id) = (Arc::clone(topic.name()), topic.id());
-        Self { topic, topic_id, index, is_compacted, deleted_below, kept_from, sent, committed }
+        Self {
+            topic,
+            topic_id,
+            index,
+            is_compacted,
+            deleted_below,
+            kept_from,
+            retention,
+            sent,
+            committed,
+        }
     }
 
     pub(super) fn committed_count(&self) -> usize {
@@ -228,6 +249,33 @@ impl LogModel {
         }
     }
 
+    /// The offsets and numbers of the records that neither DeleteRecords nor retention may delete.
+    pub(super) fn kept_records(&self, offsets: std::ops::Range<i64>) -> Vec<(i64, usize)> {
+        let (sent, committed) = (self.sent.borrow(), self.committed.borrow());
+        let may_expire = |number: usize| match self.retention.get() {
+            Some(Retention::Ms(ms)) => wall_clock().0 - sent[number].timestamp >= ms,
+            // Brokers estimate the size of a segment that overlaps another.
+            Some(Retention::Bytes(bytes)) => {
+                sent[number + 1..].iter().map(|it| it.bytes).sum::<usize>() + TIERED_SEGMENT_BYTES
+                    >= bytes
+            }
+            None => false,
+        };
+        let records = committed.range(offsets).map(|(offset, number)| (*offset, *number));
+        records.filter(|(at, number)| *at >= self.kept_from.get() && !may_expire(*number)).collect()
+    }
+
+    /// Whether retention must still move a log start of `start`, if no more records arrive.
+    pub(super) fn is_overdue(&self, start: i64) -> bool {
+        let (sent, committed) = (self.sent.borrow(), self.committed.borrow());
+        let size: usize = committed.range(start..).map(|(_, number)| sent[*number].bytes).sum();
+        match self.retention.get() {
+            Some(Retention::Ms(_)) => size > 0,
+            Some(Retention::Bytes(bytes)) => size > bytes + 2 * TIERED_SEGMENT_BYTES,
+            None => false,
+        }
+    }
+
     pub(super) fn last_offset(&self) -> Option<i64> {
         self.committed.borrow().last_key_value().map(|(offset, _)| *offset)
     }
@@ -263,6 +311,8 @@ impl LogModel {
             };
             builder.push(record).expect("a small record");
             sent.push(SentRecord {
+                timestamp: wall_clock().0,
+                bytes: 0,
                 key,
                 value,
                 is_given_up: false,
@@ -270,7 +320,11 @@ impl LogModel {
             });
             producer.base_sequence += 1;
         }
-        Batch { bytes: builder.build().expect("a batch"), numbers }
+        let bytes = builder.build().expect("a batch");
+        sent[numbers.clone()]
+            .iter_mut()
+            .for_each(|it| it.bytes = bytes.len().div_ceil(numbers.len()));
+        Batch { bytes, numbers }
     }
 
     pub(super) fn acknowledged(&self, batch: &Batch, base_offset: i64) {

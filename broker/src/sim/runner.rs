@@ -14,7 +14,7 @@ use storage::mutation::{Protection, Safeguard};
 
 use super::operator::Procedure;
 use super::os::{interpose, process};
-use super::trace;
+use super::{coverage, trace};
 
 const CHILD_SEED: &str = "KELDA_SIM_CHILD_SEED";
 const DISABLE: &str = "KELDA_SIM_DISABLE";
@@ -22,7 +22,7 @@ const DISABLE: &str = "KELDA_SIM_DISABLE";
 const CHILD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A switch of [`storage::mutation`].
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutation {
     Safeguard(Safeguard),
     Protection(Protection),
@@ -46,7 +46,7 @@ impl Mutation {
     }
 }
 
-pub(super) const MUTATIONS: [Mutation; 14] = [
+pub(super) const MUTATIONS: [Mutation; 15] = [
     Mutation::Safeguard(Safeguard::TopicIdentity),
     Mutation::Safeguard(Safeguard::CrashElection),
     Mutation::Safeguard(Safeguard::EmptyVoter),
@@ -61,6 +61,7 @@ pub(super) const MUTATIONS: [Mutation; 14] = [
     Mutation::Protection(Protection::CompactionAgreement),
     Mutation::Protection(Protection::ClockAgreement),
     Mutation::Protection(Protection::QuorumIdentity),
+    Mutation::Protection(Protection::UploadBeforeDeletion),
 ];
 
 /// The choices that an environment variable names, with commas between them, or `all`.
@@ -105,17 +106,22 @@ impl Runner {
         }
     }
 
-    /// Runs seeds on `KELDA_SIM_JOBS` CPUs, prints a line for each, and returns those that failed.
-    pub(super) fn run_all(&self, seeds: Range<u64>) -> Vec<u64> {
+    /// Runs seeds on `KELDA_SIM_JOBS` CPUs, and prints a line for each. Fails unless all pass.
+    /// Returns their summaries.
+    pub(super) fn run_all(&self, seeds: Range<u64>) -> Vec<String> {
         let jobs = match env::var("KELDA_SIM_JOBS") {
             Ok(jobs) => jobs.parse().expect("KELDA_SIM_JOBS is a number"),
             Err(_) => std::thread::available_parallelism().map_or(1, usize::from),
         };
         let (seeds, (failures, failed)) = (Mutex::new(seeds), mpsc::channel());
+        let (passes, passed) = mpsc::channel();
         let work = || {
             for seed in std::iter::from_fn(|| seeds.lock().expect("no panic").next()) {
                 match self.run(seed, None) {
-                    Ok(summary) => println!("seed {seed} passed {summary}"),
+                    Ok(summary) => {
+                        println!("seed {seed} passed {summary}");
+                        passes.send(summary).expect("a receiver");
+                    }
                     Err(violation) => {
                         println!("seed {seed} FAILED {violation}");
                         failures.send(seed).expect("a receiver");
@@ -124,7 +130,9 @@ impl Runner {
             }
         };
         std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
-        failed.try_iter().collect()
+        let failed: Vec<_> = failed.try_iter().collect();
+        assert!(failed.is_empty(), "docs/simulation.md shows how to replay the seeds {failed:?}");
+        passed.try_iter().collect()
     }
 }
 
@@ -139,7 +147,9 @@ fn run_child<F: Future<Output = usize> + 'static>(seed: u64, scenario: fn() -> F
     let simulate = move || {
         let _running = running;
         selection(DISABLE, &MUTATIONS).into_iter().flatten().for_each(Mutation::apply);
-        process::simulate(seed, async move { report(0, &format!("{} records", scenario().await)) });
+        process::simulate(seed, async move {
+            report(0, &format!("{} records{}", scenario().await, coverage::summary()))
+        });
     };
     std::thread::Builder::new().stack_size(16 << 20).spawn(simulate).expect("a thread");
     let _ = ended.recv_timeout(CHILD_TIMEOUT);

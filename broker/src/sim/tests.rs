@@ -3,18 +3,39 @@
 use kelda_coordinator::group::testkit::seeds;
 
 use super::cluster::Durability;
+use super::coverage::Case;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
+use super::tiered::faulty_store;
 
 #[test]
 fn brokers_keep_what_they_acknowledged() {
-    let failed = Runner::new(random_faults).run_all(seeds(0..20));
-    assert!(failed.is_empty(), "docs/simulation.md shows how to replay the seeds {failed:?}");
+    Runner::new(random_faults).run_all(seeds(0..20));
+}
+
+#[test]
+fn both_tiers_keep_what_was_acknowledged() {
+    let summaries = Runner::new(faulty_store).run_all(seeds(0..12));
+    for case in Case::ALL {
+        let counts: Vec<_> = summaries.iter().filter_map(|it| case.in_summary(it)).collect();
+        println!("{case:?}: {} times in {} seeds", counts.iter().sum::<u64>(), counts.len());
+        // A few seeds can miss a rare case.
+        let is_due = summaries.len() >= if case == Case::RemoteFetch { 10 } else { 500 };
+        assert!(!is_due || !counts.is_empty(), "no seed reached {case:?}");
+    }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    let runner = Runner::new(random_faults);
+    assert_deterministic(&Runner::new(random_faults));
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace_with_a_store() {
+    assert_deterministic(&Runner::new(faulty_store));
+}
+
+fn assert_deterministic(runner: &Runner) {
     let mut previous = None;
     for seed in seeds(0..3) {
         let result = runner.run(seed, None);
@@ -57,6 +78,7 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
             ("ClockBack", "does not time out"),
         ],
         QuorumIdentity => &[("LateDisks", "spliced")],
+        UploadBeforeDeletion => return violation.contains("is in neither tier"),
         _ => panic!("{protection:?} has no symptom"),
     };
     symptoms.iter().any(|(procedure, symptom)| {
@@ -92,8 +114,24 @@ fn a_disabled_safeguard_is_detected() {
         }
     });
     let all = super::runner::MUTATIONS;
-    let mut undetected =
+    let mut selected =
         super::runner::selection("KELDA_SIM_MUTATIONS", &all).unwrap_or_else(|| vec![all[0]]);
+    selected.retain(|mutation| *mutation != EARLY_DELETION);
+    assert_detected(&runner, selected);
+}
+
+#[cfg(debug_assertions)]
+const EARLY_DELETION: super::runner::Mutation =
+    super::runner::Mutation::Protection(storage::mutation::Protection::UploadBeforeDeletion);
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_disabled_safeguard_of_local_retention_is_detected() {
+    assert_detected(&Runner::new(faulty_store), vec![EARLY_DELETION]);
+}
+
+#[cfg(debug_assertions)]
+fn assert_detected(runner: &Runner, mut undetected: Vec<super::runner::Mutation>) {
     undetected.retain(|&safeguard| {
         let found = seeds(0..2000).find_map(|seed| {
             let violation = runner.run(seed, Some(safeguard)).err()?;

@@ -1,6 +1,7 @@
 //! The test build's [`crate::runtime::host`]. Each item is simulated on the simulation's thread, and
 //! delegates to [`crate::runtime::host::system`] in all other tests.
 
+pub(super) mod bucket;
 mod disk;
 pub(super) mod interpose;
 pub(super) mod machine;
@@ -11,10 +12,10 @@ mod threads;
 
 use std::io;
 
+pub(crate) use self::bucket::object_store;
 pub(crate) use self::disk::*;
 pub(crate) use self::socket::*;
 pub(crate) use self::threads::*;
-pub(crate) use crate::runtime::host::system::object_store;
 
 /// A run must not depend on the memory of the machine.
 pub(crate) fn memory_bytes() -> usize {

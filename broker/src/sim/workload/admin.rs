@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 
-use super::{Actor, COMPACTED, PLAIN, Workload};
+use super::{Actor, COMPACTED, PLAIN, RETAINED, TRANSACTIONAL, Workload};
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check, ensure};
 use crate::sim::model::LogModel;
 use crate::sim::random;
@@ -32,12 +32,19 @@ impl Actor for Admin {
         }
         match random::within(0..3) {
             0 => {
-                let log = random::pick(&workload.logs_of(&[PLAIN]));
+                let log = random::pick(&workload.logs_of(&[PLAIN, RETAINED]));
+                if log.retention.get().is_some() {
+                    return Ok(());
+                }
                 delete_records(client, &log).await
             }
             1 => move_to_log_dir(workload, client).await,
             _ => {
-                let log = random::pick(&workload.logs_of(&[PLAIN, COMPACTED]));
+                let topics: &[_] = match workload.cluster.is_tiered {
+                    true => &[PLAIN, RETAINED, TRANSACTIONAL],
+                    false => &[PLAIN, COMPACTED],
+                };
+                let log = random::pick(&workload.logs_of(topics));
                 let mut replicas = [1, 2, 3];
                 replicas.rotate_left(random::pick(&[0, 1, 2]));
                 reassign(client, &log, &replicas[..2]).await?;
@@ -48,7 +55,7 @@ impl Actor for Admin {
     }
 }
 
-async fn delete_records(client: &mut Client, log: &LogModel) -> Outcome {
+pub(in crate::sim) async fn delete_records(client: &mut Client, log: &LogModel) -> Outcome {
     let leader = client.leader(log).await?;
     // The batches that the producer may still retry stay, so that brokers can detect duplicates.
     let offset = log.last_offset().unwrap_or(0) - random::within(12..30).cast_signed();

@@ -16,6 +16,7 @@ use protocol_compat::ids::BrokerId;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
+pub(super) use self::admin::delete_records;
 use super::checks::eventually;
 use super::client::{Client, Outcome, ensure};
 use super::cluster::{Cluster, MIN_ISR};
@@ -28,6 +29,11 @@ pub(super) const COMPACTED: &str = "compacted";
 pub(super) const TRANSACTIONAL: &str = "txn";
 /// Deleted and created again throughout the run.
 pub(super) const CHURN: &str = "churn";
+/// A tiered topic with a short total retention.
+pub(super) const RETAINED: &str = "retained";
+/// A tiered topic with two replicas, of which one suffices to commit.
+pub(super) const UNCLEAN: &str = "unclean";
+pub(super) const TIERED_SEGMENT_BYTES: usize = 600;
 
 /// Larger than all other topics together.
 pub(super) const BULK: &str = "bulk";
@@ -94,18 +100,29 @@ impl Workload {
             issued,
         });
         let mut client = Client::new(cluster);
-        for (name, partitions) in [(PLAIN, 2), (COMPACTED, 1), (TRANSACTIONAL, 2)] {
+        let topics: &[_] = match cluster.is_tiered {
+            true if random::one_in(2) => &[(PLAIN, 1), (TRANSACTIONAL, 1)],
+            true => &[(RETAINED, 1), (TRANSACTIONAL, 1)],
+            false => &[(PLAIN, 2), (COMPACTED, 1), (TRANSACTIONAL, 2)],
+        };
+        for &(name, partitions) in topics {
             let create = async || topics::create(&workload, &mut client, name, partitions).await;
             eventually("a topic is not created", create).await;
         }
-        for log in workload.logs_of(&[PLAIN, COMPACTED]) {
+        for log in workload.logs_of(&[PLAIN, COMPACTED, RETAINED]) {
             workload.spawn(records::Producer::new(log));
         }
         workload.spawn(records::Reader);
-        workload.spawn(sessions::SessionReader::default());
+        if !cluster.is_tiered {
+            workload.spawn(sessions::SessionReader::default());
+        }
         workload.spawn(transactions::TransactionalProducer::default());
-        workload.spawn(groups::Member::default());
-        workload.spawn(topics::Churn);
+        if !cluster.is_tiered {
+            workload.spawn(groups::Member::default());
+        }
+        if !cluster.is_tiered || random::one_in(2) {
+            workload.spawn(topics::Churn);
+        }
         workload.spawn(admin::Admin);
         workload
     }
@@ -139,8 +156,13 @@ impl Workload {
     pub(super) async fn create_bulk_topic(&self) -> Rc<LogModel> {
         let log = self.create_private_topic(BULK).await;
         self.produce(&log, BULK_RECORDS).await;
-        self.logs.borrow_mut().push(Rc::clone(&log));
+        self.share(Rc::clone(&log));
         log
+    }
+
+    /// Lets the reader and the checks see a private topic.
+    pub(super) fn share(&self, log: Rc<LogModel>) {
+        self.logs.borrow_mut().push(log);
     }
 
     /// Creates a topic with one partition, which no other client uses.

@@ -13,6 +13,7 @@ use super::{Actor, Workload};
 use crate::sim::client::{Client, Outcome, Rejected, TIMEOUT_MS, check};
 use crate::sim::model::{Batch, LogModel};
 use crate::sim::random;
+use crate::sim::tiered::checks::{count_remote_fetch, is_remote};
 
 /// The first version with topic ids.
 pub(super) const PRODUCE_VERSION: i16 = 13;
@@ -59,6 +60,11 @@ impl Actor for Producer {
                 none.insert(stamp(response.producer_id.0, response.producer_epoch))
             }
         };
+        // A broker cannot detect the retry of a batch that has expired.
+        if self.log.retention.get().is_some() && !self.unacknowledged.is_empty() {
+            self.unacknowledged.clear();
+            (stamp.epoch.0, stamp.base_sequence) = (stamp.epoch.0 + 1, 0);
+        }
         let leader = match self.leader.take() {
             Some(leader) => leader,
             None => client.leader(&self.log).await?,
@@ -111,12 +117,15 @@ impl Actor for Reader {
         let (deleted_below, last) = (log.deleted_below.get(), log.last_offset().unwrap_or(0));
         let back = random::within(0..random::pick(&[8, last.cast_unsigned() + 1]));
         let offset = (last - back.cast_signed()).max(log.kept_from.get());
+        let is_remote = is_remote(workload.cluster.node(leader), &log, offset);
         let fetched =
             client.fetch(leader, (log.topic_id, log.index), partition.leader_epoch, offset);
         let fetched = fetched.await.inspect_err(|error| {
             let is_missing = error.downcast_ref() == Some(&Rejected(ErrorCode::OffsetOutOfRange));
+            let has_expired =
+                log.retention.get().is_some() && log.kept_records(0..offset + 1).is_empty();
             assert!(
-                !is_missing || offset < log.kept_from.get(),
+                !is_missing || has_expired || offset < log.kept_from.get(),
                 "a committed record is lost: {log} on node {leader} lacks offset {offset}"
             );
         })?;
@@ -126,6 +135,9 @@ impl Actor for Reader {
             fetched.log_start
         );
         log.check_fetch(leader, offset, &fetched);
+        if is_remote {
+            count_remote_fetch(&fetched);
+        }
         Ok(())
     }
 }

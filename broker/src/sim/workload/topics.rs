@@ -10,9 +10,12 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
 
 use super::records::Producer;
-use super::{Actor, BULK, CHURN, COMPACTED, EXPIRING, EXPIRING_RETENTION, TRANSACTIONAL, Workload};
+use super::{
+    Actor, BULK, CHURN, COMPACTED, EXPIRING, EXPIRING_RETENTION, RETAINED, TIERED_SEGMENT_BYTES,
+    TRANSACTIONAL, UNCLEAN, Workload,
+};
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
-use crate::sim::model::LogModel;
+use crate::sim::model::{LogModel, Retention};
 use crate::sim::random;
 
 /// Creates a topic and adds it to the model.
@@ -42,14 +45,20 @@ pub(super) async fn create(
             },
         ),
     ];
-    let configs = configs.map(|(name, value)| {
+    let mut configs = configs.map(|(name, value)| (name, value.to_owned())).to_vec();
+    let retention =
+        (name == RETAINED).then(|| random::pick(&[Retention::Ms(3000), Retention::Bytes(2500)]));
+    if workload.cluster.is_tiered {
+        configs = tiered_configs(name, retention);
+    }
+    let configs = configs.iter().map(|(name, value)| {
         CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
     });
     let topic = CreatableTopic::default()
         .with_name(TopicName(text(name)))
         .with_num_partitions(partitions)
-        .with_replication_factor(3)
-        .with_configs(configs.to_vec());
+        .with_replication_factor(if name == UNCLEAN { 2 } else { 3 })
+        .with_configs(configs.collect());
     let request =
         CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS);
     let response = client.call_any(7, &request).await?;
@@ -61,8 +70,29 @@ pub(super) async fn create(
     let image = metadata.image();
     let topic = image.topics().by_id(id).unwrap_or_else(|| panic!("topic {id} is lost"));
     let logs = topic.partitions().map(|(index, _)| LogModel::new(topic, index, is_compacted));
+    let logs = logs.inspect(|log| log.retention.set(retention));
     workload.logs.borrow_mut().extend(logs.map(Rc::new));
     Ok(())
+}
+
+fn tiered_configs(name: &str, retention: Option<Retention>) -> Vec<(&'static str, String)> {
+    let (local, limit) = random::pick(&[
+        ("local.retention.ms", 300),
+        ("local.retention.ms", 1500),
+        ("local.retention.bytes", 1),
+        ("local.retention.bytes", 1000),
+    ]);
+    let mut configs = vec![
+        ("remote.storage.enable", true.to_string()),
+        ("internal.segment.bytes", TIERED_SEGMENT_BYTES.to_string()),
+        (local, limit.to_string()),
+    ];
+    configs.extend(retention.map(|retention| match retention {
+        Retention::Ms(ms) => ("retention.ms", ms.to_string()),
+        Retention::Bytes(bytes) => ("retention.bytes", bytes.to_string()),
+    }));
+    configs.extend((name == UNCLEAN).then(|| ("min.insync.replicas", 1.to_string())));
+    configs
 }
 
 pub(super) async fn delete(workload: &Workload, name: &str) -> Outcome {
@@ -98,6 +128,11 @@ impl Actor for Churn {
         workload.logs.borrow_mut().retain(|log| is_kept(log));
         created?;
         random::pause(0..200).await;
-        Producer::new(random::pick(&workload.logs_of(&[CHURN]))).step(workload, client).await
+        let mut producer = Producer::new(random::pick(&workload.logs_of(&[CHURN])));
+        // Only a full segment is uploaded.
+        for _ in 0..if workload.cluster.is_tiered { 3 } else { 1 } {
+            producer.step(workload, client).await?;
+        }
+        Ok(())
     }
 }
