@@ -91,6 +91,8 @@ pub struct Snapshot {
     bytes: Bytes,
     /// The object that is known to have these bytes.
     stored: Option<Object>,
+    /// The key of a later snapshot that the store had instead.
+    later: Option<String>,
 }
 
 impl Snapshot {
@@ -113,20 +115,18 @@ impl Snapshot {
             records: records.map(|record| record.encode(version).into()).collect(),
         };
         let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
-        Self { name, bytes: format::encode(&backup), stored: None }
+        Self { name, bytes: format::encode(&backup), stored: None, later: None }
     }
 
     /// Uploads the snapshot unless the store has the same or a later one. `last` is the snapshot that
     /// this broker saved before.
     ///
     /// # Errors
-    /// A request failed.
+    /// A request failed, or the metadata has still not reached the snapshot that `last` found.
     pub async fn save(&mut self, store: &Store, last: Option<Self>) -> Result<(), Error> {
         let (key, objects) = (format::key(store, &self.name), list(store).await?);
         if let Some(newest) = objects.last() {
-            if newest.key > key {
-                return Ok(());
-            }
+            let was_later = last.as_ref().is_some_and(|it| it.later.as_ref() == Some(&newest.key));
             let known = last.filter(|last| last.stored.as_ref() == Some(newest));
             let content = match known {
                 Some(last) => last.bytes,
@@ -136,11 +136,33 @@ impl Snapshot {
                 self.stored = Some(newest.clone());
                 return Ok(());
             }
+            if newest.key > key {
+                self.later = Some(newest.key.clone());
+                // The offsets of equal images differ between brokers, so the key proves nothing.
+                if was_later && topics(&content).is_some_and(|it| Some(it) != topics(&self.bytes)) {
+                    return Err(Error::Failed(format!(
+                        "object {} is ahead of this broker's metadata: if the log directories are \
+                         from a backup, see `kelda log mark-restored` in docs/backup.md",
+                        newest.key
+                    )));
+                }
+                return Ok(());
+            }
         }
         store.put(&key, self.bytes.clone(), PutMode::Overwrite).await?;
         let older = objects.iter().rev().map(|it| &it.key).filter(|it| **it < key);
         Ok(store.delete(&Vec::from_iter(older.skip(KEPT - 1))).await?)
     }
+}
+
+/// The topic and partition records of an intact object. They depend on no broker's settings.
+fn topics(object: &[u8]) -> Option<Vec<Bytes>> {
+    let mut records = format::decode::<Backup>("", object).ok()?.records;
+    records.retain(|it| {
+        let record = MetadataRecord::decode(it);
+        matches!(record, Ok(MetadataRecord::Topic(_) | MetadataRecord::Partition(_)))
+    });
+    Some(records)
 }
 
 async fn list(store: &Store) -> Result<Vec<Object>, Error> {

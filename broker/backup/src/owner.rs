@@ -18,8 +18,6 @@ use crate::{Error, format, metadata};
 
 /// The longest lease that a broker may take.
 pub const LEASE_MAX: Duration = Duration::from_secs(60);
-/// A lease of this age has expired even if the clocks of the store and of this host disagree.
-const EXPIRED_MS: i64 = 3_600_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 structures! {
@@ -56,6 +54,12 @@ pub(crate) async fn generations(store: &Store) -> Result<Vec<i32>, Error> {
     Ok(objects.iter().filter_map(|it| it.key.rsplit('/').next()?.parse().ok()).collect())
 }
 
+/// Whether the prefix has no object outside the backup's directory.
+async fn is_empty(store: &Store) -> Result<bool, Error> {
+    let (page, own) = (store.list_page(store.prefix(), None).await?, format::key(store, ""));
+    Ok(page.next.is_none() && page.objects.iter().all(|it| it.key.starts_with(&own)))
+}
+
 /// This cluster's ownership of its prefix.
 #[derive(Clone, Debug)]
 pub struct Owner(pub(crate) Claim);
@@ -63,12 +67,16 @@ pub struct Owner(pub(crate) Claim);
 impl Owner {
     /// Claims an unused prefix, or confirms an earlier claim. `None` until the cluster has a token.
     ///
+    /// A cluster that `has_remote_records` claims no empty prefix: its uploads would go to another
+    /// place than its other segments, and all replicas would then delete their copies.
+    ///
     /// # Errors
     /// [`Error::Foreign`], or the owner object cannot be read or written.
     pub async fn claim(
         store: &Store,
         cluster_id: &str,
         image: &MetadataImage,
+        has_remote_records: impl Future<Output = bool>,
     ) -> Result<Option<Self>, Error> {
         let Some(token) = tokens(image).next() else { return Ok(None) };
         let check = |claim: Claim| {
@@ -82,6 +90,12 @@ impl Owner {
                 // The loss of the owner object must not let a new cluster replace the backup.
                 let claim = match metadata::newest(store, &mut Vec::new()).await? {
                     Some((_, backup)) => check(backup.owner)?,
+                    None if is_empty(store).await? && has_remote_records.await => {
+                        return Err(Error::failed(
+                            "the prefix is empty although the cluster has tiered records: check \
+                             the store's settings and its mount, or see docs/backup.md",
+                        ));
+                    }
                     None => Claim {
                         generation: 1,
                         cluster_id: cluster_id.into(),
@@ -134,16 +148,16 @@ impl Claim {
     }
 }
 
-/// The time and the content of every lease.
+/// The content of every lease.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Leases(BTreeMap<String, (i64, Bytes)>);
+pub(crate) struct Leases(BTreeMap<String, Bytes>);
 
 impl Leases {
     pub(crate) async fn read(store: &Store) -> Result<Self, Error> {
         let mut leases = BTreeMap::new();
         for object in store.list(&format::key(store, "leases/")).await? {
             let content = store.get(&object.key, None).await?;
-            leases.insert(object.key, (object.modified_ms, content));
+            leases.insert(object.key, content);
         }
         Ok(Self(leases))
     }
@@ -153,12 +167,11 @@ impl Leases {
         self.0.keys().filter_map(|key| Some(format::numbers(key)?.0)).max()
     }
 
-    /// The time for which the leases must stay unchanged.
-    pub(crate) fn duration(&self, now_ms: i64) -> Duration {
-        let recent =
-            self.0.iter().filter(|(_, (time, _))| now_ms.saturating_sub(*time) < EXPIRED_MS);
+    /// The time for which the leases must stay unchanged. Their age proves nothing, because the
+    /// clocks of the store and of this host may disagree.
+    pub(crate) fn duration(&self) -> Duration {
         let durations =
-            recent.map(|(key, (_, content))| match format::decode::<Lease>(key, content) {
+            self.0.iter().map(|(key, content)| match format::decode::<Lease>(key, content) {
                 Ok(lease) => Duration::from_millis(lease.duration_ms.unsigned_abs()).min(LEASE_MAX),
                 Err(_) => LEASE_MAX,
             });

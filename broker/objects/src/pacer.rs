@@ -7,6 +7,9 @@ use tokio::time::Instant;
 
 use crate::lock;
 
+/// A put of up to this size counts but does not wait, so that no lease expires behind uploads.
+const URGENT_BYTES_MAX: u64 = 128;
+
 #[derive(Debug)]
 pub(crate) struct Pacer {
     bytes_per_second: Option<u64>,
@@ -31,7 +34,7 @@ impl Pacer {
         let mut free_at = lock(&self.free_at);
         let start = free_at.map_or(now, |free_at| free_at.max(now));
         *free_at = Some(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
-        Some(start)
+        (bytes > URGENT_BYTES_MAX).then_some(start)
     }
 }
 
@@ -47,6 +50,7 @@ mod tests {
         assert_eq!(pacer.reserve(1000, now), Some(at(2)));
         assert_eq!(pacer.reserve(1000, at(60)), Some(at(60)));
         assert_eq!(pacer.reserve(1000, at(60)), Some(at(61)));
+        assert_eq!(pacer.reserve(URGENT_BYTES_MAX, at(60)), None);
         assert_eq!(Pacer::new(None).reserve(1000, now), None);
     }
 }

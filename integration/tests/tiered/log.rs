@@ -239,7 +239,8 @@ fn delete_records_and_retention_delete_remote_segments() -> Result<()> {
         Ok(())
     })?;
     node.bucket.await_objects(TOPIC, <[_]>::is_empty)?;
-    node.await_metric("remotedeleterequests_total", |it| it == 8.0)?;
+    // The broker also deletes what the kill left unfinished.
+    node.await_metric("remotedeleterequests_total", |it| it >= 8.0)?;
     node.await_metric("remotedeletelagsegments", |it| it == 0.0)
 }
 

@@ -24,6 +24,7 @@ const STEP_CHUNKS: usize = 16;
 /// How often the objects of an idle partition are compared with its index.
 const CHECK_INTERVAL_MS: i64 = 3_600_000;
 const INDEX: &str = ".index";
+const CHUNK: &str = ".chunk";
 
 /// The log of a leader in one epoch. Both reads fail once the broker may not copy it any more.
 pub trait Source {
@@ -55,6 +56,8 @@ pub(crate) async fn read_index(
             return Ok(index);
         }
     }
+    let chunk = objects.iter().find(|it| it.key.ends_with(CHUNK));
+    damage.extend(chunk.map(|it| format!("object {} has no intact index", it.key)));
     Ok(Index::default())
 }
 
@@ -201,7 +204,7 @@ impl Copier {
             }
             let epoch = source.with_log(|log| log.leader_epoch_at(Offset(end.0 - 1)))?;
             let (size, crc) = (bytes.len() as i64, crc32c(&bytes).cast_signed());
-            let name = self.put(".chunk", bytes).await?;
+            let name = self.put(CHUNK, bytes).await?;
             let chain = &mut self.index.chains[at];
             chain.chunks.push(Chunk { name, start, end, size, crc });
             (chain.end, chain.epoch, self.is_saved) = (end, epoch, false);

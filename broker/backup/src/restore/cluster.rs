@@ -97,6 +97,7 @@ pub(super) fn new_metadata_topic(
         ("retention.bytes", "-1"),
         ("min.insync.replicas", &min_isr.to_string()),
         ("remote.storage.enable", "false"),
+        ("unclean.leader.election.enable", "false"),
     ];
     records.extend(configs.map(|(name, value)| topic_config(TOPIC, name, value)));
     records

@@ -136,7 +136,7 @@ impl Restore<'_> {
             (self.observer)(Event::Step("using the plan of the restore in progress"));
             return Ok(plan);
         }
-        let wait = leases.duration(self.now.0);
+        let wait = leases.duration();
         if !wait.is_zero() {
             let step = format!("waiting {} s to confirm that no broker is running", wait.as_secs());
             (self.observer)(Event::Step(&step));

@@ -33,9 +33,10 @@ impl Restore<'_> {
         let (store, mut findings) = (&self.store, Findings::default());
         let Some(((epoch, offset), backup)) = metadata::newest(store, &mut findings.damage).await?
         else {
-            findings
-                .damage
-                .insert(0, format!("{store} has no intact backup of the cluster metadata"));
+            findings.damage.insert(
+                0,
+                format!("{store} has no intact backup of the metadata: check the prefix"),
+            );
             return Err(Error::Failed(findings.damage.join("\n")));
         };
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kelda_backup::Error;
 use kelda_backup::owner::{LEASE_MAX, Owner};
 use kelda_exposition::text::Text;
@@ -81,7 +82,7 @@ pub(crate) fn expedite(shared: &Shared) {
     }
 }
 
-async fn hold_lease(core: &Core, storage: &RemoteStorage) {
+async fn hold_lease(core: &Rc<Core>, storage: &RemoteStorage) {
     let interval = storage.config().backup_interval.unwrap_or(LEASE_MAX);
     let interval = interval.clamp(RENEWAL_INTERVAL_MIN, LEASE_MAX / RENEWALS);
     let lines = Quiet::new(1, LOG_INTERVAL);
@@ -102,9 +103,16 @@ async fn hold_lease(core: &Core, storage: &RemoteStorage) {
     }
 }
 
-async fn renew(core: &Core, storage: &RemoteStorage, duration: Duration) -> Result<bool, Error> {
+async fn renew(
+    core: &Rc<Core>,
+    storage: &RemoteStorage,
+    duration: Duration,
+) -> Result<bool, Error> {
     let owner = match storage.backup.owner() {
-        None => Owner::claim(storage.store(), &core.shared.cluster_id, &core.image()).await?,
+        None => {
+            let (id, image) = (&core.shared.cluster_id, core.image());
+            Owner::claim(storage.store(), id, &image, has_remote_records(core)).await?
+        }
         known => known,
     };
     let Some(owner) = owner else { return Ok(false) };
@@ -123,6 +131,20 @@ async fn renew(core: &Core, storage: &RemoteStorage, duration: Duration) -> Resu
         }
     }
     Ok(is_held)
+}
+
+/// Whether a replica on this broker shows that the cluster has uploaded segments.
+async fn has_remote_records(core: &Rc<Core>) -> bool {
+    let has_any = |core: &Rc<Core>| {
+        core.partitions.all().iter().any(|partition| {
+            let replica = partition.replica.borrow();
+            let log = replica.log();
+            log.log_start_offset() < log.local_log_start_offset()
+                || (*partition.topic.name == *kelda_tiered::record::TOPIC && log.size_bytes() > 0)
+        })
+    };
+    let results = join_all(core.shared.placement.cores().map(|id| core.on_core(id, has_any))).await;
+    results.into_iter().any(|result| result.unwrap_or(true))
 }
 
 pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {

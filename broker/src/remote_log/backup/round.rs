@@ -111,11 +111,10 @@ impl Job {
         let config = Arc::clone(&shared.config);
         let has_security = self.storage.config().backup_includes_security;
         let encode = move || Snapshot::of(&owner, &config, &image, has_security);
-        let mut snapshot = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
+        let snapshot = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
         self.check_lease()?;
-        snapshot.save(self.storage.store(), self.snapshot.take()).await?;
-        self.snapshot = Some(snapshot);
-        Ok(())
+        let last = self.snapshot.take();
+        self.snapshot.insert(snapshot).save(self.storage.store(), last).await
     }
 
     async fn save_positions(&mut self) -> Result<(), Error> {

@@ -112,6 +112,16 @@ fn missing_and_damaged_objects_are_named_and_need_consent() -> Result<()> {
 }
 
 #[test]
+fn a_copy_without_an_index_needs_consent() -> Result<()> {
+    let mut it = with_records()?;
+    it.back_up_and_destroy()?;
+    it.copies(".index").iter().try_for_each(fs::remove_file)?;
+    assert_has(&refusal(it.node(), &["--apply"]), "--accept-damage");
+    assert_has(&restore(it.node(), &[])?, "has no intact index");
+    Ok(())
+}
+
+#[test]
 fn a_log_ends_before_an_unfinished_upload_and_later_segments_never_return() -> Result<()> {
     let bucket = Bucket::new();
     let mut cluster = one_node(&bucket.settings(&[]));

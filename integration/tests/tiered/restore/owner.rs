@@ -1,12 +1,16 @@
 //! One cluster to a prefix.
 
 use std::fs;
+use std::process::Command;
+use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Cluster, build_kelda, eventually, run};
 
-use super::{Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router};
-use crate::tiers::{LATEST_TIERED, TIERED, expect, fill, list, offset};
+use super::{
+    LIMIT, Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router,
+};
+use crate::tiers::{LATEST_TIERED, TIERED, await_local_start, expect, fill, list, offset};
 
 fn with_records() -> Result<Single> {
     // The lease lasts for three intervals, which must outlast a stall of a busy machine.
@@ -18,11 +22,15 @@ fn with_records() -> Result<Single> {
     Ok(it)
 }
 
-fn await_lockout(cluster: &mut Cluster) -> Result<()> {
+fn await_line(cluster: &mut Cluster, text: &str) -> Result<()> {
     eventually(|| {
-        ensure!(cluster.node(1).has_logged("owns the prefix"), "no error was logged");
+        ensure!(cluster.node(1).has_logged(text), "{text:?} was not logged");
         Ok(())
-    })?;
+    })
+}
+
+fn await_lockout(cluster: &mut Cluster) -> Result<()> {
+    await_line(cluster, "owns the prefix")?;
     assert_eq!(cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
     Ok(())
 }
@@ -31,6 +39,8 @@ fn await_lockout(cluster: &mut Cluster) -> Result<()> {
 fn a_live_cluster_keeps_its_prefix_and_a_replaced_one_loses_it() -> Result<()> {
     let mut old = with_records()?;
     let mut new = one_node(&old.bucket.settings(&[]));
+    // The store's clock is far behind.
+    fs::File::open(&old.backup_objects("leases")[0])?.set_modified(SystemTime::UNIX_EPOCH)?;
     assert_has(&refusal(new.node(1), &["--apply"]), "a live cluster owns");
     assert!(list(&new.node(1).data()).is_empty());
     assert_has(&refusal(old.node(), &["--apply"]), "is not empty");
@@ -76,4 +86,47 @@ fn a_node_that_starts_empty_with_the_same_cluster_id_leaves_the_backup_alone() -
     }
     it.restore(&[])?;
     expect(&mut it.node().connect(), "events", 0..100)
+}
+
+#[test]
+fn a_broker_with_remote_records_uploads_nothing_to_an_unmounted_store() -> Result<()> {
+    let mut it = with_records()?;
+    await_local_start(&mut it.node().connect(), "events", 50)?;
+    it.node().stop();
+    let (root, unmounted) = (it.bucket.root(), it.bucket.root().with_extension("unmounted"));
+    fs::rename(&root, &unmounted)?;
+    it.node().start_again();
+    let mut client = it.node().connect();
+    fill(&mut client, "events", 204)?;
+    await_line(&mut it.cluster, "the prefix is empty")?;
+    // This fails unless the directory is still empty.
+    fs::rename(&unmounted, &root)?;
+    await_uploads(&mut client, "events", 200)?;
+    expect(&mut client, "events", 0..204)
+}
+
+#[test]
+fn older_directories_fail_the_backup_until_they_are_marked_as_restored() -> Result<()> {
+    let mut it = with_records()?;
+    it.node().stop();
+    let (data, copy) = (it.node().data(), it.bucket.root().with_extension("copy"));
+    run(Command::new("cp").arg("-a").args([&data, &copy]), LIMIT)?;
+    it.node().start_again();
+    it.node().stop();
+    it.node().start_again();
+    it.create("later", &[])?;
+    it.back_up_and_destroy()?;
+    run(Command::new("cp").arg("-aT").args([&copy, &data]), LIMIT)?;
+    it.node().start_again();
+    await_line(&mut it.cluster, "is ahead of this broker's metadata")?;
+
+    it.node().stop();
+    run(Command::new(build_kelda()).args(["log", "mark-restored"]).arg(&data), LIMIT)?;
+    it.node().start_again();
+    let mut client = it.node().connect();
+    fill(&mut client, "events", 204)?;
+    await_uploads(&mut client, "events", 200)?;
+    it.back_up_and_destroy()?;
+    assert!(!it.restore(&[])?.contains("later: "));
+    expect(&mut it.node().connect(), "events", 0..200)
 }
