@@ -21,6 +21,7 @@ pub mod produce;
 mod record;
 mod restamp;
 mod retain;
+mod skim;
 
 pub use builder::{BatchBuilder, BatchOptions, NewRecord};
 pub use error::{BatchError, RecordError};

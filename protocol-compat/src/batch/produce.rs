@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::builder::assemble;
 use super::record::{RawRecord, corrupt};
 use super::restamp::with_times;
+use super::skim::skim;
 use crate::batch::{
     Attributes, BATCH_OVERHEAD_BYTES, BatchError, BatchHeader, CRC_START, LENGTH_PREFIX_BYTES,
     MAGIC_OFFSET, MAGIC_V2, RecordError, TimestampType,
@@ -298,8 +299,26 @@ fn time_range(rules: &ProduceRules) -> (i64, i64) {
     )
 }
 
-/// Walks the records and gives their largest timestamp.
+/// Validates the records, and returns their largest timestamp.
 pub(super) fn check_records(
+    header: &BatchHeader,
+    body: &[u8],
+    rules: &ProduceRules,
+) -> Result<Timestamp, BatchError> {
+    skim_records(header, body, rules).map_or_else(|| parse_records(header, body, rules), Ok)
+}
+
+/// The result of [`parse_records`] for an ordinary, valid batch.
+fn skim_records(header: &BatchHeader, body: &[u8], rules: &ProduceRules) -> Option<Timestamp> {
+    let deltas = skim(body, header.records_count, rules.compacted)?;
+    let timestamp = |delta: &i32| header.base_timestamp.0.checked_add((*delta).into());
+    let (lowest, highest) = (timestamp(deltas.start())?, timestamp(deltas.end())?);
+    let (earliest, latest) = time_range(rules);
+    (earliest <= lowest && highest <= latest).then_some(Timestamp(highest.max(-1)))
+}
+
+/// Parses every record, and reports each invalid one.
+fn parse_records(
     header: &BatchHeader,
     body: &[u8],
     rules: &ProduceRules,

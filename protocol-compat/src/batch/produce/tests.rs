@@ -269,6 +269,29 @@ proptest! {
     }
 
     #[test]
+    fn the_skim_accepts_only_what_the_parser_accepts(list in proptest::collection::vec(fields(), 1..4), compacted: bool, mask in 1_u8..) {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for (timestamp, key, value, headers) in &list {
+            let headers: Vec<_> = headers.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
+            let timestamp = Timestamp(NOW - timestamp.rem_euclid(100_000));
+            builder.push(NewRecord { timestamp, key: key.as_deref(), value: value.as_deref(), headers: &headers }).expect("fits");
+        }
+        let bytes = builder.build().expect("builds");
+        let (header, mut body) = (BatchHeader::parse(&bytes).expect("parses"), bytes[BATCH_OVERHEAD_BYTES..].to_vec());
+        let rules = ProduceRules { compacted, timestamp_before_max_ms: 90_000, timestamp_after_max_ms: 0, ..rules() };
+        prop_assert_eq!(skim_records(&header, &body, &rules), parse_records(&header, &body, &rules).ok());
+        for at in 0..body.len() {
+            body[at] ^= mask;
+            for body in [&body[..], &body[..at]] {
+                if let skimmed @ Some(_) = skim_records(&header, body, &rules) {
+                    prop_assert_eq!(skimmed, parse_records(&header, body, &rules).ok());
+                }
+            }
+            body[at] ^= mask;
+        }
+    }
+
+    #[test]
     fn garbage_never_panics(mut data in proptest::collection::vec(any::<u8>(), 0..300), right_crc in any::<bool>()) {
         if let Some(magic) = data.get_mut(16) {
             *magic = 2;
