@@ -69,26 +69,16 @@ pub(crate) struct Reader {
 impl Reader {
     /// Waits for the next frame of at most `limit` bytes, and returns it without its length.
     pub(crate) async fn frame(&mut self, limit: usize) -> io::Result<Bytes> {
-        self.request(move |_| limit).await.map_err(|reason| match reason {
-            CloseReason::Io(error) => error,
-            CloseReason::FrameLength(_) => {
-                io::Error::other(format!("frame size exceeds {limit} bytes"))
-            }
-            _ => io::ErrorKind::UnexpectedEof.into(),
-        })
-    }
-
-    /// As [`Self::frame`], on a listener. `limit` gets the size that the frame claims.
-    pub(crate) async fn request(
-        &mut self,
-        mut limit: impl FnMut(usize) -> usize,
-    ) -> Result<Bytes, CloseReason> {
+        let too_large = |_| io::Error::other(format!("frame size exceeds {limit} bytes"));
         loop {
-            if let Some(frame) = self.buffered_frame(limit(self.claimed_size()))? {
+            if let Some(frame) = self.buffered_frame(limit).map_err(too_large)? {
                 return Ok(frame);
             }
-            if self.fill().await? == 0 {
-                return Err(CloseReason::Eof);
+            // The buffer of a larger frame grows only as its bytes arrive.
+            let is_medium = (READ_BYTES_MIN..=READ_AHEAD_BYTES_MAX).contains(&self.claimed_size());
+            let count = if is_medium { self.fill_frame().await? } else { self.fill().await? };
+            if count == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
     }

@@ -153,7 +153,10 @@ impl FrameBuilder {
         out.put_i64(entry.segment.0);
         out.put_u32(entry.position);
         out.put_u32(batch_bytes);
-        batches.iter().for_each(|chunk| out.extend_from_slice(chunk));
+        // glibc uses `rep movsb` for larger pieces. AMD's Zen 3 runs that 16 times more slowly if
+        // the destination's offset in its page is a few bytes above the source's, as it often is here.
+        let pieces = batches.iter().flat_map(|chunk| chunk.chunks(2048));
+        pieces.for_each(|piece| out.extend_from_slice(piece));
     }
 
     /// Returns the padded frame.
