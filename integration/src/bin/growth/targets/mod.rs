@@ -2,6 +2,7 @@
 
 mod failover;
 mod large_node;
+mod memory;
 mod ratios;
 mod replication;
 
@@ -86,6 +87,16 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             target("roll", "the same for a roll", AtMost(2.0)),
         ],
         run: ratios::long_log,
+    },
+    Scenario {
+        name: "memory",
+        targets: &[target(
+            "memory",
+            "peak resident memory under slow, large and silent clients and scrapes, in percent of \
+             `kelda.memory.bytes`",
+            AtMost(120.0),
+        )],
+        run: memory::run,
     },
     Scenario {
         name: "large-node",

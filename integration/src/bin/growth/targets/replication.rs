@@ -38,6 +38,10 @@ struct Window {
 }
 
 impl Window {
+    fn cpu_percent(self) -> f64 {
+        self.cpu_us_per_write * self.writes_per_second / 1e4
+    }
+
     fn words(self, of: &str) -> String {
         format!("µs a write at {}/s {of}", figure(self.writes_per_second))
     }
@@ -142,8 +146,11 @@ pub(super) fn against_kafka(options: &Options) -> Result<Vec<Measured>> {
     nodes.iter_mut().for_each(Broker::wait_until_served);
     let (router, meter) = prepare(&nodes)?;
     let kafka = beside_idle(options, &router, &meter)?;
+    // A saturated Kafka gets fewer writes, so the ratio per write would overstate its cost.
+    let words =
+        |it: Window, of| format!("percent of a CPU at {}/s {of}", figure(it.writes_per_second));
     Ok(vec![Measured::ratio(
-        (kafka.cpu_us_per_write, &kafka.words("for Apache Kafka 4.4.0")),
-        (kelda.cpu_us_per_write, &kelda.words("for Kelda")),
+        (kafka.cpu_percent(), &words(kafka, "for Apache Kafka 4.4.0")),
+        (kelda.cpu_percent(), &words(kelda, "for Kelda")),
     )?])
 }
