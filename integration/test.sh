@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 flags=(--locked --features "integration/live,integration/kafka")
 # A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(balance/cycle$|console/tour$|authorization/kafka$|(secure_)?clients/|cluster/settings$|interop/|migration/|packages/|providers/brokers$|secured/cluster$|security_apis/comparison$|tls/(init|java|stores)$|tools/(kafka_tools|cli)$|faults/hostile_load$)'
+busy='^(balance/cycle$|console/tour$|authorization/kafka$|(secure_)?clients/|cluster/settings$|interop/|migration/|packages/|providers/brokers$|secured/cluster$|security_apis/comparison$|tiered/|tls/(init|java|stores)$|tools/(kafka_tools|cli)$|faults/hostile_load$)'
 # These jobs need a minimum throughput, sub-second sessions or steady free disk space.
 # No busy job runs beside them.
 sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'

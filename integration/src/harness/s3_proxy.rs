@@ -233,8 +233,8 @@ impl Shared {
                 send(&request.body[..request.body.len() / 2]).map(|_| Vec::new())
             }
             _ => {
-                let mut bytes = Vec::new();
-                send(&request.body)?.read_to_end(&mut bytes).ok();
+                let (stream, mut bytes) = (send(&request.body)?, Vec::new());
+                read_response(stream, request.line.starts_with("HEAD "), &mut bytes).ok();
                 if fault == Some(Fault::CutBody) {
                     let body = bytes.windows(4).position(|it| it == b"\r\n\r\n").map(|at| at + 4);
                     let body = body.filter(|body| *body < bytes.len());
@@ -244,4 +244,23 @@ impl Shared {
             }
         }
     }
+}
+
+/// Reads one response. A server may keep the connection open despite `connection: close`.
+fn read_response(stream: TcpStream, is_head: bool, bytes: &mut Vec<u8>) -> io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    let mut read_through = |end: &[u8], bytes: &mut Vec<u8>| {
+        while !bytes.ends_with(end) && reader.read_until(b'\n', bytes)? > 0 {}
+        Ok(())
+    };
+    read_through(b"\r\n\r\n", bytes)?;
+    let head = String::from_utf8_lossy(bytes).to_lowercase();
+    if is_head || head.starts_with("http/1.1 204") {
+        return Ok(());
+    }
+    if head.contains("transfer-encoding: chunked") {
+        return read_through(b"\r\n0\r\n\r\n", bytes);
+    }
+    let length = head.lines().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+    reader.take(length.unwrap_or(u64::MAX)).read_to_end(bytes).map(drop)
 }
