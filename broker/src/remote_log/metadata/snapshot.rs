@@ -1,7 +1,7 @@
 //! A local file with the catalogs of one metadata partition, so that a start replays only the rest.
 //!
-//! The file is a cache. It holds the topic id, the position, each catalog's snapshot after its
-//! length, and a CRC-32C of all that.
+//! The file is a cache. It holds the topic id and the position with their CRC-32C, the snapshots of
+//! the catalogs' parts after their lengths, and a length of zero.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,11 @@ use storage::disk::{FileSystem, OpenMode};
 use super::{Catalogs, Position};
 use crate::core::Core;
 
-const VERSION: u8 = 0;
-/// A larger file is neither written nor read.
-const FILE_BYTES_MAX: usize = 2 << 30;
+const VERSION: u8 = 1;
+const HEADER_BYTES: usize = 33;
+const PART_SEGMENTS: usize = 4096;
+/// A larger part is not read.
+const PART_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn path(core: &Core, index: PartitionIndex) -> PathBuf {
     let directory = core.config().log_dirs.first().cloned().unwrap_or_default();
@@ -50,10 +52,14 @@ fn read_file(
     topic_id: TopicId,
 ) -> io::Result<(Position, Catalogs)> {
     let file = fs.open(path, OpenMode::Read)?;
-    let size = usize::try_from(file.size()?).ok().filter(|size| *size <= FILE_BYTES_MAX);
-    let mut bytes = vec![0; size.ok_or(io::ErrorKind::FileTooLarge)?];
-    file.read_at(&mut bytes, 0)?;
-    decode(&bytes, topic_id).ok_or_else(|| io::Error::other("it is damaged or of another topic"))
+    let mut position = 0;
+    let take = |length| {
+        let mut bytes = vec![0; length];
+        let count = file.read_at(&mut bytes, position).ok()?;
+        position += count as u64;
+        (count == length).then_some(bytes)
+    };
+    decode(take, topic_id).ok_or_else(|| io::Error::other("it is damaged or of another topic"))
 }
 
 /// Blocks.
@@ -64,36 +70,45 @@ pub(super) fn write(
     position: Position,
     catalogs: Catalogs,
 ) -> io::Result<()> {
-    let bytes = encode(topic_id, position, catalogs);
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
     let temporary = path.with_extension("tmp");
     let write = || {
         let file = fs.open(&temporary, OpenMode::Truncate)?;
-        file.write_all_at(&[bytes.into()], 0)?;
+        let mut size = 0;
+        for bytes in encode(topic_id, position, &catalogs) {
+            let start = size;
+            size += bytes.len() as u64;
+            file.write_all_at(&[bytes.into()], start)?;
+        }
+        drop(catalogs);
         file.sync_data()?;
         fs.rename(&temporary, path)
     };
     write().inspect_err(|_| drop(fs.remove_file(&temporary)))
 }
 
-fn encode(topic_id: TopicId, position: Position, catalogs: Catalogs) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
-    bytes.put_u128(topic_id.0.as_u128());
-    bytes.put_i64(position.offset.0);
-    bytes.put_i32(position.epoch.map_or(-1, |epoch| epoch.0));
-    for catalog in catalogs.into_values() {
-        let snapshot = catalog.to_snapshot();
-        bytes.put_u64(snapshot.len() as u64);
-        bytes.extend(snapshot);
-    }
-    bytes.put_u32(crc32c(&bytes));
-    bytes
+fn encode(
+    topic_id: TopicId,
+    position: Position,
+    catalogs: &Catalogs,
+) -> impl Iterator<Item = Vec<u8>> {
+    let mut header = vec![VERSION];
+    header.put_u128(topic_id.0.as_u128());
+    header.put_i64(position.offset.0);
+    header.put_i32(position.epoch.map_or(-1, |epoch| epoch.0));
+    header.put_u32(crc32c(&header));
+    let parts = catalogs.values().flat_map(|catalog| catalog.parts(PART_SEGMENTS));
+    let parts = parts.map(|part| part.to_snapshot()).chain([Vec::new()]);
+    let framed = parts.map(|part| [&(part.len() as u64).to_be_bytes(), &part[..]].concat());
+    [header].into_iter().chain(framed)
 }
 
-fn decode(bytes: &[u8], topic_id: TopicId) -> Option<(Position, Catalogs)> {
-    let (mut bytes, crc) = bytes.split_last_chunk()?;
+/// `take` returns the next bytes of the file, if it has that many.
+fn decode(
+    mut take: impl FnMut(usize) -> Option<Vec<u8>>,
+    topic_id: TopicId,
+) -> Option<(Position, Catalogs)> {
+    let header = take(HEADER_BYTES)?;
+    let (mut bytes, crc) = header.split_last_chunk()?;
     if crc32c(bytes) != u32::from_be_bytes(*crc)
         || bytes.try_get_u8().ok()? != VERSION
         || bytes.try_get_u128().ok()? != topic_id.0.as_u128()
@@ -101,14 +116,18 @@ fn decode(bytes: &[u8], topic_id: TopicId) -> Option<(Position, Catalogs)> {
         return None;
     }
     let (offset, epoch) = (Offset(bytes.try_get_i64().ok()?), bytes.try_get_i32().ok()?);
+    let position = Position { offset, epoch: (epoch >= 0).then_some(LeaderEpoch(epoch)) };
     let mut catalogs = Catalogs::new();
-    while !bytes.is_empty() {
-        let length = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
-        let catalog = Catalog::from_snapshot(bytes.split_off(..length)?).ok()?;
-        let name = catalog.partition();
-        catalogs.insert((name.topic_id, name.partition), Arc::new(catalog));
+    while let length @ 1.. = u64::from_be_bytes(take(8)?.try_into().ok()?) {
+        let length = usize::try_from(length).ok().filter(|it| *it <= PART_BYTES_MAX)?;
+        let part = Catalog::from_snapshot(&take(length)?).ok()?;
+        catalogs
+            .entry((part.partition().topic_id, part.partition().partition))
+            .and_modify(|catalog| Arc::make_mut(catalog).join(&part))
+            .or_insert_with(|| Arc::new(part));
     }
-    Some((Position { offset, epoch: (epoch >= 0).then_some(LeaderEpoch(epoch)) }, catalogs))
+    // A zeroed length elsewhere must not end the file.
+    take(1).is_none().then_some((position, catalogs))
 }
 
 #[cfg(test)]
@@ -118,6 +137,30 @@ mod tests {
 
     use super::*;
 
+    fn encoded(topic: TopicId, position: Position, catalog: Catalog) -> Vec<u8> {
+        let key = (catalog.partition().topic_id, catalog.partition().partition);
+        encode(topic, position, &Catalogs::from([(key, Arc::new(catalog))])).flatten().collect()
+    }
+
+    fn decode(mut bytes: &[u8], topic: TopicId) -> Option<(Position, Catalogs)> {
+        super::decode(|length| bytes.split_off(..length).map(<[u8]>::to_vec), topic)
+    }
+
+    #[test]
+    fn a_catalog_of_several_parts_is_read_whole() {
+        let key = (TopicId(Uuid::from_u128(1)), PartitionIndex(0));
+        let mut catalog = Catalog::new(TopicIdPartition::new("t", key.0, key.1));
+        for number in 0..2 * PART_SEGMENTS + 1 {
+            let (id, offset) = (SegmentId(Uuid::from_u128(number as u128)), Offset(number as i64));
+            let mut segment = Segment::new(id, offset, offset, 100, 5, Vec::new());
+            segment.state = kelda_tiered::State::CopyFinished;
+            assert!(catalog.insert(segment));
+        }
+        let bytes = encoded(key.0, Position::default(), catalog.clone());
+        let (_, catalogs) = decode(&bytes, key.0).expect("intact");
+        assert!(catalogs[&key].finished().eq(catalog.finished()));
+    }
+
     #[test]
     fn only_an_intact_snapshot_of_the_same_topic_is_read() {
         let (topic, other) = (TopicId(Uuid::from_u128(1)), TopicId(Uuid::from_u128(2)));
@@ -126,7 +169,7 @@ mod tests {
         let segment = Segment::new(SegmentId(topic.0), Offset(0), Offset(9), 100, 5, Vec::new());
         catalog.insert(segment.clone());
         let position = Position { offset: Offset(7), epoch: Some(LeaderEpoch(2)) };
-        let bytes = encode(topic, position, Catalogs::from([(key, Arc::new(catalog))]));
+        let bytes = encoded(topic, position, catalog);
 
         let (found, catalogs) = decode(&bytes, topic).expect("intact");
         assert_eq!((found, catalogs[&key].unfinished().next()), (position, Some(&segment)));

@@ -26,6 +26,25 @@ impl Catalog {
         [&crc32c(&body).to_be_bytes(), &body[..]].concat()
     }
 
+    /// Divides the catalog into at least one part of up to `size` segments, so that a large one
+    /// can be saved and loaded in little memory.
+    pub fn parts(&self, size: usize) -> impl Iterator<Item = Self> {
+        let mut segments = self.finished().chain(self.unfinished().cloned());
+        (0..=(self.count() + self.unfinished.len()) / size).map(move |_| {
+            let mut part = Self::new(self.partition.clone());
+            part.deleted_end = self.deleted_end;
+            segments.by_ref().take(size).for_each(|segment| part.place(segment));
+            part
+        })
+    }
+
+    /// Adds the segments of a later part.
+    pub fn join(&mut self, part: &Self) {
+        for segment in part.finished().chain(part.unfinished().cloned()) {
+            self.insert(segment);
+        }
+    }
+
     /// Loads a snapshot.
     ///
     /// # Errors
