@@ -25,7 +25,8 @@ fn direct<T>(file: &File, transfer: impl FnOnce() -> io::Result<T>) -> Option<T>
     fstatfs(file).ok().filter(|it| LOCAL_FILE_SYSTEMS.contains(&it.f_type.into()))?;
     fcntl_setfl(file, OFlags::DIRECT).ok()?;
     let result = transfer();
-    fcntl_setfl(file, OFlags::empty()).ok().and(result.ok())
+    fcntl_setfl(file, OFlags::empty()).ok()?;
+    result.ok()
 }
 
 /// Reads a large range; from the page cache only if it is there already. After `None`, an ordinary

@@ -11,15 +11,13 @@ pub use self::reader::SegmentReader;
 use super::files::SegmentFiles;
 use super::log::Log;
 use super::reindex::IndexKind;
-use super::verify::{Extent, Verifier};
+use super::verify::Extent;
 use crate::disk::FileRef;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::{self, SNAPSHOT_SUFFIX};
 use crate::format::producer_snapshot;
 use crate::small_files;
 
-/// Batches are checksummed in pieces that stay in the CPU cache.
-const WINDOW_BYTES: usize = 256 << 10;
 
 /// A segment that is complete and durable, and has no record of an undecided transaction.
 #[derive(Clone, Debug)]
@@ -109,18 +107,6 @@ impl SealedSegment {
     /// As for [`super::Cold::warm`].
     pub fn open(&self) -> io::Result<FileRef> {
         self.files.open_log().map_err(|cause| self.files.explain(cause))
-    }
-
-    /// Verifies about `bytes` from `position` on, and returns the position at which to continue.
-    /// Blocks.
-    ///
-    /// # Errors
-    /// As for [`super::Cold::warm`], which includes damage.
-    pub fn verify(&self, position: u64, bytes: u64) -> io::Result<u64> {
-        let file = self.open()?;
-        let verifier = Verifier::new(&*file, &self.files, self.extent, position);
-        let verified = verifier.with_window(WINDOW_BYTES).run_to(position.saturating_add(bytes));
-        verified.map_err(|cause| self.files.explain(cause))
     }
 
     /// Reads the indexes, and rebuilds those that are damaged. Blocks.

@@ -1,15 +1,18 @@
 //! A log whose start lies below its first segment, also across crashes and hand-overs to Kafka.
 
+use std::sync::Arc;
+
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId};
 
 use super::node::{
-    Fallible, Harm, NOW, Node, Stop, TOPIC, UNIQUE, config, files, formatted, open_dir, partition,
+    Fallible, Harm, NOW, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, formatted, open_dir,
+    partition,
 };
 use super::testkit::{Spec, batch, marker};
 use crate::disk::sim::{PowerLoss, SimDisk};
 use crate::format::names::{EPOCH_CHECKPOINT, LOG_START_CHECKPOINT, MANIFEST};
 use crate::format::producer_snapshot;
-use crate::log::{LocalRetention, Log, ReadError, RemotePart};
+use crate::log::{LocalRetention, Log, LogError, OfflineDir, ReadError, RemotePart};
 
 const START: Offset = Offset(4);
 
@@ -154,6 +157,29 @@ fn kafkas_files_alone_describe_a_tiered_log() {
     }
 }
 
+fn open_tiered(disk: &SimDisk) -> Result<Log, LogError> {
+    let dir = open_dir(disk).expect("opened");
+    dir.open_tiered_log(&partition(), TOPIC, config(), UNIQUE, NOW).map(|(log, _)| log)
+}
+
+#[test]
+fn lost_epochs_or_producers_of_the_remote_part_are_damage_until_a_repair() {
+    for lost in [&[".snapshot"][..], &[MANIFEST, EPOCH_CHECKPOINT], &[MANIFEST, ".snapshot"]] {
+        let node = tiered();
+        let (expected, path) = (starts(&node.log), node.log.dir().to_owned());
+        let disk = node.stop(Stop::Clean);
+        for path in lost.iter().flat_map(|it| files(&disk, it).into_keys()) {
+            Harm::Remove.apply(&disk, &path);
+        }
+        let error = open_tiered(&disk).expect_err("damaged").to_string();
+        assert!(error.contains("of the remote records"), "{lost:?}: {error}");
+        let disk = disk.kill();
+        let tool = OfflineDir::lock(Arc::new(disk.clone()), ROOT.as_ref()).expect("locked");
+        assert_eq!(tool.repair(&path, UNIQUE).expect("repaired").0.lost, []);
+        assert_eq!(starts(&open_tiered(&disk.kill()).expect("repaired")), expected, "{lost:?}");
+    }
+}
+
 #[test]
 fn a_restarted_log_completes_a_transaction_of_its_remote_part() {
     let (_, part) = open_transaction();
@@ -221,9 +247,10 @@ fn a_copy_in_another_directory_keeps_the_remote_part() {
 fn a_damaged_segment_fails_its_verification() {
     let node = Node::filled();
     let segment = node.log.sealed_segment(START).expect("sealed");
-    assert_eq!(segment.verify(0, u64::MAX).expect("intact"), u64::from(segment.size_bytes()));
+    let read = || segment.reader(true)?.read(0..segment.size_bytes().into());
+    assert_eq!(read().expect("intact").concat().len(), segment.size_bytes() as usize);
     let path = files(&node.disk, ".log").into_keys().next().expect("a segment");
     Harm::Flip(70).apply(&node.disk, &path);
-    let failure = node.log.read_failure(segment.verify(0, u64::MAX).expect_err("damaged"));
+    let failure = node.log.read_failure(read().expect_err("damaged"));
     assert_eq!(failure.expect("a failure").damage().expect("damage").path, path);
 }
