@@ -68,6 +68,12 @@ impl PluginStore {
         files_in(self.directory.path())
     }
 
+    /// Keeps the directory for the diagnosis of a failure, and says where it is.
+    pub(crate) fn keep(&mut self) -> String {
+        self.directory.disable_cleanup(true);
+        format!("the objects are in {}", self.directory.path().display())
+    }
+
     /// Starts a single Kafka node. `more` overrides [`Self::settings`].
     ///
     /// # Panics

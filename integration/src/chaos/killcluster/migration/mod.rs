@@ -106,8 +106,9 @@ pub fn run(case: Case) -> Result<String> {
 /// # Panics
 /// As [`run`].
 pub fn run_tiered(case: Case) -> Result<String> {
-    let store = PluginStore::new()?;
-    let summary = run_with(case, &[SETTINGS, &store.settings()].concat(), Some(Tiers::new()))?;
+    let mut store = PluginStore::new()?;
+    let summary = run_with(case, &[SETTINGS, &store.settings()].concat(), Some(Tiers::new()));
+    let summary = summary.with_context(|| store.keep())?;
     let is_manifest =
         |it: &&std::path::PathBuf| it.extension().is_some_and(|it| it == "rsm-manifest");
     Ok(format!("{} remote segments, {summary}", store.objects().iter().filter(is_manifest).count()))
