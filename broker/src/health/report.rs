@@ -58,6 +58,9 @@ fn warnings(shared: &Shared) -> Vec<String> {
     if audit::is_failing() {
         lines.push("the audit log cannot be written".to_owned());
     }
+    if shared.remote_storage.as_ref().is_some_and(|storage| storage.is_locked_out()) {
+        lines.push("the broker cannot write to the object store".to_owned());
+    }
     lines.extend(expiring_certificates(shared));
     lines
 }

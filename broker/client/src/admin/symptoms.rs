@@ -39,7 +39,7 @@ const PEERS: [(&str, &str); 5] = [
 ];
 
 /// The first match applies.
-const SYMPTOMS: [Symptom; 23] = [
+const SYMPTOMS: [Symptom; 24] = [
     degraded(
         Area::Brokers,
         &["this node's own certificate"],
@@ -67,6 +67,12 @@ const SYMPTOMS: [Symptom; 23] = [
         Area::Disks,
         &["audit log cannot be written"],
         "free space for kelda.audit.log.file, or correct its permissions; events are lost until then",
+    ),
+    degraded(
+        Area::Disks,
+        &["cannot write to the object store"],
+        "the broker's log has the cause; nothing is uploaded or backed up until it is corrected; see \
+         \"One cluster to a prefix\" in docs/backup.md",
     ),
     degraded(
         Area::Partitions,

@@ -39,6 +39,8 @@ pub(super) struct Backup {
     /// When the last complete round began.
     completed: Mutex<Instant>,
     is_urgent: AtomicBool,
+    /// The last renewal of the lease failed.
+    is_refused: AtomicBool,
     errors: AtomicU64,
     bytes: AtomicU64,
     rate: Rate,
@@ -47,10 +49,11 @@ pub(super) struct Backup {
 
 impl Default for Backup {
     fn default() -> Self {
-        let (lease, is_urgent, errors, bytes) = Default::default();
+        let (lease, is_urgent, is_refused, errors, bytes) = Default::default();
         let (rate, slots) = (Rate::default(), Semaphore::new(CONCURRENT_COPIES));
         rate.set(Some(BYTES_PER_SECOND));
-        Self { lease, completed: Mutex::new(monotonic()), is_urgent, errors, bytes, rate, slots }
+        let completed = Mutex::new(monotonic());
+        Self { lease, completed, is_urgent, is_refused, errors, bytes, rate, slots }
     }
 }
 
@@ -61,6 +64,13 @@ impl Backup {
 
     fn owner(&self) -> Option<Owner> {
         lock(&self.lease).as_ref().map(|(owner, _)| owner.clone())
+    }
+}
+
+impl RemoteStorage {
+    /// Whether the broker has no lease, and has failed to get one.
+    pub(crate) fn is_locked_out(&self) -> bool {
+        self.backup.is_refused.load(Ordering::Relaxed) && !self.backup.has_lease()
     }
 }
 
@@ -88,6 +98,7 @@ async fn hold_lease(core: &Rc<Core>, storage: &RemoteStorage) {
     let lines = Quiet::new(1, LOG_INTERVAL);
     while !core.shared.is_stopping() {
         let result = renew(core, storage, interval * RENEWALS).await;
+        storage.backup.is_refused.store(result.is_err(), Ordering::Relaxed);
         if let Err(error) = &result
             && lines.line(monotonic()).is_some()
         {

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Cluster, build_kelda, eventually, run};
+use integration::harness::{Cluster, build_kelda, eventually, http, run};
 
 use super::{
     LIMIT, Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router,
@@ -32,6 +32,8 @@ fn await_line(cluster: &mut Cluster, text: &str) -> Result<()> {
 fn await_lockout(cluster: &mut Cluster) -> Result<()> {
     await_line(cluster, "owns the prefix")?;
     assert_eq!(cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
+    let diagnosis = http::get(cluster.pages(1), "/diagnosis")?.body;
+    assert_has(&diagnosis, "cannot write to the object store");
     Ok(())
 }
 
