@@ -547,6 +547,9 @@ impl LogDir {
             in_cache: self.in_cache && evidence.suspect.is_none(),
             now,
         };
+        if let Some(manifest) = &evidence.manifest {
+            evidence::sync_generation(&*self.fs, &dir, manifest.generation, recorded)?;
+        }
         let tracker =
             Tracker::new(self.home(partition, &dir, &config, unique), topic_id, &evidence);
         let opened =

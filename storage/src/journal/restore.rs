@@ -304,7 +304,8 @@ impl Target {
                 );
             }
         }
-        if let History::Generation(generation) = self.history {
+        if let (History::Generation(generation), Some(dir)) = (self.history, self.path.parent()) {
+            evidence::sync_generation(fs, dir, generation, checkpoints.durable().get(&self.name))?;
             let (offsets, journaled) = (Offsets::default(), self.durable);
             checkpoints
                 .durable()

@@ -10,6 +10,7 @@ use super::jobs::failed;
 use super::{Damage, DirectoryFailed};
 use crate::checkpointer::Checkpoints;
 use crate::disk::{DirEntry, FileSystem};
+use crate::durable_offsets::Recorded;
 use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation};
 use crate::format::names::{self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST};
 use crate::format::{checked_line, partition_metadata};
@@ -206,6 +207,20 @@ impl Evidence {
         }
         Ok(())
     }
+}
+
+/// Makes a manifest durable before the log directory records its generation. A process may have
+/// crashed between the rename and the sync, and a power failure would then leave an outdated log.
+pub(crate) fn sync_generation(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    generation: u64,
+    recorded: Option<Recorded>,
+) -> Result<(), DirectoryFailed> {
+    if recorded.is_some_and(|it| it.generation == generation) {
+        return Ok(());
+    }
+    fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))
 }
 
 /// The entries of a directory; none if it does not exist.

@@ -405,6 +405,11 @@ fn run(seed: u64) {
 }
 
 #[test]
+fn a_power_failure_after_a_crashed_truncation_is_no_damage() {
+    [3178, 5582, 7442, 7833].into_iter().for_each(run);
+}
+
+#[test]
 fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
     let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
