@@ -59,6 +59,11 @@ impl Nodes {
         })
     }
 
+    /// The metadata topic can be created only while all three brokers run.
+    fn await_first_upload(&self) -> Result<()> {
+        self.bucket.await_objects(TOPIC, |bases| !bases.is_empty())
+    }
+
     fn await_isr(&mut self, size: usize) -> Result<()> {
         self.cluster
             .partition(TOPIC, 0, |it| it.isr_nodes.len() == size)
@@ -80,6 +85,7 @@ fn each_new_leader_continues_the_uploads_and_serves_both_tiers() -> Result<()> {
     for round in 0..3 {
         end += 204;
         fill(&mut nodes.leader(leader)?, TOPIC, end)?;
+        nodes.await_first_upload()?;
         let former = leader;
         match round {
             0 => nodes.cluster.node(former).stop(),
@@ -174,6 +180,7 @@ fn an_unclean_leader_ignores_the_remote_records_that_it_never_had() -> Result<()
     let unclean = [("unclean.leader.election.enable", "true"), ("local.retention.bytes", "-2")];
     let mut nodes = Nodes::start(&[], &[1, 2], &unclean)?;
     fill(&mut nodes.leader(1)?, TOPIC, 44)?;
+    nodes.await_first_upload()?;
     // Only node 2 rolls at offset 44, in the middle of node 1's segment.
     nodes.await_isr(2)?;
     nodes.cluster.node(2).stop();

@@ -18,7 +18,6 @@ use crate::format::names::{self, SNAPSHOT_SUFFIX};
 use crate::format::producer_snapshot;
 use crate::small_files;
 
-
 /// A segment that is complete and durable, and has no record of an undecided transaction.
 #[derive(Clone, Debug)]
 pub struct SealedSegment {

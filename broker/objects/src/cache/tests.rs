@@ -176,7 +176,7 @@ async fn invalidation_forgets_memory_disk_and_running_downloads() {
     let rig = Rig::new(directory.path(), 100);
     rig.touch(0..40).await;
     let closed = rig.backend.gate.write().await;
-    rig.cache.prefetch("a", SIZE, 50 * PART..51 * PART);
+    assert!(rig.cache.read("a", SIZE, 50 * PART..50 * PART + 10).now_or_never().is_none());
     while rig.gets() == 40 {
         tokio::task::yield_now().await;
     }

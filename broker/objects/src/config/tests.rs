@@ -161,3 +161,9 @@ fn debug_output_hides_every_credential() {
         assert!(!shown.contains("hush") && !shown.contains("key-id"), "{shown}");
     }
 }
+
+#[test]
+fn the_cache_has_the_configured_size() {
+    let words = "kelda.remote.storage.url=file:///bucket kelda.remote.cache.bytes=7000";
+    assert_eq!(config(words).cache_bytes, 7000);
+}

@@ -19,6 +19,7 @@ mod replication;
 mod rig;
 mod security;
 mod share;
+mod tiered;
 mod transactions;
 
 use std::sync::Mutex;
@@ -163,6 +164,7 @@ fn cases() -> Vec<Case> {
         groups::cases,
         compaction::cases,
         share::cases,
+        tiered::cases,
         network::cases,
         logs::cases,
         transactions::cases,

@@ -1,4 +1,4 @@
-//! The security settings, whose tests need certificates, credentials or identity providers that the
+//! The settings whose tests need certificates, identity providers or an object store that the
 //! rig lacks. Each setting is listed under one test that fails if the setting has no effect.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,63 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 12] = [
+const TESTS: [(&str, &[&str]); 18] = [
+    (
+        "broker/objects/src/config/tests.rs",
+        &[
+            "a_metadata_service_needs_its_setting:
+                kelda.remote.storage.environment.credentials",
+            "the_plugins_settings_may_have_another_prefix:
+                remote.log.storage.manager.impl.prefix",
+            "the_cache_has_the_configured_size:
+                kelda.remote.cache.bytes",
+        ],
+    ),
+    (
+        "integration/tests/tiered/cluster.rs",
+        &[
+            "an_empty_follower_can_skip_everything_that_is_tiered:
+                follower.fetch.last.tiered.offset.enable",
+        ],
+    ),
+    (
+        "integration/tests/tiered/log.rs",
+        &[
+            "a_read_only_broker_reads_the_store_and_never_changes_it:
+                kelda.remote.storage.read.only",
+            "the_maximum_age_uploads_an_idle_segment_despite_the_copy_lag:
+                kelda.remote.upload.max.age.ms",
+            "quotas_hold_back_remote_work_but_not_local_records:
+                remote.log.manager.copy.max.bytes.per.second
+                remote.log.manager.fetch.max.bytes.per.second",
+        ],
+    ),
+    (
+        "integration/tests/tiered/operator/s3.rs",
+        &[
+            "a_silent_store_gets_few_uploads_and_limited_time:
+                remote.fetch.max.wait.ms
+                remote.list.offsets.request.timeout.ms
+                remote.log.manager.copier.thread.pool.size",
+        ],
+    ),
+    (
+        "integration/tests/tiered/restore/node.rs",
+        &[
+            "acls_and_users_are_restored_only_if_the_backup_included_them:
+                kelda.backup.include.security",
+            "a_copy_of_many_small_objects_is_replaced_by_a_few_large_ones:
+                kelda.backup.interval.ms",
+        ],
+    ),
+    (
+        "integration/tests/tiered/takeover.rs",
+        &[
+            "each_broker_serves_and_deletes_what_the_other_uploaded:
+                remote.log.storage.manager.class.name
+                remote.log.metadata.manager.class.name",
+        ],
+    ),
     (
         "broker/sasl/src/oauth/login.rs",
         &["each_refresh_setting_moves_the_time: sasl.login.refresh.window.factor

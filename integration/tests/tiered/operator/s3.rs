@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use integration::harness::s3::{self, ACCESS_KEY, BUCKET, REGION, S3Server, SECRET_KEY};
 use integration::harness::s3_proxy::{Fault, HttpServer, S3Proxy, response};
-use integration::harness::{eventually, http};
-use integration::wire::requests::{fetch_request, text};
+use integration::harness::{eventually, http, wait_for};
+use integration::wire::requests::{fetch_request, list_offsets_request, text};
 use integration::wire::{await_leaders, create_named};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use serde_json::{Value, json};
 
 use super::{LARGE, Node, TOPIC, items, kelda};
-use crate::tiers::{EARLIEST_LOCAL, await_local_start, expect, fill, offset, value};
+use crate::tiers::{EARLIEST_LOCAL, TIERED, await_local_start, expect, fill, offset, value};
 
 const SECRET_SETTING: &str = "rsm.config.storage.aws.secret.access.key";
 
@@ -212,6 +212,36 @@ fn a_lasting_outage_holds_up_only_remote_work() -> Result<()> {
     let mut client = node.broker.connect();
     await_local_start(&mut client, TOPIC, 380)?;
     expect(&mut client, TOPIC, 0..400)
+}
+
+#[test]
+fn a_silent_store_gets_few_uploads_and_limited_time() -> Result<()> {
+    let (_server, proxy, mut node) = set_up();
+    node.broker.set("remote.fetch.max.wait.ms", "1500");
+    node.broker.set("remote.list.offsets.request.timeout.ms", "100");
+    node.broker.set("remote.log.manager.copier.thread.pool.size", "1");
+    // The default timeout of ListOffsets is longer.
+    let mut client = node.start_filled()?.with_patience(Duration::from_secs(25))?;
+    proxy.fail_some(Fault::HOLD, &format!("GET /{BUCKET}/cluster/tiered-"), usize::MAX);
+    let began = Instant::now();
+    client.try_fetch(12, &fetch_request(TOPIC, 0, 0).with_max_wait_ms(1).with_min_bytes(1))?;
+    assert!(began.elapsed() >= Duration::from_millis(1400));
+    let response =
+        client.try_call(10, &list_offsets_request(TOPIC, 0, 1_050).with_timeout_ms(0))?;
+    let timed_out = kafka_protocol::ResponseError::RequestTimedOut.code();
+    assert_eq!(response.topics[0].partitions[0].error_code, timed_out);
+
+    proxy.fail_some(Fault::HOLD, &format!("PUT /{BUCKET}/cluster/held"), usize::MAX);
+    let topics = ["held1", "held2"];
+    for topic in topics {
+        create_named(&mut client, topic, 1, &TIERED);
+        fill(&mut client, topic, 30)?;
+    }
+    await_faults(&proxy, 1)?;
+    let has_begun = |topic| proxy.requests().iter().any(|line| line.contains(topic));
+    let both = wait_for(Duration::from_secs(2), || topics.into_iter().all(has_begun).then_some(()));
+    assert_eq!(both, None);
+    Ok(())
 }
 
 #[test]

@@ -139,7 +139,8 @@ fn without_tiering_retention_moves_the_log_start_past_the_remote_records() {
 
 #[test]
 fn kafkas_files_alone_describe_a_tiered_log() {
-    for lost in [None, Some(LOG_START_CHECKPOINT)] {
+    let cases = [None, Some(LOG_START_CHECKPOINT)].map(|lost| [(lost, false), (lost, true)]);
+    for (lost, is_tiered) in cases.concat() {
         let node = tiered();
         let local = node.log.local_log_start_offset();
         let disk = node.stop(Stop::Clean);
@@ -149,11 +150,12 @@ fn kafkas_files_alone_describe_a_tiered_log() {
         for path in [MANIFEST].into_iter().chain(lost).flat_map(|it| files(&disk, it).into_keys()) {
             Harm::Remove.apply(&disk, &path);
         }
-        assert_eq!(starts(&restart(&disk.kill()).log), (local, local), "the topic is not tiered");
-        let dir = open_dir(&disk).expect("opened");
-        let opened = dir.open_tiered_log(&partition(), TOPIC, config(), UNIQUE, NOW);
-        let start = if lost.is_some() { Offset(0) } else { START };
-        assert_eq!(starts(&opened.expect("no damage").0), (start, local));
+        if is_tiered {
+            let start = if lost.is_some() { Offset(0) } else { START };
+            assert_eq!(starts(&open_tiered(&disk).expect("no damage")), (start, local));
+        } else {
+            assert_eq!(starts(&restart(&disk).log), (local, local));
+        }
     }
 }
 
