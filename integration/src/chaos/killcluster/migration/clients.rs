@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -119,6 +121,7 @@ pub(super) struct Producer {
     state: Transactional,
     process: u32,
     transactions: u64,
+    only_commits: Arc<AtomicBool>,
     pub(super) committed: i64,
     pub(super) events: Vec<Event>,
 }
@@ -129,6 +132,7 @@ impl Producer {
         addresses: &[String],
         process: u32,
         generation: Generation,
+        only_commits: Arc<AtomicBool>,
     ) -> Result<Self> {
         let mut session = Session::new(addresses, format!("producer-{process}"));
         let mut state = Transactional {
@@ -142,7 +146,15 @@ impl Producer {
         let request = state.init_request(4, (-1, -1));
         let given = session.call(Route::TransactionCoordinator, 4, &request, |it| it.error_code)?;
         state.become_instance(given.producer_id.0, given.producer_epoch);
-        Ok(Self { session, state, process, transactions: 0, committed: 0, events: Vec::new() })
+        Ok(Self {
+            session,
+            state,
+            process,
+            transactions: 0,
+            only_commits,
+            committed: 0,
+            events: Vec::new(),
+        })
     }
 
     pub(super) fn transact(&mut self) -> Result<()> {
@@ -180,7 +192,8 @@ impl Producer {
         session.call(Route::GroupCoordinator, version, &offsets, |it| {
             it.topics[0].partitions[0].error_code
         })?;
-        let commits = !self.transactions.is_multiple_of(4);
+        let commits =
+            !self.transactions.is_multiple_of(4) || self.only_commits.load(Ordering::Relaxed);
         let end = state.end_request(commits);
         let ended =
             session.call(Route::TransactionCoordinator, version, &end, |it| it.error_code)?;

@@ -157,6 +157,8 @@ struct Clients {
     idempotent: Load,
     producers: Vec<Paced<Producer>>,
     consumers: Vec<Paced<Consumer>>,
+    /// While set, the producers abort no transaction.
+    only_commits: Arc<AtomicBool>,
 }
 
 impl Clients {
@@ -212,7 +214,7 @@ impl Mixed {
             self.replace_all(kind, &clients)?;
         }
 
-        let Clients { idempotent, producers, consumers } = clients;
+        let Clients { idempotent, producers, consumers, .. } = clients;
         let mut plain = Vec::new();
         let mut lanes = idempotent.stop(&mut plain)?;
         settle(&mut lanes, &target, &mut plain, &resent)?;
@@ -238,12 +240,18 @@ impl Mixed {
     /// There is a client for each partition of the coordinators' topics.
     fn start_clients(&self, target: &Target, resent: &Arc<AtomicU64>) -> Result<Clients> {
         let (mut lanes, mut producers, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
+        let only_commits = Arc::default();
         for (partition, address) in (0..PARTITIONS).zip(&self.addresses) {
             let number = partition.unsigned_abs();
             lanes.push(Lane::new(number, partition, producer_id(address)?));
             let is_old = self.case.is_before_4() || number == 0;
             let generation = if is_old { Generation::First } else { Generation::Second };
-            producers.push(Producer::start(&self.addresses, number, generation)?);
+            producers.push(Producer::start(
+                &self.addresses,
+                number,
+                generation,
+                Arc::clone(&only_commits),
+            )?);
             consumers.push(if is_old {
                 Consumer::classic(&self.addresses, number)?
             } else {
@@ -251,6 +259,7 @@ impl Mixed {
             });
         }
         Ok(Clients {
+            only_commits,
             idempotent: Load::start(lanes, target, resent),
             producers: producers
                 .into_iter()
@@ -287,10 +296,17 @@ impl Mixed {
         node.stop();
         node.become_kind(kind);
         if let Some(tiers) = &self.tiers {
+            if kind == Kind::Kafka {
+                // Kafka's follower deletes the producer snapshot that it has just downloaded, and
+                // would not index the abort of a transaction that is open at its new local start.
+                clients.only_commits.store(true, Ordering::Relaxed);
+                clients.await_progress()?;
+            }
             // The node must then rebuild its epochs and producers from another broker's upload.
             tiers.await_only_remote(&self.router)?;
         }
         self.start(at, clients)?;
+        clients.only_commits.store(false, Ordering::Relaxed);
         self.check_tiers()?;
         let topic = unique("admin");
         let through = Router::new(vec![self.addresses[at % BROKERS].clone()]);
