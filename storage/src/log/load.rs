@@ -113,14 +113,15 @@ pub(super) fn load(
     let expected_end = Some(evidence.expected_end).filter(|end| end.0 > 0);
     // An end that is too low would let the controller elect a replica that lacks records.
     let known_end = expected_end.filter(|_| evidence.doubt != Some(Doubt::JournalLost));
+    let remote = evidence.remote_start.map(|start| start..args.log_start);
     let loader = Loader {
+        reindexer: Reindexer::new(remote, evidence.is_repair),
         rules: evidence.rules(),
         must_be_whole: args.clean_shutdown && expected_end.is_none() && evidence.manifest.is_none(),
         evidence,
         tracker,
         entries: BTreeMap::new(),
         needs_remote_state: false,
-        reindexer: Reindexer::default(),
         fs,
         dir,
         config,

@@ -1,6 +1,8 @@
 //! Checks the index files of sealed segments against the manifest, and rebuilds them.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
@@ -87,9 +89,21 @@ pub(super) struct Reindexer {
     producers: Producers,
     /// The offset up to which `producers` was replayed.
     replayed: Option<Offset>,
+    /// The offsets that are only in remote storage, if the log may have any.
+    remote: Option<Range<Offset>>,
+    /// An operator's repair accepts the loss of transactions that began there.
+    is_repair: bool,
+    /// The segment at which the replay began without the producers of the remote records.
+    incomplete_from: Option<Offset>,
+    /// The last segment that was replayed has an abort marker.
+    has_abort_marker: bool,
 }
 
 impl Reindexer {
+    pub(super) fn new(remote: Option<Range<Offset>>, is_repair: bool) -> Self {
+        Self { remote, is_repair, ..Self::default() }
+    }
+
     /// Verifies a segment and derives its indexes. `earlier` are the segments before it.
     pub(super) fn derive(
         &mut self,
@@ -104,7 +118,7 @@ impl Reindexer {
             self.replay(files, extent, |header| segment.add(header, index_interval_bytes))?;
         segment.add_last_time();
         let mut index = segment.memory_mut().map(std::mem::take).unwrap_or_default();
-        index.aborted = aborted;
+        index.aborted = self.complete(files, extent, aborted)?;
         let bytes = index.bytes(SavedEntries::default(), index.counts());
         let files = [bytes.points, bytes.times, bytes.aborted];
         let entry = SegmentEntry {
@@ -114,6 +128,36 @@ impl Reindexer {
             indexes: files.each_ref().map(|bytes| Checksum::of(bytes)),
         };
         Ok(Derived { entry, files })
+    }
+
+    /// A replay without the producers of the remote records misses transactions that began there.
+    /// Only an intact transaction index still has them.
+    fn complete(
+        &self,
+        files: &SegmentFiles,
+        extent: Extent,
+        replayed: Vec<AbortedTxn>,
+    ) -> io::Result<Vec<AbortedTxn>> {
+        let is_local = self.remote.as_ref().is_some_and(|remote| remote.end < extent.end);
+        let Some(first) = self.incomplete_from.filter(|_| self.has_abort_marker && is_local) else {
+            return Ok(replayed);
+        };
+        let bytes = files.read_unchecked(IndexKind::Transaction)?.unwrap_or_default();
+        let is_intact = match files.entry() {
+            Some(entry) => entry.checksum(IndexKind::Transaction).matches(&bytes),
+            None => !bytes.is_empty(),
+        };
+        match txn_index::parse(&bytes) {
+            Ok(listed) if is_intact => {
+                let all = replayed.into_iter().chain(listed).map(|it| (it.last_offset, it));
+                Ok(BTreeMap::from_iter(all).into_values().collect())
+            }
+            _ if self.is_repair => Ok(replayed),
+            _ => {
+                let reason = "the producers of the remote records before this segment are lost";
+                Err(Damage::new(files.sibling(first).path(LOG_SUFFIX), 0, reason).into())
+            }
+        }
     }
 
     /// Restores the transactions that are open at the start of a segment.
@@ -131,12 +175,15 @@ impl Reindexer {
                 && !(expects_open && entries.is_empty())
             {
                 self.producers = Producers::from_snapshot(&entries, Timestamp(0), 0);
+                self.incomplete_from = None;
             } else if self.replayed != Some(base) {
                 if first > 0 {
                     first -= 1;
                     continue;
                 }
                 self.producers = Producers::default();
+                self.incomplete_from =
+                    self.remote.as_ref().filter(|it| it.start < base).map(|_| base);
             }
             break;
         }
@@ -155,6 +202,7 @@ impl Reindexer {
         let file = files.fs.open_uncached(&files.path(LOG_SUFFIX))?;
         let mut verifier = Verifier::new(&*file, files, extent, 0);
         let mut aborted = Vec::new();
+        self.has_abort_marker = false;
         let classify = |error| unreadable::classify(&*files.fs, &files.path(LOG_SUFFIX), error);
         while let Some(header) = verifier.next_batch().map_err(classify)? {
             visit(&header);
@@ -164,6 +212,7 @@ impl Reindexer {
             if !header.attributes.is_control() {
                 self.producers.append_data(&header, Timestamp(0));
             } else if let Ok(Some(marker)) = marker::parse(&header, verifier.bytes()) {
+                self.has_abort_marker |= marker.aborted;
                 aborted.extend(self.producers.append_marker(&header, &marker));
                 self.producers.high_watermark_moved(header.next_offset());
             }
@@ -221,20 +270,22 @@ impl SegmentFiles {
     pub(super) fn rebuild_indexes(&self) -> io::Result<u32> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let tracker = self.tracker.as_ref().ok_or_else(gone)?;
-        let extents = || -> Vec<Extent> {
+        let extents = || {
             let manifest = tracker.manifest();
             let entries = manifest.segments.range(..=self.base);
-            entries
+            let extents: Vec<_> = entries
                 .filter(|(base, it)| it.end > manifest.offsets.log_start || **base == self.base)
                 .map(|(base, it)| Extent { base: *base, end: it.end, size: it.size })
-                .collect()
+                .collect();
+            (extents, manifest.remote_start.map(|start| start..manifest.offsets.log_start))
         };
         let derived = loop {
             let before = extents();
             let (own, earlier) =
-                before.split_last().filter(|(own, _)| own.base == self.base).ok_or_else(gone)?;
+                before.0.split_last().filter(|(own, _)| own.base == self.base).ok_or_else(gone)?;
             let interval = tracker.home.index_interval_bytes;
-            let derived = Reindexer::default().derive(self, *own, earlier, interval);
+            let derived =
+                Reindexer::new(before.1.clone(), false).derive(self, *own, earlier, interval);
             // Retention or compaction may have replaced an earlier segment during the replay.
             if derived.is_ok() || extents() == before {
                 break derived?;

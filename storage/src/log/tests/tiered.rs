@@ -182,6 +182,55 @@ fn lost_epochs_or_producers_of_the_remote_part_are_damage_until_a_repair() {
     }
 }
 
+/// The first local segment is sealed, and has the abort marker of a remote transaction.
+fn sealed_marker() -> Node {
+    let (mut node, _) = open_transaction();
+    let base = node.log.active_segment_offset();
+    for _ in 0..30 {
+        node.append(batch(Spec::default()), 2).expect("appended");
+    }
+    tier(&mut node, base).expect("deleted");
+    node
+}
+
+fn lose_first(disk: &SimDisk, suffixes: &[&str]) {
+    for suffix in suffixes {
+        Harm::Remove.apply(disk, files(disk, suffix).keys().next().expect("a file"));
+    }
+}
+
+#[test]
+fn the_snapshot_or_the_index_keeps_the_abort_of_a_remote_transaction() {
+    for lost in [&[".txnindex"][..], &[".snapshot", ".index"]] {
+        let node = sealed_marker();
+        let expected = files(&node.disk, ".txnindex");
+        assert_eq!(expected.len(), 1);
+        lose_first(&node.disk, lost);
+        assert!(node.scrub().expect("no damage") > 0);
+        assert_eq!(files(&node.disk, ".txnindex"), expected, "{lost:?}");
+
+        let disk = sealed_marker().stop(Stop::Clean);
+        lose_first(&disk, lost);
+        assert_eq!(files(&restart(&disk).disk, ".txnindex"), expected, "{lost:?}");
+    }
+}
+
+#[test]
+fn the_loss_of_both_the_snapshot_and_the_index_is_damage_until_a_repair() {
+    let node = sealed_marker();
+    lose_first(&node.disk, &[".snapshot", ".txnindex"]);
+    assert!(node.scrub().expect_err("damaged").to_string().contains("of the remote records"));
+
+    let disk = sealed_marker().stop(Stop::Clean);
+    lose_first(&disk, &[".snapshot", ".txnindex"]);
+    assert!(open_tiered(&disk).expect_err("damaged").to_string().contains("of the remote records"));
+    let disk = disk.kill();
+    let tool = OfflineDir::lock(Arc::new(disk.clone()), ROOT.as_ref()).expect("locked");
+    let (found, _) = tool.repair(node.log.dir(), UNIQUE).expect("repaired");
+    assert!(found.notes.iter().any(|it| it.contains("forgets the transactions")));
+    assert_eq!(starts(&open_tiered(&disk.kill()).expect("repaired")), starts(&node.log));
+}
+
 #[test]
 fn a_restarted_log_completes_a_transaction_of_its_remote_part() {
     let (_, part) = open_transaction();
