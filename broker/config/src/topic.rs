@@ -78,6 +78,10 @@ impl TopicConfig {
             (config.log.retention_ms, config.log.retention_bytes) = (None, None);
             config.log.min_compaction_lag_ms = i64::MAX;
         }
+        // Replicas delete their synced segments because of these records.
+        if topic == "__remote_log_metadata" {
+            config.log.durability = Durability::Fsync;
+        }
         config
     }
 
@@ -303,6 +307,14 @@ mod tests {
         assert_eq!(config.timestamp_before_max_ms, i64::MAX);
         assert_eq!(config.timestamp_after_max_ms, 3_600_000);
         assert_eq!(config.min_insync_replicas, 1);
+    }
+
+    #[test]
+    fn the_remote_log_metadata_is_always_synced() {
+        let broker = BrokerConfig::of(settings(&["kelda.durability=page-cache"])).expect("valid");
+        let of = |topic| TopicConfig::effective(&broker, &ConfigsImage::default(), topic).log;
+        assert_eq!(of("other").durability, Durability::PageCache);
+        assert_eq!(of("__remote_log_metadata").durability, Durability::Fsync);
     }
 
     #[test]
