@@ -144,6 +144,17 @@ impl Store {
         self.run(key, async move { backend.head(&owned).await }).await
     }
 
+    /// Whether [`Self::head`] finds the object.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn exists(&self, key: &str) -> Result<bool, Error> {
+        match self.head(key).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
     /// Lists all objects whose keys start with the string `prefix`, sorted by key.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use crate::config::{AwsCredentials, Azure, Bucket, GcsCredentials, S3, Service};
 use crate::{Error, ErrorKind};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a read may receive nothing.
+/// How long a read, a deletion or a small put may receive nothing.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one attempt may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -49,8 +49,13 @@ impl Failures {
                 }
                 Some(_) => (ErrorKind::Unavailable, format!("{} failed the request", self.server)),
                 None => {
-                    let detail =
-                        format!("request to {} failed: {}", self.server, self.cause(error));
+                    let cause = self.cause(error);
+                    // The TLS library's name for a response that is no TLS record.
+                    let hint = match cause.contains("InvalidContentType") {
+                        true => " (the server does not use TLS: the endpoint may need http://)",
+                        false => "",
+                    };
+                    let detail = format!("request to {} failed: {cause}{hint}", self.server);
                     return Error::new(ErrorKind::Unavailable, key, detail);
                 }
             },

@@ -4,6 +4,7 @@ mod clients;
 mod credentials;
 mod failure;
 mod multipart;
+mod watchdog;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::sync::Semaphore;
 
 use self::clients::Purpose;
 use self::failure::Failures;
+use self::watchdog::Watchdog;
 use crate::backend::{all_pages, checked_length, is_valid_key};
 use crate::config::{Bucket, Service};
 use crate::pacer::Pacer;
@@ -31,16 +33,19 @@ const UPLOAD_MEMORY_BYTES: u64 = 48 << 20;
 const MAX_CONDITIONAL_BYTES: u64 = 256 << 20;
 /// The most that a response's declared length reserves before the bytes arrive.
 const MAX_RESERVED_BYTES: usize = 16 << 20;
+/// Even a slow link sends this much before the server counts as silent.
+const SMALL_PUT_BYTES: u64 = 64 << 10;
 
 trait Client: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Client for T {}
 
 struct Cloud {
-    /// Gives up on a silent connection early, because a consumer waits.
+    /// Gives up on a silent connection early. Also sends deletions and small puts.
     reads: Box<dyn Client>,
     /// Waits longer: the server is silent while it receives a part or searches a bucket.
     writes: Box<dyn Client>,
+    watchdog: Arc<Watchdog>,
     attributes: Attributes,
     /// The Azure client leaves out the object whose key is the prefix itself.
     listing_omits_prefix: bool,
@@ -62,6 +67,7 @@ pub(crate) fn open(bucket: &Bucket, pacer: Pacer) -> Result<Arc<dyn Backend>, Er
     Ok(Arc::new(Cloud {
         reads: clients::build(bucket, Purpose::Reads, &failures)?,
         writes: clients::build(bucket, Purpose::Writes, &failures)?,
+        watchdog: Arc::new(Watchdog::new(bucket.part_bytes)),
         attributes,
         listing_omits_prefix: matches!(bucket.service, Service::Azure(_)),
         part_bytes: bucket.part_bytes,
@@ -98,7 +104,12 @@ impl Backend for Cloud {
         let bytes = payload.part(key, 0..payload.len()).await?;
         let options =
             PutOptions { mode, attributes: self.attributes.clone(), ..Default::default() };
-        let put = self.writes.put_opts(&path(key)?, bytes.into(), options).await;
+        let (path, size) = (path(key)?, payload.len());
+        let put = if size <= SMALL_PUT_BYTES {
+            self.reads.put_opts(&path, bytes.into(), options).await
+        } else {
+            self.watchdog.run(size, self.writes.put_opts(&path, bytes.into(), options)).await
+        };
         put.map(drop).map_err(|error| self.failures.of_write(key, &error))
     }
 
@@ -155,7 +166,7 @@ impl Backend for Cloud {
 
     async fn delete(&self, keys: &[String]) -> Result<(), Error> {
         let paths = keys.iter().map(|key| path(key)).collect::<Result<Vec<_>, _>>()?;
-        let mut results = self.writes.delete_stream(stream::iter(paths).map(Ok).boxed());
+        let mut results = self.reads.delete_stream(stream::iter(paths).map(Ok).boxed());
         // The results come in the order of the keys.
         let mut keys = keys.iter();
         while let Some(result) = results.next().await {

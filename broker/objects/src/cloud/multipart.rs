@@ -1,5 +1,7 @@
 //! Uploads in equal parts. A failed or cancelled upload is aborted, so that its parts cost nothing.
 
+use std::time::Duration;
+
 use object_store::{MultipartUpload, PutMultipartOptions};
 use tokio::task::{JoinError, JoinSet};
 
@@ -8,6 +10,8 @@ use crate::{Error, ErrorKind, Payload};
 
 /// S3's and GCS's limit.
 const MAX_PARTS: u64 = 10_000;
+/// How long a failed upload waits for its abort.
+const ABORT_WAIT: Duration = Duration::from_secs(5);
 
 /// Aborts the upload unless it was completed.
 struct Unfinished {
@@ -34,7 +38,7 @@ async fn abort(key: String, mut upload: Box<dyn MultipartUpload>) {
 pub(super) async fn put(cloud: &Cloud, key: &str, payload: &Payload) -> Result<(), Error> {
     let options =
         PutMultipartOptions { attributes: cloud.attributes.clone(), ..Default::default() };
-    let upload = cloud.writes.put_multipart_opts(&path(key)?, options).await;
+    let upload = cloud.watchdog.run(0, cloud.writes.put_multipart_opts(&path(key)?, options)).await;
     let upload = upload.map_err(|error| cloud.failures.of_write(key, &error))?;
     let mut unfinished = Unfinished { key: key.to_owned(), upload: None };
     let sent = send(cloud, key, payload, unfinished.upload.insert(upload).as_mut()).await;
@@ -42,7 +46,7 @@ pub(super) async fn put(cloud: &Cloud, key: &str, payload: &Payload) -> Result<(
         && sent.is_err()
     {
         // A task of its own finishes the abort even if the caller stops waiting.
-        let _ = tokio::spawn(abort(key.to_owned(), upload)).await;
+        let _ = tokio::time::timeout(ABORT_WAIT, tokio::spawn(abort(key.to_owned(), upload))).await;
     }
     sent
 }
@@ -68,9 +72,10 @@ async fn send(
         }
         cloud.pacer.admit(end - start).await;
         let part = upload.put_part(payload.part(key, start..end).await?.into());
+        let watchdog = cloud.watchdog.clone();
         in_flight.spawn(async move {
             let _permit = permit;
-            part.await
+            watchdog.run(end - start, part).await
         });
     }
     while let Some(joined) = in_flight.join_next().await {

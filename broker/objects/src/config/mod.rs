@@ -65,15 +65,6 @@ impl StoreConfig {
         Self::from_sources(setting, |name| std::env::var(name).ok())
     }
 
-    /// The store at a URL, with credentials from the process's environment.
-    ///
-    /// # Errors
-    /// As [`Self::from_settings`].
-    pub fn from_url(url: &str) -> Result<Self, Error> {
-        Self::from_properties(|name| (name == URL).then(|| url.to_owned()))?
-            .ok_or_else(|| Error::setting(URL, "is empty"))
-    }
-
     /// As [`Self::from_properties`], with a function that looks up the environment variables.
     ///
     /// # Errors

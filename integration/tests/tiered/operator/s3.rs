@@ -245,6 +245,28 @@ fn a_silent_store_gets_few_uploads_and_limited_time() -> Result<()> {
 }
 
 #[test]
+fn a_hung_put_or_deletion_times_out_early() -> Result<()> {
+    let (server, proxy, _) = set_up();
+    let store = s3::open(&s3::settings(proxy.address()));
+    tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+        let put =
+            |key| store.put(key, bytes::Bytes::from("value"), kelda_objects::PutMode::Overwrite);
+        put("cluster/old").await?;
+        proxy.fail_some(Fault::HOLD, "", 2);
+        // The client repeats a put, whereas the broker repeats a deletion.
+        let both = async { tokio::join!(put("cluster/new"), store.delete(&["cluster/old"])) };
+        let (put, deleted) = tokio::time::timeout(Duration::from_secs(100), both).await?;
+        ensure!(deleted.is_err_and(|it| it.kind() == kelda_objects::ErrorKind::Unavailable));
+        Ok(put.and(store.delete(&["cluster/old"]).await)?)
+    })?;
+    assert_eq!(
+        (proxy.faults(), objects(&server, "cluster/old")?, objects(&server, "cluster/new")?),
+        (2, 0, 1)
+    );
+    Ok(())
+}
+
+#[test]
 fn the_console_waits_for_a_slow_store() -> Result<()> {
     let (_server, proxy, mut node) = set_up();
     node.broker.set("remote.fetch.max.wait.ms", "1");
@@ -287,6 +309,8 @@ fn doctor_names_a_wrong_key_bucket_region_clock_or_endpoint() -> Result<()> {
         (url(BUCKET, REGION, "127.0.0.1:99999"), ["endpoint", "correct the setting"]),
         ("rsm.config.storage.s3.path.style.access.enabled=false".into(), ["path.style", "IP"]),
     ];
+    let with_tls = url(BUCKET, REGION, &server.address()).replace("http:", "https:");
+    cases.push((with_tls, ["does not use TLS", "http://"]));
     // SeaweedFS accepts any region, and creates a bucket for its administrator's first put.
     if server.is_minio() {
         cases.push((url("other", REGION, proxy.address()), ["other does not exist", "create"]));
