@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use kafka_protocol::messages::BrokerRegistrationRequest;
-use protocol_compat::ids::{LeaderEpoch, PartitionIndex, ProducerId, TopicId, Uuid};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 use storage::mutation::Protection;
 
 use crate::image::configs::ConfigResourceKind;
@@ -71,6 +71,26 @@ pub(crate) fn epoch_floor(image: &MetadataImage) -> Option<LeaderEpoch> {
 #[must_use]
 pub fn restore_epoch(image: &MetadataImage) -> Option<LeaderEpoch> {
     get(image, RESTORE_EPOCH).map(LeaderEpoch)
+}
+
+/// The time of the latest restore in milliseconds, to about a minute if the clock was correct.
+#[must_use]
+pub fn restore_time_ms(image: &MetadataImage) -> Option<i64> {
+    restore_epoch(image).map(|epoch| (CLOCK_ORIGIN + i64::from(epoch.0)) * 1_000)
+}
+
+pub(crate) fn gap_name((topic, index): (TopicId, PartitionIndex), end: Offset) -> String {
+    format!("kelda.restore.gap.{topic}.{index}.{end}")
+}
+
+/// The start of the gap before offset `end`, if an operator has accepted one in a restore.
+#[must_use]
+pub fn accepted_gap(
+    image: &MetadataImage,
+    partition: (TopicId, PartitionIndex),
+    end: Offset,
+) -> Option<Offset> {
+    get(image, &gap_name(partition, end)).map(Offset)
 }
 
 /// Lower producer ids were issued before the latest restore.

@@ -2,10 +2,11 @@
 //!
 //! [`MARKER`] exists from before the first write until after the last, and no node starts with it.
 
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, Uuid};
 use storage::disk::FileSystem;
 use storage::format::names;
 
@@ -22,6 +23,9 @@ use crate::{history, repair};
 
 /// The file beside the metadata log that holds the plan of an unfinished restore.
 pub const MARKER: &str = bootstrap::RESTORE_MARKER;
+
+/// Room for more than 50 million remote segments.
+const PLAN_BYTES_MAX: u64 = 16 << 30;
 
 /// The id of the quorum that wrote an image; `None` if only Kafka has led it.
 #[must_use]
@@ -47,6 +51,12 @@ pub fn user_record(user: &bootstrap::ScramUser) -> MetadataRecord {
     snapshot_io::scram_record(&user.name, user.mechanism, &user.credential)
 }
 
+/// The record of a [`history::accepted_gap`].
+#[must_use]
+pub fn gap_record(partition: (TopicId, PartitionIndex), gap: &Range<Offset>) -> MetadataRecord {
+    history::record(&history::gap_name(partition, gap.end), &gap.start)
+}
+
 fn home(config: &BootstrapConfig) -> Result<&Path, ControllerError> {
     config
         .metadata_dir()
@@ -61,7 +71,7 @@ pub fn unfinished(
     config: &BootstrapConfig,
     fs: &dyn FileSystem,
 ) -> Result<Option<Vec<u8>>, ControllerError> {
-    if let Some(plan) = read_file(fs, &home(config)?.join(MARKER), snapshot::SIZE_BYTES_MAX)? {
+    if let Some(plan) = read_file(fs, &home(config)?.join(MARKER), PLAN_BYTES_MAX)? {
         return Ok(Some(plan));
     }
     for dir in config.log_dirs.iter().chain(&config.metadata_log_dir) {

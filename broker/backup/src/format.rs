@@ -4,12 +4,14 @@
 use bytes::Bytes;
 use kelda_objects::{ErrorKind, PutMode, Store};
 use protocol_compat::batch::crc32c;
+use protocol_compat::ids::Uuid;
 use protocol_compat::wire::{self, Field, Reader};
 
 use crate::{DIRECTORY, Error};
 
 const MAGIC: &[u8] = b"KLDB";
 const VERSION: i16 = 0;
+const READ_BYTES: usize = 16 << 20;
 
 pub(crate) fn key(store: &Store, name: &str) -> String {
     format!("{}{DIRECTORY}{name}", store.prefix())
@@ -61,6 +63,33 @@ pub(crate) async fn create<T: Field>(store: &Store, key: &str, value: T) -> Resu
         Err(error) if error.kind() == ErrorKind::AlreadyExists => get(store, key).await,
         Err(error) => Err(error.into()),
     }
+}
+
+/// As [`create`], for a value that is too large for one request. The object at `key` holds only
+/// the suffix of the object with the value.
+pub(crate) async fn create_large<T: Field>(store: &Store, key: &str, value: T) -> Result<T, Error> {
+    let own = Uuid::new_v4();
+    put(store, &format!("{key}.{own}"), &value).await?;
+    if create(store, key, own).await? == own {
+        return Ok(value);
+    }
+    drop(value);
+    get_large(store, key).await
+}
+
+pub(crate) async fn get_large<T: Field>(store: &Store, key: &str) -> Result<T, Error> {
+    let key = format!("{key}.{}", get::<Uuid>(store, key).await?);
+    let (size, mut bytes) = (store.head(&key).await?.size, Vec::new());
+    for start in (0..size).step_by(READ_BYTES) {
+        let range = start..size.min(start + READ_BYTES as u64);
+        bytes.extend_from_slice(&store.get(&key, Some(range)).await?);
+    }
+    decode(&key, &bytes)
+}
+
+pub(crate) async fn delete_large(store: &Store, key: &str) -> Result<(), Error> {
+    let keys = store.list(key).await?.into_iter().map(|it| it.key);
+    Ok(store.delete(&Vec::from_iter(keys)).await?)
 }
 
 #[cfg(test)]

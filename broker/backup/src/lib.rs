@@ -3,11 +3,12 @@
 //! | Key below [`DIRECTORY`] | Content | Module |
 //! | --- | --- | --- |
 //! | `owners/GENERATION` | The cluster that may write to the prefix | [`owner`] |
+//! | `new-store` | An operator's consent to a prefix without the cluster's segments | [`owner`] |
 //! | `leases/GENERATION-BROKER` | A broker's heartbeat | [`owner`] |
 //! | `metadata/EPOCH-OFFSET` | Topics, configs, quotas, and optionally ACLs and users | [`metadata`] |
-//! | `positions/BROKER` | The offsets of the partitions that a broker has led | [`positions`] |
+//! | `positions/BROKER`, `positions/BROKER.base` | The offsets of the partitions that a broker has led | [`positions`] |
 //! | `logs/TOPICID/PARTITION/` | The copy of a compacted partition | [`copy`] |
-//! | `plans/TOKEN` | What each node of a restore writes | [`restore`] |
+//! | `plans/TOKEN`, `plans/TOKEN.ID` | What each node of a restore writes | [`restore`] |
 //!
 //! Where two objects disagree, the one with the higher epoch counts. A restore raises all epochs, so
 //! the restored cluster continues the same backup, and the bucket is restorable at every moment.

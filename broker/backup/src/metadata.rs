@@ -88,6 +88,8 @@ fn is_included(record: &MetadataRecord, has_security: bool) -> bool {
 #[derive(Debug)]
 pub struct Snapshot {
     name: String,
+    /// What `bytes` encodes.
+    source: (Claim, MetadataImage, bool),
     bytes: Bytes,
     /// The object that is known to have these bytes.
     stored: Option<Object>,
@@ -96,15 +98,34 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Encodes an image, which visits every partition.
+    /// Encodes an image, which visits every partition, unless `last` has the same content.
     #[must_use]
     pub fn of(
         owner: &Owner,
         config: &BrokerConfig,
         image: &MetadataImage,
         has_security: bool,
+        last: Option<&Self>,
     ) -> Self {
-        let (version, at) = (image.features().metadata_version(), image.provenance());
+        let same = last.filter(|Self { source, .. }| {
+            (&source.0, source.2) == (&owner.0, has_security) && source.1.has_same_content(image)
+        });
+        let bytes = match same {
+            Some(last) => last.bytes.clone(),
+            None => Self::encode(owner, config, image, has_security),
+        };
+        let (at, source) = (image.provenance(), (owner.0.clone(), image.clone(), has_security));
+        let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
+        Self { name, source, bytes, stored: None, later: None }
+    }
+
+    fn encode(
+        owner: &Owner,
+        config: &BrokerConfig,
+        image: &MetadataImage,
+        has_security: bool,
+    ) -> Bytes {
+        let version = image.features().metadata_version();
         let records = snapshot_io::to_records(image).into_iter();
         let records = records.filter(|record| is_included(record, has_security));
         let backup = Backup {
@@ -114,8 +135,7 @@ impl Snapshot {
             has_security,
             records: records.map(|record| record.encode(version).into()).collect(),
         };
-        let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
-        Self { name, bytes: format::encode(&backup), stored: None, later: None }
+        format::encode(&backup)
     }
 
     /// Uploads the snapshot unless the store has the same or a later one. `last` is the snapshot that

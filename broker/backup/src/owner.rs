@@ -54,10 +54,19 @@ pub(crate) async fn generations(store: &Store) -> Result<Vec<i32>, Error> {
     Ok(objects.iter().filter_map(|it| it.key.rsplit('/').next()?.parse().ok()).collect())
 }
 
-/// Whether the prefix has no object outside the backup's directory.
-async fn is_empty(store: &Store) -> Result<bool, Error> {
-    let (page, own) = (store.list_page(store.prefix(), None).await?, format::key(store, ""));
-    Ok(page.next.is_none() && page.objects.iter().all(|it| it.key.starts_with(&own)))
+/// Fails unless the store has one of the cluster's `segments`, or the operator has declared it new.
+/// Uploads to another place than the other segments would make all replicas delete their copies.
+async fn check_place(store: &Store, segments: &[String]) -> Result<(), Error> {
+    let Some(first) = segments.first() else { return Ok(()) };
+    for key in segments.iter().chain([&format::key(store, "new-store")]) {
+        if store.exists(key).await? {
+            return Ok(());
+        }
+    }
+    Err(Error::Failed(format!(
+        "the store lacks the cluster's remote segments, such as {first}: check its settings and \
+         its mount, or see \"One cluster to a prefix\" in docs/backup.md"
+    )))
 }
 
 /// This cluster's ownership of its prefix.
@@ -67,8 +76,7 @@ pub struct Owner(pub(crate) Claim);
 impl Owner {
     /// Claims an unused prefix, or confirms an earlier claim. `None` until the cluster has a token.
     ///
-    /// A cluster that `has_remote_records` claims no empty prefix: its uploads would go to another
-    /// place than its other segments, and all replicas would then delete their copies.
+    /// `segments` gives the keys of a few objects that the cluster has uploaded, if there are any.
     ///
     /// # Errors
     /// [`Error::Foreign`], or the owner object cannot be read or written.
@@ -76,7 +84,7 @@ impl Owner {
         store: &Store,
         cluster_id: &str,
         image: &MetadataImage,
-        has_remote_records: impl Future<Output = bool>,
+        segments: impl Future<Output = Result<Vec<String>, Error>>,
     ) -> Result<Option<Self>, Error> {
         let Some(token) = tokens(image).next() else { return Ok(None) };
         let check = |claim: Claim| {
@@ -90,18 +98,15 @@ impl Owner {
                 // The loss of the owner object must not let a new cluster replace the backup.
                 let claim = match metadata::newest(store, &mut Vec::new()).await? {
                     Some((_, backup)) => check(backup.owner)?,
-                    None if is_empty(store).await? && has_remote_records.await => {
-                        return Err(Error::failed(
-                            "the prefix is empty although the cluster has tiered records: check \
-                             the store's settings and its mount, or see docs/backup.md",
-                        ));
+                    None => {
+                        check_place(store, &segments.await?).await?;
+                        Claim {
+                            generation: 1,
+                            cluster_id: cluster_id.into(),
+                            token,
+                            is_restore: false,
+                        }
                     }
-                    None => Claim {
-                        generation: 1,
-                        cluster_id: cluster_id.into(),
-                        token,
-                        is_restore: false,
-                    },
                 };
                 format::create(store, &key(store, claim.generation), claim).await?
             }
@@ -123,6 +128,15 @@ impl Owner {
         let duration_ms = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         let lease = format::key(store, &format!("leases/{generation:010}-{broker}"));
         format::put(store, &lease, &Lease { duration_ms, nonce: Uuid::new_v4() }).await?;
+        self.is_current(store).await
+    }
+
+    /// Whether the store names this owner.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn is_current(&self, store: &Store) -> Result<bool, Error> {
+        let generation = self.0.generation;
         Ok(generations(store).await?.pop() == Some(generation)
             && format::get::<Claim>(store, &key(store, generation)).await? == self.0)
     }
@@ -138,7 +152,8 @@ impl Owner {
         let leases = store.list(&format::key(store, "leases/")).await?.into_iter().map(|it| it.key);
         let old =
             leases.filter(|key| format::numbers(key).is_some_and(|it| it.0 < self.0.generation));
-        Ok(store.delete(&Vec::from_iter(old.chain([self.0.plan_key(store)]))).await?)
+        store.delete(&Vec::from_iter(old)).await?;
+        format::delete_large(store, &self.0.plan_key(store)).await
     }
 }
 

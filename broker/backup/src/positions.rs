@@ -1,5 +1,7 @@
 //! The offsets of each partition as its leader last saw them. They tell a restore which records were
 //! deleted, and which are missing.
+//!
+//! Each backup writes only the entries that have changed since the broker's base object.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +15,9 @@ use crate::{Error, format, intact};
 
 /// The latest leader epochs of a log that are recorded.
 const EPOCHS_MAX: usize = 8;
+/// The base is replaced once backups have written this many entries more than it has.
+const SLACK_ENTRIES: usize = 256;
+const BASE: &str = ".base";
 
 pub(crate) type Key = (TopicId, PartitionIndex);
 
@@ -34,7 +39,12 @@ structures! {
 
 /// The positions that one broker knows.
 #[derive(Debug, Default)]
-pub struct Positions(Stored);
+pub struct Positions {
+    base: Stored,
+    recent: Stored,
+    /// The entries that were written since the base.
+    written: usize,
+}
 
 fn key(store: &Store, broker: BrokerId) -> String {
     format::key(store, &format!("positions/{broker}"))
@@ -47,8 +57,10 @@ impl Positions {
     /// # Errors
     /// The request failed.
     pub async fn load(store: &Store, broker: BrokerId) -> Result<Self, Error> {
-        let stored = intact(format::get(store, &key(store, broker)).await, &mut Vec::new())?;
-        Ok(Self(stored.unwrap_or_default()))
+        let key = key(store, broker);
+        let base = intact(format::get(store, &format!("{key}{BASE}")).await, &mut Vec::new())?;
+        let recent = intact(format::get(store, &key).await, &mut Vec::new())?;
+        Ok(Self { base: base.unwrap_or_default(), recent: recent.unwrap_or_default(), written: 0 })
     }
 
     /// Records the log of a leader.
@@ -61,15 +73,15 @@ impl Positions {
             high_watermark: log.high_watermark(),
             epochs: epochs.map(|it| (it.epoch, it.start_offset)).collect(),
         };
-        self.0.partitions.insert(partition, position);
+        self.recent.partitions.insert(partition, position);
     }
 
     /// Takes the entries of `other`, except those of earlier leaders.
     pub fn merge(&mut self, other: Self) {
-        for (key, position) in other.0.partitions {
-            if self.0.partitions.get(&key).is_none_or(|it| it.leader_epoch <= position.leader_epoch)
-            {
-                self.0.partitions.insert(key, position);
+        for (key, position) in other.recent.partitions {
+            let known = self.recent.partitions.get(&key).or_else(|| self.base.partitions.get(&key));
+            if known.is_none_or(|it| it.leader_epoch <= position.leader_epoch && *it != position) {
+                self.recent.partitions.insert(key, position);
             }
         }
     }
@@ -85,20 +97,33 @@ impl Positions {
         image: &MetadataImage,
         now: Timestamp,
     ) -> Result<(), Error> {
-        self.0.time = now;
-        self.0.partitions.retain(|(topic, _), _| image.topics().by_id(*topic).is_some());
-        format::put(store, &key(store, broker), &self.0).await
+        let exists = |(topic, _): &Key, _: &mut Position| image.topics().by_id(*topic).is_some();
+        let key = key(store, broker);
+        self.recent.time = now;
+        self.recent.partitions.retain(exists);
+        // This object overrides the base, so it must never be the older one.
+        format::put(store, &key, &self.recent).await?;
+        self.written += self.recent.partitions.len();
+        if self.written >= self.base.partitions.len() + SLACK_ENTRIES {
+            self.base.partitions.retain(exists);
+            self.base.partitions.extend(self.recent.partitions.clone());
+            format::put(store, &format!("{key}{BASE}"), &self.base).await?;
+            self.recent.partitions.clear();
+            self.written = 0;
+        }
+        Ok(())
     }
 }
 
 /// The positions of all brokers, and the time of the latest.
 pub(crate) async fn read_all(store: &Store, damage: &mut Vec<String>) -> Result<Stored, Error> {
     let mut all = Positions::default();
-    for object in store.list(&format::key(store, "positions/")).await? {
-        if let Some(stored) = intact(format::get::<Stored>(store, &object.key).await, damage)? {
-            all.0.time = all.0.time.max(stored.time);
-            all.merge(Positions(stored));
+    // In this order, a broker's base precedes its recent entries.
+    for object in store.list(&format::key(store, "positions/")).await?.iter().rev() {
+        if let Some(recent) = intact(format::get::<Stored>(store, &object.key).await, damage)? {
+            all.recent.time = all.recent.time.max(recent.time);
+            all.merge(Positions { recent, ..Positions::default() });
         }
     }
-    Ok(all.0)
+    Ok(all.recent)
 }

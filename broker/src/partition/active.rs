@@ -22,6 +22,8 @@ pub(super) struct Active {
     slots: RefCell<BTreeSet<u32>>,
     /// The logs that a restart after a crash would have to scan.
     unscanned: RefCell<BTreeSet<u32>>,
+    /// See [`Partitions::take_changed`]; `None` on a broker that makes no backups.
+    changed: RefCell<Option<BTreeSet<u32>>>,
     rotation: Cell<usize>,
 }
 
@@ -45,6 +47,17 @@ impl Partitions {
     pub(crate) fn activate(&self, partition: &Partition) {
         if partition.active_ticks.replace(TICKS_UNTIL_IDLE) == 0 {
             self.active.slots.borrow_mut().insert(partition.slot);
+            if let Some(changed) = &mut *self.active.changed.borrow_mut() {
+                changed.insert(partition.slot);
+            }
+        }
+    }
+
+    /// The partitions that have been active since the last call. The first call returns all.
+    pub(crate) fn take_changed(&self) -> Vec<Rc<Partition>> {
+        match self.active.changed.replace(Some(self.active.slots.borrow().clone())) {
+            Some(changed) => self.resolve(&RefCell::new(changed), |_| true),
+            None => self.all(),
         }
     }
 

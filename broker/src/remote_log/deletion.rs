@@ -12,7 +12,7 @@ use controller::{MetadataImage, history};
 use kelda_tiered::layout::{self, Kind};
 use kelda_tiered::record::TOPIC;
 use kelda_tiered::{Record, Segment, SegmentId, State, TopicIdPartition};
-use protocol_compat::ids::{PartitionIndex, TopicId};
+use protocol_compat::ids::TopicId;
 
 use super::error::Error;
 use super::replicas::report;
@@ -119,8 +119,9 @@ pub(super) async fn delete_objects(
 
 /// The topics whose deletion is proven. One that is merely absent may have been lost with the
 /// cluster's metadata.
-fn deleted_topics(image: &MetadataImage) -> impl Iterator<Item = TopicId> {
-    image.topics().deleted().chain(history::deleted_tiered_topics(image))
+fn deleted_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
+    let deleted = image.topics().deleted().chain(history::deleted_tiered_topics(image));
+    deleted.filter(|id| image.topics().by_id(*id).is_none()).collect()
 }
 
 /// Runs on the first core until the broker stops. No pass is the last one, because a leader that
@@ -131,37 +132,26 @@ pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
         tokio::time::sleep(storage.config().task_interval.min(CHECK_INTERVAL_MAX)).await;
         storage.lingering.prune(linger_time(&storage));
         let image = core.image();
-        let has_work = may_write(&core) && deleted_topics(&image).next().is_some();
+        let deleted = deleted_topics(&image);
+        let has_work = may_write(&core) && !deleted.is_empty();
         let Some(topic) = image.topics().by_name(TOPIC).filter(|_| has_work) else { continue };
         for (index, partition) in topic.partitions() {
-            if partition.leader == Some(core.shared.node_id()) {
-                clean_up(&core, &storage, topic.id(), index).await;
+            let shard = storage.metadata.shard(topic.id(), index);
+            let is_responsible =
+                partition.leader == Some(core.shared.node_id()) && shard.sync(&core).await.is_ok();
+            let names = shard.sweep(&deleted);
+            if is_responsible {
+                clean_up(&core, &storage, &names).await;
             }
         }
     }
 }
 
-/// Deletes the segments of deleted topics that a metadata partition lists.
-async fn clean_up(
-    core: &Rc<Core>,
-    storage: &RemoteStorage,
-    metadata_topic: TopicId,
-    index: PartitionIndex,
-) {
-    let shard = storage.metadata.shard(metadata_topic, index);
-    if shard.sync(core).await.is_err() {
-        return;
-    }
-    let image = core.image();
-    let mut names = shard.partitions();
-    names.retain(|name| image.topics().by_id(name.topic_id).is_none());
-    let mut unproven: BTreeSet<_> = names.iter().map(|name| name.topic_id).collect();
-    for id in deleted_topics(&image).take_while(|_| !names.is_empty()) {
-        unproven.remove(&id);
-    }
-    for name in names.iter().filter(|name| !unproven.contains(&name.topic_id)) {
+/// Deletes the segments of partitions whose topics were deleted.
+async fn clean_up(core: &Rc<Core>, storage: &RemoteStorage, names: &[TopicIdPartition]) {
+    for name in names {
         match delete_partition(core, storage, name).await {
-            Ok(()) => shard.forget(name),
+            Ok(()) => {}
             Err(Error::Cancelled) => return,
             Err(error) => {
                 let message = "failed to delete the remote segments of a deleted topic";

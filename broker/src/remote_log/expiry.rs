@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kelda_config::topic::is_retention_paused;
 use kelda_tiered::Segment;
-use kelda_tiered::rules::{Limits, Tiers};
+use kelda_tiered::rules::{Limits, Tiers, may_delete};
 use protocol_compat::ids::Offset;
 
 use super::deletion::{self, SEGMENTS_MAX};
@@ -19,13 +19,21 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Moves the log start, and then deletes the segments that the log no longer needs.
 pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
-    let config = handle.leader()?.topic.tiered.get();
+    let config = handle.partition()?.topic.tiered.get();
+    let deletes_all = !config.is_enabled && config.deletes_on_disable;
+    if deletes_all {
+        // A follower's local log can start after the leader's, which becomes the log start.
+        let start = handle.with_tiers(|log, catalog, _| {
+            catalog.deleted_end().min(log.local_log_start_offset())
+        })?;
+        advance(handle, start)?;
+    }
+    handle.leader()?;
     if config.is_enabled {
         advance(handle, retained_start(handle)?)?;
     } else {
         forget_remote_part(handle)?;
     }
-    let deletes_all = !config.is_enabled && config.deletes_on_disable;
     let mut is_counted = false;
     if !config.is_enabled && !deletes_all {
         tiered.delete_lag.set(Amount::default());
@@ -77,10 +85,16 @@ pub(super) fn forget_remote_part(handle: &Handle) -> Result<(), Error> {
     advance(handle, start)
 }
 
-/// The log start that retention, and the deletions of earlier leaders, call for.
-fn retained_start(handle: &Handle) -> Result<Offset, Error> {
+/// The wall clock, less the amount by which it may be ahead.
+fn earliest_now(handle: &Handle) -> Result<i64, Error> {
     let (partition, core) = (handle.leader()?, &handle.core);
     let doubt_ms = if partition.replica_count.get() == 1 { 0 } else { core.clock_doubt_ms() };
+    Ok(core.wall_clock().0.saturating_sub(doubt_ms))
+}
+
+/// The log start that retention, and the deletions of earlier leaders, call for.
+fn retained_start(handle: &Handle) -> Result<Offset, Error> {
+    let now = earliest_now(handle)?;
     handle.with_tiers(|log, catalog, history| {
         let start = log.log_start_offset();
         let first =
@@ -91,13 +105,12 @@ fn retained_start(handle: &Handle) -> Result<Offset, Error> {
             return start;
         }
         let limits = Limits::new(config.retention_ms, config.retention_bytes);
-        let now = core.wall_clock().0.saturating_sub(doubt_ms);
         Tiers::new(catalog, history, start, &local_segments(log)).expired_until(limits, now)
     })
 }
 
 fn advance(handle: &Handle, start: Offset) -> Result<(), Error> {
-    let partition = handle.leader()?;
+    let partition = handle.partition()?;
     let mut replica = partition.replica.borrow_mut();
     let before = replica.log().log_start_offset();
     let start = replica.log_mut().advance_log_start(start);
@@ -117,17 +130,20 @@ fn obsolete(
     counts_all: bool,
 ) -> Result<(Vec<Segment>, Amount), Error> {
     let epoch = handle.leader()?.replica.borrow().leader_epoch();
+    let now = earliest_now(handle)?;
     handle.with_tiers(|log, catalog, history| {
         let all: Box<dyn Iterator<Item = Segment>> = match deletes_all {
             true => Box::new(catalog.unfinished().cloned().chain(catalog.finished())),
             false => {
-                Box::new(Tiers::new(catalog, history, log.log_start_offset(), &[]).obsolete(None))
+                let tiers = Tiers::new(catalog, history, log.log_start_offset(), &[]);
+                let retention_ms =
+                    log.config().retention_ms.filter(|_| log.config().cleanup_policy.delete);
+                Box::new(tiers.obsolete(None).chain(tiers.expired_beyond_end(retention_ms, now)))
             }
         };
         let uploads = tiered.uploads.borrow();
         let mut all = all.filter(|segment| {
-            // A later epoch means that this leader is deposed, and its log start proves nothing.
-            segment.epochs.iter().all(|it| it.epoch <= epoch)
+            may_delete(epoch, segment)
                 && !uploads.contains(&segment.id)
                 && !handle.storage.lingering.has(segment.id)
         });

@@ -5,6 +5,7 @@
 //!   upload.rs     the leader's uploads        expiry.rs    retention and disabling
 //!   rebuild.rs    a follower's new start      deletion.rs  deletes segments, also of deleted topics
 //!   read/         Fetch and ListOffsets       metadata/    `__remote_log_metadata`
+//!   backup/       the lease and the backup    restored.rs  deletions that a restore has lost
 //! ```
 //!
 //! # Contract
@@ -34,6 +35,7 @@ mod metadata;
 pub(crate) mod read;
 pub(crate) mod rebuild;
 pub(crate) mod replicas;
+mod restored;
 pub(crate) mod stats;
 mod upload;
 

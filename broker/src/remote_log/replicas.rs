@@ -12,12 +12,13 @@ use kelda_tiered::{SegmentId, TopicIdPartition};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
+use super::backup::Copies;
 use super::error::Error;
 use super::handle::Handle;
 use super::limits::Backoff;
 use super::read::Reads;
 use super::stats::{Amount, Counters, Stats, TopicStats};
-use super::{expiry, may_write, metadata, upload};
+use super::{expiry, may_write, metadata, restored, upload};
 use crate::core::Core;
 use crate::partition::Partition;
 use crate::runtime::clock::monotonic;
@@ -36,13 +37,14 @@ pub(crate) struct RemoteLogs {
     replicas: RefCell<BTreeMap<Key, Rc<Tiered>>>,
     pub(super) reads: Reads,
     pub(super) counters: Counters,
+    pub(super) copies: Copies,
     lines: Quiet,
 }
 
 impl Default for RemoteLogs {
     fn default() -> Self {
-        let (replicas, reads, counters) = Default::default();
-        Self { replicas, reads, counters, lines: Quiet::new(5, Duration::from_secs(10)) }
+        let (replicas, reads, counters, copies) = Default::default();
+        Self { replicas, reads, counters, copies, lines: Quiet::new(5, Duration::from_secs(10)) }
     }
 }
 
@@ -79,6 +81,8 @@ pub(super) struct Tiered {
     measured: Cell<Option<(Offset, u64)>>,
     remote_segments: Cell<u64>,
     next_check: Cell<Option<Instant>>,
+    /// See [`restored::reconcile`].
+    is_reconciled: Cell<bool>,
     is_checking: Cell<bool>,
     is_uploading: Cell<bool>,
     /// The uploads that this replica may still finish.
@@ -107,7 +111,13 @@ impl Tiered {
             let end = handle.with_tiers(|log, catalog, history| {
                 catalog.covered_until(log.local_log_start_offset(), history)
             })?;
-            partition.replica.borrow_mut().log_mut().set_remote_end(end);
+            let mut replica = partition.replica.borrow_mut();
+            let before = replica.log().remote_end();
+            replica.log_mut().set_remote_end(end);
+            if replica.log().remote_end() != before {
+                // The backup records the remote end.
+                handle.core.partitions.activate(&partition);
+            }
         }
         Ok(())
     }
@@ -211,6 +221,9 @@ async fn check(handle: Handle, tiered: Rc<Tiered>) {
         } else {
             tiered.synced.set(Some(Term::of(&*handle.partition()?)));
             return expiry::forget_remote_part(&handle);
+        }
+        if !tiered.is_reconciled.get() {
+            tiered.is_reconciled.set(restored::reconcile(&handle).await?);
         }
         tiered.publish_remote_end(&handle)?;
         tiered.measure(&handle)?;

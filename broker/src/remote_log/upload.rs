@@ -83,7 +83,7 @@ struct Upload {
 async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegment>) -> bool {
     let is_cancelled = Cell::new(false);
     let copy = async |local| {
-        let id = SegmentId(Uuid::new_v4());
+        let id = SegmentId::from(Uuid::new_v4());
         tiered.uploads.borrow_mut().insert(id);
         let mut upload = Upload { local, id, started: None, is_stored: false };
         let attempt = async || match is_cancelled.get() {
@@ -178,7 +178,6 @@ impl Upload {
     async fn copy(&mut self, handle: &Handle) -> Result<(), Error> {
         let Handle { core, storage, name, .. } = handle;
         let size = u64::from(self.local.size_bytes());
-        storage.copy_rate.take(size).await;
         let files = self.read(handle, SealedSegment::read_indexes).await?;
         let indexes = Indexes::new(
             files.offset.into(),
@@ -196,6 +195,9 @@ impl Upload {
                 self.started.insert(segment).clone()
             }
         };
+        // An attempt that has failed before this point must not use up the quota.
+        storage.copy_rate.take(size).await;
+        self.check(handle)?;
         let is_direct = core.config().settings.int("kelda.direct.io.min.bytes") > 0;
         let reader = self.read(handle, move |it| it.reader(is_direct)).await?;
         let failure = Arc::default();

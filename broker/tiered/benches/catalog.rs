@@ -43,7 +43,8 @@ impl Log {
                     start_offset: start,
                 });
             }
-            let (id, end) = (SegmentId(Uuid::from_u64_pair(random(at), at)), Offset(next.0 - 1));
+            let (id, end) =
+                (SegmentId::from(Uuid::from_u64_pair(random(at), at)), Offset(next.0 - 1));
             let own = History::new(&epochs, next).of_segment(start, end);
             let segment = Segment::new(id, start, end, 1 << 30, at as i64, own);
             records.push(Record::add(&partition, &segment).encode());

@@ -11,7 +11,7 @@ use crate::EpochEntry;
 #[derive(Clone, Copy, Debug)]
 pub struct History<'a> {
     epochs: &'a [EpochEntry],
-    log_end: Offset,
+    pub(crate) log_end: Offset,
 }
 
 impl<'a> History<'a> {
@@ -42,7 +42,9 @@ impl<'a> History<'a> {
         let mut limit = end.saturating_add(1).min(self.log_end.0);
         for theirs in epochs.iter().rev() {
             if let Ok(at) = self.epochs.binary_search_by_key(&theirs.epoch, |it| it.epoch) {
-                let from = self.epochs[at].start_offset.max(theirs.start_offset).0.max(start);
+                // A replica of a log that Kafka compacted starts an epoch at its first batch that is
+                // left, which may be after the uploader's start.
+                let from = self.epochs[0].start_offset.max(theirs.start_offset).0.max(start);
                 let next = self.epochs.get(at + 1);
                 let until = next.map_or(limit, |next| next.start_offset.0.min(limit));
                 if from < until {

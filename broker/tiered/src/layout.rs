@@ -1,6 +1,6 @@
 //! Object keys, as Aiven's plugin names them: `PREFIXtopic-TOPICID/partition/OFFSET-SEGMENTID.log`.
 
-use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{Offset, PartitionIndex};
 use protocol_compat::wire::{Decoded, Reader};
 
 use crate::{Segment, SegmentId, TopicIdPartition};
@@ -31,12 +31,6 @@ impl Kind {
             Self::Manifest => "rsm-manifest",
         }
     }
-}
-
-/// The beginning of the keys of a topic, with the final slash.
-#[must_use]
-pub fn topic_prefix(prefix: &str, topic: &str, topic_id: TopicId) -> String {
-    format!("{prefix}{topic}-{topic_id}/")
 }
 
 /// The beginning of the keys of a partition, with the final slash.

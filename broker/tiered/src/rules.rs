@@ -3,7 +3,7 @@
 //! The rules trust the catalog. A caller must not apply them before it has read the partition's
 //! records up to the end of the metadata topic.
 
-use protocol_compat::ids::Offset;
+use protocol_compat::ids::{LeaderEpoch, Offset};
 
 use crate::catalog::share;
 use crate::{Catalog, History, Segment, SegmentId, State};
@@ -52,6 +52,13 @@ impl Limits {
         self.ms.is_some_and(|ms| now_ms.saturating_sub(timestamp) > ms)
             || self.bytes.is_some_and(|bytes| remaining >= bytes)
     }
+}
+
+/// Whether the leader of `epoch` may delete a segment. A later epoch in the segment means that this
+/// leader is deposed, and that its log start proves nothing.
+#[must_use]
+pub fn may_delete(epoch: LeaderEpoch, segment: &Segment) -> bool {
+    segment.epochs.iter().all(|it| it.epoch <= epoch)
 }
 
 /// Both tiers of one replica's log.
@@ -152,7 +159,10 @@ impl<'a> Tiers<'a> {
     ///
     /// A former leader may still finish its upload, after which replicas delete their copies. An
     /// upload therefore counts as abandoned only when other segments hold all of its offsets.
-    pub fn obsolete(&self, uploading: Option<SegmentId>) -> impl Iterator<Item = Segment> + 'a {
+    pub fn obsolete(
+        &self,
+        uploading: Option<SegmentId>,
+    ) -> impl Iterator<Item = Segment> + use<'a> {
         let Self { catalog, history, log_start, .. } = *self;
         let is_replaced = move |segment: &Segment| {
             let mut next = segment.start_offset.max(log_start).0;
@@ -171,17 +181,22 @@ impl<'a> Tiers<'a> {
         unfinished.cloned().chain(catalog.below(log_start))
     }
 
-    /// The number of oldest local segments that `local.retention.ms` and `local.retention.bytes`
-    /// delete. The count includes neither the active segment nor one with a pending offset.
-    #[must_use]
-    pub fn deletable_locally(&self, retention: Limits, now_ms: i64) -> usize {
-        let (safe, mut remaining) = (self.first_pending(), self.local_bytes());
-        let is_deletable = |it: &&LocalSegment| {
-            remaining -= it.size;
-            it.next <= self.log_start
-                || (it.next <= safe && retention.expire(it.max_timestamp, remaining, now_ms))
-        };
-        self.sealed().iter().take_while(is_deletable).count()
+    /// The expired segments that an unclean election left beyond the log end. The log start may
+    /// never pass them.
+    pub fn expired_beyond_end(
+        &self,
+        retention_ms: Option<i64>,
+        now_ms: i64,
+    ) -> impl Iterator<Item = Segment> + use<'a> {
+        let Self { catalog, history, log_start, .. } = *self;
+        let beyond =
+            catalog.finished_from(history.log_end).take_while(move |_| retention_ms.is_some());
+        beyond.filter(move |it| {
+            let time = if it.max_timestamp < 0 { it.event_timestamp } else { it.max_timestamp };
+            Limits::new(retention_ms, None).expire(time, 0, now_ms)
+                && history.shared_end(&it.epochs, it.start_offset.0, it.end_offset.0)
+                    < Some(log_start.0)
+        })
     }
 
     fn local_bytes(&self) -> u64 {

@@ -97,7 +97,7 @@ fn print(event: Event<'_>, printed: &Cell<Instant>) {
             let brokers = Vec::from_iter(brokers.iter().map(ToString::to_string)).join(", ");
             say!("Cluster {cluster}, on brokers {brokers}");
             if backup.0 > 0 {
-                say!("Last backup: {}. Later losses cannot be listed.", time::format(backup.0));
+                say!("Last backup: {} UTC. Later losses cannot be listed.", time::format(backup.0));
             }
         }
         Event::Section(heading, lines) => {

@@ -56,6 +56,12 @@ pub struct MetadataImage {
 }
 
 impl MetadataImage {
+    /// Whether the images differ at most in their position in the metadata log.
+    #[must_use]
+    pub fn has_same_content(&self, other: &Self) -> bool {
+        Self { provenance: other.provenance, ..self.clone() } == *other
+    }
+
     /// The last metadata offset contained; -1 for an empty image.
     #[must_use]
     pub fn offset(&self) -> Offset {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// An HTTP request with its whole body.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Request {
     /// `METHOD TARGET`, without the version.
     pub line: String,

@@ -1,5 +1,7 @@
 //! Replicas of a tiered partition: leader changes, new replicas and unclean elections.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Cluster, eventually};
 use integration::wire::Client;
@@ -173,6 +175,85 @@ fn an_empty_follower_can_skip_everything_that_is_tiered() -> Result<()> {
     let mut client = nodes.move_to(3)?;
     assert_eq!(offset(&mut client, TOPIC, EARLIEST_LOCAL)?, 200);
     expect(&mut client, TOPIC, 0..204)
+}
+
+#[test]
+fn a_follower_forgets_its_remote_records_when_tiering_is_disabled() -> Result<()> {
+    let skips = [("follower.fetch.last.tiered.offset.enable", "true")];
+    let configs = [("local.retention.bytes", "10000"), ("remote.log.delete.on.disable", "true")];
+    let mut nodes = Nodes::start(&skips, &[1], &configs)?;
+    let mut client = nodes.leader(1)?;
+    fill(&mut client, TOPIC, 204)?;
+    await_local_start(&mut client, TOPIC, 80)?;
+    eventually(|| {
+        ensure!(offset(&mut client, TOPIC, LATEST_TIERED)? == 199);
+        Ok(())
+    })?;
+    nodes.cluster.reassign(TOPIC, &[1, 3]);
+    nodes.await_first_segment(3, 200)?;
+    integration::wire::set_topic_config(&mut client, TOPIC, "remote.storage.enable", "false");
+    nodes.bucket.await_objects(TOPIC, <[_]>::is_empty)?;
+    let mut follower = nodes.cluster.node(3).connect();
+    eventually(|| {
+        let data = follower.fetch(TOPIC, 0, 150);
+        ensure!(
+            data.error_code == kafka_protocol::ResponseError::OffsetOutOfRange.code(),
+            "{data:?}"
+        );
+        Ok(())
+    })?;
+    expect(&mut client, TOPIC, 80..204)
+}
+
+#[test]
+fn a_broker_without_replicas_claims_another_prefix_only_with_consent() -> Result<()> {
+    let mut nodes = Nodes::start(&[], &[1], &[])?;
+    fill(&mut nodes.leader(1)?, TOPIC, 100)?;
+    await_local_start(&mut nodes.leader(1)?, TOPIC, 70)?;
+    let other = Bucket::new();
+    let own = other.root().join("kelda-backup");
+    fs::create_dir_all(&own)?;
+    fs::write(other.root().join("unrelated"), "")?;
+    let (node, (name, url)) = (nodes.cluster.node(3), other.settings(&[])[0]);
+    node.stop();
+    node.lose_disk();
+    node.set(name, url);
+    node.start_again();
+    eventually(|| {
+        node.has_logged("cannot write to the object store").then_some(()).context("no refusal")
+    })?;
+    eventually(|| nodes.router.all_in_sync())?;
+    assert!(!own.join("owners").exists());
+    fs::write(own.join("new-store"), "")?;
+    eventually(|| own.join("owners").exists().then_some(()).context("no claim"))
+}
+
+#[test]
+fn a_replica_that_lost_the_abort_of_a_remote_transaction_is_rebuilt() -> Result<()> {
+    let mut nodes = Nodes::start(&[], &[1, 2], &[])?;
+    let mut client = nodes.leader(1)?;
+    let mut coordinator = eventually(|| nodes.router.coordinator(1, "open"))?;
+    let mut producer = Transactional::named(&mut coordinator, "open", Generation::Second, 600_000);
+    producer.write(&mut client, TOPIC, 0, "aborted");
+    fill(&mut client, TOPIC, 45)?;
+    assert_eq!(Marker::of(&producer, false).write(&mut client, 1, TOPIC, &[0]), [0]);
+    fill(&mut client, TOPIC, 66)?;
+    // The marker's timestamp has started a segment.
+    nodes.await_first_segment(2, 45)?;
+    let node = nodes.cluster.node(2);
+    node.stop();
+    for suffix in ["snapshot", "txnindex"] {
+        fs::remove_file(node.data().join(format!("{TOPIC}-0/{:020}.{suffix}", 45)))?;
+    }
+    node.start_again();
+    nodes.await_isr(2)?;
+    let mut client = nodes.move_to(2)?;
+    let (_, records) = eventually(|| client.try_read(TOPIC, 0, true))?;
+    assert_eq!(
+        Vec::from_iter(records.iter().map(|it| it.offset)),
+        Vec::from_iter((1..45).chain(46..66))
+    );
+    Ok(())
 }
 
 #[test]

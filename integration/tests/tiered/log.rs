@@ -1,5 +1,7 @@
 //! One broker whose logs span both tiers, with a directory as the store.
 
+mod deletion;
+
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
@@ -504,5 +506,37 @@ fn too_few_brokers_for_the_metadata_topic_are_explained_once() -> Result<()> {
     node.await_metric("kelda_remote_upload_lag_seconds", |it| it > 3.0)?;
     assert_eq!(node.broker.log().matches(&format!("lower {FACTOR}")).count(), 1);
     assert_eq!(node.offset(EARLIEST_LOCAL)?, 0);
+    Ok(())
+}
+
+#[test]
+fn committed_records_need_no_later_segment_once_their_transactions_have_ended() -> Result<()> {
+    let mut node = Node::start(&[], &[]);
+    let client = &mut node.client;
+    let mut producer = Transactional::new(client, "tiered", Generation::Second);
+    for (commits, state, end) in [(true, "CompleteCommit", 50), (false, "CompleteAbort", 100)] {
+        producer.write(client, TOPIC, 0, "value");
+        producer.end(client, commits);
+        producer.wait_for_state(client, state);
+        fill(client, TOPIC, end)?;
+    }
+    await_local_start(client, TOPIC, 70)?;
+    node.bucket.objects(TOPIC, ".indexes")[1..].iter().try_for_each(fs::remove_file)?;
+    let request = fetch_request(TOPIC, 0, 0).with_isolation_level(1).with_max_wait_ms(20_000);
+    assert_eq!(committed_of(&client.try_fetch(12, &request)?, 0).1[0].offset, 0);
+    Ok(())
+}
+
+#[test]
+fn lost_metadata_fails_reads_and_lookups_by_time() -> Result<()> {
+    let mut node = Node::filled(&[])?;
+    node.await_metric("remotecopylagsegments", |it| it == 0.0)?;
+    for index in 0..3 {
+        assert_eq!(node.client.delete_records(kelda_tiered::record::TOPIC, index, -1).0, 0);
+    }
+    node.broker.stop();
+    node.start_again();
+    node.await_fetch_error(0, KAFKA_STORAGE_ERROR)?;
+    assert_eq!(node.client.list_offset(7, TOPIC, 0, 1_050).error_code, KAFKA_STORAGE_ERROR);
     Ok(())
 }

@@ -21,8 +21,8 @@ use crate::{Error, format, intact};
 
 /// The chunks that a chain gains in one step, so that a large partition does not delay the others.
 const STEP_CHUNKS: usize = 16;
-/// How often the objects of an idle partition are compared with its index.
-const CHECK_INTERVAL_MS: i64 = 3_600_000;
+/// A step compares the objects of an idle partition with its index after this time.
+const CHECK_INTERVAL_MS: i64 = 1_800_000;
 const INDEX: &str = ".index";
 const CHUNK: &str = ".chunk";
 

@@ -120,7 +120,7 @@ impl Restore<'_> {
             pending = intact(claim, &mut Vec::new())?.filter(|it| it.is_restore);
         }
         if let Some(claim) = pending.as_ref().filter(|_| !self.options.replans) {
-            plan = match format::get(store, &claim.plan_key(store)).await {
+            plan = match format::get_large(store, &claim.plan_key(store)).await {
                 Err(Error::Object(error)) if error.kind() == ErrorKind::NotFound => None,
                 result => Some(result?),
             };
@@ -152,13 +152,14 @@ impl Restore<'_> {
                 let claim = Claim { generation, ..plan.owner };
                 let claim = format::create(store, &owner::key(store, generation), claim).await?;
                 let old = generations.iter().map(|it| owner::key(store, *it));
-                store
-                    .delete(&Vec::from_iter(old.chain(replaced.map(|it| it.plan_key(store)))))
-                    .await?;
+                store.delete(&Vec::from_iter(old)).await?;
+                if let Some(replaced) = replaced {
+                    format::delete_large(store, &replaced.plan_key(store)).await?;
+                }
                 claim
             }
         };
-        format::create(store, &plan.owner.plan_key(store), plan).await
+        format::create_large(store, &plan.owner.plan_key(store), plan).await
     }
 
     /// A read-only node cannot share a plan, and takes nothing from the owner.

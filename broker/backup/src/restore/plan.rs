@@ -75,6 +75,8 @@ pub(super) struct Draft {
     pub(super) name: TopicIdPartition,
     pub(super) log: LogPlan,
     pub(super) findings: Findings,
+    /// The offsets within the log that no segment holds.
+    pub(super) gaps: Vec<Range<Offset>>,
     /// The highest leader epoch in the partition's objects.
     pub(super) epoch: LeaderEpoch,
     pub(super) now: Timestamp,
@@ -91,7 +93,14 @@ impl Draft {
             end,
             ..LogPlan::default()
         };
-        Self { name, log, findings: Findings::default(), epoch: LeaderEpoch(0), now }
+        Self {
+            name,
+            log,
+            findings: Findings::default(),
+            gaps: Vec::new(),
+            epoch: LeaderEpoch(0),
+            now,
+        }
     }
 
     pub(super) fn report_missing(&mut self, offsets: Range<Offset>, reason: &str) {

@@ -14,10 +14,10 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicI
 use super::groups::Groups;
 use super::plan::{Draft, Findings, Plan};
 use super::{Event, Restore, cluster, compacted, tiered};
-use crate::Error;
 use crate::metadata::{self, Backup, Defaults};
 use crate::owner::Claim;
 use crate::positions::{self, Position};
+use crate::{DIRECTORY, Error};
 
 const CONCURRENT_PARTITIONS: usize = 8;
 
@@ -33,11 +33,7 @@ impl Restore<'_> {
         let (store, mut findings) = (&self.store, Findings::default());
         let Some(((epoch, offset), backup)) = metadata::newest(store, &mut findings.damage).await?
         else {
-            findings.damage.insert(
-                0,
-                format!("{store} has no intact backup of the metadata: check the prefix"),
-            );
-            return Err(Error::Failed(findings.damage.join("\n")));
+            return Err(Error::Failed(self.explain_no_backup(&findings.damage).await?));
         };
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
         let image = cluster::apply(MetadataImage::default(), &cluster::decode(&backup.records)?)?;
@@ -63,14 +59,18 @@ impl Restore<'_> {
             .fold(LeaderEpoch(epoch), LeaderEpoch::max);
         let epoch = controller::restore::epoch_after(known, self.now);
 
-        let mut logs = Vec::new();
+        let (mut logs, mut gaps) = (Vec::new(), Vec::new());
         for draft in self.complete(&image, metadata_topic, all)? {
+            let partition = (draft.name.topic_id, draft.name.partition);
+            gaps.extend(
+                draft.gaps.iter().map(|gap| controller::restore::gap_record(partition, gap)),
+            );
             findings.extend(draft.findings);
             logs.push(draft.log);
         }
         Ok(Plan {
             owner: Claim { token: controller::restore::new_id(), is_restore: true, ..backup.owner },
-            records: cluster::place(&image, &brokers, epoch),
+            records: cluster::place(&cluster::apply(image, &gaps)?, &brokers, epoch),
             brokers,
             epoch,
             offset: Offset(offset.max(cluster::BROKER_EPOCH).saturating_add(1)),
@@ -79,6 +79,24 @@ impl Restore<'_> {
             summary,
             findings,
         })
+    }
+
+    async fn explain_no_backup(&self, damage: &[String]) -> Result<String, Error> {
+        let store = &self.store;
+        if !damage.is_empty() {
+            return Ok(format!(
+                "{store} has no intact backup of the metadata:\n{}",
+                damage.join("\n")
+            ));
+        }
+        let page = store.list_page(store.prefix(), None).await?;
+        if page.objects.is_empty() && page.next.is_none() {
+            return Ok(format!("{store} is empty: check the bucket, the prefix or the mount"));
+        }
+        Ok(format!(
+            "{store} has objects, but no {DIRECTORY}metadata/: the prefix is wrong, or the cluster \
+             ran Kafka or had kelda.backup.interval.ms=0"
+        ))
     }
 
     fn choose_brokers(

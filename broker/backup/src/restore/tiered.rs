@@ -93,7 +93,8 @@ async fn read_state(
             (read_manifest(store, &manifest).await?, store.get(&key, None).await?);
         let state = manifest.split(&object).and_then(|indexes| {
             let snapshot = Bytes::copy_from_slice(&indexes.producer_snapshot);
-            let mut open = if snapshot.is_empty() { Vec::new() } else { indexes.producers()? };
+            // An empty snapshot fails too: its uploader did not know the open transactions.
+            let mut open = indexes.producers()?;
             open.retain(|producer| producer.txn_first_offset.0 >= 0);
             Ok(State { epochs: indexes.epochs()?, snapshot, open, aborted: indexes.aborted()? })
         });
@@ -165,6 +166,7 @@ pub(super) async fn plan(
             gaps.iter().any(|gap| it.start_offset < gap.end && gap.start <= it.end_offset);
         it.end_offset < next && !is_in_gap && !used.contains(&it.id)
     });
+    draft.gaps = gaps.into_iter().filter(|gap| gap.end > draft.log.log_start).collect();
     segments.extend(spans.into_iter().map(|span| span.segment));
     segments.sort_by_key(|it| it.start_offset);
     Ok(segments)

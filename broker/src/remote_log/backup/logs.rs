@@ -1,5 +1,6 @@
 //! Reads the partitions that a core leads, for the backup.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::Ordering;
@@ -7,16 +8,17 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use controller::MetadataImage;
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use kelda_backup::Error;
 use kelda_backup::copy::{Copier, Source};
 use kelda_backup::metadata::Defaults;
 use kelda_backup::positions::Positions;
 use protocol_compat::batch::BatchIter;
-use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::log::{Log, LogSlice};
 
 use super::CONCURRENT_COPIES;
+use super::backlog::{Backlog, Key};
 use crate::core::Core;
 use crate::partition::{Partition, reader};
 use crate::remote_log::{RemoteStorage, may_write};
@@ -27,10 +29,18 @@ const READ_BYTES: u32 = 1 << 20;
 /// The partitions that are visited before the core serves requests again.
 const STEP_PARTITIONS: usize = 1_024;
 
-type Term = ((TopicId, PartitionIndex), LeaderEpoch);
+type Term = (Key, LeaderEpoch);
 
 /// The copies that one core writes.
-pub(super) type Copiers = BTreeMap<Term, Copier>;
+#[derive(Debug, Default)]
+pub(in crate::remote_log) struct Copies {
+    copiers: RefCell<BTreeMap<Key, (LeaderEpoch, Copier)>>,
+    backlog: RefCell<Backlog>,
+}
+
+fn open_partition(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
+    core.partitions.topic_by_id(topic)?.place(index).here().cloned()
+}
 
 /// `None` unless the replica leads.
 fn term(partition: &Partition) -> Option<Term> {
@@ -39,60 +49,88 @@ fn term(partition: &Partition) -> Option<Term> {
         .then(|| ((partition.topic.id, partition.index), replica.leader_epoch()))
 }
 
-async fn each_leader(core: &Core, mut visit: impl FnMut(&Rc<Partition>, Term, &Log)) {
-    let all: Vec<_> = core.partitions.all().iter().map(Rc::downgrade).collect();
-    for step in all.chunks(STEP_PARTITIONS) {
+/// Returns the positions of the leaders that have changed since the survey at `last`, or with
+/// `visits_all` of all leaders. The compacted partitions among them join the backlog.
+pub(super) async fn survey(
+    core: &Core,
+    image: &MetadataImage,
+    last: Instant,
+    visits_all: bool,
+) -> Positions {
+    let Copies { copiers, backlog } = &core.remote_logs.copies;
+    let mut partitions = core.partitions.take_changed();
+    if visits_all {
+        partitions = core.partitions.all();
+        copiers.borrow_mut().retain(|key, _| open_partition(core, *key).is_some());
+    }
+    let partitions: Vec<_> = partitions.into_iter().map(|it| Rc::downgrade(&it)).collect();
+    let (defaults, mut positions) =
+        (Defaults::of(core.config(), image.configs()), Positions::default());
+    for step in partitions.chunks(STEP_PARTITIONS) {
         for partition in step.iter().filter_map(Weak::upgrade) {
-            if let Some(term) = term(&partition) {
-                visit(&partition, term, partition.replica.borrow().log());
+            let (topic, replica) = (&partition.topic, partition.replica.borrow());
+            let Some((key, epoch)) = term(&partition) else {
+                copiers.borrow_mut().remove(&(topic.id, partition.index));
+                continue;
+            };
+            positions.insert(key, epoch, replica.log());
+            let has_records = replica.log().high_watermark().0 > 0;
+            if has_records && defaults.is_copied(image.configs(), &topic.name)
+                || copiers.borrow().contains_key(&key)
+            {
+                backlog.borrow_mut().push(key, last);
             }
         }
         tokio::task::yield_now().await;
     }
-}
-
-pub(super) async fn positions(core: Rc<Core>) -> Positions {
-    let mut positions = Positions::default();
-    each_leader(&core, |_, (key, epoch), log| positions.insert(key, epoch, log)).await;
     positions
 }
 
-/// Gives each compacted partition of `image` one step, and further steps until the deadline. Returns
-/// whether all copies are complete. A failed partition does not stop the others.
-pub(super) async fn copy_all(
+/// Gives the partitions of the backlog steps in turn, until the deadline. Returns the time of the
+/// oldest copy that is still incomplete. A failed partition does not stop the others.
+pub(super) async fn copy(
     core: &Rc<Core>,
     image: &MetadataImage,
-    copiers: &mut Copiers,
     deadline: Instant,
-) -> Result<bool, Error> {
-    let storage = core.shared.remote_storage.as_deref().ok_or(Error::Cancelled)?;
-    let (defaults, mut pending) = (Defaults::of(core.config(), image.configs()), Vec::new());
-    each_leader(core, |partition, term, log| {
-        let (topic, copier) = (&partition.topic, copiers.remove(&term));
-        let is_copied = defaults.is_copied(image.configs(), &topic.name);
-        let has_work = copier.is_some() || is_copied && log.high_watermark().0 > 0;
-        if has_work && image.topics().by_id(topic.id).is_some() {
-            let partition = Rc::downgrade(partition);
-            pending.push((Leader { core, storage, partition, term, is_copied }, copier));
-        }
-    })
-    .await;
-    copiers.clear();
-    let mut outcome = Ok(true);
-    while !pending.is_empty() {
-        let steps = stream::iter(std::mem::take(&mut pending))
-            .map(async |(leader, mut copier)| (leader.step(&mut copier).await, leader, copier));
-        let results: Vec<_> = steps.buffer_unordered(CONCURRENT_COPIES).collect().await;
-        for (result, leader, copier) in results {
-            if matches!(result, Ok(false)) && monotonic() < deadline {
-                pending.push((leader, copier));
-            } else {
-                copiers.extend(copier.map(|copier| (leader.term, copier)));
-                outcome = outcome.and_then(|all| Ok(result? && all));
+) -> Result<Option<Instant>, Error> {
+    let backlog = &core.remote_logs.copies.backlog;
+    let (defaults, next) =
+        (Defaults::of(core.config(), image.configs()), || backlog.borrow_mut().pop());
+    let work = async |_| {
+        let mut failed = Vec::new();
+        while let Some((key, time)) = next() {
+            let Some(topic) = image.topics().by_id(key.0) else { continue };
+            match step(core, key, defaults.is_copied(image.configs(), topic.name())).await {
+                Ok(true) => {}
+                Ok(false) => backlog.borrow_mut().push(key, time),
+                Err(error) => failed.push((key, time, error)),
+            }
+            if monotonic() >= deadline {
+                break;
             }
         }
+        failed
+    };
+    let mut outcome = Ok(());
+    for (key, time, error) in join_all((0..CONCURRENT_COPIES).map(work)).await.into_iter().flatten()
+    {
+        backlog.borrow_mut().push(key, time);
+        outcome = outcome.and(Err(error));
     }
-    outcome
+    outcome.map(|()| backlog.borrow().oldest())
+}
+
+/// Returns whether the partition needs no further step from this broker.
+async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<bool, Error> {
+    let storage = core.shared.remote_storage.as_deref().ok_or(Error::Cancelled)?;
+    let copiers = &core.remote_logs.copies.copiers;
+    let known = copiers.borrow_mut().remove(&key);
+    let leader = open_partition(core, key).and_then(|it| Some((term(&it)?, Rc::downgrade(&it))));
+    let Some((term, partition)) = leader else { return Ok(true) };
+    let mut copier = known.filter(|(epoch, _)| *epoch == term.1).map(|(_, copier)| copier);
+    let result = Leader { core, storage, partition, term, is_copied }.step(&mut copier).await;
+    copiers.borrow_mut().extend(copier.map(|copier| (key, (term.1, copier))));
+    result
 }
 
 /// A partition for as long as this broker leads it in one epoch and holds its lease.

@@ -1,6 +1,7 @@
 //! The broker's lease on its prefix, and its part of the periodic backup. [`kelda_backup`] has the
 //! formats and the rules.
 
+mod backlog;
 mod logs;
 mod round;
 
@@ -9,13 +10,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use kelda_backup::Error;
 use kelda_backup::owner::{LEASE_MAX, Owner};
 use kelda_exposition::text::Text;
+use kelda_tiered::layout::{self, Kind};
+use kelda_tiered::record::TOPIC;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+pub(super) use self::logs::Copies;
 use super::limits::Rate;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
@@ -30,13 +33,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The budget of a broker for compacted partitions.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 const CONCURRENT_COPIES: usize = 4;
+/// The segments that a broker looks for before it claims a prefix.
+const SAMPLES_MAX: usize = 8;
 
 /// The state that the cores share.
 #[derive(Debug)]
 pub(super) struct Backup {
     /// The ownership, and the end of this broker's lease.
     lease: Mutex<Option<(Owner, Instant)>>,
-    /// When the last complete round began.
+    /// The time as of which the backup is complete.
     completed: Mutex<Instant>,
     is_urgent: AtomicBool,
     /// The last renewal of the lease failed.
@@ -62,7 +67,7 @@ impl Backup {
         lock(&self.lease).as_ref().is_some_and(|(_, end)| monotonic() < *end)
     }
 
-    fn owner(&self) -> Option<Owner> {
+    pub(super) fn owner(&self) -> Option<Owner> {
         lock(&self.lease).as_ref().map(|(owner, _)| owner.clone())
     }
 }
@@ -122,13 +127,19 @@ async fn renew(
     let owner = match storage.backup.owner() {
         None => {
             let (id, image) = (&core.shared.cluster_id, core.image());
-            Owner::claim(storage.store(), id, &image, has_remote_records(core)).await?
+            match Owner::claim(storage.store(), id, &image, sample_segments(core, storage)).await {
+                Err(Error::Cancelled) => None,
+                result => result?,
+            }
         }
         known => known,
     };
     let Some(owner) = owner else { return Ok(false) };
     let end = monotonic() + duration;
-    let is_held = owner.renew(storage.store(), core.shared.node_id(), duration).await?;
+    // A hung request must leave time for another attempt before the lease ends.
+    let renewal = owner.renew(storage.store(), core.shared.node_id(), duration);
+    let is_held = timeout(LEASE_MAX / RENEWALS, renewal).await;
+    let is_held = is_held.map_err(|_| Error::Failed("the lease renewal timed out".into()))??;
     let had_lease = storage.backup.has_lease();
     *lock(&storage.backup.lease) = is_held.then_some((owner, end));
     if is_held && !had_lease {
@@ -144,18 +155,30 @@ async fn renew(
     Ok(is_held)
 }
 
-/// Whether a replica on this broker shows that the cluster has uploaded segments.
-async fn has_remote_records(core: &Rc<Core>) -> bool {
-    let has_any = |core: &Rc<Core>| {
-        core.partitions.all().iter().any(|partition| {
-            let replica = partition.replica.borrow();
-            let log = replica.log();
-            log.log_start_offset() < log.local_log_start_offset()
-                || (*partition.topic.name == *kelda_tiered::record::TOPIC && log.size_bytes() > 0)
-        })
-    };
-    let results = join_all(core.shared.placement.cores().map(|id| core.on_core(id, has_any))).await;
-    results.into_iter().any(|result| result.unwrap_or(true))
+/// The manifest keys of a few partitions' newest segments, wherever their replicas are.
+async fn sample_segments(core: &Rc<Core>, storage: &RemoteStorage) -> Result<Vec<String>, Error> {
+    if !core.shared.state.has_recovered() {
+        return Err(Error::Cancelled);
+    }
+    let (image, mut keys, mut failure) = (core.image(), Vec::new(), None);
+    let Some(topic) = image.topics().by_name(TOPIC) else { return Ok(keys) };
+    for (index, _) in topic.partitions() {
+        let shard = storage.metadata.shard(topic.id(), index);
+        if let Err(error) = shard.sync(core).await {
+            failure = Some(Error::Failed(error.to_string()));
+            continue;
+        }
+        let newest = shard.catalogs().into_iter().filter_map(|catalog| {
+            let (name, segment) = (catalog.partition(), catalog.finished().next_back()?);
+            image.topics().by_id(name.topic_id)?;
+            Some(layout::key(storage.store().prefix(), name, &segment, Kind::Manifest))
+        });
+        keys.extend(newest.take(SAMPLES_MAX - keys.len()));
+        if keys.len() == SAMPLES_MAX {
+            break;
+        }
+    }
+    failure.filter(|_| keys.is_empty()).map_or(Ok(keys), Err)
 }
 
 pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {

@@ -14,7 +14,7 @@ use kelda_backup::{Error, copy};
 use protocol_compat::ids::TopicId;
 
 use super::LOG_INTERVAL;
-use super::logs::{self, Copiers};
+use super::logs;
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock, may_write};
 use crate::runtime::clock::monotonic;
@@ -25,6 +25,8 @@ const TICK: Duration = Duration::from_secs(1);
 const COPY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The least time between two rounds after a deletion, a change of topics or a failure.
 const URGENT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a round also visits the idle partitions, to replace objects that were lost.
+const FULL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 struct Job {
     core: Rc<Core>,
@@ -32,17 +34,19 @@ struct Job {
     /// The image of the last round.
     image: Arc<MetadataImage>,
     snapshot: Option<Snapshot>,
-    positions: Option<Positions>,
-    copiers: Vec<Copiers>,
+    /// The saved positions, and when they were loaded. Without them a round visits all partitions.
+    positions: Option<(Positions, Instant)>,
+    /// When the last round that surveyed all cores began.
+    surveyed: Instant,
     /// The last deleted topic when objects were last pruned.
     pruned: Option<Option<TopicId>>,
 }
 
 pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: Duration) {
     let (image, snapshot, positions, pruned) = Default::default();
-    let copiers = core.shared.placement.cores().map(|_| Copiers::new()).collect();
+    let surveyed = *lock(&storage.backup.completed);
     let mut job =
-        Job { core, storage: Arc::clone(&storage), image, snapshot, positions, copiers, pruned };
+        Job { core, storage: Arc::clone(&storage), image, snapshot, positions, surveyed, pruned };
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
     let (mut last_round, mut last_complete) = (None, None);
     while !job.core.shared.is_stopping() {
@@ -59,9 +63,11 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
             continue;
         }
         last_round = Some(now);
-        match job.round(is_due.then(|| now + interval.min(COPY_TIME_MAX))).await {
-            Ok(true) => (last_complete, *lock(&backup.completed)) = (Some(now), now),
-            Ok(false) => {}
+        match job.round(now, is_due.then(|| now + interval.min(COPY_TIME_MAX))).await {
+            Ok(Some(time)) => {
+                (last_complete, *lock(&backup.completed)) = ((time == now).then_some(now), time);
+            }
+            Ok(None) => {}
             Err(Error::Cancelled) => last_complete = None,
             Err(error) => {
                 last_complete = None;
@@ -83,26 +89,33 @@ impl Job {
                 || old.configs() != new.configs())
     }
 
-    /// Copies compacted partitions only with a deadline. Returns whether the backup is complete.
-    async fn round(&mut self, deadline: Option<Instant>) -> Result<bool, Error> {
+    /// Copies compacted partitions only with a deadline, and then returns the time as of which the
+    /// backup is complete.
+    async fn round(
+        &mut self,
+        now: Instant,
+        deadline: Option<Instant>,
+    ) -> Result<Option<Instant>, Error> {
+        let positions = self.positions.take().filter(|(_, loaded)| now - *loaded < FULL_INTERVAL);
+        let visits_all = positions.is_none() || self.topics_have_changed();
         self.image = self.core.image();
         self.save_metadata().await?;
-        self.save_positions().await?;
-        let Some(deadline) = deadline else { return Ok(false) };
-        let (core, image) = (&self.core, &self.image);
-        let copies =
-            core.shared.placement.cores().zip(&mut self.copiers).map(async |(id, slot)| {
-                let (mut copiers, image) = (std::mem::take(slot), Arc::clone(image));
-                let copy = core.on_core_async(id, move |core| async move {
-                    (logs::copy_all(&core, &image, &mut copiers, deadline).await, copiers)
-                });
-                let (result, copiers) = copy.await.map_err(|_| Error::Cancelled)?;
-                *slot = copiers;
-                result
-            });
+        let (store, node) = (self.storage.store(), self.core.shared.node_id());
+        let (mut positions, loaded) = match positions {
+            Some(known) => known,
+            None => (Positions::load(store, node).await?, now),
+        };
+        self.save_positions(&mut positions, visits_all).await?;
+        (self.positions, self.surveyed) = (Some((positions, loaded)), now);
+        let Some(deadline) = deadline else { return Ok(None) };
+        let copies = self.core.shared.placement.cores().map(async |id| {
+            let image = Arc::clone(&self.image);
+            let copy = move |core| async move { logs::copy(&core, &image, deadline).await };
+            self.core.on_core_async(id, copy).await.map_err(|_| Error::Cancelled)?
+        });
         let results = join_all(copies).await;
         self.prune().await?;
-        results.into_iter().try_fold(true, |all, result| Ok(result? && all))
+        results.into_iter().try_fold(now, |time, it| Ok(it?.unwrap_or(now).min(time))).map(Some)
     }
 
     async fn save_metadata(&mut self) -> Result<(), Error> {
@@ -110,26 +123,31 @@ impl Job {
         let (shared, image) = (&self.core.shared, Arc::clone(&self.image));
         let config = Arc::clone(&shared.config);
         let has_security = self.storage.config().backup_includes_security;
-        let encode = move || Snapshot::of(&owner, &config, &image, has_security);
-        let snapshot = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
-        self.check_lease()?;
         let last = self.snapshot.take();
+        let encode =
+            move || (Snapshot::of(&owner, &config, &image, has_security, last.as_ref()), last);
+        let (snapshot, last) = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
+        self.check_lease()?;
         self.snapshot.insert(snapshot).save(self.storage.store(), last).await
     }
 
-    async fn save_positions(&mut self) -> Result<(), Error> {
-        let (core, store, node) = (&self.core, self.storage.store(), self.core.shared.node_id());
-        let mut positions = match self.positions.take() {
-            Some(positions) => positions,
-            None => Positions::load(store, node).await?,
-        };
+    async fn save_positions(
+        &self,
+        positions: &mut Positions,
+        visits_all: bool,
+    ) -> Result<(), Error> {
+        let (core, last) = (&self.core, self.surveyed);
         for id in core.shared.placement.cores() {
-            positions.merge(
-                core.on_core_async(id, logs::positions).await.map_err(|_| Error::Cancelled)?,
-            );
+            let image = Arc::clone(&self.image);
+            let survey = move |core: Rc<Core>| async move {
+                logs::survey(&core, &image, last, visits_all).await
+            };
+            positions.merge(core.on_core_async(id, survey).await.map_err(|_| Error::Cancelled)?);
         }
         self.check_lease()?;
-        self.positions.insert(positions).save(store, node, &self.image, core.wall_clock()).await
+        positions
+            .save(self.storage.store(), core.shared.node_id(), &self.image, core.wall_clock())
+            .await
     }
 
     /// A topic that is merely absent may have been lost with the metadata, so its copy stays.

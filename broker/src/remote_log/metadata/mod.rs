@@ -6,7 +6,7 @@
 mod snapshot;
 mod topic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -202,17 +202,29 @@ impl Shard {
         result.map_err(Error::Metadata)
     }
 
-    /// The partitions that have catalogs.
-    pub(super) fn partitions(&self) -> Vec<TopicIdPartition> {
-        lock(&self.catalogs).values().map(|catalog| catalog.partition().clone()).collect()
+    /// The caller must drop the catalogs before it waits.
+    pub(super) fn catalogs(&self) -> Vec<Arc<Catalog>> {
+        lock(&self.catalogs).values().cloned().collect()
     }
 
-    /// Drops the catalog of a deleted topic's partition once it is empty.
-    pub(super) fn forget(&self, name: &TopicIdPartition) {
-        let (mut catalogs, key) = (lock(&self.catalogs), (name.topic_id, name.partition));
-        if catalogs.get(&key).is_some_and(|catalog| catalog.is_empty()) {
-            catalogs.remove(&key);
+    /// Drops the empty catalogs of deleted topics, and returns the partitions of the others.
+    pub(super) fn sweep(&self, deleted: &BTreeSet<TopicId>) -> Vec<TopicIdPartition> {
+        let (mut catalogs, mut left) = (lock(&self.catalogs), Vec::new());
+        let range =
+            |id: &TopicId| (*id, PartitionIndex(i32::MIN))..=(*id, PartitionIndex(i32::MAX));
+        let keys: Vec<_> = if catalogs.len() < deleted.len() {
+            catalogs.keys().filter(|(id, _)| deleted.contains(id)).copied().collect()
+        } else {
+            deleted.iter().flat_map(|id| catalogs.range(range(id))).map(|(key, _)| *key).collect()
+        };
+        for key in keys {
+            if catalogs[&key].is_empty() {
+                catalogs.remove(&key);
+            } else {
+                left.push(catalogs[&key].partition().clone());
+            }
         }
+        left
     }
 
     async fn read(&self, core: &Rc<Core>, reader: &mut Reader) -> Result<(), ErrorCode> {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
-use kelda_tiered::Catalog;
+use kelda_tiered::{Catalog, TopicIdPartition};
 use protocol_compat::batch::crc32c;
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use storage::disk::{FileSystem, OpenMode};
@@ -96,8 +96,8 @@ fn encode(
     header.put_i64(position.offset.0);
     header.put_i32(position.epoch.map_or(-1, |epoch| epoch.0));
     header.put_u32(crc32c(&header));
-    let parts = catalogs.values().flat_map(|catalog| catalog.parts(PART_SEGMENTS));
-    let parts = parts.map(|part| part.to_snapshot()).chain([Vec::new()]);
+    let parts = catalogs.values().flat_map(|catalog| catalog.to_parts(PART_SEGMENTS));
+    let parts = parts.chain([Vec::new()]);
     let framed = parts.map(|part| [&(part.len() as u64).to_be_bytes(), &part[..]].concat());
     [header].into_iter().chain(framed)
 }
@@ -120,11 +120,10 @@ fn decode(
     let mut catalogs = Catalogs::new();
     while let length @ 1.. = u64::from_be_bytes(take(8)?.try_into().ok()?) {
         let length = usize::try_from(length).ok().filter(|it| *it <= PART_BYTES_MAX)?;
-        let part = Catalog::from_snapshot(&take(length)?).ok()?;
-        catalogs
-            .entry((part.partition().topic_id, part.partition().partition))
-            .and_modify(|catalog| Arc::make_mut(catalog).join(&part))
-            .or_insert_with(|| Arc::new(part));
+        let key = |name: &TopicIdPartition| (name.topic_id, name.partition);
+        let earlier = |name: &_| catalogs.remove(&key(name)).map(Arc::unwrap_or_clone);
+        let catalog = Catalog::from_part(&take(length)?, earlier).ok()?;
+        catalogs.insert(key(catalog.partition()), Arc::new(catalog));
     }
     // A zeroed length elsewhere must not end the file.
     take(1).is_none().then_some((position, catalogs))
@@ -132,7 +131,7 @@ fn decode(
 
 #[cfg(test)]
 mod tests {
-    use kelda_tiered::{Segment, SegmentId, TopicIdPartition};
+    use kelda_tiered::{Segment, SegmentId};
     use protocol_compat::ids::Uuid;
 
     use super::*;
@@ -151,7 +150,8 @@ mod tests {
         let key = (TopicId(Uuid::from_u128(1)), PartitionIndex(0));
         let mut catalog = Catalog::new(TopicIdPartition::new("t", key.0, key.1));
         for number in 0..2 * PART_SEGMENTS + 1 {
-            let (id, offset) = (SegmentId(Uuid::from_u128(number as u128)), Offset(number as i64));
+            let (id, offset) =
+                (SegmentId::from(Uuid::from_u128(number as u128)), Offset(number as i64));
             let mut segment = Segment::new(id, offset, offset, 100, 5, Vec::new());
             segment.state = kelda_tiered::State::CopyFinished;
             assert!(catalog.insert(segment));
@@ -166,7 +166,8 @@ mod tests {
         let (topic, other) = (TopicId(Uuid::from_u128(1)), TopicId(Uuid::from_u128(2)));
         let key = (other, PartitionIndex(3));
         let mut catalog = Catalog::new(TopicIdPartition::new("t", key.0, key.1));
-        let segment = Segment::new(SegmentId(topic.0), Offset(0), Offset(9), 100, 5, Vec::new());
+        let segment =
+            Segment::new(SegmentId::from(topic.0), Offset(0), Offset(9), 100, 5, Vec::new());
         catalog.insert(segment.clone());
         let position = Position { offset: Offset(7), epoch: Some(LeaderEpoch(2)) };
         let bytes = encoded(topic, position, catalog);

@@ -31,10 +31,8 @@ pub(super) async fn find(handle: &Handle, cursor: &Cursor) -> Result<Aborted, Er
     let mut next = cursor.segment().start_offset;
     loop {
         if let Some(cursor) = current.take() {
-            let entries = match cursor.segment().txn_index_empty {
-                true => Vec::new(),
-                false => cursor.with_indexes(handle, Indexes::aborted).await?,
-            };
+            let read = |indexes: &Indexes| Ok((indexes.aborted()?, has_decided(indexes, until)));
+            let (entries, is_decided) = cursor.with_indexes(handle, read).await?;
             for entry in
                 entries.into_iter().filter(|it| (next..cursor.end()).contains(&it.last_offset))
             {
@@ -44,6 +42,9 @@ pub(super) async fn find(handle: &Handle, cursor: &Cursor) -> Result<Aborted, Er
                 }
             }
             next = cursor.end();
+            if is_decided && next > cursor.segment().end_offset {
+                return Ok(Aborted { until, list: list.into() });
+            }
         }
         if let Some(local) = find_local(handle, next, until).await? {
             list.extend(local);
@@ -57,6 +58,14 @@ pub(super) async fn find(handle: &Handle, cursor: &Cursor) -> Result<Aborted, Er
             current = Some(Cursor::open(handle, found.segment, Offset(found.last.0 + 1)).await?);
         }
     }
+}
+
+/// Whether every transaction that began below `until` has ended by the end of this segment.
+fn has_decided(indexes: &Indexes, until: Offset) -> bool {
+    // Kafka writes a snapshot without producers when it has lost them.
+    indexes.producers().is_ok_and(|all| {
+        !all.is_empty() && !all.iter().any(|it| (Offset(0)..until).contains(&it.txn_first_offset))
+    })
 }
 
 /// The first offset from `next` on that is local, or whose segment may have aborts.

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use controller::history::accepted_gap;
 use kelda_tiered::Found;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use tokio::sync::Semaphore;
@@ -70,24 +71,25 @@ enum Located {
 /// The tier and the segment from which the log continues at `offset`.
 async fn locate(handle: &Handle, offset: Offset) -> Result<Located, Error> {
     // A restore has reported the offsets that it could not find. Any other gap is an error.
-    let restored = controller::history::restore_epoch(&handle.core.image());
-    let find = |skips_lost: bool| {
+    let is_accepted = |end| {
+        let partition = (handle.name.topic_id, handle.name.partition);
+        accepted_gap(&handle.core.image(), partition, end).is_some_and(|start| start <= offset)
+    };
+    let find = || {
         handle.with_tiers(|log, catalog, history| {
             if offset >= log.local_log_start_offset() {
                 return Some(Located::Local);
             }
             let found = catalog.following(offset, history).next()?;
-            let is_restored = found.segment.epochs.iter().all(|it| Some(it.epoch) < restored);
-            let is_lost = skips_lost && is_restored && offset >= catalog.deleted_end();
-            (found.first == offset || is_lost).then_some(Located::Remote(found))
+            (found.first == offset || is_accepted(found.first)).then_some(Located::Remote(found))
         })
     };
     handle.load().await?;
-    if let Some(located) = find(false)? {
+    if let Some(located) = find()? {
         return Ok(located);
     }
     handle.sync().await?;
-    find(true)?.ok_or(Error::NoSegment(offset))
+    find()?.ok_or(Error::NoSegment(offset))
 }
 
 /// Whether retention or DeleteRecords explain a failed read at `offset`. The next request then gets

@@ -11,8 +11,8 @@ use protocol_compat::ids::{Offset, Timestamp};
 use storage::log::{Lookup, TimestampOffset};
 use tokio::time::{sleep, sleep_until};
 
-use super::is_deleted;
 use super::segment::Cursor;
+use super::{is_deleted, locate};
 use crate::core::Core;
 use crate::partition::Partition;
 use crate::remote_log::error::Error;
@@ -103,6 +103,7 @@ impl RemoteOffsets {
     async fn search(&self, lookup: Lookup) -> Result<Option<TimestampOffset>, Error> {
         let handle = &self.handle;
         let (mut from, mut best) = (Offset(0), None::<TimestampOffset>);
+        let mut checked_gap = None;
         loop {
             from = from.max(handle.with_log(|log| log.log_start_offset())?);
             if from >= handle.with_log(|log| log.local_log_start_offset())? {
@@ -123,6 +124,22 @@ impl RemoteOffsets {
                     it.segment.max_timestamp >= least && it.first < log.local_log_start_offset()
                 })
             })?;
+            // The wanted record may be in a gap that ends at this result.
+            let gap = handle.with_tiers(|log, catalog, history| {
+                let next =
+                    found.as_ref().map_or_else(|| log.local_log_start_offset(), |it| it.first);
+                Some(Offset(next.0 - 1))
+                    .filter(|it| *it >= from && catalog.find(*it, history).is_none())
+            })?;
+            if let Some(offset) = gap.filter(|_| gap != checked_gap) {
+                if let Err(error) = locate(handle, offset).await
+                    && !is_deleted(handle, offset).await
+                {
+                    return Err(error);
+                }
+                checked_gap = gap;
+                continue;
+            }
             let Some(found) = found else { return Ok(best) };
             match self.search_segment(&found, lookup, least).await {
                 Ok(record) if record.is_some() && lookup != Lookup::MaxTimestamp => {

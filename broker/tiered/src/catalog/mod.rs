@@ -189,7 +189,7 @@ impl Catalog {
     }
 
     /// The readable segments of any history, by start offset.
-    pub fn finished(&self) -> impl Iterator<Item = Segment> {
+    pub fn finished(&self) -> impl DoubleEndedIterator<Item = Segment> {
         self.readable.iter().map(Entry::segment)
     }
 

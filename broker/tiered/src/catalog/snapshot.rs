@@ -7,7 +7,7 @@ use protocol_compat::batch::crc32c;
 use protocol_compat::wire::{self, Reader};
 
 use super::Catalog;
-use crate::{Error, record};
+use crate::{Error, TopicIdPartition, record};
 
 const VERSION: i8 = 0;
 
@@ -15,34 +15,24 @@ impl Catalog {
     /// The snapshot, of about 80 bytes for each segment.
     #[must_use]
     pub fn to_snapshot(&self) -> Vec<u8> {
-        let body = wire::encode(0, true, |out| {
-            out.put(&VERSION)?;
-            record::write_partition(out, &self.partition)?;
-            out.put(&self.deleted_end.0)?;
-            out.put(&((self.count() + self.unfinished.len()) as i64))?;
-            let mut segments = self.finished().chain(self.unfinished().cloned());
-            segments.try_for_each(|segment| record::write_segment(out, &segment))
-        });
-        [&crc32c(&body).to_be_bytes(), &body[..]].concat()
+        self.to_parts(usize::MAX).next().unwrap_or_default()
     }
 
-    /// Divides the catalog into at least one part of up to `size` segments, so that a large one
-    /// can be saved and loaded in little memory.
-    pub fn parts(&self, size: usize) -> impl Iterator<Item = Self> {
+    /// At least one snapshot of up to `size` segments each, so that a large catalog can be saved
+    /// and loaded in little memory.
+    pub fn to_parts(&self, size: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut segments = self.finished().chain(self.unfinished().cloned());
-        (0..=(self.count() + self.unfinished.len()) / size).map(move |_| {
-            let mut part = Self::new(self.partition.clone());
-            part.deleted_end = self.deleted_end;
-            segments.by_ref().take(size).for_each(|segment| part.place(segment));
-            part
+        let (total, size) = (self.count() + self.unfinished.len(), size.max(1));
+        (0..total.max(1)).step_by(size).map(move |done| {
+            let body = wire::encode(0, true, |out| {
+                out.put(&VERSION)?;
+                record::write_partition(out, &self.partition)?;
+                out.put(&self.deleted_end.0)?;
+                out.put(&(size.min(total - done) as i64))?;
+                segments.by_ref().take(size).try_for_each(|it| record::write_segment(out, &it))
+            });
+            [&crc32c(&body).to_be_bytes(), &body[..]].concat()
         })
-    }
-
-    /// Adds the segments of a later part.
-    pub fn join(&mut self, part: &Self) {
-        for segment in part.finished().chain(part.unfinished().cloned()) {
-            self.insert(segment);
-        }
     }
 
     /// Loads a snapshot.
@@ -50,6 +40,17 @@ impl Catalog {
     /// # Errors
     /// The snapshot is damaged or has an unknown version. The metadata topic can rebuild it.
     pub fn from_snapshot(snapshot: &[u8]) -> Result<Self, Error> {
+        Self::from_part(snapshot, |_| None)
+    }
+
+    /// Adds a part to the catalog of its partition's earlier parts, which `earlier` hands over.
+    ///
+    /// # Errors
+    /// As [`Self::from_snapshot`].
+    pub fn from_part(
+        snapshot: &[u8],
+        earlier: impl FnOnce(&TopicIdPartition) -> Option<Self>,
+    ) -> Result<Self, Error> {
         let (_, body) = snapshot
             .split_first_chunk()
             .filter(|(crc, body)| u32::from_be_bytes(**crc) == crc32c(body))
@@ -59,7 +60,8 @@ impl Catalog {
         if version != VERSION {
             return Err(Error::new(format!("unsupported snapshot version {version}")));
         }
-        let mut catalog = Self::new(record::read_partition(input)?);
+        let partition = record::read_partition(input)?;
+        let mut catalog = earlier(&partition).unwrap_or_else(|| Self::new(partition));
         catalog.deleted_end.0 = input.get("deleted end")?;
         for _ in 0..input.get::<i64>("count")? {
             catalog.insert(record::read_segment(input)?);

@@ -141,7 +141,7 @@ proptest! {
         }).collect();
         let tiers = Tiers::new(&catalog, History::new(&epochs, Offset(end)), Offset(log_start), &local);
         let remote = model.remote(log_start);
-        let first_kept = local[tiers.deletable_locally(Limits::new(Some(0), Some(0)), 1)];
+        let first_kept = local[local.len() - 1 - tiers.pending().len()];
         prop_assert!((local_start.max(log_start)..first_kept.base.0).all(|it| remote.contains(&it)));
         let upload = tiers.next_upload(Offset(end), Limits::default(), 1);
         prop_assert_eq!(upload, Some(first_kept).filter(|it| it.next.0 < end));

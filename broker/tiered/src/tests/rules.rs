@@ -1,9 +1,9 @@
 //! Cases in which the rules must act, and cases in which they must wait.
 
-use protocol_compat::ids::{BrokerId, Offset};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 
 use super::{epochs, partition, segment};
-use crate::rules::{Limits, LocalSegment, Tiers};
+use crate::rules::{Limits, LocalSegment, Tiers, may_delete};
 use crate::{Catalog, History, Record, Segment, State};
 
 /// Segments of epoch 0, each given by its first offset, last offset and state.
@@ -46,7 +46,6 @@ fn time_retention_stops_at_the_first_live_segment_and_at_local_only_data() {
     });
     with_tiers(&catalog(&[(10, 19, DONE)]), 0, &[0, 10, 20, 30], |tiers| {
         assert_eq!(tiers.expired_until(by_age, 1000), Offset(0));
-        assert_eq!(tiers.deletable_locally(by_age, 1000), 0);
         assert_eq!(tiers.first_pending(), Offset(0));
     });
 }
@@ -88,4 +87,35 @@ fn the_deletion_of_a_duplicate_does_not_move_the_deleted_end() {
         catalog = Catalog::from_snapshot(&catalog.to_snapshot()).expect("intact");
         assert_eq!(catalog.deleted_end(), Offset(end));
     }
+}
+
+#[test]
+fn a_deposed_leader_deletes_no_segment_of_its_successor() {
+    let segment = segment(0, 0, 9, epochs(&[(1, 0), (3, 5)]));
+    assert_eq!(
+        [1, 2, 3, 4].map(|it| may_delete(LeaderEpoch(it), &segment)),
+        [false, false, true, true]
+    );
+}
+
+#[test]
+fn segments_beyond_the_log_end_expire_unless_the_log_needs_their_beginning() {
+    let catalog = catalog(&[(0, 9, DONE), (10, 19, DONE), (20, 29, DONE), (30, 39, DONE)]);
+    let epochs = epochs(&[(0, 0), (1, 12)]);
+    let starts = |log_start, retention_ms, now| {
+        let tiers = Tiers::new(&catalog, History::new(&epochs, Offset(15)), Offset(log_start), &[]);
+        Vec::from_iter(tiers.expired_beyond_end(retention_ms, now).map(|it| it.start_offset.0))
+    };
+    assert_eq!(starts(11, Some(100), 135), [20]);
+    assert_eq!(starts(12, Some(100), 140), [10, 20, 30]);
+    assert!(starts(12, None, 140).is_empty());
+}
+
+#[test]
+fn a_segment_covers_the_offsets_that_compaction_removed_at_the_start_of_an_epoch() {
+    let mut catalog = Catalog::new(partition());
+    catalog.insert(segment(0, 0, 150, epochs(&[(1, 0), (2, 100)])));
+    let covered = |own| catalog.covered_until(Offset(0), History::new(&epochs(own), Offset(200))).0;
+    assert_eq!(covered(&[(1, 0), (2, 160)]), 151);
+    assert_eq!(covered(&[(1, 0), (3, 160)]), 100);
 }

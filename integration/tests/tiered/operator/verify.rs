@@ -104,7 +104,8 @@ fn only_orphans_with_a_recorded_deletion_are_deleted_and_only_on_request() -> Re
         anyhow::Ok(fs::write(&path, "records").map(|()| path)?)
     };
     let [mut unrecorded, mut uploading] = [expired.clone(), expired.clone()];
-    (unrecorded.id, uploading.id) = (SegmentId(Uuid::new_v4()), SegmentId(Uuid::new_v4()));
+    (unrecorded.id, uploading.id) =
+        (SegmentId::from(Uuid::new_v4()), SegmentId::from(Uuid::new_v4()));
     uploading.end_offset.0 = 1_000;
     let lost = TopicIdPartition::new(TOPIC, TopicId(Uuid::new_v4()), partition.partition);
     append(&mut client, &kelda_tiered::Record::add(&partition, &uploading))?;

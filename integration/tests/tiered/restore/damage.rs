@@ -6,13 +6,14 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{eventually, run, spawn_bound};
+use integration::wire::create_named;
 use integration::wire::transactions::{Generation, Transactional};
 
 use super::{
     COMPACTED, LIMIT, Single, assert_has, await_backup, await_uploads, one_node, put, refusal,
     restore, restore_command, values,
 };
-use crate::tiers::{Bucket, TIERED, base, expect, fill, name, value};
+use crate::tiers::{Bucket, TIERED, base, expect, fill, list, name, value};
 
 fn flip_a_bit(path: &Path) -> Result<()> {
     let mut bytes = fs::read(path)?;
@@ -76,7 +77,10 @@ fn a_killed_restore_cannot_be_started_and_resumes_where_it_was() -> Result<()> {
 #[test]
 fn missing_and_damaged_objects_are_named_and_need_consent() -> Result<()> {
     let empty = Bucket::new();
-    assert_has(&refusal(one_node(&empty.settings(&[])).node(1), &["--apply"]), "no intact backup");
+    assert_has(&refusal(one_node(&empty.settings(&[])).node(1), &["--apply"]), "is empty: check");
+    fs::create_dir_all(empty.root())?;
+    fs::write(empty.root().join("other"), "")?;
+    assert_has(&refusal(one_node(&empty.settings(&[])).node(1), &[]), "has objects, but no");
 
     let mut it = with_records()?;
     it.create("latest", &[])?;
@@ -183,4 +187,48 @@ fn an_aborted_transaction_stays_hidden_if_its_marker_is_lost() -> Result<()> {
     let expected = Vec::from_iter((0..14).chain(next..100).chain(101..110).map(value));
     assert_eq!(values(&it.router, "events")?[..expected.len()], expected);
     Ok(())
+}
+
+#[test]
+fn a_segment_without_a_producer_snapshot_cannot_end_the_log() -> Result<()> {
+    let mut it = Single::start(&[]);
+    let mut client = it.create("events", &TIERED)?;
+    let mut producer = Transactional::new(&mut client, "open", Generation::Second);
+    fill(&mut client, "events", 14)?;
+    producer.write(&mut client, "events", 0, "aborted");
+    fill(&mut client, "events", 25)?;
+    let snapshot = eventually(|| {
+        let mut files = list(&it.node().data().join("events-0")).into_iter();
+        files.find(|it| name(it).ends_with(".snapshot") && base(it) > Some(14)).context("none")
+    })?;
+    fs::remove_file(snapshot)?;
+    producer.end(&mut client, false);
+    await_uploads(&mut client, "events", 15)?;
+    it.back_up_and_destroy()?;
+    assert_has(&refusal(it.node(), &["--apply"]), "invalid producer snapshot");
+    it.restore(&["--accept-damage"])?;
+    expect(&mut it.node().connect(), "events", 0..14)
+}
+
+#[test]
+fn a_backup_omits_idle_partitions_and_a_restore_still_has_their_offsets() -> Result<()> {
+    let mut it = with_records()?;
+    let mut client = it.node().connect();
+    create_named(&mut client, "idle", 40, &[("retention.ms", "-1")]);
+    fill(&mut client, "idle", 6)?;
+    eventually(|| {
+        await_backup(&it.cluster)?;
+        let size = fs::metadata(&it.backup_objects("positions")[0])?.len();
+        ensure!(size < 500, "each backup writes {size} bytes of positions");
+        Ok(())
+    })?;
+    assert_eq!(client.delete_records("events", 0, 25), (0, 25));
+    put(&mut client, "table", "d", Some("d"))?;
+    it.back_up_and_destroy()?;
+    let report = it.restore(&[])?;
+    assert_has(&report, "idle-0: offsets 0 to 5 (not tiered)");
+    assert_has(&report, " UTC.");
+    assert!(!report.contains("neither its log start"), "{report}");
+    assert_eq!(values(&it.router, "table")?, ["a", "b", "c", "d"]);
+    expect(&mut it.node().connect(), "events", 25..100)
 }

@@ -100,7 +100,7 @@ fn a_broker_with_remote_records_uploads_nothing_to_an_unmounted_store() -> Resul
     it.node().start_again();
     let mut client = it.node().connect();
     fill(&mut client, "events", 204)?;
-    await_line(&mut it.cluster, "the prefix is empty")?;
+    await_line(&mut it.cluster, "lacks the cluster's remote segments")?;
     // This fails unless the directory is still empty.
     fs::rename(&unmounted, &root)?;
     await_uploads(&mut client, "events", 200)?;
@@ -131,4 +131,23 @@ fn older_directories_fail_the_backup_until_they_are_marked_as_restored() -> Resu
     it.back_up_and_destroy()?;
     assert!(!it.restore(&[])?.contains("later: "));
     expect(&mut it.node().connect(), "events", 0..200)
+}
+
+#[test]
+fn a_restored_log_starts_after_the_segments_that_were_deleted_since_the_copy() -> Result<()> {
+    let mut it = with_records()?;
+    await_local_start(&mut it.node().connect(), "events", 70)?;
+    it.node().stop();
+    let (data, copy) = (it.node().data(), it.bucket.root().with_extension("copy"));
+    run(Command::new("cp").arg("-a").args([&data, &copy]), LIMIT)?;
+    it.node().start_again();
+    let mut client = it.node().connect();
+    expect(&mut client, "events", 0..104)?;
+    assert_eq!(client.delete_records("events", 0, 35), (0, 35));
+    it.bucket.await_objects("events", |bases| bases.first() == Some(&30))?;
+    super::destroy(&mut it.cluster);
+    run(Command::new("cp").arg("-aT").args([&copy, &data]), LIMIT)?;
+    run(Command::new(build_kelda()).args(["log", "mark-restored"]).arg(&data), LIMIT)?;
+    it.node().start_again();
+    expect(&mut it.node().connect(), "events", 30..104)
 }
