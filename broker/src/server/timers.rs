@@ -92,6 +92,9 @@ async fn run_periodic(core: Rc<Core>) {
             counters.idle.set(f64::midpoint(counters.idle.get(), ratio));
             tick_partitions(&core);
             core.journals.tick(&core);
+            if core.id == CoreId(0) {
+                storage::disk::release_idle_buffers();
+            }
             remote_log::read::windows::tick(&core);
             close_idle(&core);
             crate::net::connection::reclaim_memory(&core);

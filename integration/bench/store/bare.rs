@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use bytes::Bytes;
 use protocol_compat::batch::crc32c;
 use rustix::event::{PollFd, PollFlags, poll};
 use storage::disk::plain::PlainFs;
 use storage::disk::{
-    Completion, Done, Engine, EngineSetting, FileRef, FileSystem, Op, OpenMode, Ticket, open_engine,
+    Buffer, Completion, Done, Engine, EngineSetting, FileRef, FileSystem, Op, OpenMode, Ticket,
+    open_engine,
 };
 
 use super::clients::client;
@@ -25,6 +25,8 @@ const BLOCK: usize = 4096;
 /// About 500 records of 100 bytes.
 const BATCH_BYTES: usize = 55_000;
 const PARTITIONS: usize = 6;
+/// Room for a partition's share of the batches in flight.
+const STAGED_BYTES: usize = 256 << 10;
 const FILE_BYTES: u64 = 512 << 20;
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The load has 64 MiB in each partition.
@@ -35,14 +37,6 @@ const TAG_BYTES: usize = 16;
 
 fn direct(path: &Path, mode: OpenMode) -> Result<FileRef> {
     PlainFs.open(path, mode)?.open_direct().context("the file system refuses O_DIRECT")
-}
-
-/// A vector that ends at an aligned address, and its length.
-fn aligned(room: usize) -> (Vec<u8>, usize) {
-    let mut memory = Vec::<u8>::with_capacity(room + 2 * BLOCK);
-    let start = memory.as_ptr().align_offset(BLOCK);
-    memory.resize(start, 0);
-    (memory, start)
 }
 
 /// Waits until the engine has a completion, or the socket has bytes. Returns whether it has.
@@ -66,8 +60,8 @@ fn wait(
 struct Partition {
     replicas: Vec<FileRef>,
     position: u64,
-    /// The last partial block and the batches after it, from the second field on.
-    staged: (Vec<u8>, usize),
+    /// The last partial block and the batches after it, and their size.
+    staged: (Buffer, usize),
     /// How many batches were received, submitted, and made durable.
     counts: [usize; 3],
     writes: usize,
@@ -81,8 +75,7 @@ pub(super) fn produce(
     in_flight: usize,
     (replicas, readers): (usize, usize),
 ) -> Result<(f64, f64)> {
-    let (mut engine, room) =
-        (open_engine(EngineSetting::Auto, dir)?.0, in_flight * BATCH_BYTES + BLOCK);
+    let mut engine = open_engine(EngineSetting::Auto, dir)?.0;
     let create = |_| {
         let file = direct(&dir.join("bare"), OpenMode::Truncate)?;
         std::fs::remove_file(dir.join("bare"))?;
@@ -91,7 +84,13 @@ pub(super) fn produce(
     };
     let partition = |_| {
         let replicas = (0..replicas).map(create).collect::<Result<_>>()?;
-        Ok(Partition { replicas, position: 0, staged: aligned(room), counts: [0; 3], writes: 0 })
+        Ok(Partition {
+            replicas,
+            position: 0,
+            staged: (Buffer::new(STAGED_BYTES), 0),
+            counts: [0; 3],
+            writes: 0,
+        })
     };
     let mut partitions = (0..PARTITIONS).map(partition).collect::<Result<Vec<_>>>()?;
     let (mut producer, mut socket) = pair()?;
@@ -119,13 +118,13 @@ pub(super) fn produce(
         let (mut received, mut acknowledged, mut done) = (0, 0, Vec::new());
         loop {
             if wait(&mut *engine, Some(&socket), &mut done)? {
-                let Partition { staged: (memory, _), counts, .. } =
+                let Partition { staged: (buffer, used), counts, .. } =
                     &mut partitions[received % PARTITIONS];
-                if (&socket).take(BATCH_BYTES as u64).read_to_end(memory).ok() != Some(BATCH_BYTES)
-                {
+                let batch = &mut buffer.bytes()[*used..][..BATCH_BYTES];
+                if socket.read_exact(batch).is_err() {
                     break;
                 }
-                let batch = &memory[memory.len() - BATCH_BYTES..];
+                *used += BATCH_BYTES;
                 (0..replicas).for_each(|_| _ = std::hint::black_box(crc32c(batch)));
                 sinks.iter_mut().try_for_each(|sink| sink.write_all(batch))?;
                 (counts[0], received) = (counts[0] + 1, received + 1);
@@ -143,7 +142,7 @@ pub(super) fn produce(
             }
             for (at, partition) in partitions.iter_mut().enumerate() {
                 if partition.writes == 0 && partition.counts[0] > partition.counts[1] {
-                    partition.write(&mut *engine, at * replicas, room);
+                    partition.write(&mut *engine, at * replicas);
                 }
             }
         }
@@ -153,12 +152,13 @@ pub(super) fn produce(
 }
 
 impl Partition {
-    fn write(&mut self, engine: &mut dyn Engine, first_ticket: usize, room: usize) {
-        let (mut memory, start) = std::mem::replace(&mut self.staged, aligned(room));
-        let used = memory.len() - start;
-        self.staged.0.extend_from_slice(&memory[start + used / BLOCK * BLOCK..]);
-        memory.resize(start + used.next_multiple_of(BLOCK), 0);
-        let blocks = Bytes::from(memory).slice(start..);
+    fn write(&mut self, engine: &mut dyn Engine, first_ticket: usize) {
+        let next = (Buffer::new(STAGED_BYTES), self.staged.1 % BLOCK);
+        let (mut buffer, used) = std::mem::replace(&mut self.staged, next);
+        let partial = &buffer.bytes()[used / BLOCK * BLOCK..used];
+        self.staged.0.bytes()[..partial.len()].copy_from_slice(partial);
+        buffer.bytes()[used..used.next_multiple_of(BLOCK)].fill(0);
+        let blocks = buffer.freeze(used.next_multiple_of(BLOCK));
         for (ticket, file) in (first_ticket as u64..).zip(&self.replicas) {
             let (file, chunks) = (file.clone(), vec![blocks.clone()]);
             engine.submit(Ticket(ticket), Op::Write { file, pos: self.position, chunks });
@@ -268,9 +268,9 @@ fn serve(
 /// The p99 in milliseconds of a durable write of three blocks, 250 times a second.
 pub(super) fn write_p99(dir: &Path, time: Duration) -> Result<f64> {
     let file = PlainFs.open_synchronous(&dir.join("bare"))?;
-    let (mut memory, start) = aligned(3 * BLOCK);
-    memory.resize(start + 3 * BLOCK, 0x5a);
-    let blocks = [Bytes::from(memory).slice(start..)];
+    let mut buffer = Buffer::new(3 * BLOCK);
+    buffer.bytes().fill(0x5a);
+    let blocks = [buffer.freeze(3 * BLOCK)];
     file.write_all_at(&blocks, 0)?;
     let write = |_| {
         thread::sleep(Duration::from_millis(4));

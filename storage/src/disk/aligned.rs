@@ -1,17 +1,13 @@
 //! Memory that `O_DIRECT` accepts.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
-use super::huge::{SLOT_BYTES, Slot};
+use super::huge::{Slot, slot_bytes};
 use crate::format::journal::{BLOCK, aligned_start};
-
-fn fits_slot(len: usize) -> bool {
-    (SLOT_BYTES / 4..=SLOT_BYTES).contains(&len)
-}
 
 /// The memory that a buffer of `len` bytes takes.
 pub(crate) fn memory_for(len: usize) -> usize {
-    if fits_slot(len) { SLOT_BYTES } else { len + BLOCK }
+    slot_bytes(len).unwrap_or(len + BLOCK)
 }
 
 #[derive(Debug)]
@@ -22,22 +18,25 @@ enum Memory {
 
 /// An aligned buffer whose bytes are arbitrary until they are stored.
 #[derive(Debug)]
-pub(super) struct Buffer {
+pub struct Buffer {
     memory: Memory,
     len: usize,
 }
 
 impl Buffer {
-    pub(super) fn new(len: usize) -> Self {
-        let slot = fits_slot(len).then(Slot::take).flatten();
+    /// A buffer of `len` bytes, in a huge page if its size suits one.
+    #[must_use]
+    pub fn new(len: usize) -> Self {
+        let slot = Slot::take(len);
         Self { memory: slot.map_or_else(|| Memory::Heap(vec![0; len + BLOCK]), Memory::Huge), len }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn bytes(&mut self) -> &mut [u8] {
+    /// All of its bytes.
+    pub fn bytes(&mut self) -> &mut [u8] {
         let all = match &mut self.memory {
             Memory::Huge(slot) => slot.as_mut(),
             Memory::Heap(memory) => memory,
@@ -47,7 +46,8 @@ impl Buffer {
     }
 
     /// The first `count` bytes.
-    pub(super) fn freeze(self, count: usize) -> Bytes {
+    #[must_use]
+    pub fn freeze(self, count: usize) -> Bytes {
         let all = match self.memory {
             Memory::Huge(slot) => Bytes::from_owner(slot),
             Memory::Heap(memory) => memory.into(),
@@ -60,13 +60,11 @@ impl Buffer {
 /// Copies `chunks` into aligned memory, and pads them with zeros to whole blocks.
 pub(crate) fn copy<'a>(chunks: impl Iterator<Item = &'a [u8]> + Clone) -> Bytes {
     let len = chunks.clone().map(<[u8]>::len).sum::<usize>().next_multiple_of(BLOCK);
-    if fits_slot(len) {
-        let (mut buffer, mut filled) = (Buffer::new(len), 0);
-        for chunk in chunks {
-            buffer.bytes()[filled..][..chunk.len()].copy_from_slice(chunk);
-            filled += chunk.len();
-        }
-        buffer.bytes()[filled..].fill(0);
+    if slot_bytes(len).is_some() {
+        let mut buffer = Buffer::new(len);
+        let mut rest = buffer.bytes();
+        chunks.for_each(|chunk| put(&mut rest, chunk));
+        rest.fill(0);
         return buffer.freeze(len);
     }
     // Unlike a buffer on the heap, this is not zeroed first.
@@ -76,6 +74,13 @@ pub(crate) fn copy<'a>(chunks: impl Iterator<Item = &'a [u8]> + Clone) -> Bytes 
     chunks.for_each(|chunk| memory.extend_from_slice(chunk));
     memory.resize(start + len, 0);
     Bytes::from(memory).slice(start..)
+}
+
+/// Copies `bytes` to the start of `out`, and advances `out`.
+pub(crate) fn put(out: &mut &mut [u8], bytes: &[u8]) {
+    // glibc uses `rep movsb` for larger pieces. AMD's Zen 3 runs that 16 times more slowly if the
+    // destination's offset in its page is a few bytes above the source's.
+    bytes.chunks(2048).for_each(|piece| out.put_slice(piece));
 }
 
 /// Reads up to `len` bytes into aligned memory with `read`, which returns their number.
@@ -90,12 +95,13 @@ pub(crate) fn read<E>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::huge::SLOT_BYTES_MAX;
 
     #[test]
     fn copies_are_aligned_padded_and_independent_although_their_memory_is_reused() {
         let copy_of = |fill: u8, len| copy([&vec![fill; len][..], &[fill]].into_iter());
-        for len in [0, 5000, SLOT_BYTES / 2, SLOT_BYTES - 1, SLOT_BYTES] {
-            drop(copy_of(9, SLOT_BYTES - 1));
+        for len in [0, 5000, 20_000, SLOT_BYTES_MAX / 2, SLOT_BYTES_MAX - 1, SLOT_BYTES_MAX] {
+            drop(copy_of(9, len + 99));
             for (fill, bytes) in [1, 2, 3].map(|fill| (fill, copy_of(fill, len))) {
                 let mut expected = vec![fill; len + 1];
                 expected.resize((len + 1).next_multiple_of(BLOCK), 0);

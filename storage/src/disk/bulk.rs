@@ -15,7 +15,7 @@ use super::aligned;
 use super::cachestat::cached_pages;
 use crate::format::journal::{BLOCK, aligned_start};
 
-/// A smaller read would waste much of its buffer, and gains from the kernel's read-ahead.
+/// A smaller read gains from the kernel's read-ahead.
 const BYTES_MIN: usize = 768 << 10;
 /// ext4 and XFS. A network file system needs the page cache to hide its latency.
 const LOCAL_FILE_SYSTEMS: [i128; 2] = [0xef53, 0x5846_5342];

@@ -1,28 +1,37 @@
-//! Buffers of 1 MiB in huge pages, which are physically contiguous.
+//! Buffers of 32 KiB to 1 MiB in huge pages, which are physically contiguous.
 //!
-//! A direct transfer passes each discontiguous page to the device separately. On a virtual disk,
-//! huge pages tripled the rate of direct reads: see `docs/decisions/0001`.
+//! A direct transfer passes each discontiguous page to the device separately, which is slow on a
+//! virtual disk: see `docs/decisions/0001`. A huge page is divided into slots of one size.
 
 #![allow(unsafe_code, reason = "the allocator cannot ask for huge pages; see the SAFETY notes")]
 
+use std::collections::BTreeMap;
 use std::ptr::{NonNull, null_mut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub(super) const SLOT_BYTES: usize = 1 << 20;
-const PAGE_BYTES: usize = 2 * SLOT_BYTES;
+const PAGE_BYTES: usize = 2 << 20;
+const SLOT_BYTES_MIN: usize = PAGE_BYTES / u64::BITS as usize;
+pub(super) const SLOT_BYTES_MAX: usize = PAGE_BYTES / 2;
 /// A mapping has room to align its page. The rest of it is never touched.
 const MAPPED_BYTES: usize = 2 * PAGE_BYTES;
-const SPARE_SLOTS_MAX: usize = 16;
+const SPARE_PAGES_MAX: usize = 32;
+/// A spare page is unmapped after this many calls of [`release_idle_buffers`].
+const IDLE_TICKS_MAX: u8 = 3;
 
-static SPARE: Mutex<Vec<Half>> = Mutex::new(Vec::new());
+static POOL: Mutex<Pool> = Mutex::new(Pool { divided: BTreeMap::new(), spare: Vec::new() });
 
-fn spare() -> MutexGuard<'static, Vec<Half>> {
-    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+fn pool() -> MutexGuard<'static, Pool> {
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the unused buffers to the operating system.
-pub(crate) fn release_spare() {
-    let _released = std::mem::take(&mut *spare());
+/// Returns the idle buffers of direct transfers to the operating system. Call once a second.
+pub fn release_idle_buffers() {
+    let _unmapped_without_the_lock = pool().tick();
+}
+
+/// The size of the slot for `len` bytes, unless they are too few or too many for one.
+pub(super) fn slot_bytes(len: usize) -> Option<usize> {
+    (SLOT_BYTES_MIN / 2 < len && len <= SLOT_BYTES_MAX).then(|| len.next_power_of_two())
 }
 
 #[derive(Debug)]
@@ -34,11 +43,26 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Backs the unused page at `offset` with a huge page, or with small ones if the kernel refuses.
+    /// `None` if the operating system refuses the memory.
+    fn new() -> Option<Self> {
+        let (access, flags) =
+            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: a new anonymous mapping overlaps nothing.
+        let start = unsafe { libc::mmap(null_mut(), MAPPED_BYTES, access, flags, -1, 0) };
+        let mapping = Self(NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED)?);
+        mapping.fault_huge_page();
+        Some(mapping)
+    }
+
+    fn page(&self) -> *mut u8 {
+        self.0.as_ptr().map_addr(|start| start.next_multiple_of(PAGE_BYTES))
+    }
+
+    /// Backs the unused page with a huge page, or with small ones if the kernel refuses.
     ///
     /// The broker disables huge pages for its process, because they would bloat its heap. They are
     /// enabled for this one page fault, and the page stays huge afterwards.
-    fn fault_huge_page(&self, offset: usize) {
+    fn fault_huge_page(&self) {
         static SWITCH: Mutex<()> = Mutex::new(());
         let _switch = SWITCH.lock().unwrap_or_else(PoisonError::into_inner);
         let prctl = |option, value: libc::c_ulong| {
@@ -50,7 +74,7 @@ impl Mapping {
             prctl(libc::PR_GET_THP_DISABLE, 0) == 1 && prctl(libc::PR_SET_THP_DISABLE, 0) == 0;
         // SAFETY: the page lies within the mapping, and no slot has it yet.
         unsafe {
-            let page = self.0.as_ptr().add(offset);
+            let page = self.page();
             libc::madvise(page.cast(), PAGE_BYTES, libc::MADV_HUGEPAGE);
             page.write_volatile(0);
         }
@@ -62,48 +86,96 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: this is the whole mapping, and every `Half` of it has been dropped.
+        // SAFETY: this is the whole mapping, and every `Part` of it has been dropped.
         unsafe { libc::munmap(self.0.as_ptr().cast(), MAPPED_BYTES) };
     }
 }
 
-/// The sole right to [`SLOT_BYTES`] of a mapping.
+/// The sole right to one slot of a page.
 #[derive(Debug)]
-struct Half {
+struct Part {
     mapping: Arc<Mapping>,
-    offset: usize,
+    bytes: usize,
+    index: u32,
 }
 
-/// A buffer with the bytes of its previous use. It is `None` only while it is dropped.
+#[derive(Debug, Default)]
+struct Pool {
+    /// The pages that are partly used, by slot size and address, with a bit for each free slot.
+    /// The lowest one is filled first, so that the others become empty.
+    divided: BTreeMap<(usize, usize), (Arc<Mapping>, u64)>,
+    /// The empty pages and their idle ticks, the oldest first.
+    spare: Vec<(Arc<Mapping>, u8)>,
+}
+
+fn all_slots(bytes: usize) -> u64 {
+    u64::MAX >> (u64::BITS as usize - PAGE_BYTES / bytes)
+}
+
+impl Pool {
+    fn take(&mut self, bytes: usize) -> Option<Part> {
+        let lowest = self.divided.range_mut((bytes, 0)..(bytes + 1, 0)).next();
+        let Some((&key, (mapping, free))) = lowest else {
+            return self.spare.pop().map(|(mapping, _)| self.divide(mapping, bytes));
+        };
+        let part = Part { mapping: Arc::clone(mapping), bytes, index: free.trailing_zeros() };
+        *free &= !(1 << part.index);
+        if *free == 0 {
+            self.divided.remove(&key);
+        }
+        Some(part)
+    }
+
+    /// Takes the first slot of an empty page.
+    fn divide(&mut self, mapping: Arc<Mapping>, bytes: usize) -> Part {
+        let rest = (Arc::clone(&mapping), all_slots(bytes) & !1);
+        self.divided.insert((bytes, mapping.page().addr()), rest);
+        Part { mapping, bytes, index: 0 }
+    }
+
+    /// Frees the slot of a part that is about to be dropped.
+    fn free(&mut self, Part { mapping, bytes, index }: &Part) {
+        let key = (*bytes, mapping.page().addr());
+        let (_, free) = self.divided.entry(key).or_insert_with(|| (Arc::clone(mapping), 0));
+        *free |= 1 << index;
+        if *free == all_slots(*bytes) {
+            self.divided.remove(&key);
+            if self.spare.len() < SPARE_PAGES_MAX {
+                self.spare.push((Arc::clone(mapping), 0));
+            }
+        }
+    }
+
+    /// Removes the pages that have been idle for too long.
+    fn tick(&mut self) -> Vec<Arc<Mapping>> {
+        self.spare.iter_mut().for_each(|(_, ticks)| *ticks += 1);
+        let idle = self.spare.partition_point(|(_, ticks)| *ticks >= IDLE_TICKS_MAX);
+        self.spare.drain(..idle).map(|(mapping, _)| mapping).collect()
+    }
+}
+
+/// A buffer with the bytes of its previous use.
 #[derive(Debug)]
-pub(super) struct Slot(Option<Half>);
+pub(super) struct Slot(Part);
 
 impl Slot {
-    /// `None` if the operating system refuses the memory.
-    pub(super) fn take() -> Option<Self> {
-        if let Some(half) = spare().pop() {
-            return Some(Self(Some(half)));
-        }
-        let (access, flags) =
-            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: a new anonymous mapping overlaps nothing.
-        let start = unsafe { libc::mmap(null_mut(), MAPPED_BYTES, access, flags, -1, 0) };
-        let start = NonNull::new(start.cast::<u8>()).filter(|_| start != libc::MAP_FAILED)?;
-        let (mapping, offset) = (Arc::new(Mapping(start)), start.align_offset(PAGE_BYTES));
-        mapping.fault_huge_page(offset);
-        drop(Self(Some(Half { mapping: Arc::clone(&mapping), offset: offset + SLOT_BYTES })));
-        Some(Self(Some(Half { mapping, offset })))
+    /// A slot of [`slot_bytes`]. `None` also if the operating system refuses the memory.
+    pub(super) fn take(len: usize) -> Option<Self> {
+        let bytes = slot_bytes(len)?;
+        let free = pool().take(bytes);
+        free.or_else(|| Mapping::new().map(|new| pool().divide(new.into(), bytes))).map(Self)
     }
 
     fn bytes(&self) -> *mut [u8] {
-        let Half { mapping, offset } = self.0.as_ref().expect("a slot has its half");
-        std::ptr::slice_from_raw_parts_mut(mapping.0.as_ptr().wrapping_add(*offset), SLOT_BYTES)
+        let Part { mapping, bytes, index } = &self.0;
+        let start = mapping.page().wrapping_add(*index as usize * bytes);
+        std::ptr::slice_from_raw_parts_mut(start, *bytes)
     }
 }
 
 impl AsRef<[u8]> for Slot {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the half is mapped, initialised by the kernel, and this slot's alone.
+        // SAFETY: the part is mapped, initialised by the kernel, and this slot's alone.
         unsafe { &*self.bytes() }
     }
 }
@@ -117,9 +189,43 @@ impl AsMut<[u8]> for Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut spare = spare();
-        if spare.len() < SPARE_SLOTS_MAX {
-            spare.extend(self.0.take());
+        pool().free(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_never_overlap_and_idle_pages_are_unmapped() {
+        let (mut pool, mut held, mut pages) = (Pool::default(), Vec::<Part>::new(), Vec::new());
+        let range = |it: &Part| {
+            let start = it.mapping.page().addr() + it.index as usize * it.bytes;
+            start..start + it.bytes
+        };
+        for step in 0..3000_usize {
+            // The smallest slots come alone at first, so that they fill a page.
+            let bytes = SLOT_BYTES_MIN << if step < 200 { 0 } else { step * step % 13 % 6 };
+            let part = pool.take(bytes).unwrap_or_else(|| {
+                let new = Arc::new(Mapping::new().expect("memory"));
+                pages.push(Arc::downgrade(&new));
+                pool.divide(new, bytes)
+            });
+            let new = range(&part);
+            assert!(new.end <= part.mapping.page().addr() + PAGE_BYTES);
+            assert!(held.iter().map(range).all(|it| it.end <= new.start || new.end <= it.start));
+            held.push(part);
+            if held.len() > 80 {
+                pool.free(&held.swap_remove(step * 7919 % 80));
+            }
         }
+        assert!(pages.len() < 24, "{} pages", pages.len());
+        held.into_iter().for_each(|part| pool.free(&part));
+        for _ in 0..IDLE_TICKS_MAX {
+            assert!(pages.iter().all(|page| page.strong_count() == 1));
+            pool.tick();
+        }
+        assert!(pages.iter().all(|page| page.strong_count() == 0));
     }
 }

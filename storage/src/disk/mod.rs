@@ -13,7 +13,7 @@ pub mod bulk;
 mod cachestat;
 pub(crate) mod empty;
 mod eventfd;
-pub(crate) mod huge;
+mod huge;
 mod lent;
 pub(crate) mod open_files;
 pub(crate) mod overlay;
@@ -35,6 +35,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Timestamp;
 
+pub use aligned::Buffer;
+pub use huge::release_idle_buffers;
 pub use lent::FilePermits;
 pub use open_files::OpenFiles;
 pub use overlay::parts;

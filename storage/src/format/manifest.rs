@@ -14,10 +14,10 @@
 
 use std::collections::BTreeMap;
 
-use crc_fast::{CrcAlgorithm, Digest};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
 
 use super::checked_line::{self, Fields};
+use super::crc;
 use super::epoch_checkpoint::EpochEntry;
 
 const VERSION: u32 = 0;
@@ -40,11 +40,7 @@ impl Checksum {
 
     /// The checksum after `bytes` were appended.
     pub(crate) fn extended(self, bytes: &[u8]) -> Self {
-        let crc = self.crc.and_then(|crc| {
-            let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
-            digest.update(bytes);
-            u32::try_from(digest.finalize()).ok()
-        });
+        let crc = self.crc.map(|before| crc::append(before, bytes));
         Self { len: self.len + bytes.len() as u64, crc }
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod checked_line;
 pub mod clean_shutdown;
+mod crc;
 pub mod epoch_checkpoint;
 pub(crate) mod journal;
 pub mod loss_record;

@@ -5,6 +5,7 @@
 //! its shell performs what [`Journal::next_io`] returns, and reports the results.
 
 mod backlog;
+mod frame;
 pub(crate) mod list;
 mod regions;
 pub(crate) mod replay;
@@ -17,13 +18,14 @@ use bytes::Bytes;
 use protocol_compat::ids::Uuid;
 
 use self::backlog::Backlog;
+use self::frame::FrameBuilder;
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
 use crate::dirs::LogDir;
 use crate::disk::Op;
 use crate::failure::failed;
 use crate::format::journal::{
-    BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, FrameHeader, MARKS,
+    BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameHeader, MARKS,
 };
 use crate::log::{DirectoryFailed, Log};
 use crate::mutation::Safeguard;
@@ -78,8 +80,7 @@ struct Queued<O> {
 
 #[derive(Debug)]
 struct InFlight<O> {
-    /// `None` once the write has completed.
-    bytes: Option<Bytes>,
+    is_written: bool,
     owners: Vec<O>,
 }
 
@@ -92,7 +93,6 @@ pub struct Journal<O> {
     durable: u64,
     in_flight: VecDeque<InFlight<O>>,
     queued: VecDeque<Queued<O>>,
-    spare_memory: Vec<Vec<u8>>,
     mean_frame_bytes: usize,
     /// The first needed sequence according to the last durable mark, and to the mark in flight.
     marked: u64,
@@ -119,7 +119,6 @@ impl<O> Journal<O> {
             durable: 1,
             in_flight: VecDeque::new(),
             queued: VecDeque::new(),
-            spare_memory: Vec::new(),
             mean_frame_bytes: 0,
             marked: 1,
             marking: None,
@@ -189,8 +188,8 @@ impl<O> Journal<O> {
                 return None;
             }
             let (position, room) = self.regions.start_frame(self.next_sequence(), size)?;
-            let memory = self.spare_memory.pop().unwrap_or_default();
-            let builder = FrameBuilder::new(memory, room.min(self.frame_bytes_max));
+            let expected = self.mean_frame_bytes.max(size);
+            let builder = FrameBuilder::new(expected, room.min(self.frame_bytes_max));
             self.queued.push_back(Queued { position, builder, owners: Vec::new() });
         }
         let frame = self.queued.back_mut()?;
@@ -228,7 +227,7 @@ impl<O> Journal<O> {
         let (header, file) = (self.header(), self.regions.file()?);
         let Queued { position, builder, owners } = self.queued.pop_front()?;
         let bytes = builder.finish(self.regions.salt(), header);
-        self.in_flight.push_back(InFlight { bytes: Some(bytes.clone()), owners });
+        self.in_flight.push_back(InFlight { is_written: false, owners });
         self.mean_frame_bytes = (self.mean_frame_bytes * 7 + size) / 8;
         self.stats.frames += 1;
         self.stats.written_bytes += size as u64;
@@ -246,7 +245,7 @@ impl<O> Journal<O> {
         }
         let (file, pos) = (self.regions.file()?, (self.marks_written % MARKS * BLOCK) as u64);
         self.marking = Some(header.needed);
-        let bytes = FrameBuilder::new(Vec::new(), BLOCK).finish(self.regions.salt(), header);
+        let bytes = FrameBuilder::new(0, BLOCK).finish(self.regions.salt(), header);
         Some(JournalIo::Write(MARK, Op::Write { file, pos, chunks: vec![bytes] }))
     }
 
@@ -269,12 +268,11 @@ impl<O> Journal<O> {
             self.regions.free_before(needed);
         }
         let index = id.checked_sub(self.durable).and_then(|index| usize::try_from(index).ok());
-        if let Some(mut bytes) = index.and_then(|at| self.in_flight.get_mut(at)?.bytes.take()) {
-            bytes.clear();
-            self.spare_memory.push(bytes.into());
+        if let Some(frame) = index.and_then(|at| self.in_flight.get_mut(at)) {
+            frame.is_written = true;
         }
         let mut owners = Vec::new();
-        while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.bytes.is_none()) {
+        while let Some(mut frame) = self.in_flight.pop_front_if(|frame| frame.is_written) {
             self.durable += 1;
             owners.append(&mut frame.owners);
         }
@@ -300,9 +298,6 @@ impl<O> Journal<O> {
     pub fn tick(&mut self) -> JournalStats {
         self.is_idle = self.stats.frames == 0;
         self.is_busy = self.stats.written_bytes > self.busy_bytes;
-        if self.is_idle {
-            self.spare_memory.clear();
-        }
         self.backlog.tick();
         self.regions.tick();
         std::mem::take(&mut self.stats)

@@ -18,7 +18,7 @@ use super::pieces::{IoBudget, MemoryCharge, MemoryUse, Pieces, Position, charged
 use super::verify::Extent;
 use crate::disk::open_files::DirectFile;
 use crate::disk::overlay::index;
-use crate::disk::{Done, Op, aligned, huge};
+use crate::disk::{Done, Op, aligned};
 use crate::format::journal::BLOCK;
 use crate::format::manifest::{Checksum, HeaderRules};
 
@@ -107,7 +107,6 @@ impl ReadAhead {
         });
         if self.scans.is_empty() {
             self.clear();
-            huge::release_spare();
         }
     }
 
