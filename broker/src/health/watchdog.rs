@@ -68,6 +68,11 @@ impl Progress {
         })
     }
 
+    /// How many syncs that producers wait for have completed in a log directory.
+    pub(crate) fn completed_syncs(&self, directory: DirectoryId) -> u64 {
+        self.disks.get(&directory).into_iter().flatten().map(|it| it.syncs.completed()).sum()
+    }
+
     /// Describes the current stall.
     pub(crate) fn stall(&self) -> Option<String> {
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clone()

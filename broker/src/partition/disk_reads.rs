@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use protocol_compat::ids::DirectoryId;
 use storage::disk::{Completion, Op, Ticket};
@@ -17,8 +18,10 @@ use crate::health::watchdog::DiskActivity;
 /// The bit that marks the tickets of reads.
 const READ: u64 = 1 << 63;
 /// A durable write waits for the reads that are ahead of it at the device, so a core has at most
-/// this much in flight for each log directory.
+/// this much in flight for each log directory, and twice as much while it has no such writes.
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// How often a core that reads checks for durable writes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The least that a read counts for, which bounds their number.
 const READ_BYTES_MIN: usize = 32 << 10;
 
@@ -36,6 +39,9 @@ struct Read {
 struct Queue {
     waiting: VecDeque<(Read, Op)>,
     in_flight_bytes: usize,
+    limit_bytes: usize,
+    /// The time of the last check, and the directory's syncs by then.
+    checked: Option<(Instant, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -96,8 +102,14 @@ impl Read {
 impl State {
     fn submit(&mut self, core: &Core, directory: DirectoryId) {
         let queue = self.queues.entry(directory).or_default();
+        if queue.checked.is_none_or(|(at, _)| core.now() >= at + CHECK_INTERVAL) {
+            let syncs = core.shared.progress.completed_syncs(directory);
+            let before = queue.checked.replace((core.now(), syncs));
+            let is_unwritten = before.is_some_and(|(_, before)| before == syncs);
+            queue.limit_bytes = IN_FLIGHT_BYTES_MAX * if is_unwritten { 2 } else { 1 };
+        }
         while let Some((read, op)) =
-            queue.waiting.pop_front_if(|_| queue.in_flight_bytes < IN_FLIGHT_BYTES_MAX)
+            queue.waiting.pop_front_if(|_| queue.in_flight_bytes < queue.limit_bytes)
         {
             queue.in_flight_bytes += read.weight();
             read.disk.bulk.start();
