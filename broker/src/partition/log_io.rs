@@ -15,6 +15,8 @@ const KIND_BITS: u32 = 16;
 /// The kinds below these are the ids of direct writes.
 const WRITE: u16 = 256;
 const SYNC: u16 = 257;
+/// Added to the id of a direct write that belongs to a [round](super::write_rounds).
+const IN_ROUND: u16 = 512;
 
 /// Carries out what the log asks for.
 pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
@@ -27,14 +29,20 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     core.journals.buffer(partition, replica.log_mut());
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
     let size_bytes = replica.log().size_bytes();
-    while let Some((id, op)) = replica.log_mut().next_direct_write() {
+    let (rounds, is_small) =
+        (&core.partitions.write_rounds, replica.log().has_small_direct_write());
+    let may_write = !is_small || rounds.borrow_mut().admit(partition.directory, partition.slot);
+    while may_write && let Some((id, op)) = replica.log_mut().next_direct_write() {
+        if is_small {
+            rounds.borrow_mut().write_started(partition.directory);
+        }
         if let Op::Write { chunks, .. } = &op {
             let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
             core.shared.metrics.direct_written_bytes.inc_by(bytes);
         }
         partition.in_flight.update(|count| count + 1);
         partition.activity(core).syncs.start();
-        core.submit(ticket(id.into()), op);
+        core.submit(ticket(u16::from(id) | if is_small { IN_ROUND } else { 0 }), op);
     }
     if let direct_bytes @ 1.. = replica.log().size_bytes() - size_bytes {
         partition.space.refund(direct_bytes);
@@ -108,10 +116,13 @@ impl Partitions {
         };
         partition.in_flight.update(|count| count - 1);
         let (kind, result) = (completion.ticket.0 % (1 << KIND_BITS), completion.result.map(drop));
+        if kind & u64::from(IN_ROUND) != 0 {
+            self.write_rounds.borrow_mut().write_done(partition.directory);
+        }
         let outcome = {
             let mut replica = partition.replica.borrow_mut();
             let log = replica.log_mut();
-            if let Ok(id) = u8::try_from(kind) {
+            if let Ok(id) = u8::try_from(kind & !u64::from(IN_ROUND)) {
                 partition.activity(core).syncs.complete();
                 log.direct_write_done(id, result)
             } else if kind == u64::from(SYNC) {

@@ -22,6 +22,7 @@ mod reopen;
 mod repair;
 pub(crate) mod scrubber;
 pub mod topic;
+mod write_rounds;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -320,6 +321,7 @@ pub struct Partitions {
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,
     pub(crate) reads: disk_reads::DiskReads,
+    write_rounds: RefCell<write_rounds::WriteRounds>,
 }
 
 impl Partitions {
@@ -451,6 +453,11 @@ impl Partitions {
 
     /// Starts the work of all dirty partitions; false when there was none.
     pub fn start_all(&self, core: &Rc<Core>) -> bool {
+        for slot in self.write_rounds.borrow_mut().begin_pass() {
+            if let Some(Some(partition)) = self.slots.borrow().get(slot as usize) {
+                self.poll_log(core, partition);
+            }
+        }
         let dirty = std::mem::take(&mut *self.dirty.borrow_mut());
         let any = !dirty.is_empty();
         for partition in dirty {

@@ -287,6 +287,12 @@ impl Log {
         }))
     }
 
+    /// Whether the next direct write is so small that it gains from waiting for those of other logs.
+    #[must_use]
+    pub fn has_small_direct_write(&self) -> bool {
+        self.writer.has_small_direct_write()
+    }
+
     /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
     /// [`Log::next_io`]. [`Log::written`] advances at once, and readers get the batches from memory.
     pub fn next_direct_write(&mut self) -> Option<(u8, Op)> {

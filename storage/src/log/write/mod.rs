@@ -283,6 +283,11 @@ impl Writer {
         self.direct.is_some()
     }
 
+    pub(super) fn has_small_direct_write(&self) -> bool {
+        let pipelined = self.direct_bytes_min().unwrap_or(0).saturating_mul(PIPELINED_FACTOR);
+        self.is_direct() && (1..pipelined).contains(&self.staging.next_bytes())
+    }
+
     pub(super) fn has_direct_write_in_flight(&self) -> bool {
         self.direct.as_ref().is_some_and(|direct| direct.is_in_flight())
     }
@@ -330,11 +335,11 @@ impl Writer {
     /// wait. Returns the offset after the batches, and their size.
     pub(super) fn queue_direct(&mut self) -> Option<(Offset, u32)> {
         let (next, direct) = (self.staging.next()?, self.direct.as_ref()?);
-        let (budget, bytes_min) = self.direct_io.clone()?;
+        let (budget, _) = self.direct_io.clone()?;
         let (segment, is_busy) = (next.segment, direct.unwritten().is_some());
         if !reservation::has_room(u64::from(next.position) + next.bytes as u64, direct.segment.size)
             || !direct.has_room()
-            || (is_busy && next.bytes < bytes_min.saturating_mul(PIPELINED_FACTOR))
+            || (is_busy && self.has_small_direct_write())
         {
             return None;
         }
