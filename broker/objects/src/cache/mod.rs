@@ -325,7 +325,7 @@ impl Cache {
 
     fn read_ahead(&self, state: &mut State, first: &PartId, parts: u64) {
         // Scans share half of the memory, so that they do not evict each other's unread parts.
-        let share = self.0.parts / 2 / state.scans.active().max(1);
+        let share = self.0.parts / 2 / state.scans.longer_than(self.0.part_bytes / 8).max(1);
         let end = first.index + parts.min(share).min(MAX_READ_AHEAD_PARTS);
         for index in first.index..end.min(first.object_size.div_ceil(self.0.part_bytes)) {
             // Some downloads remain for readers that wait.

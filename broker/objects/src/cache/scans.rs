@@ -13,6 +13,8 @@ struct Scan {
     key: Arc<str>,
     last: Range<u64>,
     bytes: u64,
+    /// A single read is no scan yet.
+    has_continued: bool,
     used_at: u64,
 }
 
@@ -54,7 +56,13 @@ impl Scans {
             self.scans.pop_front();
         }
         let (key, last) = (key.clone(), range.start..end);
-        self.scans.push_back(Scan { key, last, bytes, used_at: self.clock });
+        self.scans.push_back(Scan {
+            key,
+            last,
+            bytes,
+            has_continued: continued.is_some(),
+            used_at: self.clock,
+        });
         Progress { bytes, previous_start }
     }
 
@@ -63,7 +71,8 @@ impl Scans {
         self.scans.pop_back();
     }
 
-    pub(super) fn active(&self) -> u64 {
-        self.scans.len() as u64
+    /// How many scans have read at least `bytes`.
+    pub(super) fn longer_than(&self, bytes: u64) -> u64 {
+        self.scans.iter().filter(|scan| scan.has_continued && scan.bytes >= bytes).count() as u64
     }
 }

@@ -135,6 +135,16 @@ async fn a_scan_waits_once_downloads_each_part_once_and_spares_the_disk() {
 }
 
 #[tokio::test]
+async fn earlier_point_reads_do_not_stop_the_read_ahead_of_a_scan() {
+    let rig = Rig::new("", 0);
+    rig.touch(0..50).await;
+    for start in (0..SIZE).step_by(1000) {
+        rig.read("b", start..start + 1000).await;
+    }
+    assert_eq!(rig.cache.stats().misses, 51);
+}
+
+#[tokio::test]
 async fn more_scans_than_fit_in_memory_continue_from_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let rig = Rig::new(directory.path(), 200);

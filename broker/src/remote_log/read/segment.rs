@@ -125,41 +125,68 @@ struct Walk {
     is_done: bool,
 }
 
+enum Checked {
+    Batch(BatchHeader),
+    /// The check needs this many bytes.
+    Needs(usize),
+}
+
 impl Walk {
-    /// Takes the complete batches at the front of `bytes`, which start at the current position.
+    /// Verifies the batch at the front of `bytes`, which start at the current position.
+    fn check(&self, segment: &Segment, bytes: &[u8]) -> Result<Checked, String> {
+        let invalid = |what: &str| format!("the batch at position {} {what}", self.position);
+        let left = u64::from(segment.size) - self.position;
+        if left < BATCH_OVERHEAD_BYTES as u64 {
+            return Err(format!("it ends with {left} bytes that are no batch"));
+        } else if bytes.len() < BATCH_OVERHEAD_BYTES {
+            return Ok(Checked::Needs(BATCH_OVERHEAD_BYTES));
+        }
+        let header = BatchHeader::parse(bytes).map_err(|_| invalid("has an invalid header"))?;
+        let size = header.batch_size();
+        let last = header.base_offset.checked_add(header.last_offset_delta.into());
+        if size as u64 > left
+            || header.base_offset < self.expected.unwrap_or(segment.start_offset)
+            || last.is_none_or(|last| last < header.base_offset || last > segment.end_offset)
+        {
+            return Err(invalid("has an invalid offset or length"));
+        }
+        // The next batch confirms the offsets of a skipped batch, whose records may be damaged, and
+        // those after a gap, which compaction may have left.
+        let is_skipped = header.last_offset() < self.from;
+        let is_doubtful =
+            (is_skipped || self.expected != Some(header.base_offset)) && (size as u64) < left;
+        let wanted = size + if is_doubtful { BATCH_OVERHEAD_BYTES } else { 0 };
+        if wanted as u64 > left {
+            return Err(invalid("is followed by an incomplete batch"));
+        } else if bytes.len() < wanted {
+            return Ok(Checked::Needs(wanted));
+        }
+        let next = is_doubtful.then(|| Some(BatchHeader::parse(&bytes[size..]).ok()?.base_offset));
+        let is_passed = is_skipped && next == Some(Some(header.next_offset()));
+        if !is_passed && !header.crc_matches(&bytes[..size]) {
+            return Err(invalid("has a wrong checksum"));
+        } else if next.is_some_and(|next| next < Some(header.next_offset())) {
+            return Err(invalid("overlaps the next batch"));
+        }
+        Ok(Checked::Batch(header))
+    }
+
+    /// Takes the intact batches at the front of `bytes`, and fails only if damage precedes them all.
     /// Also returns how many bytes the next step needs, if that is known.
     fn step(&mut self, segment: &Segment, bytes: &Bytes) -> Result<(Batches, usize), String> {
         let (mut batches, mut start, mut at) = (Batches::default(), 0, 0);
         let mut needed = 0;
-        while !self.is_done && bytes.len() - at >= BATCH_OVERHEAD_BYTES {
-            let invalid = |what: &str| format!("the batch at position {} {what}", self.position);
-            let header =
-                BatchHeader::parse(&bytes[at..]).map_err(|_| invalid("has an invalid header"))?;
+        while !self.is_done {
+            let header = match self.check(segment, &bytes[at..]) {
+                Ok(Checked::Batch(header)) => header,
+                Ok(Checked::Needs(bytes)) => {
+                    needed = bytes;
+                    break;
+                }
+                Err(reason) if batches.ends.is_empty() => return Err(reason),
+                Err(_) => break,
+            };
             let (size, left) = (header.batch_size(), u64::from(segment.size) - self.position);
-            let last = header.base_offset.checked_add(header.last_offset_delta.into());
-            if size as u64 > left
-                || header.base_offset < self.expected.unwrap_or(segment.start_offset)
-                || last.is_none_or(|last| last < header.base_offset || last > segment.end_offset)
-            {
-                return Err(invalid("has an invalid offset or length"));
-            }
-            // After a gap, which compaction may have left, the next batch confirms the offset.
-            let is_doubtful = self.expected != Some(header.base_offset) && (size as u64) < left;
-            let wanted = size + if is_doubtful { BATCH_OVERHEAD_BYTES } else { 0 };
-            if wanted as u64 > left {
-                return Err(invalid("is followed by an incomplete batch"));
-            }
-            if bytes.len() - at < wanted {
-                needed = wanted;
-                break;
-            }
-            if !header.crc_matches(&bytes[at..at + size]) {
-                return Err(invalid("has a wrong checksum"));
-            }
-            let follows = |next: BatchHeader| next.base_offset >= header.next_offset();
-            if is_doubtful && !BatchHeader::parse(&bytes[at + size..]).is_ok_and(follows) {
-                return Err(invalid("overlaps the next batch"));
-            }
             if header.base_offset >= self.end {
                 self.is_done = true;
                 break;
@@ -176,10 +203,6 @@ impl Walk {
                 batches.is_transactional |= header.attributes.is_transactional();
             }
         }
-        let left = u64::from(segment.size) - self.position;
-        if !self.is_done && left < BATCH_OVERHEAD_BYTES as u64 {
-            return Err(format!("it ends with {left} bytes that are no batch"));
-        }
         batches.bytes = bytes.slice(start..at);
         Ok((batches, needed))
     }
@@ -190,6 +213,8 @@ impl Walk {
 pub(in crate::remote_log) struct Cursor {
     objects: Rc<Objects>,
     walk: Walk,
+    /// What the next read must have for its first batch, as far as that is known.
+    needed_bytes: usize,
 }
 
 impl Cursor {
@@ -201,7 +226,7 @@ impl Cursor {
     ) -> Result<Self, Error> {
         let (from, is_done) = (segment.start_offset, segment.size == 0);
         let walk = Walk { position: 0, expected: Some(from), from, end, is_done };
-        Ok(Self { objects: Objects::open(handle, segment).await?, walk })
+        Ok(Self { objects: Objects::open(handle, segment).await?, walk, needed_bytes: 0 })
     }
 
     pub(super) fn segment(&self) -> &Segment {
@@ -298,33 +323,50 @@ impl Cursor {
         handle: &Handle,
         bytes: u32,
     ) -> Result<Option<Batches>, Error> {
-        let objects = Rc::clone(&self.objects);
-        let (key, core) = (&objects.records_key, &handle.core);
-        let least = if objects.manifest.is_compressed() { COMPRESSED_READ_BYTES } else { 0 };
-        // A direct read covers whole blocks, which must fit a buffer of `bytes`.
-        let bytes = bytes.saturating_sub(BLOCK_BYTES);
-        let mut length = (bytes.max(least) as usize).max(BATCH_OVERHEAD_BYTES);
         while !self.walk.is_done {
-            let attempt = async || {
-                let mut walk = self.walk;
-                let bytes = objects.read(handle, walk.position, length as u64).await?;
-                let step = walk.step(&objects.segment, &bytes);
-                step.map(|step| (walk, step)).map_err(|reason| Error::damaged(key, reason))
-            };
-            let (walk, (batches, needed)) = objects.reread(handle, key, attempt).await?;
-            self.walk = walk;
-            if !batches.ends.is_empty() {
-                count(core, &handle.name.topic, Count::FetchBytes, batches.bytes.len() as u64);
+            if let Some(batches) = self.read_once(handle, bytes).await? {
                 return Ok(Some(batches));
             }
-            let topic_max = handle.partition()?.topic.config().max_message_bytes;
-            if needed > core.config().socket_request_max_bytes.max(topic_max) + BATCH_OVERHEAD_BYTES
-            {
-                return Err(Error::damaged(key, format!("a batch claims to have {needed} bytes")));
-            }
-            length = length.max(needed);
         }
         Ok(None)
+    }
+
+    /// The memory that [`Self::read_once`] takes if it is asked for `bytes`.
+    pub(super) fn memory_for(&self, bytes: u32) -> u32 {
+        let least = if self.objects.manifest.is_compressed() { COMPRESSED_READ_BYTES } else { 0 };
+        let needed = self.needed_bytes.max(BATCH_OVERHEAD_BYTES);
+        bytes.max(least).max(needed.try_into().unwrap_or(u32::MAX))
+    }
+
+    /// Reads about `bytes`. `None` if they complete no wanted batch.
+    pub(super) async fn read_once(
+        &mut self,
+        handle: &Handle,
+        bytes: u32,
+    ) -> Result<Option<Batches>, Error> {
+        let objects = Rc::clone(&self.objects);
+        let (key, core) = (&objects.records_key, &handle.core);
+        let topic_max = handle.partition()?.topic.config().max_message_bytes;
+        let needed = self.needed_bytes;
+        if self.walk.is_done {
+            return Ok(None);
+        } else if needed
+            > core.config().socket_request_max_bytes.max(topic_max) + BATCH_OVERHEAD_BYTES
+        {
+            return Err(Error::damaged(key, format!("a batch claims to have {needed} bytes")));
+        }
+        // A direct read covers whole blocks, which must fit a buffer of `bytes`.
+        let length = self.memory_for(bytes.saturating_sub(BLOCK_BYTES));
+        let attempt = async || {
+            let mut walk = self.walk;
+            let bytes = objects.read(handle, walk.position, length.into()).await?;
+            let step = walk.step(&objects.segment, &bytes);
+            step.map(|step| (walk, step)).map_err(|reason| Error::damaged(key, reason))
+        };
+        let batches;
+        (self.walk, (batches, self.needed_bytes)) = objects.reread(handle, key, attempt).await?;
+        count(core, &handle.name.topic, Count::FetchBytes, batches.bytes.len() as u64);
+        Ok(Some(batches).filter(|it| !it.ends.is_empty()))
     }
 }
 
@@ -380,6 +422,16 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_batch_hides_none_of_its_neighbours() {
+        let (segment, mut bytes) = segment(&[10, 12, 14, 16]);
+        let size = bytes.len();
+        bytes[size / 2 - 1] ^= 1;
+        assert_eq!(read(&segment, &bytes, (10, 18), size), (vec![11], true));
+        assert_eq!(read(&segment, &bytes, (13, 18), size), (vec![], true));
+        assert_eq!(read(&segment, &bytes, (14, 18), size), (vec![15, 17], false));
+    }
+
+    #[test]
     fn a_flipped_bit_never_yields_a_wrong_offset_or_a_gap() {
         let (segment, bytes) = segment(&[10, 12, 14, 16]);
         let (all, batch_bytes) = ([11, 13, 15, 17], bytes.len() / 4);
@@ -390,6 +442,8 @@ mod tests {
                 damaged[at] ^= 1 << bit;
                 let (found, has_failed) = read(&segment, &damaged, (10, 18), length);
                 assert!(has_failed && all.starts_with(&found), "byte {at}, bit {bit}: {found:?}");
+                let (found, has_failed) = read(&segment, &damaged, (13, 18), length);
+                assert!(all[1..].starts_with(&found) && (has_failed || found.len() == 3), "{at}");
             }
         }
     }

@@ -203,9 +203,11 @@ pub(crate) fn read(core: &Rc<Core>, partition: &Partition, mut wanted: Wanted) -
                 let (served, is_last) = it.serve(&wanted);
                 window.is_spent.set(window.is_spent.get() || is_last);
                 let ahead = Wanted { from: it.next, ..wanted };
+                let bytes = window_bytes(core, wanted.limit);
+                let bytes = it.reader.as_ref().map_or(bytes, |it| it.cursor.memory_for(bytes));
                 if it.next < wanted.local_start.min(wanted.end)
                     && !windows.iter().any(|it| it.has(ahead.from, ahead.read_committed))
-                    && let Some(memory) = spare_memory(core, window_bytes(core, wanted.limit))
+                    && let Some(memory) = spare_memory(core, bytes)
                 {
                     start(&handle, windows, ahead, it.reader.clone(), Some(memory));
                 }
@@ -255,9 +257,14 @@ fn spare_memory(core: &Core, bytes: u32) -> Option<OwnedSemaphorePermit> {
     is_spare.then(|| Arc::clone(free).try_acquire_many_owned(bytes >> 10).ok())?
 }
 
+/// A window that exceeds all the memory is loaded alone.
+fn permits_for(core: &Core, bytes: u32) -> u32 {
+    (bytes >> 10).min(memory(core).1)
+}
+
 async fn take_memory(core: &Core, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
-    let (free, total) = memory(core);
-    let mut acquire = pin!(Arc::clone(free).acquire_many_owned((bytes >> 10).min(*total)));
+    let (free, _) = memory(core);
+    let mut acquire = pin!(Arc::clone(free).acquire_many_owned(permits_for(core, bytes)));
     let mut pause = Duration::ZERO;
     loop {
         if let Ok(permit) = timeout(pause, &mut acquire).await {
@@ -354,7 +361,7 @@ async fn load(
 ) -> Result<Content, Error> {
     let (core, mut next) = (&handle.core, wanted.from);
     let bytes = window_bytes(core, wanted.limit);
-    let permit = match memory {
+    let mut permit = match memory {
         Some(permit) => permit,
         None => take_memory(core, bytes).await?,
     };
@@ -371,7 +378,17 @@ async fn load(
                 Reader { cursor, aborted: None, has_prefetched: false }
             }
         };
-        let batches = current.cursor.next(handle, bytes).await?;
+        let needed = current.cursor.memory_for(bytes);
+        if permit.num_permits() < permits_for(core, needed) as usize {
+            // Two readers that kept their permits could wait for each other.
+            drop(permit);
+            permit = take_memory(core, needed).await?;
+        }
+        let batches = current.cursor.read_once(handle, bytes).await?;
+        if batches.is_none() && !current.cursor.is_done() {
+            reader = Some(current);
+            continue;
+        }
         let last =
             batches.as_ref().and_then(|it| it.ends.last()).filter(|_| !current.cursor.is_done());
         next = last.map_or_else(|| current.cursor.end(), |(last, _)| Offset(last.0 + 1));
