@@ -70,6 +70,12 @@ impl S3Server {
         assert!(is_ready.is_some(), "the S3 server does not serve: {:?}", log());
     }
 
+    /// The process id, while the server runs.
+    #[must_use]
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// Kills the server. Its data remains.
     pub fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {

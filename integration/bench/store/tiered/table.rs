@@ -19,8 +19,19 @@ const READERS: &[Baseline] = &[
     ("Kafka, small chunks", KAFKA_UNCACHED, None),
     ("bare relay", BARE, None),
 ];
-const GETS: &[Baseline] = &[("raw GETs", BARE, None), ("bare relay", BARE, Some("minio.relayed"))];
+const GETS: &[Baseline] = &[
+    ("raw GETs, whole objects", BARE, None),
+    ("raw GETs of 4 MiB", BARE, Some("minio.ranged")),
+    ("bare relay", BARE, Some("minio.relayed")),
+];
+const APART: &[Baseline] = &[
+    GETS[0],
+    ("raw GETs of 4 MiB", BARE, Some("apart.ranged")),
+    ("bare relay", BARE, Some("apart.relayed")),
+];
 const UNTIERED: &[Baseline] = &[("tiering off", OFF, None)];
+const UPLOAD: &[Baseline] =
+    &[UNTIERED[0], ("that plus a bare upload", OFF, Some("produce-500.least"))];
 const TAIL: &[Baseline] = &[UNTIERED[0], ("leader's local log", DIRECTORY, Some("replica.local"))];
 const NONE: &[Baseline] = &[("no segments", EMPTY, None)];
 const RELEASE: &[Baseline] = &[("release 26cfba5", BEFORE, None)];
@@ -32,12 +43,13 @@ const ROWS: &[(&str, &str, &str, &[Baseline])] = &[
     ("Catch-up, directory on the disk, MB/s", "cold.rate", DIRECTORY, READERS),
     ("the same, MB per CPU-second", "cold.cpu", DIRECTORY, READERS),
     ("Catch-up, MinIO, MB/s", "minio.rate", MINIO, GETS),
+    ("the same, MinIO on CPUs of its own", "apart.rate", MINIO, APART),
     ("CPU ns a record, directory, 10 a batch", "produce-10.ns", DIRECTORY, UNTIERED),
     ("the same, 150 a batch", "produce-150.ns", DIRECTORY, UNTIERED),
     ("the same, 500 a batch", "produce-500.ns", DIRECTORY, UNTIERED),
     ("CPU ns a record, MinIO, 10 a batch", "produce-10.ns", MINIO, UNTIERED),
     ("the same, 150 a batch", "produce-150.ns", MINIO, UNTIERED),
-    ("the same, 500 a batch", "produce-500.ns", MINIO, UNTIERED),
+    ("the same, 500 a batch", "produce-500.ns", MINIO, UPLOAD),
     ("New replica, MB copied", "replica.copied", DIRECTORY, TAIL),
     ("Start with a million segments, ms", "snapshot.ms", DIRECTORY, NONE),
     ("the same, peak resident MB", "snapshot.peak", DIRECTORY, NONE),

@@ -8,7 +8,7 @@ use integration::wire::set_topic_config;
 
 use super::{DIRECTORY, MINIO, OFF, minio_settings};
 use crate::broker::Kind;
-use crate::store::{Contest, Entrant, Measures};
+use crate::store::{Contest, Entrant, bare};
 
 /// Each load's name, its options and its seconds.
 const PRODUCERS: [(&str, &str, f64); 3] = [
@@ -17,16 +17,18 @@ const PRODUCERS: [(&str, &str, f64); 3] = [
     ("produce-500", "-r 500", 0.4),
 ];
 const SEGMENT_BYTES: u32 = 32 << 20;
+/// A value of 100 bytes in a batch of 500.
+const RECORD_BYTES: f64 = 110.0;
 
-/// The broker's CPU time until the sealed segments are uploaded and locally deleted.
-fn produce_once(entrant: &Entrant, (topic, more, seconds): (&str, &str, f64)) -> Result<Measures> {
+/// The broker's CPU nanoseconds a record, until the sealed segments are uploaded and locally deleted.
+fn produce_once(entrant: &Entrant, (topic, more, seconds): (&str, &str, f64)) -> Result<f64> {
     let (broker, mut client) = (&entrant.brokers[0], Router::new(vec![entrant.bootstrap()]).any()?);
     let mut records = || (0..2).map(|it| client.try_offset(topic, it, -1)).sum::<Result<i64>>();
     let before = (eventually(&mut records)?, broker.cpu_seconds()?);
     entrant.bench(seconds, &format!("produce -a all --topic {topic} {more}"))?;
     entrant.await_local_segments(topic, 1)?;
     rustix::fs::sync();
-    Ok(vec![("ns", (broker.cpu_seconds()? - before.1) * 1e9 / (records()? - before.0) as f64)])
+    Ok((broker.cpu_seconds()? - before.1) * 1e9 / (records()? - before.0) as f64)
 }
 
 pub(super) fn produce(contest: &mut Contest<'_>) -> Result<()> {
@@ -34,10 +36,20 @@ pub(super) fn produce(contest: &mut Contest<'_>) -> Result<()> {
     contest.enter(OFF, Kind::Fsync, 1, "")?;
     contest.enter(DIRECTORY, Kind::Fsync, 1, &contest.directory_settings(DIRECTORY)?)?;
     contest.enter(MINIO, Kind::Fsync, 1, &minio_settings(&server))?;
+    let file = contest.options.scratch.join("segments");
+    std::fs::write(&file, vec![0x5a; 4 * SEGMENT_BYTES as usize])?;
     for load @ (topic, ..) in PRODUCERS {
         contest.entrants.iter().try_for_each(|it| it.create(topic, SEGMENT_BYTES))?;
         contest.interleave(topic, (&[OFF, DIRECTORY, MINIO], contest.options.rounds), |it| {
-            produce_once(it.context("no broker")?, load)
+            let entrant = it.context("no broker")?;
+            let ns = produce_once(entrant, load)?;
+            if (entrant.name, topic) != (OFF, "produce-500") {
+                return Ok(vec![("ns", ns)]);
+            }
+            let before = crate::bare::cpu();
+            let records = bare::fetch_cold(&file)? as f64 / RECORD_BYTES;
+            let upload_ns = (crate::bare::cpu() - before).as_secs_f64() * 1e9 / records;
+            Ok(vec![("ns", ns), ("least", ns + upload_ns)])
         })?;
         contest.each(&format!("topic delete {topic}"))?;
     }
