@@ -93,7 +93,7 @@ pub(super) struct Loader<'a> {
     /// The stop was clean and no checkpoint gives the log end, so no write can be unfinished.
     pub(super) must_be_whole: bool,
     /// Records precede the first segment, so a replay cannot rebuild the epochs and the producers.
-    needs_remote_state: bool,
+    pub(super) needs_remote_state: bool,
     reindexer: Reindexer,
     names: Unsynced,
     listing: Listing,
@@ -668,6 +668,10 @@ impl Loader<'_> {
 
     pub(super) fn snapshots(&self) -> &BTreeSet<Offset> {
         &self.listing.snapshots
+    }
+
+    pub(super) fn note_snapshot(&mut self, offset: Offset) {
+        self.listing.snapshots.insert(offset);
     }
 
     pub(super) fn forget_snapshot(&mut self, offset: Offset) -> Result<(), LogError> {

@@ -462,6 +462,8 @@ impl Loader<'_> {
         }
         // What a transaction index lacks is found by replaying its segment from a snapshot before it.
         let limit = self.txn_trusted.iter().map(|(_, trusted)| *trusted).fold(end, Offset::min);
+        // A crash can leave segments below the local log start. Their indexes are not needed.
+        let limit = if self.needs_remote_state { limit.max(self.args.log_start) } else { limit };
         let mut producers = Producers::default();
         let mut from = segments[0].base;
         for offset in self.snapshots().range(..=limit).rev().copied().collect::<Vec<_>>() {
@@ -485,12 +487,42 @@ impl Loader<'_> {
                 producers = stored;
                 self.warm(segments, &mut producers, base)?;
             }
+            if at > 0 && base > from && !self.snapshots().contains(&base) {
+                self.complete_roll(&segments[at - 1], base, &producers)?;
+            }
             if end > from {
                 self.replay(&mut segments[at], &mut producers, epochs, epochs_dirty, from)?;
             }
         }
         producers.expire(self.args.now, self.config.producer_id_expiration_ms);
         Ok(producers)
+    }
+
+    /// Writes the snapshot at `base` that an interrupted roll has left out. The upload of `sealed`
+    /// needs it, and so does a tiered log that starts there.
+    fn complete_roll(
+        &mut self,
+        sealed: &Segment,
+        base: Offset,
+        producers: &Producers,
+    ) -> Result<(), LogError> {
+        // A replay of compacted records does not give the producers as they were.
+        if self.config.cleanup_policy.compact {
+            return Ok(());
+        }
+        let (path, mut entries) =
+            (self.dir.join(names::file_name(base, SNAPSHOT_SUFFIX)), producers.snapshot());
+        entries.sort_unstable_by_key(|producer| producer.producer_id);
+        // A snapshot implies that the records before it are durable.
+        let synced = sealed.files.open_log().and_then(|file| file.sync_data());
+        synced.map_err(|cause| self.failed("sync of", &sealed.files.path(LOG_SUFFIX), cause))?;
+        match small_files::replace(&*self.fs, &path, producer_snapshot::encode(&entries)) {
+            Ok(()) => self.note_snapshot(base),
+            // The log must open, so that retention can free space.
+            Err(cause) if cause.kind() == io::ErrorKind::StorageFull => {}
+            Err(cause) => return Err(self.failed("writing of", &path, cause)),
+        }
+        Ok(())
     }
 
     /// Removes a producer snapshot that cannot be parsed.
