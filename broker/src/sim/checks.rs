@@ -206,14 +206,19 @@ fn list(node: &Node, dir: &Path) -> Vec<DirEntry> {
 /// A crash can leave uncommitted records, records behind a gap, or half of a deletion, and no proof
 /// that they are obsolete.
 fn is_kept_after_crash(node: &Node, dir: &Path, name: &str) -> bool {
-    use Reason::{Duplicate, JournalConflict, LeaderLacksRecords, Truncated, Unreplayed};
+    use Reason::{
+        Duplicate, JournalConflict, LeaderLacksRecords, Truncated, UnfinishedMove, Unreplayed,
+    };
     let entry = Entry::read(&*node.machine.disk.borrow(), dir, name.to_owned());
     let reason = entry.expect("a readable directory").map(|entry| entry.reason);
     let has_crashed = node.machine.unfinished_runs.get() > 1 || node.machine.had_disk_errors.get();
     // A leader that shuts down cleanly can have uncommitted records too.
     reason == Some(LeaderLacksRecords)
         || has_crashed
-            && matches!(reason, Some(Duplicate | Truncated | Unreplayed | JournalConflict))
+            && matches!(
+                reason,
+                Some(Duplicate | Truncated | Unreplayed | JournalConflict | UnfinishedMove)
+            )
 }
 
 /// Each node holds one directory for each of its replicas, and no segment below the log start.

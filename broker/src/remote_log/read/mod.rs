@@ -100,5 +100,6 @@ async fn is_deleted(handle: &Handle, offset: Offset) -> bool {
         offset < log.log_start_offset()
             || (offset < catalog.deleted_end() && catalog.find(offset, history).is_none())
     });
-    is_deleted.unwrap_or(false)
+    // A replica that was closed or truncated meanwhile cannot tell, and has no reader left.
+    is_deleted.unwrap_or_else(|error| matches!(error, Error::Cancelled))
 }
