@@ -79,8 +79,10 @@ fn admit_on(
 pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) -> Handled {
     let (header, body) = read_header(frame)?;
     let request = admit_on(connection, header)?;
-    if matches!(connection.kind.get(), PeerKind::Unknown | PeerKind::ClaimsBroker) {
-        Box::pin(identify(core, connection, &request)).await?;
+    if matches!(connection.kind.get(), PeerKind::Unknown | PeerKind::ClaimsBroker)
+        && let Some(is_broker) = identify(core, connection, &request)
+    {
+        Box::pin(connection.identify(core, is_broker)).await?;
     }
     let cost = core.shared.costs.estimate(request.spec, request.version(), &body, || core.image());
     if cost != Cost::default() {
@@ -97,8 +99,8 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
     BrokerCall { request, core, connection, limits: limits.as_deref() }.run(body).await
 }
 
-/// Tells brokers from clients by the first requests of a connection.
-async fn identify(core: &Core, connection: &Connection, request: &RequestContext<'_>) -> Handled {
+/// Whether the peer is a broker, once the first requests of its connection show that.
+fn identify(core: &Core, connection: &Connection, request: &RequestContext<'_>) -> Option<bool> {
     let client_id = request.header.client_id.as_deref().unwrap_or_default();
     let is_kafka_fetcher = client_id.starts_with("broker-") && client_id.contains("-fetcher-");
     let claims_broker = connection.kind.get() == PeerKind::ClaimsBroker
@@ -109,10 +111,9 @@ async fn identify(core: &Core, connection: &Connection, request: &RequestContext
         if claims_broker {
             connection.kind.set(PeerKind::ClaimsBroker);
         }
-        return Ok(());
+        return None;
     }
-    let is_broker = claims_broker && may_act_as_broker(core, request) || is_exempt(core, request);
-    connection.identify(core, is_broker).await
+    Some(claims_broker && may_act_as_broker(core, request) || is_exempt(core, request))
 }
 
 fn may_act_as_broker(core: &Core, request: &RequestContext<'_>) -> bool {

@@ -37,7 +37,7 @@ impl fmt::Display for TopicIdPartition {
 
 /// The id of one upload. Another leader's upload of the same offsets has another id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SegmentId(pub Uuid);
+pub struct SegmentId(pub(crate) Uuid);
 
 impl From<Uuid> for SegmentId {
     fn from(id: Uuid) -> Self {

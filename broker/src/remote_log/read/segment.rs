@@ -387,7 +387,7 @@ mod tests {
             (0..2).for_each(|_| batch.push(NewRecord::default()).expect("a record"));
             bytes.extend(batch.build().expect("a batch"));
         }
-        let (id, size) = (SegmentId(Uuid::nil()), u32::try_from(bytes.len()).expect("small"));
+        let (id, size) = (SegmentId::from(Uuid::nil()), u32::try_from(bytes.len()).expect("small"));
         let last = Offset(offsets[offsets.len() - 1] + 1);
         (Segment::new(id, Offset(offsets[0]), last, size, 0, Vec::new()), bytes)
     }

@@ -44,7 +44,7 @@ fn describe_segments(broker: &Broker, segments: i64) -> Result<()> {
     let id = TopicId(client.try_metadata(12, &[TOPIC])?.topics[0].topic_id);
     let name = TopicIdPartition::new(TOPIC, id, PartitionIndex(0));
     let events = |offset| {
-        let id = SegmentId(Uuid::from_u128(fastrand::u128(..)));
+        let id = SegmentId::from(Uuid::from_u128(fastrand::u128(..)));
         let epochs = vec![EpochEntry { epoch: LeaderEpoch(0), start_offset: Offset(offset) }];
         let segment = Segment::new(id, Offset(offset), Offset(offset), 1 << 30, offset, epochs);
         let finished = Record::update(&name, &segment, State::CopyFinished, BrokerId(1), 0);
