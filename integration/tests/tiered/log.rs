@@ -540,3 +540,17 @@ fn lost_metadata_fails_reads_and_lookups_by_time() -> Result<()> {
     assert_eq!(node.client.list_offset(7, TOPIC, 0, 1_050).error_code, KAFKA_STORAGE_ERROR);
     Ok(())
 }
+
+#[test]
+fn recovery_writes_the_producer_snapshots_that_uploads_need() -> Result<()> {
+    let mut node = Node::start(&[], &[("remote.storage.enable", "false")]);
+    fill(&mut node.client, TOPIC, 100)?;
+    node.broker.kill();
+    let files = list(&node.broker.data().join(format!("{TOPIC}-0")));
+    files.iter().filter(|it| name(it).ends_with(".snapshot")).try_for_each(fs::remove_file)?;
+    node.start_again();
+    set_topic_config(&mut node.client, TOPIC, "remote.storage.enable", "true");
+    await_local_start(&mut node.client, TOPIC, 70)?;
+    assert!(!node.broker.has_logged("the producer snapshot is missing"));
+    Ok(())
+}

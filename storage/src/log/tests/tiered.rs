@@ -118,6 +118,24 @@ fn a_power_loss_during_local_retention_never_moves_the_log_start() {
 }
 
 #[test]
+fn a_crash_while_all_sealed_segments_are_deleted_is_no_damage() {
+    for change in 0.. {
+        let (mut node, _) = open_transaction();
+        let (base, end) = (node.log.active_segment_offset(), node.log.written());
+        node.disk.power_off_at(node.disk.changes() + change);
+        node.log.set_local_retention(Some(LocalRetention::new(None, Some(1))));
+        node.log.set_remote_end(base);
+        node.log.start_retention(NOW);
+        let is_done = node.log.run_blocking().is_ok() && !node.disk.is_off();
+        let mut log = restart(&node.disk.power_loss(PowerLoss::KeepUnsynced)).log;
+        assert_eq!(log.aborted_transactions(base, end).expect("in memory").len(), 1, "{change}");
+        if is_done {
+            return assert_eq!(starts(&log), (Offset(0), base));
+        }
+    }
+}
+
+#[test]
 fn a_lost_local_segment_is_still_damage() {
     let disk = tiered().stop(Stop::Clean);
     let first = files(&disk, ".log").into_keys().next().expect("a segment");
