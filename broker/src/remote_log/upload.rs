@@ -76,6 +76,8 @@ struct Upload {
     id: SegmentId,
     /// Set once COPY_SEGMENT_STARTED is committed. Objects may exist from then on.
     started: Option<Segment>,
+    /// The quota for the next put was charged, in this attempt or in one that failed before its put.
+    has_quota: bool,
     is_stored: bool,
 }
 
@@ -85,7 +87,7 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
     let copy = async |local| {
         let id = SegmentId::from(Uuid::new_v4());
         tiered.uploads.borrow_mut().insert(id);
-        let mut upload = Upload { local, id, started: None, is_stored: false };
+        let mut upload = Upload { local, id, started: None, has_quota: false, is_stored: false };
         let attempt = async || match is_cancelled.get() {
             true => Err(Error::Cancelled),
             false => upload.attempt(handle).await,
@@ -178,6 +180,10 @@ impl Upload {
     async fn copy(&mut self, handle: &Handle) -> Result<(), Error> {
         let Handle { core, storage, name, .. } = handle;
         let size = u64::from(self.local.size_bytes());
+        // This comes first, so that the oldest segment asks for the quota first.
+        if !std::mem::replace(&mut self.has_quota, true) {
+            storage.copy_rate.take(size).await;
+        }
         let files = self.read(handle, SealedSegment::read_indexes).await?;
         let indexes = Indexes::new(
             files.offset.into(),
@@ -195,9 +201,6 @@ impl Upload {
                 self.started.insert(segment).clone()
             }
         };
-        // An attempt that has failed before this point must not use up the quota.
-        storage.copy_rate.take(size).await;
-        self.check(handle)?;
         let is_direct = core.config().settings.int("kelda.direct.io.min.bytes") > 0;
         let reader = self.read(handle, move |it| it.reader(is_direct)).await?;
         let failure = Arc::default();
@@ -207,6 +210,7 @@ impl Upload {
         let manifest = Manifest::new(name, &segment, &indexes, storage.chunk_size).encode();
         let joined = indexes.join();
         drop(indexes);
+        self.has_quota = false;
         let (records, joined) = tokio::join!(
             store.put(&records_key, records, PutMode::Overwrite),
             store.put(&indexes_key, joined, PutMode::Overwrite),
