@@ -93,7 +93,7 @@ async fn run_periodic(core: Rc<Core>) {
             tick_partitions(&core);
             core.journals.tick(&core);
             if core.id == CoreId(0) {
-                storage::disk::release_idle_buffers();
+                storage::disk::release_idle_buffers(core.shared.memory.bytes() / 10);
             }
             remote_log::read::windows::tick(&core);
             close_idle(&core);

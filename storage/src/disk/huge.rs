@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ptr::{NonNull, null_mut};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const PAGE_BYTES: usize = 2 << 20;
@@ -19,13 +20,19 @@ const SPARE_PAGES_MAX: usize = 32;
 const IDLE_TICKS_MAX: u8 = 3;
 
 static POOL: Mutex<Pool> = Mutex::new(Pool { divided: BTreeMap::new(), spare: Vec::new() });
+/// The bytes of all pages, and their limit. One slot keeps its whole page in memory, although its
+/// holder is charged only for the slot.
+static RESIDENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(SPARE_PAGES_MAX * PAGE_BYTES);
 
 fn pool() -> MutexGuard<'static, Pool> {
     POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the idle buffers of direct transfers to the operating system. Call once a second.
-pub fn release_idle_buffers() {
+/// While huge pages take `limit_bytes`, further buffers come from the heap.
+pub fn release_idle_buffers(limit_bytes: usize) {
+    LIMIT_BYTES.store(limit_bytes, Relaxed);
     let _unmapped_without_the_lock = pool().tick();
 }
 
@@ -43,13 +50,17 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// `None` if the operating system refuses the memory.
-    fn new() -> Option<Self> {
+    /// `None` at the limit, or if the operating system refuses the memory.
+    fn new(limit_bytes: usize) -> Option<Self> {
+        if RESIDENT_BYTES.load(Relaxed) + PAGE_BYTES > limit_bytes {
+            return None;
+        }
         let (access, flags) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: a new anonymous mapping overlaps nothing.
         let start = unsafe { libc::mmap(null_mut(), MAPPED_BYTES, access, flags, -1, 0) };
         let mapping = Self(NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED)?);
+        RESIDENT_BYTES.fetch_add(PAGE_BYTES, Relaxed);
         mapping.fault_huge_page();
         Some(mapping)
     }
@@ -86,6 +97,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
+        RESIDENT_BYTES.fetch_sub(PAGE_BYTES, Relaxed);
         // SAFETY: this is the whole mapping, and every `Part` of it has been dropped.
         unsafe { libc::munmap(self.0.as_ptr().cast(), MAPPED_BYTES) };
     }
@@ -159,11 +171,12 @@ impl Pool {
 pub(super) struct Slot(Part);
 
 impl Slot {
-    /// A slot of [`slot_bytes`]. `None` also if the operating system refuses the memory.
+    /// A slot of [`slot_bytes`]. `None` also if no page is available.
     pub(super) fn take(len: usize) -> Option<Self> {
         let bytes = slot_bytes(len)?;
         let free = pool().take(bytes);
-        free.or_else(|| Mapping::new().map(|new| pool().divide(new.into(), bytes))).map(Self)
+        let map = || Mapping::new(LIMIT_BYTES.load(Relaxed));
+        free.or_else(|| map().map(|new| pool().divide(new.into(), bytes))).map(Self)
     }
 
     fn bytes(&self) -> *mut [u8] {
@@ -208,7 +221,7 @@ mod tests {
             // The smallest slots come alone at first, so that they fill a page.
             let bytes = SLOT_BYTES_MIN << if step < 200 { 0 } else { step * step % 13 % 6 };
             let part = pool.take(bytes).unwrap_or_else(|| {
-                let new = Arc::new(Mapping::new().expect("memory"));
+                let new = Arc::new(Mapping::new(usize::MAX).expect("memory"));
                 pages.push(Arc::downgrade(&new));
                 pool.divide(new, bytes)
             });
@@ -221,6 +234,7 @@ mod tests {
             }
         }
         assert!(pages.len() < 24, "{} pages", pages.len());
+        assert!(Mapping::new(pages.len() * PAGE_BYTES).is_none());
         held.into_iter().for_each(|part| pool.free(&part));
         for _ in 0..IDLE_TICKS_MAX {
             assert!(pages.iter().all(|page| page.strong_count() == 1));

@@ -287,10 +287,11 @@ impl Log {
         }))
     }
 
-    /// Whether the next direct write is so small that it gains from waiting for those of other logs.
+    /// Whether the next direct write could start, but is so small that it gains from waiting for
+    /// those of other logs.
     #[must_use]
     pub fn has_small_direct_write(&self) -> bool {
-        self.writer.has_small_direct_write()
+        self.writer.has_small_direct_write() && self.writer.unwritten().is_none()
     }
 
     /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
