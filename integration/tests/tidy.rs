@@ -44,6 +44,8 @@ fn crates_depend_downwards_only() {
         "kelda-pattern",
         "kelda-coordinator",
         "kelda-tiered",
+        "kelda-serdes",
+        "kelda-schema",
         "kelda-config",
         "kelda-objects",
         "kelda-tls",

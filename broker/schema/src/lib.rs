@@ -1,0 +1,1 @@
+//! The rules of the schema registry, without I/O.
