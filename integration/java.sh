@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs a Java program of the tests: java.sh FOLDER CLASS [ARGUMENTS...]
+# Runs a Java program from apps/FOLDER: java.sh FOLDER CLASS [ARGUMENTS...]
 #
 # The jars that FOLDER/pom.xml names are fetched, and FOLDER/*.java compiled, once for each version of the folder, into the cache folder that
 # kafka.sh uses (KELDA_CACHE, else $XDG_CACHE_HOME/kelda or ~/.cache/kelda). The process becomes the JVM.
 set -euo pipefail
 shopt -s nullglob
-cd "$(dirname "${BASH_SOURCE[0]}")/$1"
+cd "$(dirname "${BASH_SOURCE[0]}")/apps/$1"
 libs=${KELDA_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/kelda}/$1-$(cat ./* | sha256sum | cut -c 1-12)
 class=$2; shift 2
 

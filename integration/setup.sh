@@ -79,9 +79,7 @@ download_jars() {
   kafka/tiered.sh fetch
   kafka/tiered.sh plugin
   for folder in java tools; do compat/compat.sh --installed "$folder"; done
-  for folder in */pom.xml; do
-    [ "$folder" = kafka/pom.xml ] || ./java.sh "${folder%/*}" --version
-  done
+  for folder in apps/*/; do ./java.sh "$(basename "$folder")" --version; done
 }
 
 download() {

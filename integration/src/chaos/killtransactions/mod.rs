@@ -84,7 +84,7 @@ impl Counts {
 pub enum Clients {
     /// Those that send request by request.
     Raw,
-    /// Beside them Kafka's own, in Java (`integration/transactions`).
+    /// Beside them Kafka's own, in Java (`integration/apps/transactions`).
     Stock,
     /// Raw ones, which also read what is aborted later: the checks must find it.
     ReadUncommitted,
