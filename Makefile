@@ -62,7 +62,7 @@ compat-kafka:
 .PHONY: compat-secure
 compat-secure:
 	integration/setup.sh clients gssapi
-	KELDA_TEST_CELLS='$(CELLS)' integration/test.sh --workspace --test secure_clients -- --nocapture --test-threads 2 matrix::
+	KELDA_TEST_CELLS='$(CELLS)' integration/test.sh --workspace --test security -- --nocapture --test-threads 2 clients::matrix::
 
 # Runs every stock client against both, records what they say, and writes docs/compat.md of it.
 compat-docs:
@@ -221,7 +221,7 @@ ACL_SETS ?= 0-1000
 .PHONY: acl-differential
 acl-differential:
 	for everyone in false true; do KELDA_TEST_ACL_SETS=$(ACL_SETS) KELDA_TEST_ALLOW_EVERYONE=$$everyone \
-	  integration/test.sh --workspace --test authorization -- --nocapture kafka:: || exit; done
+	  integration/test.sh --workspace --test security -- --nocapture authorization::kafka:: || exit; done
 
 # Grows a cluster with PARTITIONS partitions from 3 to 5 brokers and back under load, and kills the controller each way.
 .PHONY: balance-cycle bench-plan

@@ -16,9 +16,9 @@ fi
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
 
-javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/tls/Reference.java apps/streams/EndToEnd.java
+javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
-  -d "$work" tests/tls/Chains.java
+  -d "$work" tests/security/tls/Chains.java
 
 # go vet takes whole packages, so only its findings in this file count.
 cd compat/go

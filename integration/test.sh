@@ -13,8 +13,13 @@ cd "$(dirname "$0")/.."
 # The features of the whole workspace, so that nothing is built twice.
 flags=(--locked --features "integration/live,integration/kafka")
 # A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
+# In these binaries, a job is a module of the second level, named BINARY/GROUP/MODULE.
+grouped='^security$'
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(balance/cycle$|console/tour$|authorization/kafka$|(secure_)?clients/|cluster/settings$|interop/|migration/|packages/|providers/brokers$|secured/cluster$|security_apis/comparison$|tiered/|tls/(init|java|stores)$|tools/(kafka_tools|cli)$|faults/hostile_load$)'
+busy='^(balance/cycle$|console/tour$|clients/|cluster/settings$|interop/|migration/|packages/|tiered/'
+busy+='|security/(clients/|(apis/comparison|authorization/kafka|listeners/cluster)$)'
+busy+='|security/(providers/brokers|tls/(init|java|stores))$'
+busy+='|tools/(kafka_tools|cli)$|faults/hostile_load$)'
 # These jobs need a minimum throughput, sub-second sessions or steady free disk space.
 # No busy job runs beside them.
 sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'
@@ -43,7 +48,7 @@ enqueue() {
 
 # Splits a test binary into jobs: plan KIND NAME MANIFEST BINARY
 plan() {
-  local kind=$1 name=$2 all module test tests again queue
+  local kind=$1 name=$2 depth=1 all module test tests again queue
   shift 2
   "$2" --list > "$work/list"
   mapfile -t all < <(sed -n 's/: test$//p' "$work/list")
@@ -51,10 +56,11 @@ plan() {
     enqueue unit "$name" 1 "$@" "${all[@]}"
     return
   fi
-  for module in $(printf '%s\n' "${all[@]%%::*}" | sort -u); do
+  if [[ $name =~ $grouped ]]; then depth=2; fi
+  for module in $(printf '%s\n' "${all[@]//:://}" | cut -d / -f "1-$depth" | sort -u); do
     tests=() again=() queue=waiting
     for test in "${all[@]}"; do
-      [ "${test%%::*}" = "$module" ] || continue
+      [[ ${test//:://}/ = "$module"/* ]] || continue
       [[ $name/$test =~ $only_three_cores ]] || tests+=("$test")
       if [[ $name/$test =~ $three_cores ]]; then again+=("$test"); fi
     done
@@ -87,7 +93,7 @@ worker() {
   local queue job name claim
   for queue in "$@"; do
     while IFS=$'\t' read -ra job; do
-      name=${job[1]} claim=$work/${job[1]##*/}-${job[4]##*/}
+      name=${job[1]} claim=$work/${job[1]//\//-}-${job[4]##*/}
       mkdir "$claim" 2> /dev/null || continue
       echo "     Running $name"
       TIMEFORMAT="    Finished $name in %0R s, %P%% CPU"

@@ -3,7 +3,7 @@
 mod access;
 mod browser;
 #[allow(dead_code, reason = "the security tests use the rest")]
-#[path = "../secured/node.rs"]
+#[path = "../security/listeners/node.rs"]
 mod node;
 mod records;
 mod tour;

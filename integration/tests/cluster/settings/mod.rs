@@ -84,7 +84,7 @@ impl Setting {
                 definition::find(&format!("group.{}", self.name)).map(|it| in_file(it.name, 1)),
             );
         }
-        // The rig sets cluster-wide defaults. `secured/tls.rs` changes listeners for one broker.
+        // The rig sets cluster-wide defaults. `security/listeners/tls.rs` changes listeners for one broker.
         let dynamic = all
             .iter()
             .filter(|it| !it.name.starts_with("listener") || it.name.starts_with("listener.name."))

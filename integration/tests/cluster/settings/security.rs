@@ -116,7 +116,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/authorization/enforcement.rs",
+        "integration/tests/security/authorization/enforcement.rs",
         &[
             "everyone_may_use_only_the_resources_without_acls: allow.everyone.if.no.acl.found",
             "stored_acls_without_an_authorizer_cause_a_warning: authorizer.class.name",
@@ -126,7 +126,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/providers/kerberos.rs",
+        "integration/tests/security/providers/kerberos.rs",
         &[
             "a_keytab_logs_in_once_and_the_rules_name_the_user:
                 sasl.kerberos.principal.to.local.rules",
@@ -134,12 +134,12 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/secured/admin.rs",
+        "integration/tests/security/listeners/admin.rs",
         &["metrics_need_tls_and_a_login_and_probes_need_only_tls: kelda.admin.security.protocol
             kelda.admin.username kelda.admin.password"],
     ),
     (
-        "integration/tests/secured/cluster.rs",
+        "integration/tests/security/listeners/cluster.rs",
         &[
             "nodes_replicate_forward_and_reauthenticate: sasl.mechanism.inter.broker.protocol
                 sasl.mechanism.controller.protocol",
@@ -148,7 +148,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/secured/sasl.rs",
+        "integration/tests/security/listeners/sasl.rs",
         &[
             "only_a_complete_login_gets_a_request_served: sasl.server.max.receive.size
                 connection.failed.authentication.delay.ms",
@@ -160,7 +160,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/secured/tls.rs",
+        "integration/tests/security/listeners/tls.rs",
         &[
             "a_client_certificate_names_the_principal_and_failures_name_their_cause:
                 ssl.client.auth ssl.principal.mapping.rules",
@@ -170,7 +170,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/security_apis/state.rs",
+        "integration/tests/security/apis/state.rs",
         &[
             "a_token_has_the_configured_key_and_lifetimes: delegation.token.secret.key
                 delegation.token.expiry.time.ms delegation.token.max.lifetime.ms",
@@ -178,7 +178,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/tls/settings.rs",
+        "integration/tests/security/tls/settings.rs",
         &[
             "versions_and_suites_are_negotiated_from_java_names: ssl.protocol
                 ssl.enabled.protocols ssl.cipher.suites",
@@ -189,7 +189,7 @@ const TESTS: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "integration/tests/tls/stores.rs",
+        "integration/tests/security/tls/stores.rs",
         &[
             "stores_from_keytool_load: ssl.keystore.password ssl.key.password
                 ssl.truststore.location ssl.truststore.password",

@@ -131,7 +131,7 @@ impl Prometheus {
             query
                 .split(|char: char| !char.is_alphanumeric() && char != '_')
                 .filter(|word| word.starts_with("kafka_") || word.starts_with("kelda_"))
-                // This cluster has no certificates. `secured/tls.rs` checks their metric.
+                // This cluster has no certificates. `security/listeners/tls.rs` checks their metric.
                 .filter(|word| !word.starts_with("kelda_tls_"))
                 // Nor has it tiered storage. The tests in `tiered/` check those metrics.
                 .filter(|word| !word.starts_with("kafka_server_brokertopicmetrics_remote"))
