@@ -95,6 +95,35 @@ pub fn check(
     rules: &ProduceRules,
     unpacker: &mut Unpacker,
 ) -> Result<CheckedBatch, BatchError> {
+    check_batch(records, rules, unpacker, |header, body| check_records(header, body, rules))
+}
+
+/// As [`check`], but the batch stays unfinished unless `accepts` has seen and accepted the key and
+/// value of every record. [`finish_inspecting`] then shows the records again.
+///
+/// # Errors
+/// As [`check`].
+pub fn check_accepting(
+    records: Bytes,
+    rules: &ProduceRules,
+    unpacker: &mut Unpacker,
+    accepts: impl Fn(Option<&[u8]>, Option<&[u8]>) -> bool,
+) -> Result<CheckedBatch, BatchError> {
+    let mut is_accepted = false;
+    let batch = check_batch(records, rules, unpacker, |header, body| {
+        let skimmed = skim_records(header, body, rules, accepts);
+        is_accepted = skimmed.is_some();
+        skimmed.map_or_else(|| parse_records(header, body, rules), Ok)
+    })?;
+    Ok(if is_accepted { batch } else { CheckedBatch { unfinished: Some(*rules), ..batch } })
+}
+
+fn check_batch(
+    records: Bytes,
+    rules: &ProduceRules,
+    unpacker: &mut Unpacker,
+    check_records: impl FnOnce(&BatchHeader, &[u8]) -> Result<Timestamp, BatchError>,
+) -> Result<CheckedBatch, BatchError> {
     let (header, codec) = check_framing(&records, rules.api_version)?;
     if header.base_offset.0 != 0 {
         return Err(invalid(format!(
@@ -119,7 +148,7 @@ pub fn check(
     if codec == Codec::None || !is_unfinished {
         let body = bytes.slice(BATCH_OVERHEAD_BYTES..);
         match unpacker.unpack(codec, &body, in_place_max(codec)) {
-            Ok(body) => (header, bytes) = walked(header, bytes, body, rules)?,
+            Ok(body) => (header, bytes) = walked(header, bytes, check_records(&header, body)?)?,
             Err(CompressionError::TooLarge { .. }) => is_unfinished = true,
             Err(error) => return Err(error.into()),
         }
@@ -169,14 +198,26 @@ pub fn check_framing(records: &[u8], version: i16) -> Result<(BatchHeader, Codec
 /// # Errors
 /// Records that are not as the header says, or that do not decompress within the rules' bound.
 pub fn finish(batch: CheckedBatch) -> Result<CheckedBatch, BatchError> {
+    finish_inspecting(batch, |_| Ok(()))
+}
+
+/// As [`finish`]. If the batch is unfinished, `inspect` gets its valid, decompressed records.
+///
+/// # Errors
+/// As [`finish`], or the error of `inspect`.
+pub fn finish_inspecting(
+    batch: CheckedBatch,
+    inspect: impl FnOnce(&[u8]) -> Result<(), BatchError>,
+) -> Result<CheckedBatch, BatchError> {
     let Some(rules) = batch.unfinished else { return Ok(batch) };
     let CheckedBatch { mut bytes, mut header, .. } = batch;
     let codec = header.attributes.codec().unwrap_or(Codec::None);
     let body =
         decompress(codec, &bytes.slice(BATCH_OVERHEAD_BYTES..), rules.max_decompressed_bytes)?;
     if codec != Codec::None {
-        (header, bytes) = walked(header, bytes, &body, &rules)?;
+        (header, bytes) = walked(header, bytes, check_records(&header, &body, &rules)?)?;
     }
+    inspect(&body)?;
     if let Some(target) = rules.target_compression.filter(|target| target.codec != codec) {
         bytes = assemble(header, target, &body)?;
         if bytes.len() > rules.max_message_bytes {
@@ -192,10 +233,8 @@ pub fn finish(batch: CheckedBatch) -> Result<CheckedBatch, BatchError> {
 fn walked(
     header: BatchHeader,
     batch: Bytes,
-    records: &[u8],
-    rules: &ProduceRules,
+    max_timestamp: Timestamp,
 ) -> Result<(BatchHeader, Bytes), BatchError> {
-    let max_timestamp = check_records(&header, records, rules)?;
     let is_stamped = header.attributes.timestamp_type() == TimestampType::LogAppendTime;
     if is_stamped || max_timestamp == header.max_timestamp {
         return Ok((header, batch));
@@ -305,12 +344,18 @@ pub(super) fn check_records(
     body: &[u8],
     rules: &ProduceRules,
 ) -> Result<Timestamp, BatchError> {
-    skim_records(header, body, rules).map_or_else(|| parse_records(header, body, rules), Ok)
+    skim_records(header, body, rules, |_, _| true)
+        .map_or_else(|| parse_records(header, body, rules), Ok)
 }
 
 /// The result of [`parse_records`] for an ordinary, valid batch.
-fn skim_records(header: &BatchHeader, body: &[u8], rules: &ProduceRules) -> Option<Timestamp> {
-    let deltas = skim(body, header.records_count, rules.compacted)?;
+fn skim_records(
+    header: &BatchHeader,
+    body: &[u8],
+    rules: &ProduceRules,
+    accepts: impl Fn(Option<&[u8]>, Option<&[u8]>) -> bool,
+) -> Option<Timestamp> {
+    let deltas = skim(body, header.records_count, rules.compacted, accepts)?;
     let timestamp = |delta: &i32| header.base_timestamp.0.checked_add((*delta).into());
     let (lowest, highest) = (timestamp(deltas.start())?, timestamp(deltas.end())?);
     let (earliest, latest) = time_range(rules);

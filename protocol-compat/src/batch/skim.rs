@@ -8,9 +8,14 @@ use std::ops::RangeInclusive;
 const NULL: u32 = 1;
 
 /// The range of the timestamp deltas, if `body` is exactly `count` well-formed records with
-/// consecutive offsets and with varints of at most three bytes.
+/// consecutive offsets and with varints of at most three bytes, and `accepts` each key and value.
 #[inline(never)]
-pub(super) fn skim(mut body: &[u8], count: i32, needs_keys: bool) -> Option<RangeInclusive<i32>> {
+pub(super) fn skim(
+    mut body: &[u8],
+    count: i32,
+    needs_keys: bool,
+    accepts: impl Fn(Option<&[u8]>, Option<&[u8]>) -> bool,
+) -> Option<RangeInclusive<i32>> {
     let (mut lowest, mut highest) = (i32::MAX, i32::MIN);
     for index in 0..usize::try_from(count).ok()? {
         let size = length(zigzag(&mut body)?)?;
@@ -22,8 +27,9 @@ pub(super) fn skim(mut body: &[u8], count: i32, needs_keys: bool) -> Option<Rang
         if length(zigzag(record)?)? != index {
             return None;
         }
-        skip_field(record, !needs_keys)?;
-        skip_field(record, true)?;
+        if !accepts(take_field(record, !needs_keys)?, take_field(record, true)?) {
+            return None;
+        }
         if *record != [0] {
             skip_headers(record)?;
         }
@@ -35,17 +41,17 @@ pub(super) fn skim(mut body: &[u8], count: i32, needs_keys: bool) -> Option<Rang
 #[inline(always)]
 fn skip_headers(record: &mut &[u8]) -> Option<()> {
     for _ in 0..length(zigzag(record)?)? {
-        skip_field(record, false)?;
-        skip_field(record, true)?;
+        take_field(record, false)?;
+        take_field(record, true)?;
     }
     record.is_empty().then_some(())
 }
 
 #[inline(always)]
-fn skip_field(record: &mut &[u8], may_be_null: bool) -> Option<()> {
+fn take_field<'a>(record: &mut &'a [u8], may_be_null: bool) -> Option<Option<&'a [u8]>> {
     match zigzag(record)? {
-        NULL => may_be_null.then_some(()),
-        size => record.split_off(..length(size)?).map(drop),
+        NULL => may_be_null.then_some(None),
+        size => record.split_off(..length(size)?).map(Some),
     }
 }
 

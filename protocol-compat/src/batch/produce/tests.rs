@@ -279,11 +279,11 @@ proptest! {
         let bytes = builder.build().expect("builds");
         let (header, mut body) = (BatchHeader::parse(&bytes).expect("parses"), bytes[BATCH_OVERHEAD_BYTES..].to_vec());
         let rules = ProduceRules { compacted, timestamp_before_max_ms: 90_000, timestamp_after_max_ms: 0, ..rules() };
-        prop_assert_eq!(skim_records(&header, &body, &rules), parse_records(&header, &body, &rules).ok());
+        prop_assert_eq!(skim_records(&header, &body, &rules, |_, _| true), parse_records(&header, &body, &rules).ok());
         for at in 0..body.len() {
             body[at] ^= mask;
             for body in [&body[..], &body[..at]] {
-                if let skimmed @ Some(_) = skim_records(&header, body, &rules) {
+                if let skimmed @ Some(_) = skim_records(&header, body, &rules, |_, _| true) {
                     prop_assert_eq!(skimmed, parse_records(&header, body, &rules).ok());
                 }
             }
