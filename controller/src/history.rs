@@ -28,6 +28,10 @@ pub(crate) const RESTORE_PRODUCER_ID: &str = "kelda.restore.producer.id";
 const DELETED_TOPIC: &str = "kelda.deleted.topic.";
 const NEXT_DELETED_SLOT: &str = "kelda.deleted.next";
 const DELETED_SLOTS: usize = 1_024;
+const SCHEMA_LOSSES: &str = "kelda.schemas.losses";
+const SCHEMA_LOSS_SECONDS: &str = "kelda.schemas.loss.seconds";
+/// 2026-12-01 in seconds.
+const SCHEMA_CLOCK_ORIGIN: i64 = 1_796_083_200;
 /// The tagged field of BrokerRegistration that holds the broker's quorum id.
 const QUORUM_ID_TAG: i32 = 19_270;
 
@@ -112,6 +116,23 @@ pub fn loss_epoch(
     index: PartitionIndex,
 ) -> Option<LeaderEpoch> {
     get(image, &loss_epoch_name(topic, index)).map(LeaderEpoch)
+}
+
+/// How often `_schemas` may have lost committed records, and a clock in seconds at the last time.
+/// The clock separates two restores of one backup. Neither value decreases.
+#[must_use]
+pub fn schema_losses(image: &MetadataImage) -> (u32, u32) {
+    (get(image, SCHEMA_LOSSES).unwrap_or(0), get(image, SCHEMA_LOSS_SECONDS).unwrap_or(0))
+}
+
+/// The records that add one to [`schema_losses`].
+pub(crate) fn note_schema_loss(image: &MetadataImage, now_ms: i64) -> Vec<MetadataRecord> {
+    let (count, before) = schema_losses(image);
+    let seconds = (now_ms / 1_000 - SCHEMA_CLOCK_ORIGIN).min(CLOCK_EPOCH_MAX.into());
+    vec![
+        record(SCHEMA_LOSSES, &count.saturating_add(1)),
+        record(SCHEMA_LOSS_SECONDS, &seconds.max(before.into())),
+    ]
 }
 
 /// The tiered topics that were deleted last. Unlike a RemoveTopic record, this proof survives a

@@ -48,6 +48,9 @@ impl Core {
         if Protection::UniqueIds.is_disabled() {
             return Ok(());
         }
+        if epochs::may_lose_schemas(self.replay.image(), next) {
+            self.append(&history::note_schema_loss(self.replay.image(), clock::now_ms()))?;
+        }
         self.append(&epochs::transaction_losses(self.replay.image(), next))
     }
 

@@ -125,6 +125,23 @@ pub(crate) fn transaction_losses(
     records.iter().filter_map(loss).collect()
 }
 
+/// Whether `records` may remove committed records from `_schemas`.
+pub(crate) fn may_lose_schemas(image: &MetadataImage, records: &[MetadataRecord]) -> bool {
+    let topic = image.topics().by_name(loss_record::SCHEMAS_TOPIC).map(|it| it.id().0);
+    records.iter().any(|record| match record {
+        MetadataRecord::PartitionChange(it) => {
+            Some(it.topic_id) == topic && elections::is_unclean(record)
+        }
+        MetadataRecord::Partition(it) => Some(it.topic_id) == topic && it.partition_id == 0,
+        MetadataRecord::RemoveTopic(it) => Some(it.topic_id) == topic,
+        // The lost metadata may have created the topic.
+        MetadataRecord::Config(it) => {
+            it.resource_name == history::RESOURCE && it.name == history::EPOCH_FLOOR
+        }
+        _ => false,
+    })
+}
+
 /// As [`transaction_losses`], for the sole replicas of a broker that lost the page cache.
 pub(super) fn unflushed_transactions(
     image: &MetadataImage,

@@ -1,7 +1,9 @@
-//! The record that an offline repair puts in the place of lost records of `__transaction_state`.
+//! The record that an offline repair puts in the place of lost records of `__transaction_state`
+//! and `_schemas`.
 //!
-//! It tells the transaction coordinator that earlier records may be outdated. Kafka and earlier
-//! releases skip it, because they do not know its record type.
+//! It tells the transaction coordinator that earlier records may be outdated, and the schema
+//! registry that it may have issued more ids.
+//! Kafka and earlier releases skip it, because they do not know its record type.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,8 +14,10 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::names::PartitionDirName;
 
-/// The only topic that gets such records.
+/// The transaction coordinator's topic.
 pub const TOPIC: &str = "__transaction_state";
+/// The schema registry's topic.
+pub const SCHEMAS_TOPIC: &str = "_schemas";
 /// The record's key: a record type far above those that Kafka assigns in sequence.
 pub const KEY: &[u8] = &19_269_i16.to_be_bytes();
 /// Version 0, without fields.
@@ -22,7 +26,7 @@ const VALUE: &[u8] = &[0, 0];
 /// Whether a partition directory's reader must learn of lost records.
 pub(crate) fn is_needed(dir: &Path) -> bool {
     let name = dir.file_name().and_then(|name| PartitionDirName::parse(name.to_str()?));
-    name.is_some_and(|name| *name.topic == *TOPIC)
+    name.is_some_and(|name| [TOPIC, SCHEMAS_TOPIC].contains(&&*name.topic))
 }
 
 /// A batch that covers `offsets` and holds only this record.
