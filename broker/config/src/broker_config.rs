@@ -1,5 +1,6 @@
 //! What the broker uses, typed.
 
+mod http;
 mod quorum;
 mod security;
 
@@ -212,7 +213,8 @@ impl BrokerConfig {
         let inter_broker_listener = reader.inter_broker_listener(&network, roles, is_on_one_host);
         reader.security(&network);
         let cluster_id = reader.cluster_id();
-        let admin_listener = reader.admin_listener();
+        let admin_listener = reader.http_listener("kelda.admin.listener", 9404);
+        reader.http_listener(http::SCHEMA_REGISTRY, 8081);
         let reads_from_closest = reader.reads_from_closest();
         reader.contradictions();
         reader.tiered_storage(roles, has_others);
@@ -441,25 +443,6 @@ impl Reader<'_> {
             );
         }
         Some(id)
-    }
-
-    fn admin_listener(&mut self) -> Option<(String, u16)> {
-        const NAME: &str = "kelda.admin.listener";
-        let text = self.settings.text(NAME);
-        if text.is_empty() {
-            return None;
-        }
-        let address = text.rsplit_once(':').and_then(|(host, port)| {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            Some((host.to_owned(), port.parse().ok()?))
-        });
-        if address.is_none() {
-            self.refuse(
-                NAME,
-                "expected HOST:PORT, such as 0.0.0.0:9404, or an empty value to disable it",
-            );
-        }
-        address
     }
 
     fn reads_from_closest(&mut self) -> bool {

@@ -113,6 +113,7 @@ impl Providers<'_> {
             "advertised.listeners",
             "listener.security.protocol.map",
             "kelda.admin.security.protocol",
+            "kelda.schema.registry.security.protocol",
         ];
         let mut values = names.iter().map(|name| self.settings.text(name).to_ascii_uppercase());
         values.any(|value| ["SSL", "SASL", "${"].iter().any(|part| value.contains(part)))

@@ -142,8 +142,10 @@ impl BrokerConfig {
         let (settings, mut warnings) = (&self.settings, Vec::new());
         let names = self.listeners.iter().map(|it| &*it.name);
         let names = names.chain(self.controller_listener_names.iter().map(String::as_str));
-        let prefixes: Vec<_> =
-            names.chain(["kelda_admin"]).map(|name| prefixed(name, "")).collect();
+        let prefixes: Vec<_> = names
+            .chain(["kelda_admin", "kelda_schema_registry"])
+            .map(|name| prefixed(name, ""))
+            .collect();
         for (name, _) in settings.iter().filter(|(name, _)| name.starts_with("listener.name.")) {
             let is_security =
                 definition::find_prefixed(name).is_some_and(|it| is_listener_security(it.name));

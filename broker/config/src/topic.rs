@@ -82,6 +82,11 @@ impl TopicConfig {
         if topic == "__remote_log_metadata" {
             config.log.durability = Durability::Fsync;
         }
+        // The records of other topics are unreadable without these.
+        if topic == storage::format::loss_record::SCHEMAS_TOPIC {
+            config.log.durability = Durability::Fsync;
+            config.log.cleanup_policy.delete &= broker.schema_registry_listener().is_none();
+        }
         config
     }
 

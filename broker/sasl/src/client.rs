@@ -64,6 +64,12 @@ impl ClientConfig {
         Ok(Self { mechanism, credential: Arc::new(credential) })
     }
 
+    /// A SCRAM login with a delegation token. `None` for other mechanisms.
+    pub fn with_token(mechanism: Mechanism, token_id: &str, hmac: &str) -> Option<Self> {
+        let client = scram::client::Client::new(Hash::of(mechanism)?, token_id, hmac, true);
+        Some(Self { mechanism, credential: Arc::new(Credential::Scram(client)) })
+    }
+
     fn from_settings(
         mechanism: Mechanism,
         settings: &Settings,

@@ -1,4 +1,4 @@
-//! Configs of topics: Apache Kafka 4.4.0's `LogConfig`, and Kelda's own `kelda.durability`.
+//! Configs of topics: Apache Kafka 4.4.0's `LogConfig`, `kelda.durability` and schema id validation.
 
 use super::{ConfigDef, Kind, Valid, def};
 
@@ -240,4 +240,8 @@ pub const TOPIC: &[ConfigDef] = &[
         &[("kelda.durability", 1)],
     )
     .internal(),
+    def("confluent.key.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
+        .internal(),
+    def("confluent.value.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
+        .internal(),
 ];

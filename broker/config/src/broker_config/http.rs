@@ -1,0 +1,36 @@
+//! The addresses of the HTTP listeners.
+
+use super::{BrokerConfig, Reader};
+
+pub(super) const SCHEMA_REGISTRY: &str = "kelda.schema.registry.listener";
+
+fn address(text: &str) -> Option<(String, u16)> {
+    let (host, port) = text.rsplit_once(':').filter(|_| !text.contains('/'))?;
+    Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().ok()?))
+}
+
+impl Reader<'_> {
+    pub(super) fn http_listener(
+        &mut self,
+        name: &'static str,
+        usual_port: u16,
+    ) -> Option<(String, u16)> {
+        let text = self.settings.text(name);
+        let address = address(text);
+        if address.is_none() && !text.is_empty() {
+            let expected = format!(
+                "expected HOST:PORT, such as 0.0.0.0:{usual_port}, or an empty value to disable it"
+            );
+            self.refuse(name, expected.as_str());
+        }
+        address
+    }
+}
+
+impl BrokerConfig {
+    /// The host and port of the schema registry, if this node serves it.
+    #[must_use]
+    pub fn schema_registry_listener(&self) -> Option<(String, u16)> {
+        address(self.settings.text(SCHEMA_REGISTRY)).filter(|_| self.roles.broker)
+    }
+}
