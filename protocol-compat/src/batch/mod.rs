@@ -37,14 +37,35 @@ pub use retain::{KeyedRecord, KeyedRecords, RecordPlace, retain, retain_nothing}
 /// CRC-32C (Castagnoli) of `bytes`.
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    // Measured on an AMD EPYC without AVX-512: `crc-fast` is faster up to 256 bytes and `crc32c`
-    // from 512. Only `crc-fast` has an AVX-512 implementation.
-    #[cfg(target_arch = "x86_64")]
-    if bytes.len() >= 512 && !is_x86_feature_detected!("avx512vl") {
+    if prefers_crc32c_crate(bytes) {
         return crc32c::crc32c(bytes);
     }
     u32::try_from(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) & 0xffff_ffff)
         .expect("32 bits")
+}
+
+/// The CRC-32C after `bytes` were appended to data whose checksum was `before`.
+#[must_use]
+pub fn crc32c_append(before: u32, bytes: &[u8]) -> u32 {
+    if prefers_crc32c_crate(bytes) {
+        return crc32c::crc32c_append(before, bytes);
+    }
+    let algorithm = crc_fast::CrcAlgorithm::Crc32Iscsi;
+    let mut digest = crc_fast::Digest::new_with_init_state(algorithm, u64::from(!before));
+    digest.update(bytes);
+    u32::try_from(digest.finalize()).unwrap_or_default()
+}
+
+/// Measured on an AMD EPYC without AVX-512: `crc-fast` is faster up to 256 bytes and `crc32c` from
+/// 512. Only `crc-fast` has an AVX-512 implementation.
+#[cfg(target_arch = "x86_64")]
+fn prefers_crc32c_crate(bytes: &[u8]) -> bool {
+    bytes.len() >= 512 && !is_x86_feature_detected!("avx512vl")
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn prefers_crc32c_crate(_: &[u8]) -> bool {
+    false
 }
 
 #[cfg(test)]
@@ -52,6 +73,14 @@ mod tests {
     use crc_fast::{CrcAlgorithm, Digest};
     use rand_xoshiro::SplitMix64;
     use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
+    #[test]
+    fn pieces_of_any_size_give_the_checksum_of_the_whole() {
+        let bytes: Vec<u8> = (0..=250).cycle().take(30_000).collect();
+        for size in [1, 511, 512, 29_999] {
+            assert_eq!(bytes.chunks(size).fold(0, super::crc32c_append), crc32c::crc32c(&bytes));
+        }
+    }
 
     #[test]
     fn checksums_match_the_reference_at_every_length_and_alignment() {

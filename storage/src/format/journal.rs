@@ -1,9 +1,8 @@
 //! The journal's file name, frames and entries. docs/journal.md describes the layout.
 
 use bytes::{Buf, BufMut};
+use protocol_compat::batch::crc32c_append;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId, Uuid};
-
-use super::crc;
 
 /// The start of the name of every journal, whatever its version.
 pub(crate) const PREFIX: &str = ".kelda_journal";
@@ -53,7 +52,7 @@ pub(crate) struct FrameHeader {
 }
 
 fn checksum(salt: u64, bytes: &[u8]) -> u32 {
-    crc::append(!u32::try_from(salt >> 32).unwrap_or_default(), bytes)
+    crc32c_append(!u32::try_from(salt >> 32).unwrap_or_default(), bytes)
 }
 
 impl FrameHeader {

@@ -14,10 +14,10 @@
 
 use std::collections::BTreeMap;
 
+use protocol_compat::batch::crc32c_append;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp, TopicId};
 
 use super::checked_line::{self, Fields};
-use super::crc;
 use super::epoch_checkpoint::EpochEntry;
 
 const VERSION: u32 = 0;
@@ -40,7 +40,7 @@ impl Checksum {
 
     /// The checksum after `bytes` were appended.
     pub(crate) fn extended(self, bytes: &[u8]) -> Self {
-        let crc = self.crc.map(|before| crc::append(before, bytes));
+        let crc = self.crc.map(|before| crc32c_append(before, bytes));
         Self { len: self.len + bytes.len() as u64, crc }
     }
 

@@ -5,7 +5,6 @@
 
 pub(crate) mod checked_line;
 pub mod clean_shutdown;
-mod crc;
 pub mod epoch_checkpoint;
 pub(crate) mod journal;
 pub mod loss_record;
