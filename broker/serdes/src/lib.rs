@@ -1,1 +1,278 @@
-//! Avro, Protobuf and JSON Schema, without I/O.
+//! Avro, Protobuf and JSON Schema, without I/O: parsing, printing, compatibility, and conversion of
+//! records to and from JSON. `docs/schema-formats.md` states the rules and the limits.
+//!
+//! Every function is bounded in time, memory and stack for any input. No schema causes a URL or a
+//! file to be read.
+
+mod avro;
+mod json;
+mod json_schema;
+mod protobuf;
+
+use std::fmt;
+
+/// The maximum size of a new schema's text.
+pub const SCHEMA_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a schema together with its imports.
+const PARSED_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of incompatibilities reported for one pair of schemas.
+const INCOMPATIBILITIES_MAX: usize = 20;
+/// A longer message loses its middle.
+const MESSAGE_BYTES_MAX: usize = 1000;
+
+/// A schema language.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Format {
+    /// Apache Avro.
+    Avro,
+    /// Protocol Buffers.
+    Protobuf,
+    /// JSON Schema.
+    Json,
+}
+
+impl Format {
+    /// The registry's `schemaType` for this format.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Avro => "AVRO",
+            Self::Protobuf => "PROTOBUF",
+            Self::Json => "JSON",
+        }
+    }
+
+    /// The format with this `schemaType`, in any case.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Avro, Self::Protobuf, Self::Json]
+            .into_iter()
+            .find(|format| format.name().eq_ignore_ascii_case(name))
+    }
+}
+
+/// Where and why a schema or a record is invalid, as one line of bounded length.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error(String);
+
+impl Error {
+    fn new(message: impl Into<String>) -> Self {
+        Self(one_line(message.into()))
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// Shortens a message that quotes user input, and replaces its control characters.
+fn one_line(mut message: String) -> String {
+    if message.len() > MESSAGE_BYTES_MAX {
+        let boundary =
+            |at: usize| (0..=at).rev().find(|&at| message.is_char_boundary(at)).unwrap_or(0);
+        let kept = MESSAGE_BYTES_MAX / 2 - 4;
+        let middle = boundary(kept)..boundary(message.len() - kept);
+        message.replace_range(middle, "...");
+    }
+    message.replace(char::is_control, " ")
+}
+
+/// Escapes DEL and the C1 controls, which JSON allows in strings but terminals interpret.
+fn escape_controls(json: String) -> String {
+    let is_unsafe = |c: char| ('\x7f'..='\u{9f}').contains(&c);
+    if !json.contains(is_unsafe) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unsafe(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// A parsed schema with its references resolved.
+#[derive(Debug)]
+pub struct Schema {
+    parsed: Parsed,
+    text_bytes: usize,
+}
+
+#[derive(Debug)]
+enum Parsed {
+    Avro(Box<avro::Schema>),
+    Protobuf(Box<protobuf::Schema>),
+    Json(Box<json_schema::Schema>),
+}
+
+macro_rules! dispatch {
+    ($schema:ident . $($call:tt)+) => {
+        match &$schema.parsed {
+            Parsed::Avro(schema) => schema.$($call)+,
+            Parsed::Protobuf(schema) => schema.$($call)+,
+            Parsed::Json(schema) => schema.$($call)+,
+        }
+    };
+}
+
+impl Schema {
+    /// Parses `text`. `imports` holds the name and text of each transitive reference once,
+    /// dependencies first.
+    ///
+    /// Parsing is lenient, because it also reads what other registries stored. See
+    /// [`Self::validate`].
+    pub fn parse(format: Format, text: &str, imports: &[(&str, &str)]) -> Result<Self, Error> {
+        let bytes =
+            text.len() + imports.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
+        if bytes > PARSED_BYTES_MAX {
+            return Err(Error::new(format!(
+                "the schema and its references have {bytes} bytes; the limit is {PARSED_BYTES_MAX}"
+            )));
+        }
+        let parsed = match format {
+            Format::Avro => Parsed::Avro(Box::new(avro::Schema::parse(text, imports)?)),
+            Format::Protobuf => Parsed::Protobuf(Box::new(protobuf::Schema::parse(text, imports)?)),
+            Format::Json => Parsed::Json(Box::new(json_schema::Schema::parse(text, imports)?)),
+        };
+        Ok(Self { parsed, text_bytes: text.len() })
+    }
+
+    /// Applies the further checks that a new schema must pass.
+    pub fn validate(&self) -> Result<(), Error> {
+        if self.text_bytes > SCHEMA_BYTES_MAX {
+            return Err(Error::new(format!(
+                "the schema has {} bytes; the limit is {SCHEMA_BYTES_MAX}",
+                self.text_bytes
+            )));
+        }
+        dispatch!(self.validate())
+    }
+
+    /// The schema's language.
+    pub fn format(&self) -> Format {
+        match self.parsed {
+            Parsed::Avro(_) => Format::Avro,
+            Parsed::Protobuf(_) => Format::Protobuf,
+            Parsed::Json(_) => Format::Json,
+        }
+    }
+
+    /// The text to store and to compare. Parsing it with the same imports gives the same text
+    /// again.
+    pub fn canonical(&self) -> String {
+        dispatch!(self.canonical())
+    }
+
+    /// The text for `normalize=true`, on which equivalent schemas agree.
+    pub fn normalized(&self) -> String {
+        dispatch!(self.normalized())
+    }
+
+    /// The text on several lines, for people and diffs.
+    pub fn pretty(&self) -> String {
+        dispatch!(self.pretty())
+    }
+
+    /// A Protobuf schema's `FileDescriptorProto` in base64.
+    pub fn serialized(&self) -> Option<String> {
+        match &self.parsed {
+            Parsed::Protobuf(schema) => schema.serialized(),
+            Parsed::Avro(_) | Parsed::Json(_) => None,
+        }
+    }
+
+    /// Why this schema cannot read data written with `writer`, as `RULE at PATH: explanation`.
+    /// Empty if it can.
+    pub fn incompatibilities(&self, writer: &Self) -> Vec<String> {
+        let found = match (&self.parsed, &writer.parsed) {
+            (Parsed::Avro(reader), Parsed::Avro(writer)) => reader.incompatibilities(writer),
+            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => {
+                reader.incompatibilities(writer)
+            }
+            (Parsed::Json(reader), Parsed::Json(writer)) => reader.incompatibilities(writer),
+            _ => vec![format!(
+                "SCHEMA_TYPE_CHANGED at /: the reader is {} and the writer is {}",
+                self.format().name(),
+                writer.format().name()
+            )],
+        };
+        found.into_iter().take(INCOMPATIBILITIES_MAX).map(one_line).collect()
+    }
+
+    /// Converts the bytes after the [`prefix`] to one line of JSON, in field order.
+    pub fn decode(&self, payload: &[u8]) -> Result<String, Error> {
+        dispatch!(self.decode(payload)).map(escape_controls)
+    }
+
+    /// Converts JSON to the bytes after the [`prefix`]. `message` names a Protobuf message, by
+    /// default the first.
+    pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, Error> {
+        dispatch!(self.encode(json, message))
+    }
+}
+
+/// Splits a serialized key or value into its schema id and its payload, if it starts with a
+/// [`prefix`].
+pub fn split_prefix(data: &[u8]) -> Option<(i32, &[u8])> {
+    let (id, payload) = data.strip_prefix(&[0])?.split_first_chunk()?;
+    Some((i32::from_be_bytes(*id), payload))
+}
+
+/// The start of a serialized key or value: the magic byte 0 and the schema id.
+pub fn prefix(id: i32) -> [u8; 5] {
+    let mut prefix = [0; 5];
+    prefix[1..].copy_from_slice(&id.to_be_bytes());
+    prefix
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prefix_holds_the_magic_byte_and_the_id() {
+        assert_eq!(prefix(258), [0, 0, 0, 1, 2]);
+        assert_eq!(split_prefix(&[0, 0, 0, 1, 2, 9]), Some((258, &[9][..])));
+        assert_eq!(split_prefix(&[1, 0, 0, 1, 2, 9]), None);
+        assert_eq!(split_prefix(&[0, 0, 0, 1]), None);
+    }
+
+    #[test]
+    fn an_error_is_one_short_line_that_keeps_both_ends() {
+        let message = Error::new(format!("where\n{}\x1bwhy", "€".repeat(5000))).to_string();
+        assert!(
+            message.len() <= MESSAGE_BYTES_MAX
+                && message.starts_with("where €")
+                && message.ends_with("€ why")
+        );
+    }
+
+    #[test]
+    fn decoded_json_has_no_control_characters() {
+        let schema = Schema::parse(Format::Avro, "\"bytes\"", &[]).unwrap();
+        assert_eq!(schema.decode(b"\x06\x1b\x9b\xe9").unwrap(), r#""\u001b\u009bé""#);
+    }
+
+    #[test]
+    fn size_limits_apply_to_new_schemas_and_to_imports() {
+        let text = format!("\"int\"{}", " ".repeat(SCHEMA_BYTES_MAX));
+        assert!(Schema::parse(Format::Avro, &text, &[]).unwrap().validate().is_err());
+        assert!(Schema::parse(Format::Avro, &text, &[("a", text.as_str()); 7]).is_err());
+    }
+
+    #[test]
+    fn different_formats_are_incompatible() {
+        let [avro, json] = [Format::Avro, Format::Json]
+            .map(|f| Schema::parse(f, r#"{"type":"string"}"#, &[]).unwrap());
+        let found = std::thread::scope(|scope| {
+            scope.spawn(|| avro.incompatibilities(&json)).join().unwrap()
+        });
+        assert_eq!(found, ["SCHEMA_TYPE_CHANGED at /: the reader is AVRO and the writer is JSON"]);
+    }
+}
