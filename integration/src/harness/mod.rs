@@ -15,6 +15,7 @@ mod plugin_store;
 mod ports;
 mod program;
 mod recovery;
+pub mod registry;
 pub mod s3;
 pub mod s3_proxy;
 mod skip;

@@ -1,0 +1,1 @@
+//! The schema registry, its stock clients, and the commands that use it.
