@@ -1,0 +1,394 @@
+//! The registry after a prefix of `_schemas`. A clone is cheap, and shares all of its memory.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::{Arc, OnceLock};
+
+use imbl::{OrdMap, OrdSet};
+use kelda_serdes::Format;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::record::{
+    ID_COUNTER, IdCounter, Key, KeyType, Object, Packed, Record, Reference, SchemaValue,
+};
+use crate::subject;
+
+/// More ids than one loss of records is assumed to cover.
+pub(crate) const IDS_PER_LOSS: i64 = 1_000_000;
+/// The fields of a data contract. They distinguish schemas, as the text does.
+pub(crate) const CONTRACT_FIELDS: [&str; 2] = ["metadata", "ruleSet"];
+/// The approximate size of an entry with its indexes.
+const ENTRY_BYTES: usize = 350;
+
+/// A subject and a version number.
+type Name = (Arc<str>, i32);
+
+/// What an id stands for.
+#[derive(Debug)]
+pub(crate) struct Content {
+    pub(crate) format: Format,
+    pub(crate) text: Box<str>,
+    pub(crate) references: Box<[Reference]>,
+    pub(crate) contract: Packed,
+    /// The hash of the normalized text, once a lookup has parsed it.
+    pub(crate) normalized_hash: OnceLock<u64>,
+}
+
+impl Content {
+    fn hash(&self) -> u64 {
+        xxh3_64(self.text.as_bytes())
+    }
+}
+
+impl PartialEq for Content {
+    fn eq(&self, other: &Self) -> bool {
+        (self.format, &self.text, &self.references, &self.contract)
+            == (other.format, &other.text, &other.references, &other.contract)
+    }
+}
+
+/// One version of a subject.
+#[derive(Clone, Debug)]
+pub(crate) struct Version {
+    pub(crate) subject: Arc<str>,
+    pub(crate) number: i32,
+    pub(crate) id: i32,
+    pub(crate) is_deleted: bool,
+    pub(crate) content: Arc<Content>,
+    /// The fields of another registry's record that this one does not know.
+    pub(crate) unknown: Packed,
+}
+
+impl Version {
+    fn name(&self) -> Name {
+        (Arc::clone(&self.subject), self.number)
+    }
+
+    pub(crate) fn context(&self) -> &str {
+        subject::context(&self.subject)
+    }
+
+    /// The version as a response shows it.
+    pub(crate) fn value(&self) -> SchemaValue<'_> {
+        let Content { format, text, references, contract, .. } = &*self.content;
+        SchemaValue {
+            subject: Some((*self.subject).into()),
+            version: Some(self.number),
+            id: Some(self.id),
+            schema_type: (*format != Format::Avro).then(|| format.name().into()),
+            references: (!references.is_empty()).then(|| (**references).into()),
+            schema: (**text).into(),
+            deleted: self.is_deleted.then_some(true),
+            rest: contract.unpack(),
+        }
+    }
+
+    pub(crate) fn key(&self) -> Vec<u8> {
+        Key::bytes(KeyType::Schema, &self.subject, Some(self.number))
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        let mut value = SchemaValue { deleted: Some(self.is_deleted), ..self.value() };
+        value.rest.extend(self.unknown.unpack());
+        (self.key(), Some(crate::record::to_json(&value)))
+    }
+
+    fn targets(&self) -> impl Iterator<Item = Name> {
+        let references = self.content.references.iter();
+        references.map(|it| (subject::qualify(self.context(), &it.subject).into(), it.version))
+    }
+
+    fn size_bytes(&self) -> usize {
+        let Content { text, references, contract, .. } = &*self.content;
+        let references = references.iter().map(|it| ENTRY_BYTES + it.name.len() + it.subject.len());
+        let packed = contract.size_bytes() + self.unknown.size_bytes();
+        ENTRY_BYTES + self.subject.len() + text.len() + packed + references.sum::<usize>()
+    }
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct ContextIds {
+    counter: IdCounter,
+    /// The repairs that precede the counter's record.
+    repairs: i64,
+}
+
+/// All subjects, configs and modes.
+#[derive(Clone, Default, Debug)]
+pub struct State {
+    versions: OrdMap<Name, Arc<Version>>,
+    by_id: OrdSet<(i32, Name)>,
+    by_text: OrdSet<(u64, Name)>,
+    /// A version, and one that references it.
+    referrers: OrdSet<(Name, Name)>,
+    settings: OrdMap<(KeyType, String), Packed>,
+    ids: OrdMap<String, ContextIds>,
+    /// Keys that other registries spelled differently, by the hash of their canonical form.
+    spellings: OrdSet<(u64, Arc<[u8]>)>,
+    repairs: i64,
+    removals: u64,
+    size_bytes: usize,
+}
+
+/// Changing the state.
+impl State {
+    /// Applies one record. Stored schemas are not parsed.
+    ///
+    /// # Errors
+    /// The record is invalid. Its id, if it has one, is still never issued.
+    pub fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        let parsed: Key = from_json(key)?;
+        let (keytype, subject) = (parsed.keytype, parsed.subject.as_deref().unwrap_or_default());
+        if matches!(keytype, KeyType::Schema | KeyType::Config | KeyType::Mode) {
+            self.note_spelling(&parsed.canonical(), key, value.is_some());
+        }
+        if value.is_some() && parsed.seq.is_some_and(|seq| seq != offset) {
+            if let (KeyType::Schema, Some(value)) = (keytype, value) {
+                self.reserve_id_of(subject, value);
+            }
+            return Err("the seq of the key is not the record's offset".to_owned());
+        }
+        match (keytype, value) {
+            (KeyType::Schema, _) => {
+                let name = (subject.into(), parsed.version.ok_or("the key has no version")?);
+                let Some(value) = value else {
+                    self.remove(&name);
+                    return Ok(());
+                };
+                self.insert(name, value).inspect_err(|_| self.reserve_id_of(subject, value))?;
+            }
+            (KeyType::Config | KeyType::Mode, _) => {
+                self.set(keytype, subject, value.map(from_json).transpose()?);
+            }
+            (KeyType::DeleteSubject, Some(value)) => {
+                let last = from_json::<Object>(value)?.get("version").and_then(|it| it.as_i64());
+                let last = last.ok_or("the value has no version")?;
+                let live = self.live(subject).filter(|it| i64::from(it.number) <= last);
+                for version in Vec::from_iter(live.cloned()) {
+                    let deleted = Version { is_deleted: true, ..version };
+                    self.versions.insert(deleted.name(), Arc::new(deleted));
+                }
+            }
+            (KeyType::ClearSubject, Some(_)) => {
+                let cleared = self.within(subject).filter(|it| it.is_deleted).map(Version::name);
+                Vec::from_iter(cleared).iter().for_each(|name| self.remove(name));
+            }
+            (KeyType::Noop, Some(value)) if subject::split(subject).1 == ID_COUNTER => {
+                let IdCounter { highest, skipped } = from_json(value)?;
+                let repairs = self.repairs;
+                let ids = self.reserve_id(subject, highest);
+                (ids.counter.skipped, ids.repairs) = (skipped, repairs);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Notes that a repair of the log has dropped records at this point.
+    pub fn note_repair(&mut self) {
+        self.repairs += 1;
+    }
+
+    fn note_spelling(&mut self, canonical: &[u8], key: &[u8], has_value: bool) {
+        if canonical != key {
+            let entry = (xxh3_64(canonical), key.into());
+            if has_value {
+                self.spellings.insert(entry)
+            } else {
+                self.spellings.remove(&entry)
+            };
+        }
+    }
+
+    fn reserve_id(&mut self, subject: &str, id: i64) -> &mut ContextIds {
+        let ids = self.ids.entry(subject::context(subject).to_owned()).or_default();
+        ids.counter.highest = ids.counter.highest.max(id);
+        ids
+    }
+
+    fn reserve_id_of(&mut self, subject: &str, value: &[u8]) {
+        let id = from_json::<Object>(value).ok().and_then(|it| it.get("id")?.as_i64());
+        if let Some(id) = id.filter(|id| i32::try_from(*id).is_ok()) {
+            self.reserve_id(subject, id);
+        }
+    }
+
+    fn insert(&mut self, (subject, number): Name, value: &[u8]) -> Result<(), String> {
+        let mut value: SchemaValue<'_> = from_json(value)?;
+        let id = value.id.ok_or("the value has no id")?;
+        let format = value.schema_type.map_or(Some(Format::Avro), |name| Format::from_name(&name));
+        let contract = CONTRACT_FIELDS.iter().filter_map(|name| value.rest.remove_entry(*name));
+        let content = Content {
+            format: format.ok_or("the schema type is unknown")?,
+            text: value.schema.into(),
+            references: value.references.unwrap_or_default().into(),
+            contract: Packed::new(contract.collect()),
+            normalized_hash: OnceLock::new(),
+        };
+        let equal = self.with_id(id).next().map(|it| &it.content).filter(|it| ***it == content);
+        let content = equal.cloned().unwrap_or_else(|| Arc::new(content));
+        let (is_deleted, unknown) = (value.deleted == Some(true), Packed::new(value.rest));
+        let version = Version { subject, number, id, is_deleted, content, unknown };
+        self.remove(&version.name());
+        self.reserve_id(&version.subject, id.into());
+        self.by_id.insert((id, version.name()));
+        self.by_text.insert((version.content.hash(), version.name()));
+        self.referrers.extend(version.targets().map(|target| (target, version.name())));
+        self.size_bytes += version.size_bytes();
+        self.versions.insert(version.name(), Arc::new(version));
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &Name) {
+        let Some(version) = self.versions.remove(name) else { return };
+        self.by_id.remove(&(version.id, version.name()));
+        self.by_text.remove(&(version.content.hash(), version.name()));
+        for target in version.targets() {
+            self.referrers.remove(&(target, version.name()));
+        }
+        self.size_bytes -= version.size_bytes();
+        self.removals += 1;
+    }
+
+    fn set(&mut self, kind: KeyType, subject: &str, value: Option<Object>) {
+        let key = (kind, subject.to_owned());
+        let size = |packed: &Packed| ENTRY_BYTES + subject.len() + packed.size_bytes();
+        self.size_bytes -= self.settings.remove(&key).as_ref().map_or(0, size);
+        if let Some(mut value) = value {
+            value.remove("subject");
+            let packed = Packed::new(value);
+            self.size_bytes += size(&packed);
+            self.settings.insert(key, packed);
+        }
+    }
+}
+
+/// Reading the state.
+impl State {
+    /// Whether a version of the subject has this id. A soft-deleted version counts.
+    #[must_use]
+    pub fn has_id(&self, subject: &str, id: i32) -> bool {
+        self.with_id_in(subject, id).is_some()
+    }
+
+    /// Changes whenever [`Self::has_id`] may have become false.
+    #[must_use]
+    pub fn removals(&self) -> u64 {
+        self.removals
+    }
+
+    /// The number of versions, including soft-deleted ones.
+    #[must_use]
+    pub fn version_count(&self) -> usize {
+        self.versions.len()
+    }
+
+    /// An estimate of the memory in use.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    pub(crate) fn version(&self, subject: &str, number: i32) -> Option<&Version> {
+        self.versions.get(&(subject.into(), number)).map(|it| &**it)
+    }
+
+    /// The versions of a subject in ascending order, including soft-deleted ones.
+    pub(crate) fn versions(
+        &self,
+        subject: &str,
+    ) -> impl DoubleEndedIterator<Item = &Version> + use<'_> {
+        let subject: Arc<str> = subject.into();
+        let range = (Arc::clone(&subject), i32::MIN)..=(subject, i32::MAX);
+        self.versions.range(range).map(|(_, it)| &**it)
+    }
+
+    pub(crate) fn live(
+        &self,
+        subject: &str,
+    ) -> impl DoubleEndedIterator<Item = &Version> + use<'_> {
+        self.versions(subject).filter(|it| !it.is_deleted)
+    }
+
+    /// The versions of the subjects that start with `prefix`, in order.
+    pub(crate) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Version> + use<'_> {
+        let prefix: Arc<str> = prefix.into();
+        let all = self.versions.range((Arc::clone(&prefix), i32::MIN)..).map(|(_, it)| &**it);
+        all.take_while(move |it| it.subject.starts_with(&*prefix))
+    }
+
+    /// The versions of a subject, or of a whole context if `scope` has no name.
+    pub(crate) fn within(&self, scope: &str) -> impl Iterator<Item = &Version> {
+        self.with_prefix(scope).filter(move |it| *it.subject == *scope || it.context() == scope)
+    }
+
+    /// The versions that have this id, in any context.
+    pub(crate) fn with_id(&self, id: i32) -> impl Iterator<Item = &Version> {
+        self.indexed(&self.by_id, id, Arc::default())
+    }
+
+    pub(crate) fn with_id_in(&self, subject: &str, id: i32) -> Option<&Version> {
+        self.indexed(&self.by_id, id, subject.into()).next().filter(|it| *it.subject == *subject)
+    }
+
+    /// The versions that have this content, in any context.
+    pub(crate) fn with_content(&self, content: &Content) -> impl Iterator<Item = &Version> {
+        let found = self.indexed(&self.by_text, content.hash(), Arc::default());
+        found.filter(move |it| *it.content == *content)
+    }
+
+    pub(crate) fn referrers(&self, version: &Version) -> impl Iterator<Item = &Version> + use<'_> {
+        self.indexed(&self.referrers, version.name(), Arc::default())
+    }
+
+    fn indexed<'a, K: Ord + Clone>(
+        &'a self,
+        index: &'a OrdSet<(K, Name)>,
+        key: K,
+        first_subject: Arc<str>,
+    ) -> impl Iterator<Item = &'a Version> {
+        let entries = index.range((key.clone(), (first_subject, i32::MIN))..);
+        let names = entries.take_while(move |entry| entry.0 == key).map(|entry| &entry.1);
+        names.filter_map(|name| self.versions.get(name)).map(|it| &**it)
+    }
+
+    /// The prefixes of the contexts other than the default one.
+    pub(crate) fn contexts(&self) -> impl Iterator<Item = &str> {
+        let named = self.ids.range::<_, String>((Excluded(String::new()), Unbounded));
+        named.map(|(context, _)| context.as_str())
+    }
+
+    /// The config or mode of exactly this subject or context.
+    pub(crate) fn setting(&self, kind: KeyType, scope: &str) -> Option<Object> {
+        self.settings.get(&(kind, scope.to_owned())).map(Packed::unpack)
+    }
+
+    /// Each field from the subject, else its context, else the global setting.
+    pub(crate) fn inherited(&self, kind: KeyType, subject: &str) -> Object {
+        let scopes = ["", subject::context(subject), subject];
+        scopes.into_iter().filter_map(|scope| self.setting(kind, scope)).flatten().collect()
+    }
+
+    /// The counter of a context once `skipped` ids are skipped, and whether that has moved it.
+    pub(crate) fn id_counter(&self, context: &str, skipped: i64) -> (IdCounter, bool) {
+        let ContextIds { counter, repairs } = self.ids.get(context).copied().unwrap_or_default();
+        let due = skipped.saturating_sub(counter.skipped).max(0);
+        let due = due.saturating_add((self.repairs - repairs).min(1) * IDS_PER_LOSS);
+        let moved = IdCounter { highest: counter.highest.saturating_add(due), skipped };
+        (moved, due > 0 || skipped != counter.skipped)
+    }
+
+    /// A tombstone for every spelling of a key.
+    pub(crate) fn tombstones(&self, key: Vec<u8>) -> Vec<Record> {
+        let hash = xxh3_64(&key);
+        let others = self.spellings.range((hash, Arc::default())..).take_while(|it| it.0 == hash);
+        let others =
+            others.filter(|it| from_json(&it.1).is_ok_and(|it: Key| it.canonical() == key));
+        let mut records = Vec::from_iter(others.map(|it| (it.1.to_vec(), None)));
+        records.push((key, None));
+        records
+    }
+}
+
+fn from_json<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
+    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+}

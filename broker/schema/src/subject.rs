@@ -1,0 +1,44 @@
+//! Subject names. A subject outside the default context is `:.CONTEXT:NAME`.
+
+use crate::error::{Result, failure};
+
+const BYTES_MAX: usize = 1_024;
+
+/// The prefix `:.CONTEXT:`, which is empty in the default context, and the name.
+pub(crate) fn split(subject: &str) -> (&str, &str) {
+    let end = subject.strip_prefix(":.").and_then(|rest| rest.find(':'));
+    subject.split_at(end.map_or(0, |end| end + 3))
+}
+
+pub(crate) fn context(subject: &str) -> &str {
+    split(subject).0
+}
+
+/// The stored form of a name that is relative to `context`.
+pub(crate) fn qualify(context: &str, subject: &str) -> String {
+    let mut full = match split(subject).0 {
+        "" if subject.starts_with(":.") => format!("{subject}:"),
+        "" => format!("{context}{subject}"),
+        _ => subject.to_owned(),
+    };
+    full.drain(..full.len() - full.trim_start_matches(":.:").len());
+    full
+}
+
+/// Checks a name before it is stored.
+pub(crate) fn check(subject: &str) -> Result<()> {
+    if subject.len() > BYTES_MAX || subject.contains(char::is_control) {
+        return Err(failure!(
+            INVALID_SUBJECT,
+            "A subject has at most {BYTES_MAX} bytes and no control characters"
+        ));
+    }
+    Ok(())
+}
+
+/// The name of the topic resource whose ACLs apply to a subject.
+#[must_use]
+pub fn acl_resource(subject: &str) -> &str {
+    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    topic.unwrap_or(subject)
+}

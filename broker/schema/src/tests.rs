@@ -1,0 +1,320 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use crate::record::Record;
+use crate::{Condition, Environment, Operation, Request, State, Turns};
+
+#[derive(Default)]
+struct Registry {
+    state: State,
+    log: Vec<Record>,
+    losses: u32,
+    /// The only topic resource that the caller may use.
+    only: Option<&'static str>,
+}
+
+impl Registry {
+    fn append(&mut self, record: Record) -> Result<(), String> {
+        let applied = self.state.apply(self.log.len() as i64, &record.0, record.1.as_deref());
+        self.log.push(record);
+        applied
+    }
+
+    /// The body of the response, or its error code.
+    fn call(&mut self, line: &str, body: &Value) -> Value {
+        let (method, target) = line.split_once(' ').unwrap();
+        let only = self.only;
+        let allows = |_: Operation, topic: Option<&str>| only.is_none() || only == topic;
+        let environment = Environment::new("id", (self.losses, 0), 1 << 20, &allows);
+        let request = Request::new(method, target, body.to_string().into_bytes());
+        let response = request.decide(&self.state, &environment);
+        response.records.into_iter().for_each(|record| self.append(record).unwrap());
+        let body: Value = serde_json::from_slice(&response.body).unwrap();
+        body.get("error_code").cloned().unwrap_or(body)
+    }
+
+    fn send(&mut self, line: &str) -> Value {
+        self.call(line, &Value::Null)
+    }
+
+    /// The id, or the error code.
+    fn register(&mut self, subject: &str, body: &Value) -> Value {
+        let response = self.call(&format!("POST /subjects/{subject}/versions"), body);
+        response.get("id").cloned().unwrap_or(response)
+    }
+
+    /// Loads what compaction leaves of the log.
+    fn compact(&mut self) {
+        let (mut seen, mut log) = (BTreeSet::new(), std::mem::take(&mut self.log));
+        log.reverse();
+        log.retain(|(key, value)| seen.insert(key.clone()) && value.is_some());
+        self.state = State::default();
+        log.into_iter().rev().for_each(|record| self.append(record).unwrap());
+    }
+}
+
+/// An Avro record with these fields. A field that ends in `?` has a default.
+fn record(fields: &str) -> Value {
+    let fields = fields.split_whitespace().map(|name| match name.strip_suffix('?') {
+        Some(name) => json!({"name": name, "type": "int", "default": 0}),
+        None => json!({"name": name, "type": "int"}),
+    });
+    let schema = json!({"type": "record", "name": "R", "fields": Vec::from_iter(fields)});
+    json!({"schema": schema.to_string()})
+}
+
+fn with(mut body: Value, name: &str, value: impl Into<Value>) -> Value {
+    body[name] = value.into();
+    body
+}
+
+fn referring(name: &str, target: &str, subject: &str) -> Value {
+    let schema = json!({"type": "record", "name": name, "fields": [{"name": "f", "type": target}]});
+    json!({"schema": schema.to_string(), "references": [{"name": target, "subject": subject, "version": -1}]})
+}
+
+#[test]
+fn each_level_checks_its_versions_and_directions() {
+    for (level, expected) in [
+        ("BACKWARD", [false, true, true, true]),
+        ("BACKWARD_TRANSITIVE", [false, true, false, true]),
+        ("FORWARD", [true, false, true, true]),
+        ("FORWARD_TRANSITIVE", [true, false, true, false]),
+        ("FULL", [false, false, true, true]),
+        ("FULL_TRANSITIVE", [false; 4]),
+        ("NONE", [true; 4]),
+    ] {
+        let accepted = ["a b x", "b", "a b c", "a"].map(|fields| {
+            let mut it = Registry::default();
+            it.call("PUT /config", &json!({"compatibility": level}));
+            assert_eq!(
+                [it.register("s", &record("a b")), it.register("s", &record("a b? c?"))],
+                [1, 2]
+            );
+            let tested = it.call("POST /compatibility/subjects/s/versions", &record(fields));
+            let is_compatible = tested["is_compatible"] == true;
+            assert_eq!(it.register("s", &record(fields)), if is_compatible { 3 } else { 40_901 });
+            is_compatible
+        });
+        assert_eq!(accepted, expected, "{level}");
+    }
+}
+
+#[test]
+fn records_have_the_bytes_that_other_registries_compact_together() {
+    let mut it = Registry::default();
+    it.register("s", &json!({"schema": "{\"type\": \"string\"}"}));
+    it.call("PUT /config", &json!({"compatibility": "none"}));
+    let log = it.log.into_iter().flat_map(|(key, value)| [key, value.unwrap()]);
+    assert_eq!(
+        Vec::from_iter(log.map(|it| String::from_utf8(it).unwrap())),
+        [
+            r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#,
+            r#"{"subject":"s","version":1,"id":1,"schema":"\"string\"","deleted":false}"#,
+            r#"{"keytype":"CONFIG","subject":null,"magic":0}"#,
+            r#"{"compatibilityLevel":"NONE"}"#,
+        ]
+    );
+}
+
+#[test]
+fn foreign_records_keep_their_text_and_fields_and_can_be_deleted() {
+    let mut it = Registry::default();
+    let value = |id| json!({"id": id, "schema": "{ \"type\": \"int\" }", "md5": "m"}).to_string();
+    let key = |seq| format!(r#"{{"subject":"s","version":1,"seq":{seq},"keytype":"SCHEMA"}}"#);
+    it.append((key(0).into(), Some(value(7).into()))).unwrap();
+    it.append((key(9).into(), Some(value(8).into()))).unwrap_err();
+    assert_eq!(it.register("s", &json!({"schema": "\"int\""})), 7);
+    assert_eq!(it.send("DELETE /subjects/s/versions/1"), 1);
+    assert!(it.log[2].1.as_ref().unwrap().ends_with(br#""deleted":true,"md5":"m"}"#));
+    assert_eq!(it.send("GET /schemas/ids/7"), json!({"schema": "{ \"type\": \"int\" }"}));
+    assert_eq!(it.send("DELETE /subjects/s?permanent=true"), json!([1]));
+    it.compact();
+    assert_eq!(it.send("GET /schemas/ids/7"), 40_403);
+    assert_eq!(it.register("s", &record("a")), 9);
+}
+
+#[test]
+fn a_deletion_takes_two_steps_and_spares_referenced_versions() {
+    let mut it = Registry::default();
+    assert_eq!(it.register("user", &referring("U", "R", "base")), 42_201);
+    it.register("base", &record("a"));
+    it.register("user", &referring("U", "R", "base"));
+    for (line, expected) in [
+        ("GET /subjects/base/versions/1/referencedby", json!([2])),
+        ("DELETE /subjects/base", json!(42_206)),
+        ("DELETE /subjects/user?permanent=true", json!(40_405)),
+        ("DELETE /subjects/user/versions/1?permanent=true", json!(40_407)),
+        ("DELETE /subjects/user/versions/0", json!(42_202)),
+        ("DELETE /subjects/user/versions/2", json!(40_402)),
+        ("DELETE /subjects/user/versions/latest", json!(1)),
+        ("DELETE /subjects/user/versions/1", json!(40_406)),
+        ("DELETE /subjects/user", json!(40_404)),
+        ("GET /subjects/user/versions", json!(40_401)),
+        ("GET /subjects?deleted=True&offset=1&limit=1", json!(["user"])),
+        ("DELETE /subjects/base", json!([1])),
+        ("DELETE /subjects/base?permanent=true", json!(42_206)),
+        ("DELETE /subjects/user?permanent=true", json!([1])),
+        ("DELETE /subjects/base?permanent=true", json!([1])),
+    ] {
+        assert_eq!(it.send(line), expected, "{line}");
+    }
+    assert_eq!(it.state.size_bytes(), 0);
+}
+
+#[test]
+fn limits_reject_with_their_own_errors() {
+    let mut it = Registry::default();
+    it.register("R", &record("a"));
+    for depth in 1..=33 {
+        let (name, target) = ("R".repeat(depth + 1), "R".repeat(depth));
+        let expected = if depth <= 32 { depth + 1 } else { 42_201 };
+        assert_eq!(it.register(&name, &referring(&name, &target, &target)), expected);
+    }
+    assert_eq!(it.register("s", &record(&"a".repeat(1 << 20))), 42_209);
+    assert_eq!(it.register("a%0Ab", &record("a")), 42_208);
+    let large = json!({"schema": json!({"type": "int", "note": "a".repeat(600_000)}).to_string()});
+    assert_eq!(["a", "b", "c", "a"].map(|name| it.register(name, &large)), [34, 34, 42_205, 34]);
+}
+
+#[test]
+fn modes_restrict_writes() {
+    let mut it = Registry::default();
+    let import = |fields, id, version| with(with(record(fields), "id", id), "version", version);
+    it.register("s", &record("a"));
+    assert_eq!(it.register("s", &import("b", 50, 7)), 42_205);
+    assert_eq!(it.call("PUT /mode", &json!({"mode": "IMPORT"})), 42_205);
+    it.call("PUT /mode?force=true", &json!({"mode": "IMPORT"}));
+    let bodies = [
+        import("b", 50, 7),
+        import("b", 50, 7),
+        import("c", 50, 8),
+        import("c", 51, 7),
+        record("c"),
+    ];
+    assert_eq!(bodies.map(|body| it.register("s", &body)), [50, 50, 42_205, 42_205, 42_205]);
+    it.call("PUT /mode", &json!({"mode": "READONLY"}));
+    assert_eq!([it.register("s", &record("a")), it.send("DELETE /subjects/s")], [1, 42_205]);
+    it.call("PUT /mode/s", &json!({"mode": "READWRITE"}));
+    assert_eq!(it.register("s", &record("b c?")), 51);
+    assert_eq!(it.send("GET /subjects/s/versions"), json!([1, 7, 8]));
+    it.call("PUT /mode", &json!({"mode": "READONLY_OVERRIDE"}));
+    assert_eq!(it.register("s", &record("b")), 42_205);
+}
+
+#[test]
+fn contexts_have_their_own_ids_and_configs() {
+    let mut it = Registry::default();
+    assert_eq!([it.register(":.:s", &record("a")), it.register(":.dev:s", &record("b"))], [1, 1]);
+    it.call("PUT /contexts/.dev/config", &json!({"compatibility": "NONE"}));
+    assert_eq!(["s", ":.dev:s"].map(|name| it.register(name, &record("c"))), [40_901, 2]);
+    for (line, expected) in [
+        ("GET /contexts", json!([".", ".dev"])),
+        ("GET /subjects", json!(["s", ":.dev:s"])),
+        ("GET /subjects?subjectPrefix=", json!(["s"])),
+        ("GET /contexts/.dev/subjects", json!([":.dev:s"])),
+        ("GET /schemas/ids/1/subjects?subject=:.dev:", json!([":.dev:s"])),
+        ("GET /schemas/ids/1/subjects?subject=s", json!(["s"])),
+        ("GET /schemas/ids/2/subjects?subject=s", json!([":.dev:s"])),
+        ("GET /schemas/ids/2", json!(40_403)),
+    ] {
+        assert_eq!(it.send(line), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_contract_is_inherited_and_can_start_a_compatibility_group() {
+    let mut it = Registry::default();
+    let properties = |value: Value| json!({"properties": value});
+    let major =
+        |fields, major| with(record(fields), "metadata", properties(json!({"major": major})));
+    let config = json!({"compatibilityGroup": "major", "defaultMetadata": properties(json!({"owner": "o"}))});
+    it.call("PUT /config/s", &config);
+    let bodies = [major("a", "1"), record("a b?"), record("c"), major("c", "2"), major("a", "1")];
+    assert_eq!(bodies.map(|body| it.register("s", &body)), [1, 2, 40_901, 3, 1]);
+    let found = it.send("GET /subjects/s/metadata?key=major&value=1");
+    assert_eq!(found["id"], 2);
+    assert_eq!(found["metadata"], properties(json!({"major": "1", "owner": "o"})));
+}
+
+#[test]
+fn no_route_shows_or_changes_a_denied_subject() {
+    let mut it = Registry::default();
+    it.register("secret-value", &record("a"));
+    it.register("secret-key", &record("b"));
+    it.only = Some("own");
+    assert_eq!(it.register("own-value", &record("b")), 2);
+    it.call("PUT /config/own-key", &json!({"alias": "secret-value"}));
+    for line in [
+        "GET /schemas/ids/1?subject=own-value",
+        "GET /schemas/ids/1/versions",
+        "GET /subjects/own-key/versions/1",
+        "GET /subjects/secret-value/versions",
+        "GET /config/secret-value",
+        "POST /subjects/secret-value",
+        "POST /subjects/secret-value/versions",
+        "POST /compatibility/subjects/secret-value/versions",
+        "DELETE /subjects/secret-value/versions/1",
+        "PUT /config",
+        "DELETE /mode/:.own:",
+    ] {
+        assert_eq!(it.call(line, &record("a")), 40_301, "{line}");
+    }
+    assert_eq!(it.register("own", &referring("U", "R", "secret-value")), 40_301);
+    it.call("PUT /mode/own", &json!({"mode": "IMPORT"}));
+    assert_eq!(it.register("own", &with(record("z"), "id", i32::MAX)), 40_301);
+    for line in ["GET /subjects", "GET /schemas", "GET /schemas/ids/2/versions"] {
+        let text = it.send(line).to_string();
+        assert!(text.contains("own-value") && !text.contains("secret"), "{line}: {text}");
+    }
+}
+
+#[test]
+fn a_writer_that_keeps_losing_gets_the_next_turn() {
+    let (mut turns, now) = (Turns::default(), Instant::now());
+    for condition in [Condition::new(0, 0), Condition::new(7, 3)] {
+        assert_eq!(Condition::from_base_offset(condition.to_base_offset()), Some(condition));
+    }
+    assert_eq!([0, 7, -1, i64::MAX].map(Condition::from_base_offset), [None; 4]);
+    assert!(!turns.admit(Condition::new(5, 0), None, now));
+    assert!(!turns.admit(Condition::new(4, 3), Some(5), now));
+    assert!(turns.is_reserved(Condition::new(5, 0), now));
+    assert!(!turns.is_reserved(Condition::new(5, 0), now + Duration::from_secs(1)));
+    assert!(turns.admit(Condition::new(5, 4), Some(5), now));
+    assert!(!turns.is_reserved(Condition::new(6, 0), now));
+}
+
+proptest! {
+    #[test]
+    fn no_id_gets_two_schemas_under_deletion_compaction_and_loss(
+        steps in prop::collection::vec((0..10, 0..3_usize, 1..6_usize), 1..80),
+    ) {
+        let (mut it, mut issued) = (Registry::default(), BTreeMap::new());
+        for (action, subject, n) in steps {
+            let name = ["a", "b", ":.c:a"][subject];
+            match action {
+                0..4 => {
+                    let id = it.register(name, &record(&format!("f{n}?"))).as_i64().unwrap();
+                    prop_assert!(it.state.has_id(name, id as i32));
+                    prop_assert_eq!(*issued.entry((subject / 2, id)).or_insert(n), n);
+                }
+                4 | 5 => drop(it.send(&format!("DELETE /subjects/{name}?permanent={}", action == 5))),
+                6 | 7 => drop(it.send(&format!("DELETE /subjects/{name}/versions/{n}?permanent={}", action == 7))),
+                8 => {
+                    let all = "GET /schemas?deleted=true&subjectPrefix=:*:";
+                    let before = it.send(all);
+                    it.compact();
+                    prop_assert_eq!(it.send(all), before);
+                }
+                _ => {
+                    it.log.truncate(it.log.len().saturating_sub(n));
+                    it.losses += 1;
+                    it.compact();
+                }
+            }
+        }
+    }
+}
