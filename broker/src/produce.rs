@@ -10,7 +10,7 @@ use kelda_coordinator::marker::Transactional;
 use kelda_tiered::record::TOPIC as REMOTE_METADATA;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::is_message_set;
-use protocol_compat::batch::produce::{ProduceRules, check, check_framing};
+use protocol_compat::batch::produce::{ProduceRules, check_framing};
 use protocol_compat::ids::PartitionIndex;
 use storage::log::Appended;
 
@@ -123,7 +123,11 @@ fn append_part(
     if is_message_set(&records, version) {
         return take(core, partition, Incoming::Messages { records, rules: *rules }, acks, target);
     }
-    let checked = check(records.clone(), rules, &mut core.unpacker.borrow_mut());
+    let records = match partition::conditional::admit(core, partition, records) {
+        Ok(records) => records,
+        Err(code) => return target.finish(core, Err(code.into())),
+    };
+    let checked = topic.schema_ids.check(core, records.clone(), rules);
     let header = match &checked {
         Ok(batch) => batch.header,
         Err(_) => match check_framing(&records, version) {

@@ -72,8 +72,8 @@ fn crates_depend_downwards_only() {
 }
 
 /// The top-level modules of `broker`. A module may import only those after it, and `core`.
-const MODULES: &str = "cli server api authorization metrics cluster share produce coordination fetch replication \
-    remote_log partition replica health log_dirs kraft telemetry net security quota runtime";
+const MODULES: &str = "cli server api schema_registry authorization metrics cluster share produce coordination fetch replication \
+    remote_log internal_topic partition replica health log_dirs kraft telemetry net security quota runtime";
 /// The composition root, the crate roots and the released paths may import any module.
 const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 

@@ -156,6 +156,12 @@ pub async fn delete(
     // As versions from 6 on have it: another node is asked in the newest.
     let names = std::mem::take(&mut request.topic_names).into_iter();
     request.topics.extend(names.map(|name| DeleteTopicState::default().with_name(Some(name))));
+    let schemas =
+        image.topics().by_name(kelda_schema::TOPIC).filter(|_| core.shared.schemas.is_some());
+    let protected = Vec::from_iter(request.topics.extract_if(.., |it| {
+        let is_named = it.name.as_ref().is_some_and(|name| name.as_str() == kelda_schema::TOPIC);
+        schemas.is_some_and(|topic| is_named || topic.id().0 == it.topic_id)
+    }));
     let (asked, refused) = allowance.ask(core, &mut request.topics, |topic| match &topic.name {
         Some(name) => count(image.topics().by_name(name)),
         None => count(image.topics().by_id(TopicId(topic.topic_id))),
@@ -169,6 +175,15 @@ pub async fn delete(
             .with_topic_id(topic.topic_id)
             .with_error_code(REFUSED)
             .with_error_message(None)
+    }));
+    response.responses.extend(protected.into_iter().map(|topic| {
+        let message = "The schema registry keeps its state in this topic: unset \
+            kelda.schema.registry.listener on every broker before you delete it.";
+        DeletableTopicResult::default()
+            .with_name(topic.name)
+            .with_topic_id(topic.topic_id)
+            .with_error_code(ErrorCode::PolicyViolation.code())
+            .with_error_message(Some(text(message)))
     }));
     applied(core).await;
     for topic in response.responses.iter().filter(|topic| topic.error_code == 0) {

@@ -32,6 +32,8 @@ use crate::runtime::logging::AUTHORIZER as LOGGER;
 const DENIALS_LOGGED_MAX: u32 = 20;
 const LIMITERS_MAX: usize = 4_096;
 const NAME_BYTES_MAX: usize = 256;
+/// Stands for a request to the schema registry in the header of an [`Origin`].
+pub(crate) const SCHEMA_REGISTRY_API: i16 = i16::MIN;
 
 thread_local! {
     static DENIALS: RefCell<HashMap<(Principal, i16), Quiet>> = RefCell::default();
@@ -71,7 +73,10 @@ impl Origin<'_> {
     }
 
     pub(super) fn api(&self) -> &'static str {
-        api_table::find(self.header.api_key).map_or("Unknown", |row| row.name)
+        match self.header.api_key {
+            SCHEMA_REGISTRY_API => "SchemaRegistry",
+            key => api_table::find(key).map_or("Unknown", |row| row.name),
+        }
     }
 }
 

@@ -110,7 +110,9 @@ impl<'a> DataAccess<'a> {
         if grants.contains(version, operation, id) && !logs_allowed_operations() {
             return true;
         }
-        let is_allowed = self.decide(|caller| caller.allows(operation, Topic, name));
+        let is_allowed = self.decide(|caller| {
+            name == kelda_schema::TOPIC && caller.is_node() || caller.allows(operation, Topic, name)
+        });
         if is_allowed {
             grants.insert(version, operation, id);
         }

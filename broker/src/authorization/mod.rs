@@ -21,7 +21,7 @@ use std::time::Duration;
 use controller::image::AclImage;
 use kelda_config::BrokerConfig;
 
-pub(crate) use self::caller::{Caller, Origin};
+pub(crate) use self::caller::{Caller, Origin, SCHEMA_REGISTRY_API};
 pub(crate) use self::data_path::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 pub(crate) use self::rules::{Rule, Verdict};
 use crate::net::CloseReason;

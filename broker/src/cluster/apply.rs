@@ -156,6 +156,7 @@ async fn apply(core: &Rc<Core>, image: Arc<MetadataImage>, delta: &MetadataDelta
             let name = topic_image.name();
             let topic = Rc::new(Topic::new(Arc::clone(name), id, configs.of(name)));
             topic.tiered.set(configs.tiered(name, &topic.config()));
+            configs.set_validation(&topic);
             core.partitions.add_topic(Rc::clone(&topic));
             topic
         });

@@ -37,6 +37,10 @@ impl<'a> TopicConfigs<'a> {
         config.tiered(self.core.config(), self.image.configs(), topic)
     }
 
+    pub(super) fn set_validation(&self, topic: &Topic) {
+        topic.schema_ids.configure(&topic.name, self.image.configs().of_topic(&topic.name));
+    }
+
     /// Reconfigures the topics that the changes since `before` affect.
     pub(super) fn apply<'r>(
         &mut self,
@@ -61,6 +65,7 @@ impl<'a> TopicConfigs<'a> {
     }
 
     fn configure(&mut self, topic: &Topic) {
+        self.set_validation(topic);
         let config = self.of(&topic.name);
         let tiered = self.tiered(&topic.name, &config);
         if topic.tiered.replace(tiered) == tiered && config == topic.config() {

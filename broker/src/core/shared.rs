@@ -190,6 +190,8 @@ pub struct Shared {
     pub(crate) costs: Costs,
     /// `None` unless tiered storage is enabled.
     pub(crate) remote_storage: Option<Arc<RemoteStorage>>,
+    /// `None` unless the schema registry is enabled.
+    pub(crate) schemas: Option<Arc<crate::schema_registry::Registry>>,
 }
 
 /// What a broker is made of.
@@ -241,6 +243,7 @@ impl Shared {
             memory,
             costs: Costs::default(),
             remote_storage: None,
+            schemas: None,
             unsynced_topics,
             cluster_id: parts.cluster_id,
             placement: Placement::new(cores),

@@ -143,7 +143,7 @@ fn setting(name: &str, value: &str) -> CreatableTopicConfig {
 /// Kafka's default of 3 would leave a single node without coordinators, so a sole controller limits
 /// it to the active brokers. An explicit value holds if other brokers can join: as in Kafka, the
 /// topic is then not created until they have.
-fn own_replicas(core: &Core, setting: &str) -> i16 {
+pub(crate) fn own_replicas(core: &Core, setting: &str) -> i16 {
     let config = core.config();
     let wanted = i16::try_from(config.settings.int(setting)).unwrap_or(i16::MAX);
     let is_explicit = config.settings.explicit_value(setting).is_some();

@@ -151,6 +151,7 @@ impl Cores {
             exporter::write_measured(text, shared, scrape, &rows, lags);
         }
         own::write(text, shared, scrape);
+        shared.schemas.iter().for_each(|registry| registry.write_metrics(text));
         self.tiered.iter().for_each(|stats| tiered::write_own(text, shared, stats));
         text.each(
             "kelda_metrics_omitted_partitions",

@@ -6,7 +6,7 @@ use kelda_config::SecurityProtocol;
 use kelda_exposition::text::{Kind, Labels, Text};
 
 use crate::security::events::Counter;
-use crate::security::{ADMIN, Security};
+use crate::security::{Security, is_http};
 
 const COUNTERS: [(Counter, &str, &str); 6] = [
     (Counter::Successful, "successful_authentication_total", "Successful authentications."),
@@ -36,8 +36,7 @@ const COUNTERS: [(Counter, &str, &str); 6] = [
 /// Kafka's metrics, for secured listeners. All cores count as network processor 0.
 pub(crate) fn write_jmx(text: &mut Text, security: &Security) {
     let mut listeners = security.listeners();
-    listeners
-        .retain(|it| it.protocol() != SecurityProtocol::Plaintext && it.endpoint.name != ADMIN);
+    listeners.retain(|it| it.protocol() != SecurityProtocol::Plaintext && !is_http(&it.endpoint));
     for (counter, suffix, help) in COUNTERS {
         let name = format!("kafka_server_socket_server_metrics_{suffix}");
         let kind = if suffix.ends_with("_total") { Kind::Counter } else { Kind::Gauge };

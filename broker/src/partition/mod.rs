@@ -5,6 +5,7 @@
 
 mod active;
 pub mod append_queue;
+pub(crate) mod conditional;
 mod disk_reads;
 pub mod each_partition;
 mod first_sequences;
@@ -20,6 +21,7 @@ pub(crate) mod reader;
 pub(crate) mod refused;
 mod reopen;
 mod repair;
+mod schema_ids;
 pub(crate) mod scrubber;
 pub mod topic;
 mod write_rounds;
@@ -35,7 +37,7 @@ use foldhash::fast::FixedState;
 use kelda_coordinator::group::lost::Removed;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::upgrade;
-use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, finish};
+use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, finish_inspecting};
 use protocol_compat::batch::{BatchError, BatchHeader};
 use protocol_compat::hot::TopicRef;
 use protocol_compat::ids::{
@@ -47,6 +49,7 @@ use storage::log::{Appended, CleaningOutcome, DirectoryFailed};
 use self::append_queue::{AppendQueue, Turn};
 use self::moves::Move;
 use self::outcome::{AppendTarget, refuse, reject, reject_records};
+use self::schema_ids::UsedIds;
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
 use crate::health::stall::Activity;
@@ -89,15 +92,24 @@ impl Incoming {
     }
 
     /// The batch to append, if there is anything. Costs CPU: for the pool.
-    fn finish(self, max_decompressed_bytes: usize) -> Result<Option<CheckedBatch>, BatchError> {
+    fn finish(
+        self,
+        max_decompressed_bytes: usize,
+        mut ids: UsedIds,
+    ) -> Result<(Option<CheckedBatch>, UsedIds), BatchError> {
         let limited = |rules| ProduceRules { max_decompressed_bytes, ..rules };
-        match self {
+        let (batch, rules) = match self {
             Self::Batch(batch) => {
-                finish(CheckedBatch { unfinished: batch.unfinished.map(limited), ..batch })
-                    .map(Some)
+                let rules = batch.unfinished;
+                (Some(batch), rules)
             }
-            Self::Messages { records, rules } => upgrade(&records, &limited(rules)),
-        }
+            Self::Messages { records, rules } => {
+                (upgrade(&records, &limited(rules))?, ids.is_wanted().then_some(rules))
+            }
+        };
+        let batch = batch.map(|batch| CheckedBatch { unfinished: rules.map(limited), ..batch });
+        let batch = batch.map(|it| finish_inspecting(it, |records| ids.collect(records)));
+        Ok((batch.transpose()?, ids))
     }
 }
 
@@ -310,6 +322,8 @@ impl Partition {
 /// All topics, and the partitions that live here.
 #[derive(Debug, Default)]
 pub struct Partitions {
+    /// Of the conditional appends to `_schemas`.
+    turns: Cell<kelda_schema::Turns>,
     by_name: RefCell<HashMap<Arc<str>, Rc<Topic>>>,
     by_id: RefCell<HashMap<TopicId, Rc<Topic>, FixedState>>,
     /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
@@ -700,8 +714,18 @@ async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Inc
         Incoming::Batch(batch) => batch.header.attributes.codec(),
         Incoming::Messages { .. } => None,
     };
-    let (max_bytes, job) = (core.config().socket_request_max_bytes, |it| incoming.finish(it));
-    let done = core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await;
+    let Some((topic, index)) = partition.upgrade().map(|it| (Rc::clone(&it.topic), it.index))
+    else {
+        return;
+    };
+    let ids = topic.schema_ids.to_collect();
+    let (max_bytes, job) = (core.config().socket_request_max_bytes, |it| incoming.finish(it, ids));
+    let done = match core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await {
+        Ok(Ok((Some(batch), ids))) if ids.is_wanted() => {
+            Ok(ids.verify(core, (&topic, index), &batch).await.map(|()| Some(batch)))
+        }
+        done => done.map(|it| it.map(|(batch, _)| batch)),
+    };
     // Gone, if it was closed meanwhile: its queue has been answered.
     let Some(partition) = partition.upgrade() else { return };
     // Another leader was there meanwhile, and its producer has heard of it.

@@ -12,6 +12,7 @@ use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
 use storage::log::LocalRetention;
 
 use super::Partition;
+use super::schema_ids::SchemaIds;
 use crate::replica::Leadership;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Traffic;
@@ -59,6 +60,7 @@ pub struct Topic {
     pub traffic: Traffic,
     config: RefCell<Rc<TopicConfig>>,
     pub(crate) tiered: Cell<TieredTopic>,
+    pub(crate) schema_ids: SchemaIds,
     places: RefCell<Vec<Place>>,
     /// The partitions that were led here when their logs were closed.
     leaderships: RefCell<BTreeMap<PartitionIndex, Leadership>>,
@@ -74,6 +76,7 @@ impl Topic {
             traffic: Traffic::default(),
             config: RefCell::new(config),
             tiered: Cell::default(),
+            schema_ids: SchemaIds::default(),
             places: RefCell::default(),
             leaderships: RefCell::default(),
         }

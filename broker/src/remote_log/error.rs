@@ -66,11 +66,3 @@ impl From<crate::runtime::pool::PoolStopped> for Error {
         Self::Cancelled
     }
 }
-
-/// The error of a response's code.
-pub(super) fn check(code: i16) -> Result<(), ErrorCode> {
-    match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
-        ErrorCode::None => Ok(()),
-        code => Err(code),
-    }
-}

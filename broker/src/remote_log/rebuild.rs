@@ -8,34 +8,31 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{
-    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
-    OffsetForLeaderEpochResponse, TopicName,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
 };
 use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
 use kelda_tiered::Segment;
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset};
 use storage::log::RemotePart;
 
-use super::error::{Error, check};
+use super::error::Error;
 use super::handle::Handle;
 use super::metadata;
 use super::read::segment::Cursor;
 use super::replicas::retry;
 use super::stats::{Count, count};
 use crate::core::Core;
+use crate::internal_topic::{EARLIEST, check, list_offset};
 use crate::net::nodes;
 use crate::partition::{self, Partition};
 
-pub(super) const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
-const LIST_OFFSETS_VERSION: i16 = 8;
 const OFFSET_FOR_LEADER_EPOCH_VERSION: i16 = 4;
 /// The segments that are considered for one offset.
 const CANDIDATES_MAX: usize = 4_096;
@@ -239,28 +236,4 @@ impl Rebuild {
         check(found.error_code)?;
         Ok((found.leader_epoch == epoch.0).then_some(Offset(found.end_offset)))
     }
-}
-
-/// Asks another broker for one of the special offsets of a partition that it leads.
-pub(super) async fn list_offset(
-    core: &Rc<Core>,
-    leader: BrokerId,
-    (topic, index): (&str, PartitionIndex),
-    epoch: Option<LeaderEpoch>,
-    timestamp: i64,
-) -> Result<Offset, ErrorCode> {
-    let partition = ListOffsetsPartition::default()
-        .with_partition_index(index.0)
-        .with_current_leader_epoch(epoch.map_or(-1, |epoch| epoch.0))
-        .with_timestamp(timestamp);
-    let topic = ListOffsetsTopic::default().with_name(TopicName(text(topic)));
-    let request = ListOffsetsRequest::default()
-        .with_replica_id(core.shared.node_id().0.into())
-        .with_topics(vec![topic.with_partitions(vec![partition])]);
-    let response: Option<ListOffsetsResponse> =
-        nodes::ask(core, leader, (ListOffsetsRequest::KEY, LIST_OFFSETS_VERSION), &request).await;
-    let found = response.and_then(|mut it| it.topics.pop()?.partitions.pop());
-    let found = found.ok_or(ErrorCode::NetworkException)?;
-    check(found.error_code)?;
-    if found.offset >= 0 { Ok(Offset(found.offset)) } else { Err(ErrorCode::OffsetNotAvailable) }
 }

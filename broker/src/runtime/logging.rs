@@ -47,6 +47,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "quorum",
             "quota",
             "remote_log",
+            "schema_registry",
             "security",
             "server",
             "share",

@@ -33,6 +33,8 @@ use self::listener::{ListenerSecurity, Sources};
 
 /// The name under which the admin HTTP listener has TLS settings and metrics.
 pub(crate) const ADMIN: &str = "KELDA_ADMIN";
+/// The same for the schema registry.
+pub(crate) const SCHEMA_REGISTRY: &str = "KELDA_SCHEMA_REGISTRY";
 
 type Listeners = BTreeMap<String, Arc<ListenerSecurity>>;
 
@@ -72,8 +74,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+pub(crate) fn is_http(listener: &Listener) -> bool {
+    [ADMIN, SCHEMA_REGISTRY].contains(&listener.name.as_str())
+}
+
+/// The protocol of the HTTP listener with this name.
+pub(crate) fn http_protocol(settings: &Settings, name: &str) -> SecurityProtocol {
+    let setting = match name {
+        ADMIN => "kelda.admin.security.protocol",
+        _ => "kelda.schema.registry.security.protocol",
+    };
+    if settings.text(setting) == "SSL" {
+        SecurityProtocol::Ssl
+    } else {
+        SecurityProtocol::Plaintext
+    }
+}
+
 fn is_of_broker(config: &BrokerConfig, listener: &Listener) -> bool {
-    listener.name != ADMIN && !config.controller_listener_names.contains(&listener.name)
+    !is_http(listener) && !config.controller_listener_names.contains(&listener.name)
 }
 
 fn into_result(errors: &[String]) -> Result<(), String> {
@@ -357,11 +376,15 @@ impl Security {
             true => config.roles.controller,
             false => config.roles.broker,
         });
-        if let Some((host, port)) = &config.admin_listener
-            && settings.text("kelda.admin.security.protocol") == "SSL"
-        {
-            let (name, security_protocol) = (ADMIN.to_owned(), SecurityProtocol::Ssl);
-            endpoints.push(Listener { name, host: host.clone(), port: *port, security_protocol });
+        let http = [
+            (ADMIN, config.admin_listener.clone()),
+            (SCHEMA_REGISTRY, config.schema_registry_listener()),
+        ];
+        for (name, address) in http {
+            let security_protocol = http_protocol(settings, name);
+            if let Some((host, port)) = address.filter(|_| security_protocol.uses_tls()) {
+                endpoints.push(Listener { name: name.to_owned(), host, port, security_protocol });
+            }
         }
         Ok(endpoints)
     }

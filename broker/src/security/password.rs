@@ -1,9 +1,9 @@
-//! Checks a user's password against the SASL listeners, for the login of the web console.
+//! Checks a password or a token against the SASL listeners, for logins over HTTP.
 
 use std::time::Duration;
 
 use kelda_client::clock::wall_clock;
-use kelda_sasl::{ClientConfig, Credentials, Mechanism, ServerStep};
+use kelda_sasl::{ClientConfig, Credentials, Identity, Mechanism, ServerStep};
 
 use super::listener::{ListenerSecurity, Sasl};
 use super::{Security, is_of_broker};
@@ -11,12 +11,16 @@ use super::{Security, is_of_broker};
 const WITH_PASSWORD: [Mechanism; 3] =
     [Mechanism::Plain, Mechanism::ScramSha256, Mechanism::ScramSha512];
 
-/// The SASL configuration of a listener on which a password is enough to log in.
-fn password_login(listener: &ListenerSecurity) -> Option<&Sasl> {
-    let sasl = listener.sasl.as_deref()?;
-    let has_password = sasl.server.mechanisms().iter().any(|it| WITH_PASSWORD.contains(it));
+/// The SASL configuration of a listener on which SASL is enough to log in.
+fn sasl_login(listener: &ListenerSecurity) -> Option<&Sasl> {
     let needs_certificate = listener.tls().is_some_and(kelda_tls::Server::requires_certificate);
-    (has_password && !needs_certificate).then_some(sasl)
+    listener.sasl.as_deref().filter(|_| !needs_certificate)
+}
+
+/// The messages of a client, each in response to a challenge.
+fn messages(client: &ClientConfig) -> impl FnMut(&[u8]) -> Option<Vec<u8>> + use<> {
+    let mut session = client.start("");
+    move |challenge| session.step(challenge).ok()?
 }
 
 impl Security {
@@ -33,7 +37,9 @@ impl Security {
     }
 
     pub(crate) fn accepts_passwords(&self) -> bool {
-        self.of_clients().any(|listener| password_login(&listener).is_some())
+        let has_password =
+            |sasl: &Sasl| sasl.server.mechanisms().iter().any(|it| WITH_PASSWORD.contains(it));
+        self.of_clients().any(|listener| sasl_login(&listener).is_some_and(has_password))
     }
 
     /// The name of the user's principal and `connections.max.reauth.ms`, if some broker listener
@@ -48,23 +54,55 @@ impl Security {
         if user.contains('\0') || password.contains('\0') {
             return None;
         }
+        let client = |it| Some(messages(&ClientConfig::with_password(it, user, password).ok()?));
+        self.log_in(&WITH_PASSWORD, client, stored)
+    }
+
+    /// As [`Self::check_password`], for a delegation token.
+    pub(crate) fn check_delegation_token(
+        &self,
+        id: &str,
+        hmac: &str,
+        stored: &dyn Credentials,
+    ) -> Option<(String, Duration)> {
+        let client = |it| Some(messages(&ClientConfig::with_token(it, id, hmac)?));
+        self.log_in(&WITH_PASSWORD, client, stored)
+    }
+
+    /// As [`Self::check_password`], for an OAuth access token.
+    pub(crate) fn check_bearer_token(&self, token: &str) -> Option<(String, Duration)> {
+        let client = |_| {
+            let mut message = Some(format!("n,,\x01auth=Bearer {token}\x01\x01").into_bytes());
+            Some(move |_: &[u8]| message.take())
+        };
+        self.log_in(&[Mechanism::OAuthBearer], client, &())
+    }
+
+    /// Runs a client against each listener's mechanisms. A session ends when its token expires.
+    fn log_in<C: FnMut(&[u8]) -> Option<Vec<u8>>>(
+        &self,
+        mechanisms: &[Mechanism],
+        client: impl Fn(Mechanism) -> Option<C>,
+        stored: &dyn Credentials,
+    ) -> Option<(String, Duration)> {
         self.of_clients().find_map(|listener| {
-            let sasl = password_login(&listener)?;
-            WITH_PASSWORD.into_iter().find_map(|mechanism| {
-                let mut server = sasl.server.start(mechanism)?;
-                let limit = sasl.max_reauth_ms.get(&mechanism);
-                let limit =
-                    limit.map_or(Duration::MAX, |ms| Duration::from_millis(ms.unsigned_abs()));
-                let mut client =
-                    ClientConfig::with_password(mechanism, user, password).ok()?.start("");
-                let mut challenge = Vec::new();
-                loop {
-                    let message = client.step(&challenge).ok()??;
-                    match server.step(&message, stored, wall_clock().0).ok()? {
+            let sasl = sasl_login(&listener)?;
+            mechanisms.iter().find_map(|&mechanism| {
+                let (mut server, mut client) = (sasl.server.start(mechanism)?, client(mechanism)?);
+                let (mut challenge, now_ms) = (Vec::new(), wall_clock().0);
+                let Identity { name, expires_ms, .. } = loop {
+                    match server.step(&client(&challenge)?, stored, now_ms).ok()? {
                         ServerStep::Challenge(next) => challenge = next,
-                        ServerStep::Done { identity, .. } => return Some((identity.name, limit)),
+                        ServerStep::Done { identity, .. } => break identity,
                     }
-                }
+                };
+                let left_ms = expires_ms.map(|at| at.saturating_sub(now_ms).max(0));
+                let limit =
+                    sasl.max_reauth_ms.get(&mechanism).copied().into_iter().chain(left_ms).min();
+                Some((
+                    name,
+                    limit.map_or(Duration::MAX, |ms| Duration::from_millis(ms.unsigned_abs())),
+                ))
             })
         })
     }

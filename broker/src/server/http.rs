@@ -1,30 +1,23 @@
 //! HTTP for operators, on a thread and a port of its own: `/metrics`, `/livez`, `/readyz`, `/healthz`,
 //! `/groups/GROUP/timeline` and the web console. Reads only.
 
+pub(super) mod listener;
 mod scrapes;
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use kelda_client::escape;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 
+use self::listener::{HttpListener, Limits};
 use self::scrapes::Scrapes;
 use super::http_security::Protection;
 use crate::coordination::host;
@@ -35,15 +28,13 @@ use crate::security::dialer::Dialer;
 /// Prometheus refuses an answer that does not say what it is.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Connections at a time, so that they take no descriptors from logs. The oldest gives way to a new one: silent ones keep nobody
-/// from asking whether the broker lives.
-const CONNECTIONS_MAX: usize = 32;
-/// A request's head must be there within this.
-const HEADER_WITHIN: Duration = Duration::from_secs(5);
-/// A connection takes requests for this long, and then has as long again for its last response.
-const CONNECTION_WITHIN: Duration = Duration::from_secs(30);
-/// Pause after `accept` failed, such as for want of descriptors.
-const RETRY: Duration = Duration::from_millis(100);
+const LIMITS: Limits = Limits {
+    threads: ["admin", "scrape"],
+    connections: 32,
+    header_bytes: 400 << 10,
+    idle: Duration::from_secs(5),
+    lifetime: Duration::from_secs(30),
+};
 
 /// What requests are answered from.
 #[derive(Clone, Debug)]
@@ -57,8 +48,7 @@ struct Served {
 /// The running thread.
 #[derive(Debug)]
 pub struct Admin {
-    thread: JoinHandle<()>,
-    stop: oneshot::Sender<()>,
+    listener: HttpListener,
 }
 
 impl Admin {
@@ -132,82 +122,13 @@ impl Admin {
         socket: std::net::TcpListener,
         protection: Protection,
     ) -> io::Result<Self> {
-        let (stop, stopped) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
-            if let Err(error) = serve(routes, socket, protection, stopped) {
-                tracing::error!(%error, "admin listener failed");
-            }
-        })?;
-        Ok(Self { thread, stop })
+        let listener = HttpListener::start(socket, routes, protection, LIMITS, async {})?;
+        Ok(Self { listener })
     }
 
     /// Ends the thread; scrapes under way are cut off.
     pub fn stop(self) {
-        let _ = self.stop.send(());
-        if self.thread.join().is_err() {
-            tracing::error!("the admin thread panicked");
-        }
-    }
-}
-
-fn serve(
-    routes: Router,
-    socket: std::net::TcpListener,
-    protection: Protection,
-    stopped: oneshot::Receiver<()>,
-) -> io::Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().thread_name("scrape").build()?;
-    runtime.block_on(async {
-        let listener = TcpListener::from_std(socket)?;
-        tokio::select! {
-            () = accept(listener, routes, protection) => {}
-            _ = stopped => {}
-        }
-        Ok(())
-    })
-}
-
-/// Serves connections until the thread ends.
-async fn accept(listener: TcpListener, routes: Router, protection: Protection) {
-    let mut connections: VecDeque<AbortHandle> = VecDeque::with_capacity(CONNECTIONS_MAX);
-    loop {
-        let (stream, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::debug!(%error, "admin listener failed to accept connection");
-                tokio::time::sleep(RETRY).await;
-                continue;
-            }
-        };
-        connections.retain(|connection| !connection.is_finished());
-        if connections.len() == CONNECTIONS_MAX
-            && let Some(oldest) = connections.pop_front()
-        {
-            oldest.abort();
-        }
-        let service = TowerToHyperService::new(protection.guard(routes.clone(), address));
-        let protection = protection.clone();
-        let connection = tokio::spawn(async move {
-            let opened =
-                tokio::time::timeout(HEADER_WITHIN, protection.open(stream, address)).await;
-            let Ok(Ok((stream, visitor))) = opened else { return };
-            let service = service_fn(move |mut request: Request<Incoming>| {
-                request.extensions_mut().insert(visitor.clone());
-                service.call(request)
-            });
-            let served = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_WITHIN)
-                .serve_connection(TokioIo::new(stream), service);
-            // Whoever keeps a connection longer than that connects again.
-            let mut served = std::pin::pin!(served);
-            if tokio::time::timeout(CONNECTION_WITHIN, served.as_mut()).await.is_err() {
-                served.as_mut().graceful_shutdown();
-                let _ = tokio::time::timeout(CONNECTION_WITHIN, served).await;
-            }
-        });
-        connections.push_back(connection.abort_handle());
+        self.listener.stop();
     }
 }
 

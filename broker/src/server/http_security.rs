@@ -1,4 +1,4 @@
-//! TLS and the optional login of the admin HTTP listener.
+//! TLS of the HTTP listeners, and the optional login of the admin listener.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kelda_config::{BrokerConfig, Listener, SecurityProtocol};
+use kelda_config::{BrokerConfig, Listener};
 use kelda_console::Visitor;
 use kelda_tls::Side;
 use sha2::{Digest, Sha256};
@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::security::events::{Attempt, Events};
-use crate::security::{ADMIN, Security};
+use crate::security::{ADMIN, Security, http_protocol};
 
 /// Probes of orchestrators and load balancers carry no credentials.
 const OPEN_ROUTES: [&str; 4] = ["/livez", "/readyz", "/readyz/news", "/healthz"];
@@ -52,10 +52,11 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// What the admin listener requires of its clients. The default is nothing.
+/// What an HTTP listener requires of its clients. The default is nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Protection {
-    tls: Option<Arc<Security>>,
+    /// With the listener's name.
+    tls: Option<(Arc<Security>, &'static str)>,
     login: Option<Arc<Login>>,
 }
 
@@ -66,16 +67,15 @@ struct Login {
     failure_delay: Duration,
 }
 
-fn uses_tls(config: &BrokerConfig) -> bool {
-    config.settings.text("kelda.admin.security.protocol") == "SSL"
-}
-
 /// Logs and audits logins on the admin listener.
 pub(super) fn events(config: &BrokerConfig) -> Events {
-    let security_protocol =
-        if uses_tls(config) { SecurityProtocol::Ssl } else { SecurityProtocol::Plaintext };
+    events_of(config, ADMIN)
+}
+
+pub(super) fn events_of(config: &BrokerConfig, name: &str) -> Events {
+    let security_protocol = http_protocol(&config.settings, name);
     Events::new(&Listener {
-        name: ADMIN.to_owned(),
+        name: name.to_owned(),
         host: String::new(),
         port: 0,
         security_protocol,
@@ -100,7 +100,16 @@ impl Protection {
                 failure_delay: failure_delay(config),
             })
         });
-        Self { tls: uses_tls(config).then(|| Arc::clone(security)), login }
+        Self { login, ..Self::without_login(config, security, ADMIN) }
+    }
+
+    pub(super) fn without_login(
+        config: &BrokerConfig,
+        security: &Arc<Security>,
+        name: &'static str,
+    ) -> Self {
+        let uses_tls = http_protocol(&config.settings, name).uses_tls();
+        Self { tls: uses_tls.then(|| (Arc::clone(security), name)), login: None }
     }
 
     /// Runs the TLS handshake, if the listener has TLS.
@@ -111,9 +120,9 @@ impl Protection {
     ) -> io::Result<(Box<dyn Stream>, Visitor)> {
         let (is_tls, has_admin_login) = (self.tls.is_some(), self.login.is_some());
         let visitor = Visitor { address, is_tls, certificate: None, has_admin_login };
-        let Some(security) = &self.tls else { return Ok((Box::new(stream), visitor)) };
+        let Some((security, name)) = &self.tls else { return Ok((Box::new(stream), visitor)) };
         let not_loaded = || io::Error::other("the key store is not loaded");
-        let listener = security.listener(ADMIN).ok_or_else(not_loaded)?;
+        let listener = security.listener(name).ok_or_else(not_loaded)?;
         let server = listener.tls().ok_or_else(not_loaded)?;
         let acceptor = TlsAcceptor::from(server.config());
         let stream = acceptor.accept(stream).await.inspect_err(|error| {
@@ -193,7 +202,7 @@ impl Login {
     }
 }
 
-fn basic_credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
+pub(super) fn basic_credentials(headers: &HeaderMap) -> Option<Vec<u8>> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
 }

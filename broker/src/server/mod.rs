@@ -9,6 +9,7 @@ pub mod http;
 mod http_security;
 pub mod member;
 pub(crate) mod preflight;
+mod schema_registry;
 pub mod timers;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::AbortHandle;
 
 use self::http::Admin;
+use self::http::listener::HttpListener;
 use self::http_security::Protection;
 use self::member::{Member, QUORUM_STOPPED};
 use crate::cluster::apply;
@@ -94,6 +96,7 @@ pub struct Server {
     threads: Vec<CoreThread>,
     pool: PoolThreads,
     admin: Option<Admin>,
+    registry: Option<HttpListener>,
     member: Member,
     heartbeats: Option<Heartbeats>,
 }
@@ -199,6 +202,7 @@ impl Server {
         let sockets = bind_all(&config)?;
         let controller_sockets = member::bind_controllers(&config)?;
         let admin = bind_admin(&config)?;
+        let registry = schema_registry::bind(&config)?;
         let quorum = Arc::new(std::sync::OnceLock::new());
         let wait = |socket| {
             let (protection, dialer) =
@@ -259,6 +263,7 @@ impl Server {
             security,
         );
         shared.remote_storage = remote_storage;
+        shared.schemas = registry.is_some().then(Arc::default);
         let shared = Arc::new(shared);
         let mut threads = Vec::with_capacity(inboxes.len());
         for (id, inbox) in shared.placement.cores().zip(inboxes) {
@@ -272,8 +277,15 @@ impl Server {
             waiting.stop();
         }
         let admin = admin.map(|socket| Admin::start(Arc::clone(&shared), socket)).transpose()?;
-        let mut server =
-            Self { shared, threads, pool: pool_threads, admin, member, heartbeats: None };
+        let mut server = Self {
+            shared,
+            threads,
+            pool: pool_threads,
+            admin,
+            registry: None,
+            member,
+            heartbeats: None,
+        };
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
             () = server.shared.controller.own().stopped() => Some(Err(QUORUM_STOPPED.to_owned())),
@@ -292,6 +304,8 @@ impl Server {
             }
         }
         server.heartbeats = Some(Heartbeats::start(Arc::clone(&server.shared))?);
+        server.registry =
+            registry.map(|it| schema_registry::start(&server.shared, it)).transpose()?;
         server.shared.state.advance(BrokerState::Running);
         Ok(Some(server))
     }
@@ -360,6 +374,9 @@ impl Server {
             heartbeats.end();
         }
         self.on_first_core(leave).await;
+        if let Some(registry) = self.registry.take() {
+            registry.stop();
+        }
         if let Some(admin) = self.admin.take() {
             admin.stop();
         }

@@ -118,6 +118,11 @@ impl Rule for m::DescribeGroupsRequest {
     type Response = m::DescribeGroupsResponse;
 
     fn screen(&mut self, caller: &Caller<'_>) -> Verdict<Self::Response> {
+        if self.groups.iter().all(|id| id.as_str() == kelda_schema::WRITERS_GROUP)
+            && caller.is_node()
+        {
+            return Verdict::Allow;
+        }
         let denied = remove_hidden(caller, &mut self.groups);
         let with_operations = self.include_authorized_operations;
         Verdict::amend(move |caller, response: &mut Self::Response| {

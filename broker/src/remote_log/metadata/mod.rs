@@ -17,12 +17,12 @@ use kelda_tiered::record::{TOPIC, partition_for};
 use kelda_tiered::{Catalog, Record, TopicIdPartition};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{self, BatchIter};
-use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 
-use self::topic::Fetched;
 use super::error::Error;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
+use crate::internal_topic::{self, Fetched, Position};
 use crate::runtime::clock::monotonic;
 
 /// A snapshot is written after this many records, or after a quarter of its size if that is more.
@@ -54,14 +54,6 @@ pub(super) struct Shard {
     is_saving: AtomicBool,
     /// When the last read ended, if it succeeded.
     synced_at: Mutex<Option<Instant>>,
-}
-
-/// Where the next read continues.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Position {
-    offset: Offset,
-    /// The leader epoch of the last batch, by which the leader detects a truncation.
-    epoch: Option<LeaderEpoch>,
 }
 
 #[derive(Debug, Default)]
@@ -235,7 +227,7 @@ impl Shard {
         let mut end = None;
         loop {
             let position = reader.position.unwrap_or_default();
-            match topic::fetch(core, self.index, position).await? {
+            match internal_topic::fetch(core, (TOPIC, self.index), position).await? {
                 Fetched::Records { records, high_watermark } => {
                     self.apply(reader, &records).await?;
                     let next = reader.position.unwrap_or_default().offset;

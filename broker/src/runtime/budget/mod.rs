@@ -63,6 +63,8 @@ pub(crate) enum Kind {
     FollowerFetch,
     /// Responses of the admin listener.
     Scrape,
+    /// Large requests and responses of the schema registry.
+    SchemaRegistry,
     /// Fetch sessions and share sessions.
     Session,
     /// Bytes that were read before their request was admitted.
@@ -81,7 +83,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Every kind in the order of declaration, with its label and its percentage of the budget.
-    const ALL: [(Self, &str, usize); 18] = [
+    const ALL: [(Self, &str, usize); 19] = [
         (Self::Request, "request", 16),
         (Self::LargeRequest, "large_request", 0),
         (Self::SmallProduce, "small_produce", 1),
@@ -90,10 +92,11 @@ impl Kind {
         (Self::Controller, "controller", 3),
         (Self::Response, "response", 12),
         (Self::Decoded, "decoded", 16),
-        (Self::Conversion, "conversion", 8),
+        (Self::Conversion, "conversion", 7),
         (Self::FollowerFetch, "follower_fetch", 8),
         (Self::Scrape, "scrape", 4),
-        (Self::Session, "session", 10),
+        (Self::SchemaRegistry, "schema_registry", 2),
+        (Self::Session, "session", 9),
         (Self::ReadBuffer, "read_buffer", 2),
         (Self::WriteBuffer, "write_buffer", 4),
         (Self::TailCache, "tail_cache", 3),

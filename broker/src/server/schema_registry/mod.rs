@@ -1,0 +1,168 @@
+//! The HTTP listener of the schema registry.
+
+mod login;
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::State;
+use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
+use bytes::Bytes;
+use kelda_config::BrokerConfig;
+use kelda_console::Visitor;
+use kelda_schema::{BODY_BYTES_MAX, Request, Response};
+use tokio::time::timeout;
+
+use self::login::Logins;
+use super::ServerError;
+use super::http::listener::{HttpListener, Limits};
+use super::http_security::Protection;
+use crate::core::shared::Shared;
+use crate::runtime::bind::{self, SocketOptions};
+use crate::runtime::budget::{Charge, Kind};
+use crate::schema_registry::{Service, UNAVAILABLE};
+use crate::security::{SCHEMA_REGISTRY, http_protocol};
+
+const LIMITS: Limits = Limits {
+    threads: ["schemas", "schemas-work"],
+    connections: 512,
+    header_bytes: 32 << 10,
+    idle: Duration::from_secs(120),
+    lifetime: Duration::from_secs(600),
+};
+/// Smaller bodies bypass the memory budget, so that large ones cannot stop the serializers.
+const UNCHARGED_BYTES: usize = 32 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+
+struct Served {
+    shared: Arc<Shared>,
+    service: Service,
+    logins: Logins,
+}
+
+/// `None` if the registry is off.
+pub(super) fn bind(config: &BrokerConfig) -> Result<Option<TcpListener>, ServerError> {
+    let Some((host, port)) = config.schema_registry_listener() else { return Ok(None) };
+    let options =
+        SocketOptions { backlog: 1_024, send_buffer_bytes: None, receive_buffer_bytes: None };
+    bind::bind(&host, port, options).map(Some).map_err(|error| {
+        ServerError::Refused(format!(
+            "kelda.schema.registry.listener={host}:{port} cannot be opened: {error}"
+        ))
+    })
+}
+
+pub(super) fn start(shared: &Arc<Shared>, socket: TcpListener) -> io::Result<HttpListener> {
+    let service = Service::of(shared).ok_or_else(|| io::Error::other("the registry is off"))?;
+    let (address, config) = (socket.local_addr()?, &shared.config);
+    let uses_tls = http_protocol(&config.settings, SCHEMA_REGISTRY).uses_tls();
+    tracing::info!("schema registry: {}://{address}", if uses_tls { "https" } else { "http" });
+    if !uses_tls && !address.ip().is_loopback() && shared.security.authenticates_clients() {
+        tracing::warn!(
+            "logins to the schema registry cross the network in clear text: set \
+             kelda.schema.registry.security.protocol=SSL"
+        );
+    }
+    let reader = service.clone().follow_topic();
+    let served = Served { shared: Arc::clone(shared), service, logins: Logins::new(shared) };
+    let routes = Router::new().fallback(handle).with_state(Arc::new(served));
+    let protection = Protection::without_login(config, &shared.security, SCHEMA_REGISTRY);
+    HttpListener::start(socket, routes, protection, LIMITS, reader)
+}
+
+/// The body of a response, which counts against the budget until it is sent.
+struct Charged {
+    body: Vec<u8>,
+    _charge: Option<Charge>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+fn out_of_memory() -> Response {
+    Response::error(
+        UNAVAILABLE,
+        "Other requests hold the registry's share of kelda.memory.bytes: retry",
+    )
+}
+
+async fn handle(
+    State(served): State<Arc<Served>>,
+    request: http::Request<Body>,
+) -> http::Response<Body> {
+    let (Ok(mut response) | Err(mut response)) = served.respond(request).await;
+    let mut charge = None;
+    if response.body.len() > UNCHARGED_BYTES {
+        charge = served.shared.memory.try_charge(Kind::SchemaRegistry, response.body.len());
+        if charge.is_none() {
+            response = out_of_memory();
+        }
+    }
+    served.service.count(response.status);
+    let body = Bytes::from_owner(Charged { body: response.body, _charge: charge });
+    let mut sent = http::Response::new(Body::from(body));
+    *sent.status_mut() =
+        StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut set = |name, value| sent.headers_mut().insert(name, HeaderValue::from_static(value));
+    set(header::CONTENT_TYPE, CONTENT_TYPE);
+    set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+    if response.status == 401 {
+        set(header::WWW_AUTHENTICATE, "Basic realm=\"kelda\", charset=\"UTF-8\"");
+    }
+    sent
+}
+
+/// Whether any web page could have made a browser send this POST request.
+fn is_cross_site_form(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let is_json =
+        |it: &str| ["application/json", "application/vnd."].iter().any(|json| it.starts_with(json));
+    headers.contains_key(header::ORIGIN)
+        && !content_type.is_some_and(|it| is_json(it) && !it.contains(','))
+}
+
+impl Served {
+    async fn respond(&self, request: http::Request<Body>) -> Result<Response, Response> {
+        let (head, body) = request.into_parts();
+        let visitor = head.extensions.get::<Visitor>();
+        let visitor = visitor.ok_or_else(|| Response::error(500, "The connection has no peer"))?;
+        let principal = self.logins.principal(visitor, &head.headers).await?;
+        if head.method == Method::POST && is_cross_site_form(&head.headers) {
+            return Err(Response::error(415, &format!("The Content-Type must be {CONTENT_TYPE}")));
+        }
+        let (body, _charge) = self.read(body).await?;
+        let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
+        let request =
+            Request::new(method, head.uri.path_and_query().map_or("", |it| it.as_str()), body);
+        Ok(self.service.respond(principal, visitor.address, request).await)
+    }
+
+    async fn read(&self, body: Body) -> Result<(Vec<u8>, Option<Charge>), Response> {
+        let too_large =
+            || Response::error(413, &format!("A request body has at most {BODY_BYTES_MAX} bytes"));
+        let mut charge = match body.size_hint().exact().map_or(Ok(BODY_BYTES_MAX), usize::try_from)
+        {
+            Ok(0) => return Ok((Vec::new(), None)),
+            Ok(..=UNCHARGED_BYTES) => None,
+            Ok(size) if size <= BODY_BYTES_MAX => {
+                let charge =
+                    timeout(BODY_TIMEOUT, self.shared.memory.charge(Kind::SchemaRegistry, size));
+                Some(charge.await.map_err(|_| out_of_memory())?)
+            }
+            _ => return Err(too_large()),
+        };
+        let read = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await;
+        let read = read.map_err(|_| Response::error(408, "Reading the request body timed out"))?;
+        let body = read.map_err(|_| too_large())?;
+        charge.iter_mut().for_each(|charge| charge.resize(body.len()));
+        Ok((body.into(), charge))
+    }
+}
