@@ -2,6 +2,7 @@
 # Installs what the make targets need, unless it is already installed: setup.sh GROUP...
 #
 #   lint       system packages and cargo-deny for `make verify`
+#   advisories cargo-deny, from source if necessary
 #   runner     system packages for test.sh
 #   faults     system packages to start brokers and to inject disk, network and clock faults
 #   clients    system packages for the stock clients, Apache Kafka and the KDC
@@ -11,6 +12,8 @@
 #   minio      the S3 server of the tiered storage tests, from conda-forge into $KELDA_CACHE
 #   seaweedfs  a second S3 server, in the same way
 #   browser    Chromium and its driver, for the tests of the web console
+#   clickhouse, debezium, quix
+#              system packages for apps/run.sh with that application
 #   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -79,7 +82,10 @@ download_jars() {
   kafka/tiered.sh fetch
   kafka/tiered.sh plugin
   for folder in java tools; do compat/compat.sh --installed "$folder"; done
-  for folder in apps/*/; do ./java.sh "$(basename "$folder")" --version; done
+  # `make test` does not run the applications that have a check.py.
+  for folder in apps/*/; do
+    [ -e "$folder/check.py" ] || ./java.sh "$(basename "$folder")" --version
+  done
 }
 
 download() {
@@ -134,6 +140,7 @@ downloads=false
 for group in "$@"; do
   case $group in
     lint) need shellcheck shellcheck; install_cargo_deny ;;
+    advisories) CI=true install_cargo_deny ;;
     runner) need jq jq ;;
     faults)
       need setpriv util-linux
@@ -177,6 +184,16 @@ for group in "$@"; do
     minio) install_s3_server minio minio minio-server=2025.01.20 ;;
     seaweedfs) install_s3_server seaweedfs weed seaweedfs=4.18 ;;
     browser) install_browser ;;
+    clickhouse | debezium | quix)
+      need kcat kcat
+      need ip iproute2
+      python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+      if [ "$group" = debezium ]; then
+        need javac default-jdk-headless
+        need mvn maven
+        compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
+      fi
+      ;;
     downloads) downloads=true ;;
     *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;
   esac
