@@ -78,7 +78,8 @@ fn commands_and_flags() -> Result<()> {
 #[test]
 fn make_targets() -> Result<()> {
     let makefile = fs::read_to_string(repository().join("Makefile"))?;
-    let lines: Vec<_> = makefile.lines().collect();
+    let campaigns = fs::read_to_string(repository().join("integration/campaigns.mk"))?;
+    let lines: Vec<_> = makefile.lines().chain(campaigns.lines()).collect();
     let rules = lines.windows(2).filter(|it| !it[0].starts_with('\t') && it[1].starts_with('\t'));
     let targets =
         rules.filter_map(|it| it[0].split_once(':')).flat_map(|(names, _)| names.split(' '));
