@@ -20,6 +20,9 @@ javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$w
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
   -d "$work" tests/security/tls/Chains.java
 
+"$ruff/bin/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
+(cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
+
 # go vet takes whole packages, so only its findings in this file count.
 cd compat/go
 gofmt -d security.go | diff /dev/null -

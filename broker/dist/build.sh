@@ -22,8 +22,19 @@ trap 'rm -rf "$work"' EXIT
 # The files below the installation prefix: /usr/local for the tarball, /usr for the .deb.
 prefix=$work/$name
 
+# Stages a file of the manual, and every file that it links to: stage_document PATH
+stage_document() {
+  local staged=$prefix/share/doc/kelda/$1 link
+  [[ -f $1 && ! -e $staged ]] || return 0
+  install -Dm644 "$1" "$staged"
+  [[ $1 = *.md ]] || return 0
+  while read -r link; do
+    stage_document "$(realpath -ms --relative-to=. "$(dirname "$1")/${link:2:-1}")"
+  done < <(grep -oE '\]\([^)#:]+[)#]' "$1")
+}
+
 stage() {
-  local kelda=$prefix/bin/kelda share=$prefix/share tool
+  local kelda=$prefix/bin/kelda share=$prefix/share tool file
   mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
   strip -o "$kelda" "$binary"
   chmod 755 "$kelda"
@@ -39,9 +50,7 @@ stage() {
   gzip -9n "$share"/man/man1/*
 
   install -Dm644 -t "$prefix/lib/systemd/system" docs/ops/kelda.service
-  install -Dm644 -t "$share/doc/kelda" README.md CHANGELOG.md SECURITY.md LICENSE
-  find docs -maxdepth 1 -type f -exec install -Dm644 -t "$share/doc/kelda/docs" {} +
-  install -Dm644 -t "$share/doc/kelda/docs/ops" docs/ops/*.{properties,yml,json}
+  for file in README.md docs/*.md docs/ops/*; do stage_document "$file"; done
 }
 
 build_tarball() {
@@ -61,7 +70,7 @@ build_deb() {
   mv "$prefix" "$root/usr"
   mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
   sed -i 's|/usr/local/bin/|/usr/bin/|' "$root/usr/lib/systemd/system/kelda.service"
-  rm "$root/usr/share/doc/kelda/LICENSE"
+  ln -sf ../../common-licenses/Apache-2.0 "$root/usr/share/doc/kelda/LICENSE"
   install -m644 broker/dist/debian/copyright "$root/usr/share/doc/kelda"
 
   install -Dm755 -t "$root/DEBIAN" broker/dist/debian/{postinst,prerm,postrm}

@@ -22,6 +22,7 @@ has_files() {
   grep -q '^complete -c kelda' "$1/share/fish/vendor_completions.d/kelda.fish"
   zgrep -qF 'kelda\-serve(1)' "$1/share/man/man1/kelda.1.gz"
   zgrep -q partitions "$1/share/man/man1/kelda-topic-create.1.gz"
+  find "$1/share/doc/kelda" -name '*.md' -print0 | xargs -0 python3 "$here/links.py"
 }
 
 # serves PREFIX ARGUMENTS...
