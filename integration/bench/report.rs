@@ -68,11 +68,14 @@ fn page(options: &Options, rounds: usize, limits: &Limits, results: &Results) ->
         (metric.load, metric.what, cells)
     });
     text += &table(&kinds, rows);
-    text += "\n## What the disk allows\n\nEach cell has Kelda's value, and that of the \
-             [bare disk](method.md#the-disk) with the same bytes in flight.\n\n";
-    text += &device_table(results);
-    text += "\n## Scaling\n\nEach cell is a ratio between two of Kelda's own values.\n\n";
-    text += &scaling_table(results);
+    let device = "What the disk allows\n\nEach cell has Kelda's value, and that of the \
+                  [bare disk](method.md#the-disk) with the same bytes in flight.";
+    let scaling = "Scaling\n\nEach cell is a ratio between two of Kelda's own values.";
+    for (heading, body) in [(device, device_table(results)), (scaling, scaling_table(results))] {
+        if !body.is_empty() {
+            let _ = write!(text, "\n## {heading}\n\n{body}");
+        }
+    }
     text + "\n![Ratios to Apache Kafka](ratios.svg)\n\n[results.json](results.json) has every round.\n"
 }
 
@@ -146,14 +149,20 @@ fn scaling_table(results: &Results) -> String {
 /// A workload, a measure and a cell for each broker.
 type Row = (&'static str, &'static str, Vec<Option<String>>);
 
-/// Omits the rows without a value.
+/// Omits the rows and columns without a value. The text is empty if there is no value at all.
 fn table(kinds: &[Kind], rows: impl Iterator<Item = Row>) -> String {
-    let titles: Vec<_> = kinds.iter().map(|kind| kind.title()).collect();
-    let (titles, rule) = (titles.join(" | "), " ---: |".repeat(kinds.len()));
+    let rows: Vec<_> = rows.filter(|(.., cells)| cells.iter().any(Option::is_some)).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    let has_value = |column: &usize| rows.iter().any(|(.., cells)| cells[*column].is_some());
+    let columns: Vec<_> = (0..kinds.len()).filter(has_value).collect();
+    let titles: Vec<_> = columns.iter().map(|at| kinds[*at].title()).collect();
+    let (titles, rule) = (titles.join(" | "), " ---: |".repeat(columns.len()));
     let mut text = format!("| Workload | Measure | {titles} |\n| --- | --- |{rule}\n");
     let mut previous = "";
-    for (load, what, cells) in rows.filter(|(.., cells)| cells.iter().any(Option::is_some)) {
-        let cells: Vec<_> = cells.iter().map(|cell| cell.as_deref().unwrap_or("-")).collect();
+    for (load, what, cells) in rows {
+        let cells: Vec<_> = columns.iter().map(|at| cells[*at].as_deref().unwrap_or("-")).collect();
         let load = if std::mem::replace(&mut previous, load) == load { "" } else { load };
         let _ = writeln!(text, "| {load} | {what} | {} |", cells.join(" | "));
     }
@@ -200,6 +209,15 @@ mod tests {
         let later = ratio(&results, Kind::PageCache, metric("start.ms")).expect("both are there");
         assert!(later > 1.0, "less is better: {later}");
         assert_eq!(ratio(&Results::new(), Kind::Fsync, metric("start.ms")), None);
+    }
+
+    #[test]
+    fn a_table_omits_what_was_not_measured() {
+        let render =
+            |cells| table(&[Kind::Fsync, Kind::Plain], std::iter::once(("load", "rate", cells)));
+        assert_eq!(render(vec![None, None]), "");
+        let text = render(vec![None, Some("7".to_owned())]);
+        assert!(text.ends_with("| --- | --- | ---: |\n| load | rate | 7 |\n"), "{text}");
     }
 
     #[test]

@@ -77,7 +77,7 @@ fn rows(results: &Results, load: &loads::Load) -> Result<String> {
 
 /// Writes both files, and prints the rows of `latest`.
 pub(super) fn write(options: &Options, results: &Results, latest: &str) -> Result<()> {
-    let mut table = "| Load | Measure | Kelda | to 26cfba5 | to Kafka | to the bare program | plain engine to io_uring |\n".to_owned();
+    let mut table = "| Load | Measure | Kelda | to 0.2.0 | to Kafka | to the bare program | plain engine to io_uring |\n".to_owned();
     table += "| --- | --- | ---: | ---: | ---: | ---: | ---: |\n";
     for load in loads::ALL {
         let rows = rows(results, load)?;

@@ -34,7 +34,7 @@ const UPLOAD: &[Baseline] =
     &[UNTIERED[0], ("that plus a bare upload", OFF, Some("produce-500.least"))];
 const TAIL: &[Baseline] = &[UNTIERED[0], ("leader's local log", DIRECTORY, Some("replica.local"))];
 const NONE: &[Baseline] = &[("no segments", EMPTY, None)];
-const RELEASE: &[Baseline] = &[("release 26cfba5", BEFORE, None)];
+const RELEASE: &[Baseline] = &[("release 0.2.0", BEFORE, None)];
 
 /// The title, the row of the results, and Kelda's entrant.
 const ROWS: &[(&str, &str, &str, &[Baseline])] = &[
