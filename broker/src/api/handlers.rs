@@ -3,12 +3,15 @@
 use std::pin::Pin;
 
 use ::controller::decide::{quotas, reassignments};
+use bytes::Bytes;
 use kafka_protocol::messages as m;
-use protocol_compat::api_table::{APIS, Api, ListenerKind};
+use protocol_compat::access::{Access, Operation};
+use protocol_compat::api_table::{APIS, Api, ApiSpec, ListenerKind};
 use protocol_compat::codec;
 
 use super::controller::{self, ControllerCall, Reply, decide};
 use super::gate::{Body, Call};
+use super::relay::RelayCall;
 use super::route::BrokerCall;
 use super::{acls, delegation_tokens, scram_credentials};
 use super::{
@@ -26,6 +29,8 @@ pub(super) type Handled = Result<(), CloseReason>;
 pub(super) type Handling<'a> = Pin<Box<dyn Future<Output = Handled> + 'a>>;
 type Async = for<'a> fn(&'a BrokerCall<'a>, Body) -> Handling<'a>;
 type OnController = for<'a> fn(&'a ControllerCall<'a>, Body) -> Reply<'a>;
+type Relayed<'a> = Pin<Box<dyn Future<Output = Result<Bytes, CloseReason>> + 'a>>;
+type OnConsole = for<'a> fn(&'a RelayCall<'a>, Body) -> Relayed<'a>;
 
 pub(super) enum OnBroker {
     /// Returns at once, so that the connection reads on. The handler times its own response.
@@ -37,6 +42,8 @@ pub(super) enum OnBroker {
 pub(super) struct Handler {
     pub(super) broker: Option<OnBroker>,
     pub(super) controller: Option<OnController>,
+    /// Set for the read-only APIs that the web console may call.
+    pub(super) console: Option<OnConsole>,
 }
 
 impl Handler {
@@ -44,23 +51,37 @@ impl Handler {
     const fn and(self, handler: OnController) -> Self {
         Self { controller: Some(handler), ..self }
     }
+
+    const fn and_console(self, handler: OnConsole) -> Self {
+        Self { console: Some(handler), ..self }
+    }
 }
 
 /// A handler for an API that only controller listeners serve.
 const fn only(handler: OnController) -> Handler {
-    Handler { broker: None, controller: Some(handler) }
+    Handler { broker: None, controller: Some(handler), console: None }
 }
 
 /// A broker handler that opens its [`Body`] and sends its response itself.
 const fn raw(handler: Async) -> Handler {
-    Handler { broker: Some(OnBroker::Async(handler)), controller: None }
+    Handler { broker: Some(OnBroker::Async(handler)), controller: None, console: None }
 }
 
-/// A broker handler that maps the call and the authorized request to a response.
-macro_rules! on {
+/// A function that maps the call and the authorized request to a response.
+macro_rules! serve {
     (|$call:ident, $request:ident| $response:expr) => {
-        raw(|$call, body| Box::pin($call.serve(body, move |$request| async move { Ok($response) })))
+        |$call, body| Box::pin($call.serve(body, move |$request| async move { Ok($response) }))
     };
+}
+
+/// A handler for broker listeners.
+macro_rules! on {
+    ($($handler:tt)*) => { raw(serve!($($handler)*)) };
+}
+
+/// A read-only handler for broker listeners and the web console.
+macro_rules! query {
+    ($($handler:tt)*) => { on!($($handler)*).and_console(serve!($($handler)*)) };
 }
 
 pub(super) const fn handler(api: Api) -> Handler {
@@ -70,6 +91,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 produce::handle(c.core, c.connection, &c.header, body.unscreened(c.spec)?, c.limits)
             })),
             controller: None,
+            console: None,
         },
         Api::Fetch => raw(|c, body| match body.unscreened(c.spec) {
             Ok(body) => Box::pin(fetch::handle(c.core, c.connection, &c.header, body, c.limits)),
@@ -81,7 +103,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                     let handle = async |r| Ok(list_offsets::handle(c.core, &c.context(), r).await);
                     return c.serve(body, handle).await;
                 }
-                let decode = |body: bytes::Bytes| {
+                let decode = |body: Bytes| {
                     let counts = codec::offsets_wanted(&body);
                     Ok(OffsetsBeforeRequest { request: c.decode(body)?, counts })
                 };
@@ -90,20 +112,25 @@ pub(super) const fn handler(api: Api) -> Handler {
                 };
                 c.respond(body.serve(c, decode, handle).await?)
             })
-        }),
+        })
+        .and_console(serve!(|c, r| list_offsets::handle(c.core, &c.context(), r).await)),
         Api::Metadata => {
-            on!(|c, r| metadata::respond_to(c.core, &c.context(), c.limits, Some(c.origin()), r)
+            query!(|c, r| metadata::respond_to(c.core, &c.context(), c.limits, Some(c.origin()), r)
                 .await)
         }
         Api::OffsetCommit => on!(|c, r| offsets::commit(c.core, &c.context(), r).await),
-        Api::OffsetFetch => on!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
-        Api::FindCoordinator => on!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await),
+        Api::OffsetFetch => query!(|c, r| offsets::fetch(c.core, &c.context(), r).await),
+        Api::FindCoordinator => {
+            query!(|c, r| find_coordinator::handle(c.core, &c.context(), r).await)
+        }
         Api::JoinGroup => on!(|c, r| groups::join_group(c.core, &c.context(), r).await),
         Api::Heartbeat => on!(|c, r| groups::heartbeat(c.core, &c.context(), r).await),
         Api::LeaveGroup => on!(|c, r| groups::leave_group(c.core, &c.context(), r).await),
         Api::SyncGroup => on!(|c, r| groups::sync_group(c.core, &c.context(), r).await),
-        Api::DescribeGroups => on!(|c, r| groups::describe_groups(c.core, &c.context(), r).await),
-        Api::ListGroups => on!(|c, r| groups::list_groups(c.core, &c.context(), r).await),
+        Api::DescribeGroups => {
+            query!(|c, r| groups::describe_groups(c.core, &c.context(), r).await)
+        }
+        Api::ListGroups => query!(|c, r| groups::list_groups(c.core, &c.context(), r).await),
         Api::ApiVersions => raw(|c, body| {
             Box::pin(async move {
                 let body = body.unscreened(c.spec)?;
@@ -133,14 +160,14 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::TxnOffsetCommit => {
             on!(|c, r| offsets::commit_in_transaction(c.core, &c.context(), r).await)
         }
-        Api::DescribeAcls => on!(|c, r| acls::describe(c.core.config(), &c.core.image(), &r)?)
+        Api::DescribeAcls => query!(|c, r| acls::describe(c.core.config(), &c.core.image(), &r)?)
             .and(|c, body| Box::pin(acls::describe_on_controller(c, body))),
         Api::CreateAcls => on!(|c, r| acls::alter::<m::CreateAclsRequest>(c, r).await?)
             .and(acls::alter_on_controller::<m::CreateAclsRequest>),
         Api::DeleteAcls => on!(|c, r| acls::alter::<m::DeleteAclsRequest>(c, r).await?)
             .and(acls::alter_on_controller::<m::DeleteAclsRequest>),
         Api::DescribeConfigs => {
-            on!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
+            query!(|c, r| configs::describe(c.core.config(), &c.core.image(), c.version(), &r))
                 .and(|c, body| Box::pin(controller::describe_configs(c, body)))
         }
         Api::AlterConfigs => on!(|c, r| configs::alter(c.core, &c.context(), r).await)
@@ -171,7 +198,7 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .and(decide::<m::AlterPartitionReassignmentsRequest>)
         }
         Api::ListPartitionReassignments => {
-            on!(|c, r| reassignments::list(c.core.image().topics(), &r))
+            query!(|c, r| reassignments::list(c.core.image().topics(), &r))
                 .and(|c, body| Box::pin(controller::list_reassignments(c, body)))
         }
         Api::OffsetDelete => on!(|c, r| offset_delete::handle(c.core, &c.context(), r).await),
@@ -185,7 +212,7 @@ pub(super) const fn handler(api: Api) -> Handler {
         Api::AlterUserScramCredentials => on!(|c, r| scram_credentials::alter(c.core, r).await)
             .and(decide::<m::AlterUserScramCredentialsRequest>),
         Api::DescribeQuorum => {
-            on!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
+            query!(|c, r| controlled::describe_quorum(c.core, c.version(), r).await)
                 .and(decide::<m::DescribeQuorumRequest>)
         }
         Api::AlterPartition => only(decide::<m::AlterPartitionRequest>),
@@ -194,15 +221,15 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .and(decide::<m::UpdateFeaturesRequest>)
         }
         Api::Envelope => only(|c, body| Box::pin(controller::envelope(c, body))),
-        Api::DescribeCluster => on!(|c, r| report::describe(c.core, &c.context(), r).await)
+        Api::DescribeCluster => query!(|c, r| report::describe(c.core, &c.context(), r).await)
             .and(|c, body| Box::pin(controller::describe_cluster(c, body))),
         Api::DescribeProducers => on!(|c, r| describe_producers::handle(c.core, r).await),
         Api::BrokerRegistration => only(decide::<m::BrokerRegistrationRequest>),
         Api::BrokerHeartbeat => only(decide::<m::BrokerHeartbeatRequest>),
         Api::UnregisterBroker => on!(|c, r| controlled::unregister_broker(c.core, r).await)
             .and(decide::<m::UnregisterBrokerRequest>),
-        Api::DescribeTransactions => on!(|c, r| describe_transactions::handle(c.core, r).await),
-        Api::ListTransactions => on!(|c, r| describe_transactions::list(c.core, r).await),
+        Api::DescribeTransactions => query!(|c, r| describe_transactions::handle(c.core, r).await),
+        Api::ListTransactions => query!(|c, r| describe_transactions::list(c.core, r).await),
         Api::AllocateProducerIds => only(decide::<m::AllocateProducerIdsRequest>),
         Api::ConsumerGroupHeartbeat => {
             on!(|c, r| {
@@ -211,7 +238,7 @@ pub(super) const fn handler(api: Api) -> Handler {
             })
         }
         Api::ConsumerGroupDescribe => {
-            on!(|c, r| consumer_groups::describe(c.core, &c.context(), r).await)
+            query!(|c, r| consumer_groups::describe(c.core, &c.context(), r).await)
         }
         Api::ControllerRegistration => only(decide::<m::ControllerRegistrationRequest>),
         Api::GetTelemetrySubscriptions => {
@@ -231,7 +258,7 @@ pub(super) const fn handler(api: Api) -> Handler {
             on!(|c, r| share_groups::heartbeat(c.core, &c.context(), r).await)
         }
         Api::ShareGroupDescribe => {
-            on!(|c, r| share_groups::describe(c.core, &c.context(), r).await)
+            query!(|c, r| share_groups::describe(c.core, &c.context(), r).await)
         }
         Api::ShareFetch => raw(|c, body| {
             Box::pin(async move {
@@ -271,10 +298,10 @@ pub(super) const fn handler(api: Api) -> Handler {
                 .await)
         }
         Api::StreamsGroupDescribe => {
-            on!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)
+            query!(|c, r| streams_groups::describe(c.core, &c.context(), r).await)
         }
         Api::DescribeShareGroupOffsets => {
-            on!(|c, r| share_groups::describe_offsets(c.core, &c.context(), r).await)
+            query!(|c, r| share_groups::describe_offsets(c.core, &c.context(), r).await)
         }
         Api::AlterShareGroupOffsets => {
             on!(|c, r| share_groups::alter_offsets(c.core, &c.context(), r).await)
@@ -295,13 +322,26 @@ pub(super) const fn handler(api: Api) -> Handler {
     }
 }
 
-// The build fails unless each API has a handler on exactly the listeners that advertise it.
+/// Whether the API's row asks for no permission other than to describe.
+const fn only_describes(spec: &ApiSpec) -> bool {
+    let Access::Needs(mut needs) = spec.access else {
+        return matches!(spec.api, Api::DescribeCluster);
+    };
+    while let [(Operation::Describe | Operation::DescribeConfigs, _), rest @ ..] = needs {
+        needs = rest;
+    }
+    needs.is_empty()
+}
+
+// The build fails unless each API has a handler on exactly the listeners that advertise it, and
+// the console has handlers only for APIs that describe.
 const _: () = {
     let mut at = 0;
     while at < APIS.len() {
         let (route, handler) = (APIS[at].route, handler(APIS[at].api));
         assert!(handler.broker.is_some() == route.includes(ListenerKind::Broker));
         assert!(handler.controller.is_some() == route.includes(ListenerKind::Controller));
+        assert!(handler.console.is_none() || only_describes(&APIS[at]));
         at += 1;
     }
 };

@@ -34,19 +34,10 @@ pub async fn handle(
     context: &Context,
     request: MetadataRequest,
 ) -> MetadataResponse {
-    respond(core, context, None, request).await
+    respond_to(core, context, None, None, request).await
 }
 
-pub(super) async fn respond(
-    core: &Rc<Core>,
-    context: &Context,
-    limits: Option<&ClientLimits>,
-    request: MetadataRequest,
-) -> MetadataResponse {
-    respond_to(core, context, limits, None, request).await
-}
-
-/// As [`respond`]. The audit log names `origin` as the creator of missing topics.
+/// As [`handle`]. The audit log names `origin` as the creator of missing topics.
 pub(super) async fn respond_to(
     core: &Rc<Core>,
     context: &Context,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::controller::acl::{AclOperation, ResourceType};
-use ::controller::decide::reassignments;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::fetch_response::{
     AbortedTransaction, FetchableTopicResponse, PartitionData,
@@ -34,12 +33,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::gate::{Body, Call};
+use super::handlers::handler;
 use super::route::{admit, origin, read_header};
-use super::{
-    acls, api_versions, configs, consumer_groups, controlled, describe_log_dirs,
-    describe_transactions, find_coordinator, groups, list_offsets, metadata, offsets, report,
-    share_groups, streams_groups,
-};
+use super::{api_versions, describe_log_dirs};
 use crate::authorization::{Caller, Origin, Rule};
 use crate::core::Core;
 use crate::core::shared::Shared;
@@ -55,6 +51,7 @@ use crate::net::link::{self, FRAME_BYTES_MAX};
 use crate::net::outbound::Outbound;
 use crate::net::principal::Principal;
 use crate::net::transport;
+use crate::quota::ClientLimits;
 use crate::security::ADMIN;
 
 /// The address that stands for this broker.
@@ -151,14 +148,18 @@ impl Relay {
             let (listener, protocol) = (ListenerKind::Broker, SecurityProtocol::Plaintext);
             let request = admit(listener, &self.sender, &self.principal, protocol, header)?;
             let header = frame.slice(..frame.len() - body.len());
-            let call = RelayCall { relay: self, request, header };
+            let call = RelayCall { core: &self.core, limits: None, relay: self, request, header };
             let response = timeout(REQUEST_TIMEOUT, Box::pin(call.dispatch(body))).await;
             socket.write_all(&response.map_err(io::Error::from)??).await?;
         }
     }
 }
 
-struct RelayCall<'a> {
+/// A request of the console.
+pub(super) struct RelayCall<'a> {
+    pub(super) core: &'a Rc<Core>,
+    /// Always `None`: client quotas do not apply to the console.
+    pub(super) limits: Option<&'a ClientLimits>,
     relay: &'a Relay,
     request: RequestContext<'a>,
     /// The request header as it arrived.
@@ -171,20 +172,22 @@ impl Call for RelayCall<'_> {
     }
 
     fn caller(&self) -> Option<Caller<'_>> {
-        Caller::on_core(&self.relay.core, self.origin())
+        Caller::on_core(self.core, self.origin())
     }
 }
 
 impl RelayCall<'_> {
-    /// Returns the frame of the response.
+    pub(super) fn version(&self) -> i16 {
+        self.request.version()
+    }
+
+    pub(super) fn context(&self) -> Context {
+        Context { peer: self.relay.inside.clone(), ..self.request.context() }
+    }
+
+    /// Returns the frame of the response. The arms are where the console differs from a listener.
     async fn dispatch(&self, body: Bytes) -> Result<Bytes, CloseReason> {
-        let (core, version) = (&self.relay.core, self.request.version());
-        let context = &Context { peer: self.relay.inside.clone(), ..self.request.context() };
-        macro_rules! serve {
-            (|$request:ident: $type:ty| $response:expr) => {
-                Box::pin(self.serve(body, |$request: $type| async move { Ok($response) })).await
-            };
-        }
+        let version = self.version();
         match self.request.spec.api {
             Api::ApiVersions => self.api_versions(&body).await,
             Api::Fetch if version <= FETCH_MAX => Box::pin(self.fetch(body)).await,
@@ -192,39 +195,21 @@ impl RelayCall<'_> {
                 Box::pin(self.describe_log_dirs(body)).await
             }
             // Older versions cannot forbid the creation of topics.
-            Api::Metadata if version >= 4 => {
+            Api::Metadata if version < 4 => Err(self.not_allowed()),
+            Api::Metadata => {
                 let request: m::MetadataRequest = self.request.decode(body)?;
                 let request = request.with_allow_auto_topic_creation(false);
                 let body = codec::encode_request(version, &request);
-                let handle = |r| async move { Ok(metadata::respond(core, context, None, r).await) };
-                Box::pin(self.serve(body.map_err(|it| self.request.invalid(&it))?, handle)).await
+                self.run_handler(body.map_err(|it| self.request.invalid(&it))?).await
             }
-            Api::ListOffsets => {
-                serve!(|r: m::ListOffsetsRequest| list_offsets::handle(core, context, r).await)
-            }
-            Api::DescribeCluster => {
-                serve!(|r: m::DescribeClusterRequest| report::describe(core, context, r).await)
-            }
-            Api::DescribeQuorum => serve!(|r: m::DescribeQuorumRequest| {
-                controlled::describe_quorum(core, version, r).await
-            }),
-            Api::DescribeConfigs => serve!(|r: m::DescribeConfigsRequest| {
-                configs::describe(core.config(), &core.image(), version, &r)
-            }),
-            Api::DescribeAcls => serve!(|r: m::DescribeAclsRequest| {
-                acls::describe(core.config(), &core.image(), &r)?
-            }),
-            Api::ListPartitionReassignments => serve!(|r: m::ListPartitionReassignmentsRequest| {
-                reassignments::list(core.image().topics(), &r)
-            }),
-            Api::FindCoordinator => serve!(|r: m::FindCoordinatorRequest| {
-                // The handler would create the topic.
-                if core.image().topics().by_name(OFFSETS_TOPIC).is_none() {
+            // The handler would create the topic.
+            Api::FindCoordinator if self.core.image().topics().by_name(OFFSETS_TOPIC).is_none() => {
+                let handle = |_: m::FindCoordinatorRequest| async {
                     let code = ErrorCode::GroupIdNotFound.code();
-                    return Ok(m::FindCoordinatorResponse::default().with_error_code(code));
-                }
-                find_coordinator::handle(core, context, r).await
-            }),
+                    Ok(m::FindCoordinatorResponse::default().with_error_code(code))
+                };
+                Box::pin(self.serve(Body::new(body), handle)).await
+            }
             // The other broker would silently leave out what this node may not describe.
             Api::ListGroups if Box::pin(self.is_node_denied()).await? => {
                 self.request.encode(&m::ListGroupsResponse::default().with_error_code(NODE_DENIED))
@@ -233,48 +218,24 @@ impl RelayCall<'_> {
                 let response = m::ListTransactionsResponse::default();
                 self.request.encode(&response.with_error_code(NODE_DENIED))
             }
-            Api::ListGroups => {
-                serve!(|r: m::ListGroupsRequest| groups::list_groups(core, context, r).await)
-            }
-            Api::DescribeGroups => serve!(|r: m::DescribeGroupsRequest| {
-                groups::describe_groups(core, context, r).await
-            }),
-            Api::ConsumerGroupDescribe => serve!(|r: m::ConsumerGroupDescribeRequest| {
-                consumer_groups::describe(core, context, r).await
-            }),
-            Api::ShareGroupDescribe => serve!(|r: m::ShareGroupDescribeRequest| {
-                share_groups::describe(core, context, r).await
-            }),
-            Api::StreamsGroupDescribe => {
-                serve!(|r: codec::streams::StreamsGroupDescribeRequest| {
-                    streams_groups::describe(core, context, r).await
-                })
-            }
-            Api::OffsetFetch => serve!(|r: codec::offsets::OffsetFetchRequest| {
-                offsets::fetch(core, context, r).await
-            }),
-            Api::DescribeShareGroupOffsets => {
-                serve!(|r: codec::share_offsets::DescribeShareGroupOffsetsRequest| {
-                    share_groups::describe_offsets(core, context, r).await
-                })
-            }
-            Api::ListTransactions => {
-                serve!(|r: m::ListTransactionsRequest| describe_transactions::list(core, r).await)
-            }
-            Api::DescribeTransactions => serve!(|r: m::DescribeTransactionsRequest| {
-                describe_transactions::handle(core, r).await
-            }),
-            _ => Err(CloseReason::BadRequest(format!(
-                "the console may not send {} v{version}",
-                self.request.spec.wire.name
-            ))),
+            _ => self.run_handler(body).await,
         }
     }
 
+    async fn run_handler(&self, body: Bytes) -> Result<Bytes, CloseReason> {
+        let handle = handler(self.request.spec.api).console.ok_or_else(|| self.not_allowed())?;
+        handle(self, Body::new(body)).await
+    }
+
+    fn not_allowed(&self) -> CloseReason {
+        let (name, version) = (self.request.spec.wire.name, self.version());
+        CloseReason::BadRequest(format!("the console may not send {name} v{version}"))
+    }
+
     /// Authorizes the request, and runs `handle` or forwards what the rule allows.
-    async fn serve<Q, F>(
+    pub(super) async fn serve<Q, F>(
         &self,
-        body: Bytes,
+        body: Body,
         handle: impl FnOnce(Q) -> F,
     ) -> Result<Bytes, CloseReason>
     where
@@ -288,7 +249,7 @@ impl RelayCall<'_> {
             }
         };
         let decode = |body| self.request.decode(body);
-        self.request.encode(&Body::new(body).serve(self, decode, handle).await?)
+        self.request.encode(&body.serve(self, decode, handle).await?)
     }
 
     async fn forward<R: Decodable>(&self, request: &impl Encodable) -> Result<R, CloseReason> {
@@ -302,7 +263,7 @@ impl RelayCall<'_> {
 
     /// Whether the other broker denies this node DESCRIBE on the cluster.
     async fn is_node_denied(&self) -> Result<bool, CloseReason> {
-        if self.relay.remote.is_none() || self.relay.core.shared.authorizer.is_none() {
+        if self.relay.remote.is_none() || self.core.shared.authorizer.is_none() {
             return Ok(false);
         }
         let request =
@@ -365,7 +326,7 @@ impl RelayCall<'_> {
     async fn describe_log_dirs(&self, body: Bytes) -> Result<Bytes, CloseReason> {
         let handle = |request: m::DescribeLogDirsRequest| async move {
             if self.relay.remote.is_none() {
-                return Ok(describe_log_dirs::handle(&self.relay.core, request).await);
+                return Ok(describe_log_dirs::handle(self.core, request).await);
             }
             let response = self.forward(&request).await?;
             Ok(codec::DescribeLogDirsResponse { response, cordoned: Vec::new() })
@@ -398,7 +359,7 @@ impl RelayCall<'_> {
                 .for_each(|it| it.error_code = NODE_DENIED);
         } else {
             for topic in std::mem::take(&mut request.topics) {
-                let read = read(&self.relay.core, &request, &topic).await?;
+                let read = read(self.core, &request, &topic).await?;
                 let records = read.partitions.iter().filter_map(|it| it.records.as_ref());
                 let size = i32::try_from(records.map(Bytes::len).sum::<usize>());
                 request.max_bytes = request.max_bytes.saturating_sub(size.unwrap_or(i32::MAX));
