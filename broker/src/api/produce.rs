@@ -25,7 +25,7 @@ use crate::authorization::DataAccess;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::net::connection::{CloseReason, Connection};
-use crate::net::link;
+use crate::net::{addresses, link};
 use crate::partition::{Place, Topic};
 #[doc(hidden)]
 pub use crate::produce::append_own;
@@ -122,7 +122,8 @@ pub fn handle(
         }),
     });
     let transactional_id = request.transactional_id.as_deref().map(Arc::from);
-    let is_brought = header.client_id.as_deref() == Some(link::CLIENT_ID);
+    let is_brought = header.client_id.as_deref() == Some(link::CLIENT_ID)
+        && addresses::is_inter_broker(core.config(), &connection.peer.listener);
     core.in_flight.add(held_bytes);
     if acks != Some(Acks::None) {
         connection.reserve_produce(Rc::clone(&pending));
