@@ -15,6 +15,7 @@ use integration::wire::requests::text;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{DescribeConfigsRequest, JoinGroupRequest};
+use protocol_compat::api_table::APIS;
 
 /// The names under which the binary can be called.
 const PROGRAMS: &str = "kelda cub kafka-broker-api-versions kafka-cluster kafka-configs \
@@ -95,6 +96,14 @@ fn properties(schema: &serde_json::Value, prefix: &str) -> Vec<String> {
             nested.into_iter().chain([format!("{prefix}{name}")])
         })
         .collect()
+}
+
+#[test]
+fn api_versions() -> Result<()> {
+    let versions = APIS.iter().flat_map(|api| {
+        (api.wire.min..=api.wire.max).map(|version| format!("{} v{version}", api.wire.name))
+    });
+    includes_released("api-versions", versions)
 }
 
 #[test]
