@@ -17,6 +17,8 @@ pub(super) const EDITIONS: &str =
 pub(super) const NAME_BYTES_MAX: usize = 512;
 /// In a schema and its imports together.
 const DECLARATIONS_MAX: usize = 50_000;
+/// A type name is looked up once for each part.
+const PACKAGE_PARTS_MAX: usize = 32;
 const EXTENSION_RANGES_MAX: usize = 1000;
 
 fn require(holds: bool, place: &str, reason: impl std::fmt::Display) -> Result<(), Error> {
@@ -37,6 +39,11 @@ impl Structure {
             other => return Err(Error::new(format!("unknown syntax {other:?}"))),
         }
         let scope = file.package();
+        require(
+            scope.split('.').count() <= PACKAGE_PARTS_MAX,
+            scope,
+            format_args!("the package exceeds the limit of {PACKAGE_PARTS_MAX} parts"),
+        )?;
         if !scope.is_empty() {
             scope.split('.').try_fold(String::new(), |scope, part| self.declare(&scope, part))?;
         }

@@ -82,14 +82,15 @@ impl Types {
             return Ok(());
         };
         // The pool would keep the source locations, so only this second attempt has them.
-        let located = FileDescriptorProto { source_code_info, ..outline(file, &visible) };
-        Err(
-            match self.pool.add_file_descriptor_proto(located).err().and_then(|error| error.line())
-            {
-                Some(line) => Error::new(format!("line {}: {error}", line + 1)),
-                None => Error::new(error.to_string()),
-            },
-        )
+        let line = source_code_info.and_then(|info| {
+            let located =
+                FileDescriptorProto { source_code_info: Some(info), ..outline(file, &visible) };
+            self.pool.add_file_descriptor_proto(located).err()?.line()
+        });
+        Err(match line {
+            Some(line) => Error::new(format!("line {}: {error}", line + 1)),
+            None => Error::new(error.to_string()),
+        })
     }
 }
 

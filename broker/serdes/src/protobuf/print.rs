@@ -286,14 +286,7 @@ impl Printer<'_> {
         for item in self.ordered(&message.extension_range, |item| item.start()) {
             let options =
                 brackets(&self.options.print("ExtensionRangeOptions", name, options!(item))?);
-            let (start, end) = (item.start(), item.end().saturating_sub(1));
-            // protox accepts options only after a range with an end.
-            let needs_end = start == end && !options.is_empty();
-            let range = if needs_end {
-                format!("{start} to {end}")
-            } else {
-                range(start, end, FIELD_NUMBER_MAX)
-            };
+            let range = range(item.start(), item.end().saturating_sub(1), FIELD_NUMBER_MAX);
             self.line(&format!("extensions {range}{options};"))?;
         }
         Ok(())

@@ -146,6 +146,7 @@ fn a_spelled_out_map_entry_stays_only_where_it_shifts_an_index() {
 
 #[test]
 fn schemas_that_the_libraries_alone_reject_are_accepted() {
+    assert_round_trips(&parse("message A { extensions 4, 6 [verification = UNVERIFIED]; }"));
     assert_round_trips(&parse(&proto3(
         "/* /* */ message A { string username = 1; string user_name = 2;
            optional int32 id = 3; int32 _id = 4; reserved '_rev', 'r'; }",
@@ -247,6 +248,8 @@ fn schema_limits_hold_on_a_small_stack() {
             "tokens",
         ),
         (";".repeat(600_000), "tokens"),
+        (format!("option (a) = {{ {} }};", "b: 1e308 ".repeat(6000)), "tokens"),
+        (format!("package a{};", ".a".repeat(32)), "32 parts"),
     ] {
         assert_error(Schema::parse(&text, &[]), reason);
     }

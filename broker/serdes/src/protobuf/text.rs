@@ -77,6 +77,7 @@ struct Scan<'a> {
     out: String,
     tokens: usize,
     previous: &'a str,
+    before_previous: &'a str,
     /// The first token of the current statement.
     keyword: &'a str,
     /// The length of the current dotted name.
@@ -92,6 +93,13 @@ struct Scan<'a> {
 
 fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
+}
+
+/// Whether a word can be the part of a number that has its exponent, as in `1e9`, `1.e9` and `1e+9`.
+fn has_exponent(word: &str) -> bool {
+    word.trim_end_matches(['f', 'F'])
+        .trim_matches(|c: char| c.is_ascii_digit())
+        .eq_ignore_ascii_case("e")
 }
 
 impl<'a> Scan<'a> {
@@ -120,6 +128,15 @@ impl<'a> Scan<'a> {
                     word
                 });
                 word.len()
+            }
+            // protox accepts options only after a range with an end.
+            '[' if self.keyword == "extensions"
+                && !self.in_range_options
+                && matches!(self.before_previous, "extensions" | ",")
+                && self.previous.starts_with(is_word) =>
+            {
+                self.out.extend([" to ", self.previous, " ["]);
+                1
             }
             c if ".-+(){}[]<>,=:;/".contains(c) => {
                 self.out.push(c);
@@ -157,7 +174,12 @@ impl<'a> Scan<'a> {
         if self.tokens == 0 && token == "edition" {
             return Err(EDITIONS.into());
         }
-        self.tokens += 1;
+        // protox keeps three source locations for a range, and expands `1e308` in an option's value.
+        self.tokens += match token {
+            "," if matches!(self.keyword, "reserved" | "extensions") => 10,
+            _ if self.braces > 0 && has_exponent(token) => 100,
+            _ => 1,
+        };
         if self.keyword.is_empty() {
             (self.keyword, self.further_ranges, self.in_range_options) = (token, 0, false);
         }
@@ -183,7 +205,7 @@ impl<'a> Scan<'a> {
             self.copied_bytes =
                 self.copied_bytes.saturating_add(self.further_ranges.saturating_mul(token.len()));
         }
-        self.previous = token;
+        (self.before_previous, self.previous) = (self.previous, token);
         if self.tokens > TOKENS_MAX || self.copied_bytes > SCHEMA_BYTES_MAX {
             Err(format!("the file exceeds the limit of {TOKENS_MAX} tokens"))
         } else if self.name_bytes > NAME_BYTES_MAX + "repeated.".len() {
