@@ -1,5 +1,6 @@
 //! The drafts, where a document has subschemas, and validation against the meta-schemas.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use jsonschema::Validator;
@@ -8,6 +9,8 @@ use serde_json::{Map, Value, json};
 use super::text::excerpt;
 use crate::Error;
 use crate::json::Json;
+
+const REPRESENTATIVES_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Draft {
@@ -145,17 +148,35 @@ fn is_tolerated(keyword: &str, value: &Json) -> bool {
     }
 }
 
+/// Keeps a bounded number of items of each kind. The meta-schemas judge the items of a long array
+/// by their kind alone, and the validator would build an error for each.
+fn representatives(items: &[Json]) -> impl Iterator<Item = &Json> {
+    let mut seen = BTreeMap::new();
+    items.iter().filter(move |item| {
+        let count = seen.entry(item.kind()).or_insert(0);
+        *count += 1;
+        *count <= REPRESENTATIVES_MAX
+    })
+}
+
+fn sample(json: &Json) -> Value {
+    match json {
+        Json::Array(items) => representatives(items).map(Json::to_value).collect(),
+        _ => json.to_value(),
+    }
+}
+
 fn without_subschemas(keyword: &str, value: &Json) -> Value {
     let emptied = |json: &Json| match json {
         Json::Object(_) | Json::Bool(_) => Value::Object(Map::new()),
-        _ => json.to_value(),
+        _ => sample(json),
     };
     match value {
         Json::Object(members) if has_named_schemas(keyword) => {
             members.iter().map(|(name, json)| (name.clone(), emptied(json))).collect()
         }
-        Json::Array(items) if has_schemas(keyword) => items.iter().map(emptied).collect(),
+        Json::Array(items) if has_schemas(keyword) => representatives(items).map(emptied).collect(),
         _ if has_schemas(keyword) => emptied(value),
-        _ => value.to_value(),
+        _ => sample(value),
     }
 }

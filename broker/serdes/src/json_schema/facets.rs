@@ -110,6 +110,8 @@ pub(super) struct Facets {
     pub(super) items: Count,
     pub(super) unique: bool,
     pub(super) contains: Count,
+    /// In draft 2019-09, `unevaluatedItems` still applies to the items that match `contains`.
+    pub(super) contains_is_hidden: bool,
     pub(super) properties: Count,
     /// Sorted.
     pub(super) required: Vec<String>,
@@ -134,6 +136,7 @@ impl Facets {
                 Some(_) if draft >= Draft::V6 => Count { min: 1, max: u64::MAX },
                 _ => Count::default(),
             },
+            contains_is_hidden: draft == Draft::V2019 && schema.get("contains").is_some(),
             properties: Count::read(schema, "minProperties", "maxProperties", 0),
             required: schema.get("required").map(read_names).unwrap_or_default(),
         }

@@ -67,7 +67,8 @@ impl Schema {
     /// Does not validate: serializers need not, and an invalid record should still be readable.
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
         let text = std::str::from_utf8(payload);
-        text::compact(text.map_err(|error| Error::new(format!("invalid JSON: {error}")))?)
+        let text = text.map_err(|error| Error::new(format!("invalid JSON: {error}")))?;
+        Ok(text::escape_controls(&text::compact(text)?))
     }
 
     pub(crate) fn encode(&self, json: &str, _message: Option<&str>) -> Result<Vec<u8>, Error> {

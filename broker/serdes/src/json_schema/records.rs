@@ -17,6 +17,8 @@ use crate::json::Json;
 
 /// The record's depth times the schema's chain length, which bounds the validator's stack.
 const NESTING_MAX: usize = 512;
+/// Compiling a long chain of types takes more than linear time.
+const SUBSCHEMAS_MAX: usize = 20_000;
 const PATTERNS_MAX: usize = 1000;
 const PATTERN_BYTES_MAX: usize = 4096;
 /// Shared equally by the compiled patterns of a schema.
@@ -34,6 +36,11 @@ pub(super) struct RecordValidator {
 impl RecordValidator {
     pub(super) fn new(graph: &Graph) -> Result<Self, Error> {
         let depth_max = NESTING_MAX / graph.chain_length()?;
+        if graph.nodes.len() > SUBSCHEMAS_MAX {
+            return Err(Error::new(format!(
+                "cannot validate records: the limit is {SUBSCHEMAS_MAX} subschemas"
+            )));
+        }
         let mut patterns = BTreeSet::new();
         for schema in (0..graph.nodes.len()).map(|id| graph.at(id)) {
             patterns.extend(schema.facets().pattern.as_deref());
@@ -191,6 +198,16 @@ fn print(node: &Node) -> Value {
             }
             _ => link(edges[0].to),
         };
+    }
+    if facets.contains_is_hidden
+        && let Some(members) = out.as_object_mut()
+    {
+        // A double negation keeps the result, but marks no item as evaluated.
+        let keywords = ["contains", "minContains", "maxContains"].into_iter();
+        let contains: Value = keywords.filter_map(|name| members.remove_entry(name)).collect();
+        let mut all = out["allOf"].as_array().cloned().unwrap_or_default();
+        all.push(json!({"not": {"not": contains}}));
+        out["allOf"] = all.into();
     }
     out
 }

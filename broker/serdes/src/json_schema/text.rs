@@ -52,6 +52,19 @@ pub(super) fn compact(text: &str) -> Result<String, Error> {
     Ok(out)
 }
 
+/// Escapes DEL and the C1 controls in compact JSON, which allows them, for the sake of terminals.
+pub(super) fn escape_controls(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            out.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            out.push(character);
+        }
+    }
+    out
+}
+
 /// Indents valid JSON.
 pub(super) fn pretty(text: &str) -> String {
     let (mut out, mut level, mut previous) = (String::new(), 0, "");

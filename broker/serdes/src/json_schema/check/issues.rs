@@ -12,18 +12,19 @@ const ELLIPSIS: &str = "/...";
 #[derive(Clone, PartialEq)]
 struct Issue {
     rule: &'static str,
+    depth: usize,
     /// A JSON pointer into the value under examination; `*` stands for any item or property.
     path: String,
     explanation: Rc<str>,
 }
 
-/// Distinct issues, up to a limit. Empty if the check passed.
+/// Distinct issues up to a limit, the shallowest first. Empty if the check passed.
 #[derive(Clone, Default)]
 pub(super) struct Issues(Vec<Issue>);
 
 impl Issues {
     pub(super) fn one(rule: &'static str, explanation: impl Into<Rc<str>>) -> Self {
-        Self(vec![Issue { rule, path: String::new(), explanation: explanation.into() }])
+        Self(vec![Issue { rule, depth: 0, path: String::new(), explanation: explanation.into() }])
     }
 
     pub(super) fn add(&mut self, rule: &'static str, explanation: impl Into<Rc<str>>) {
@@ -32,8 +33,10 @@ impl Issues {
 
     pub(super) fn extend(&mut self, other: Self) {
         for issue in other.0 {
-            if !self.is_full() && !self.0.contains(&issue) {
-                self.0.push(issue);
+            let position = self.0.partition_point(|own| own.depth <= issue.depth);
+            if position < INCOMPATIBILITIES_MAX && !self.0.contains(&issue) {
+                self.0.truncate(INCOMPATIBILITIES_MAX - 1);
+                self.0.insert(position, issue);
             }
         }
     }
@@ -53,6 +56,7 @@ impl Issues {
     /// Turns the issues of a property or item into issues of its parent.
     pub(super) fn under(mut self, name: &str) -> Self {
         for issue in &mut self.0 {
+            issue.depth += 1;
             if issue.path.len() < PATH_BYTES_MAX {
                 let name = excerpt(name).replace('~', "~0").replace('/', "~1");
                 issue.path = format!("/{name}{}", issue.path);
@@ -76,8 +80,9 @@ impl Issues {
     }
 
     pub(super) fn messages(&self) -> Vec<String> {
-        let message =
-            |Issue { rule, path, explanation }: &Issue| format!("{rule} at #{path}: {explanation}");
+        let message = |Issue { rule, path, explanation, .. }: &Issue| {
+            format!("{rule} at #{path}: {explanation}")
+        };
         self.0.iter().map(message).collect()
     }
 }

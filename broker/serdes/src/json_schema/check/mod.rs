@@ -46,11 +46,12 @@ pub(super) fn incompatibilities(reader: &Graph, writer: &Graph) -> Vec<String> {
         steps: STEPS_MAX,
         depth: 0,
         assumed: IndexSet::new(),
+        deferred: Vec::new(),
         failed: HashMap::new(),
         compared: HashMap::new(),
         patterns: HashMap::new(),
     };
-    match checker.part(vec![writer.at(writer.root)], reader.at(reader.root)) {
+    match checker.run(writer.at(writer.root), reader.at(reader.root)) {
         Ok(issues) => issues.messages(),
         Err(Exhausted) => vec![
             "SCHEMA_TOO_COMPLEX at #: comparing the reader with the writer exceeded the work \
@@ -65,8 +66,10 @@ struct Checker<'a> {
     never: Subschema<'a>,
     steps: usize,
     depth: usize,
-    /// Goals that are proved or in progress. Each may rest on those before it.
+    /// Goals that are proved, deferred or in progress. Each may rest on those before it.
     assumed: IndexSet<Goal<'a>>,
+    /// Goals that were assumed because the stack was deep, and still need a proof.
+    deferred: Vec<Goal<'a>>,
     failed: HashMap<Goal<'a>, Issues>,
     compared: HashMap<(Subschema<'a>, Subschema<'a>), bool>,
     /// `None` for a pattern that cannot be matched in linear time.
@@ -90,6 +93,24 @@ impl<'a> Checker<'a> {
         Ok(issues)
     }
 
+    /// Checks the root and then the deferred goals. If one of those fails, the proofs that assumed
+    /// it are void, and the check starts again with that knowledge.
+    fn run(&mut self, writer: Subschema<'a>, reader: Subschema<'a>) -> Checked {
+        let mut issues = self.part(vec![writer], reader)?;
+        while issues.is_empty()
+            && let Some(goal) = self.deferred.pop()
+        {
+            let found = self.prove_goal(&goal)?;
+            if !found.is_empty() {
+                self.failed.insert(goal, found);
+                self.assumed.clear();
+                self.deferred.clear();
+                issues = self.part(vec![writer], reader)?;
+            }
+        }
+        Ok(issues)
+    }
+
     /// Checks the root, a property or an item. A goal that recurs is assumed to hold, which is an
     /// induction on the depth of the value; so never call this for the value under examination.
     fn part(&mut self, writers: Vec<Subschema<'a>>, reader: Subschema<'a>) -> Checked {
@@ -108,6 +129,20 @@ impl<'a> Checker<'a> {
         if !is_new {
             return Ok(issues);
         }
+        if self.depth > DEPTH_MAX / 2 {
+            self.deferred.push(goal);
+            return Ok(issues);
+        }
+        issues = self.prove_goal(&goal)?;
+        if !issues.is_empty() {
+            self.assumed.truncate(position);
+            self.failed.insert(goal, issues.clone());
+        }
+        Ok(issues)
+    }
+
+    fn prove_goal(&mut self, goal: &Goal<'a>) -> Checked {
+        let mut issues = Issues::default();
         for kind in Kind::ALL {
             if goal.0.iter().all(|writer| writer.facets().allows(kind)) {
                 issues.extend(self.prove_with(&Case::new(kind), &goal.0, goal.1)?);
@@ -115,10 +150,6 @@ impl<'a> Checker<'a> {
             if goal.1.is_never() && !issues.is_empty() {
                 break;
             }
-        }
-        if !issues.is_empty() {
-            self.assumed.truncate(position);
-            self.failed.insert(goal, issues.clone());
         }
         Ok(issues)
     }
@@ -212,7 +243,8 @@ impl<'a> Checker<'a> {
                     && edges().all(|(x, y)| x.keyword == y.keyword && x.name == y.name)
             });
             if !is_equal {
-                let mut differing = Some(next);
+                // A difference that was free to find is not worth its memory.
+                let mut differing = if known.is_some() { pairs[next] } else { Some(next) };
                 while let Some((&pair, &parent)) = differing.and_then(|at| pairs.get_index(at)) {
                     self.compared.insert(pair, false);
                     differing = parent;

@@ -55,9 +55,6 @@ impl<'a> Checker<'a> {
                 }
                 let is_new = !writers.iter().any(|writer| writer.declares(Keyword::Property, name));
                 issues.extend(explain(found, name, expected, is_new && is_open));
-                if issues.is_full() {
-                    return Ok(issues);
-                }
             }
         }
         issues.extend(self.undeclared(&writers, &content)?.under("*"));

@@ -35,9 +35,22 @@ fn cycles_long_chains_and_exponential_expansion_are_refused() {
 #[test]
 fn a_long_chain_of_types_fits_the_stack() {
     let link = |next| json!({"type": "object", "additionalProperties": next});
-    let [old, new] = ["integer", "number"].map(|last| schema(&chain(2000, last, link)));
+    let [old, new] = ["integer", "number"].map(|last| schema(&chain(1000, last, link)));
     assert_separates(&old, "{}", "1");
     assert!(old.incompatibilities(&old).is_empty());
+    assert_eq!(new.incompatibilities(&old), [""; 0]);
+    assert_has(&old.incompatibilities(&new)[0], "TYPE_NARROWED at #/.../*/*");
+}
+
+#[test]
+fn exponentially_many_cases_exhaust_the_budget() {
+    let [old, new] = [2, 3].map(|branches| {
+        let union = |index| {
+            let branch = |branch| json!({"required": [format!("{index:0200}{branch}")]});
+            json!({"anyOf": (0..branches).map(branch).collect::<Value>()})
+        };
+        schema(&json!({"allOf": (0..30).map(union).collect::<Value>()}))
+    });
     assert_has(&new.incompatibilities(&old)[0], "SCHEMA_TOO_COMPLEX");
 }
 

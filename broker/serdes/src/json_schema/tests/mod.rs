@@ -51,6 +51,7 @@ fn printing_keeps_every_digit() {
     );
     assert_eq!(schema.decode(text.as_bytes()).unwrap(), schema.canonical());
     assert_eq!(Schema::parse(&schema.pretty(), &[]).unwrap().canonical(), schema.canonical());
+    assert_eq!(schema.decode(b"\"\x7f\\u009b\"").unwrap(), r#""\u007f\u009b""#);
     for payload in [&b""[..], b"{", b"1 2", b"\"\xff\""] {
         assert_has(schema.decode(payload).unwrap_err(), "invalid JSON");
     }

@@ -33,6 +33,15 @@ fn a_large_discriminated_union_may_gain_a_branch_and_widen_all_others() {
 }
 
 #[test]
+fn contains_evaluates_items_only_since_draft_2020() {
+    let json = json!({"contains": {"const": 1}, "unevaluatedItems": false});
+    let [old, new] =
+        [Draft::V2019, Draft::V2020].map(|draft| schema(&in_draft(draft, json.clone())));
+    assert!(old.encode("[1]", None).is_err() && new.encode("[1]", None).is_ok());
+    assert!(!old.incompatibilities(&new).is_empty());
+}
+
+#[test]
 fn a_proof_that_assumed_a_failed_goal_is_discarded() {
     let version = |leaf: &str| {
         let [a, b] = ["a", "b"].map(|name| json!({"$ref": format!("#/$defs/{name}")}));
