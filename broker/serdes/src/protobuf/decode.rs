@@ -35,8 +35,14 @@ pub(super) fn has_only_known_fields(message: &MessageDescriptor, bytes: &[u8]) -
         .is_ok_and(|message| message.unknown_fields().next().is_none())
 }
 
-/// False for a timestamp or a duration whose string would show other values.
-fn has_valid_nanos(message: &DynamicMessage) -> bool {
+/// False for a timestamp, a duration or a field mask whose string would show other values.
+fn has_string_form(message: &DynamicMessage) -> bool {
+    if let Some(Value::List(paths)) = message.get_field_by_name("paths").as_deref() {
+        return paths
+            .iter()
+            .filter_map(Value::as_str)
+            .all(|path| !path.is_empty() && !path.contains(','));
+    }
     let seconds = message.get_field_by_number(1).and_then(|value| value.as_i64()).unwrap_or(0);
     let nanos = message.get_field_by_number(2).and_then(|value| value.as_i32()).unwrap_or(0);
     let sign = if message.descriptor().name() == "Duration" { seconds.signum() } else { 1 };
@@ -82,7 +88,7 @@ impl Writer<'_> {
             }
             (JsonForm::Dynamic, _) => return self.put(message),
             // A value that has no string form, such as a year above 9999, is shown as its fields.
-            (JsonForm::Text, _) if has_valid_nanos(message) && self.put(message).is_ok() => {
+            (JsonForm::Text, _) if has_string_form(message) && self.put(message).is_ok() => {
                 return Ok(());
             }
             _ => {}

@@ -53,7 +53,10 @@ impl<'a> Options<'a> {
             .get_message_by_name(&format!("google.protobuf.{holder}"))
             .ok_or_else(|| error_at(holder, "unknown kind of options"))?;
         let (mut bytes, mut undeclared) = (Vec::new(), Vec::new());
-        for option in list.iter().filter(|option| !tree::is_named(option, "map_entry")) {
+        // The mark of a map entry is part of the message's structure, and is printed with that.
+        let is_mark =
+            |option| holder.name() == "MessageOptions" && tree::is_named(option, "map_entry");
+        for option in list.iter().filter(|&option| !is_mark(option)) {
             if option.name.is_empty() {
                 bytes.extend(option.string_value());
                 continue;

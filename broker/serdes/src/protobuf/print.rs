@@ -76,7 +76,7 @@ impl<'a> Scope<'a> {
     fn new(
         name: &'a str,
         messages: &'a [DescriptorProto],
-        fields: impl Iterator<Item = &'a FieldDescriptorProto>,
+        fields: impl Iterator<Item = &'a FieldDescriptorProto> + Clone,
         form: Form,
     ) -> Result<Self, Error> {
         let indexes: HashMap<_, _> =
@@ -93,7 +93,7 @@ impl<'a> Scope<'a> {
             is_implicit: vec![false; messages.len()],
             next: 0,
         };
-        for field in fields {
+        for field in fields.clone() {
             let is_group = field.r#type() == Type::Group;
             let index = indexes.get(field.type_name()).copied().filter(|&index: &usize| {
                 let message = &messages[index];
@@ -113,6 +113,17 @@ impl<'a> Scope<'a> {
                     return Err(error_at(&tree::join(name, field.name()), "invalid group"));
                 }
                 None => {}
+            }
+        }
+        // An entry that was spelled out elsewhere could move a group if it were printed as a map.
+        let (groups, others): (Vec<_>, Vec<_>) =
+            fields.clone().partition(|field| field.r#type() == Type::Group);
+        let declared = fields
+            .filter(|field| field.extendee.is_none())
+            .filter_map(|field| scope.declared_by.get(field.name()));
+        if !groups.is_empty() && !declared.is_sorted() {
+            for index in others.iter().filter_map(|field| scope.declared_by.remove(field.name())) {
+                scope.is_implicit[index] = false;
             }
         }
         Ok(scope)

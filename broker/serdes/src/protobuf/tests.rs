@@ -134,6 +134,10 @@ fn normalizing_sorts_everything_but_messages() {
 
 #[test]
 fn a_spelled_out_map_entry_stays_only_where_it_shifts_an_index() {
+    assert_round_trips(&parse(
+        "message A { repeated MEntry m = 1; optional group G = 2 {} message MEntry {
+           option map_entry = true; optional bool key = 1; optional bool value = 2; } }",
+    ));
     let entry = "repeated MEntry m = 1; message MEntry { option map_entry = true; string key = 1; bool value = 2; }";
     for (rest, is_kept) in [("", false), ("message B {}", true)] {
         let [long, short] = [entry, "map<string, bool> m = 1;"]
@@ -346,12 +350,12 @@ fn message_indexes_select_the_message() {
 }
 
 fn well_known() -> Schema {
-    let imports = ["any", "timestamp", "duration", "struct", "wrappers"]
+    let imports = ["any", "timestamp", "duration", "struct", "wrappers", "field_mask"]
         .map(|name| format!("import 'google/protobuf/{name}.proto';"));
     parse(&proto3(&format!(
         "package google.protobuf.test; {} message M {{
            M next = 1; Any any = 2; Timestamp sent_at = 3; Duration took = 4; Struct extra = 5;
-           FloatValue rate = 6; oneof o {{ uint64 big = 7; bytes raw = 8; }} }}
+           FloatValue rate = 6; FieldMask mask = 9; oneof o {{ uint64 big = 7; bytes raw = 8; }} }}
          message L {{ repeated Value values = 1; }}",
         imports.concat()
     )))
@@ -367,6 +371,7 @@ fn records_use_the_json_mapping() {
         r#"{"any":{"@type":"x/google.protobuf.test.M","any":{"@type":"x/Other","@bytes":"CAE="}}}"#,
         r#"{"any":{"@type":"x/google.protobuf.Int64Value","value":"7"},"rate":"NaN"}"#,
         r#"{"sent_at":{"seconds":"9223372036854775807","nanos":2147483647},"rate":-0.0}"#,
+        r#"{"next":{"mask":"aB,c.d"},"mask":{"paths":["a",""]}}"#,
         r#"{"took":{"seconds":"-9223372036854775808","nanos":-2147483648}}"#,
         r#"{"sent_at":{"seconds":"0","nanos":-1},"took":{"seconds":"1","nanos":-1}}"#,
     ] {
