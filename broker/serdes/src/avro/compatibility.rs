@@ -27,7 +27,7 @@ impl Schema {
         };
         let root = split_name(self[self.root].label()).1;
         if let Err(fault) = graph.build() {
-            return vec![format!("TOO_COMPLEX at {root}: {}", fault.reason)];
+            return vec![format!("SCHEMA_TOO_COMPLEX at {root}: {}", fault.reason)];
         }
         graph.propagate();
         graph.report(root)

@@ -138,6 +138,20 @@ fn an_incompatibility_names_the_rule_and_the_field() {
     }
 }
 
+/// Java accepts this pair: it remembers `C` as compatible from its failed attempt to read `B` as
+/// `A`.
+#[test]
+fn a_failed_union_branch_does_not_hide_a_recursive_mismatch() {
+    let cycle = |name| {
+        let inner = record("C", &format!("{{'name':'x','type':['null','{name}']}}"));
+        record(name, &format!("{{'name':'c','type':{inner}}}"))
+    };
+    let root = |kind| parse(&field(&format!("{kind}}},{{'name':'b','type':'C'")));
+    let reader = root(format!("[{},{}]", cycle("A"), record("B", "")));
+    let found = reader.incompatibilities(&root(cycle("B")));
+    assert!(found[0].starts_with("MISSING_UNION_BRANCH at R.b.x:"), "{found:?}");
+}
+
 #[test]
 fn decoded_json_is_readable_and_restores_the_value() {
     let map = "['string',{'type':'map','values':'string'}]";
@@ -251,5 +265,5 @@ fn exponential_and_quadratic_work_is_refused() {
 
     let namesakes: Vec<_> = (0..600).map(|at| record(&format!("n{at}.R"), "")).collect();
     let namesakes = parse(&format!("[{}]", namesakes.join(",")));
-    assert!(namesakes.incompatibilities(&namesakes)[0].starts_with("TOO_COMPLEX"));
+    assert!(namesakes.incompatibilities(&namesakes)[0].starts_with("SCHEMA_TOO_COMPLEX"));
 }
