@@ -19,6 +19,7 @@ npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js
 javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java
 javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.security.util=ALL-UNNAMED \
   -d "$work" tests/security/tls/Chains.java
+./java.sh avro com.sun.tools.javac.Main -Xlint:all,-path -Werror -proc:none -d "$work" apps/avro/Reference.java
 
 "$ruff/bin/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
