@@ -371,7 +371,12 @@ impl State {
     /// The counter of a context once `skipped` ids are skipped, and whether that has moved it.
     pub(crate) fn id_counter(&self, context: &str, skipped: i64) -> (IdCounter, bool) {
         let ContextIds { counter, repairs } = self.ids.get(context).copied().unwrap_or_default();
-        let due = skipped.saturating_sub(counter.skipped).max(0);
+        let mut due = skipped.saturating_sub(counter.skipped).max(0);
+        if (0..skipped).contains(&counter.highest) {
+            // The counter's record may be among the lost ones. Skipping its ids again would reach
+            // those that follow a later loss.
+            due = due.min(IDS_PER_LOSS.max(skipped - counter.highest));
+        }
         let due = due.saturating_add((self.repairs - repairs).min(1) * IDS_PER_LOSS);
         let moved = IdCounter { highest: counter.highest.saturating_add(due), skipped };
         (moved, due > 0 || skipped != counter.skipped)

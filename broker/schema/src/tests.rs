@@ -202,7 +202,7 @@ fn modes_restrict_writes() {
     assert_eq!(it.register("s", &record("b c?")), 51);
     assert_eq!(it.send("GET /subjects/s/versions"), json!([1, 7, 8]));
     it.call("PUT /mode", &json!({"mode": "READONLY_OVERRIDE"}));
-    assert_eq!(it.register("s", &record("b")), 42_205);
+    assert_eq!(it.register("s", &record("b d?")), 42_205);
 }
 
 #[test]
