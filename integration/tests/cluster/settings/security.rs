@@ -7,7 +7,10 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 18] = [
+const TESTS: [(&str, &[&str]); 20] = [
+("integration/tests/schemas/access.rs", &["passwords_tokens_and_certificates_name_the_same_user:
+            kelda.schema.registry.listener kelda.schema.registry.security.protocol"]),
+("integration/tests/schemas/api.rs", &["bad_requests_get_an_error_object: kelda.schema.registry.max.bytes"]),
     (
         "broker/objects/src/config/tests.rs",
         &[

@@ -4,6 +4,7 @@ mod damage;
 mod disaster;
 mod node;
 mod owner;
+mod schemas;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,0 +1,22 @@
+//! The schema registry after a restore from the bucket.
+
+use anyhow::Result;
+use integration::harness::registry::Http;
+use integration::harness::{eventually, free_port_pair};
+use serde_json::json;
+
+use super::Single;
+
+#[test]
+fn schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost() -> Result<()> {
+    let address = format!("127.0.0.1:{}", free_port_pair());
+    let mut it = Single::start(&[("kelda.schema.registry.listener", &address)]);
+    let body = |name: &str| json!({"schema": format!("\"{name}\"")});
+    let register = |name| eventually(|| Http::new(&address).register(name, &body(name)));
+    assert_eq!([register("int")?, register("long")?], [1, 2]);
+    it.back_up_and_destroy()?;
+    it.restore(&[])?;
+    assert!(register("string")? > 1_000_000);
+    assert_eq!(Http::new(&address).get("/schemas/ids/2")?, body("long"));
+    Ok(())
+}
