@@ -88,7 +88,7 @@ impl Dialects {
             for (Bean { name, .. }, value) in same {
                 for (labels, row) in rows {
                     let (labels, value) = (labels.as_str().trim_start_matches('{'), value(row));
-                    family.line(format_args!("{{name=\"{name}\",{labels} {value}"));
+                    family.line(&["{name=\"", name, "\",", labels], format_args!(" {value}"));
                 }
             }
         }

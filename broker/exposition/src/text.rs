@@ -99,15 +99,15 @@ impl Text {
     /// Adds whole families that were written elsewhere.
     pub fn append(&mut self, families: &str) {
         for line in families.split_inclusive('\n') {
-            self.write(format_args!("{line}"));
+            self.write(|page| page.push_str(line));
         }
     }
 
-    fn write(&mut self, lines: fmt::Arguments<'_>) {
+    fn write(&mut self, push_lines: impl FnOnce(&mut String)) {
         if self.is_abandoned {
             return;
         }
-        let _ = self.page.write_fmt(lines);
+        push_lines(&mut self.page);
         if let Some(Sink(send)) = self.sink.as_mut().filter(|_| self.page.len() >= CHUNK_BYTES) {
             let next = String::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 16);
             self.is_abandoned = !send(std::mem::replace(&mut self.page, next));
@@ -169,21 +169,28 @@ impl Family<'_> {
     /// One sample with a further label, whose value is a number.
     pub fn numbered(&mut self, labels: &Labels, (name, number): (&str, i32), value: impl Display) {
         let (open, comma) = labels.0.strip_suffix('}').map_or(("{", ""), |open| (open, ","));
-        self.line(format_args!("{open}{comma}{name}=\"{number}\"}} {value}"));
+        self.line(&[open, comma, name], format_args!("=\"{number}\"}} {value}"));
     }
 
     /// One sample of a histogram: `_bucket`, `_sum` or `_count`.
     pub fn suffixed(&mut self, suffix: &str, labels: &Labels, value: impl Display) {
-        self.line(format_args!("{suffix}{} {value}", labels.0));
+        self.line(&[suffix, &labels.0, " "], format_args!("{value}"));
     }
 
-    /// One sample, given by what follows the family's name.
-    pub(crate) fn line(&mut self, rest: fmt::Arguments<'_>) {
+    /// One sample, given by what follows the family's name. Copying `parts` is faster than
+    /// formatting them.
+    pub(crate) fn line(&mut self, parts: &[&str], rest: fmt::Arguments<'_>) {
         let name = self.name;
         if let Some((kind, help)) = self.head.take() {
-            self.text.write(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+            let head = ["# HELP ", name, " ", help, "\n# TYPE ", name, " ", kind, "\n"];
+            self.text.write(|page| page.extend(head));
         }
-        self.text.write(format_args!("{name}{rest}\n"));
+        self.text.write(|page| {
+            page.push_str(name);
+            page.extend(parts.iter().copied().filter(|part| !part.is_empty()));
+            let _ = page.write_fmt(rest);
+            page.push('\n');
+        });
     }
 }
 
