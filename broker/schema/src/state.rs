@@ -136,6 +136,8 @@ impl State {
     /// # Errors
     /// The record is invalid. Its id, if it has one, is still never issued.
     pub fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        // Karapace deletes with an empty value.
+        let value = value.filter(|it| !it.is_empty());
         let parsed: Key = from_json(key)?;
         let (keytype, subject) = (parsed.keytype, parsed.subject.as_deref().unwrap_or_default());
         if matches!(keytype, KeyType::Schema | KeyType::Config | KeyType::Mode) {

@@ -12,6 +12,7 @@ struct Registry {
     state: State,
     log: Vec<Record>,
     losses: u32,
+    is_overdue: bool,
     /// The only topic resource that the caller may use.
     only: Option<&'static str>,
 }
@@ -30,7 +31,7 @@ impl Registry {
         let allows = |_: Operation, topic: Option<&str>| only.is_none() || only == topic;
         let environment = Environment::new("id", (self.losses, 0), 1 << 20, &allows);
         let request = Request::new(method, target, body.to_string().into_bytes());
-        let response = request.decide(&self.state, &environment);
+        let response = request.decide(&self.state, &environment.with_deadline(&|| self.is_overdue));
         response.records.into_iter().for_each(|record| self.append(record).unwrap());
         let body: Value = serde_json::from_slice(&response.body).unwrap();
         body.get("error_code").cloned().unwrap_or(body)
@@ -178,6 +179,10 @@ fn limits_reject_with_their_own_errors() {
     assert_eq!(it.register("a%0Ab", &record("a")), 42_208);
     let large = json!({"schema": json!({"type": "int", "note": "a".repeat(600_000)}).to_string()});
     assert_eq!(["a", "b", "c", "a"].map(|name| it.register(name, &large)), [34, 34, 42_205, 34]);
+    it.is_overdue = true;
+    for line in ["POST /subjects/R", "POST /compatibility/subjects/R/versions"] {
+        assert_eq!(it.call(line, &record("b")), 50_002);
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use super::{REQUEST_TIMEOUT, Service, UNAVAILABLE, View};
 use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
 use crate::net::connection::Peer;
 use crate::net::principal::Principal;
+use crate::runtime::clock::monotonic;
 use crate::security::SCHEMA_REGISTRY;
 
 /// When `_schemas` has been unreadable for this long, the last view answers what it can.
@@ -133,6 +134,8 @@ impl Call {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
         let environment =
             Environment::new(&shared.cluster_id, view.source.losses, max_bytes, &allows);
-        self.request.decide(&view.state, &environment)
+        let started = monotonic();
+        let is_overdue = || started.elapsed() > REQUEST_TIMEOUT / 2;
+        self.request.decide(&view.state, &environment.with_deadline(&is_overdue))
     }
 }

@@ -42,13 +42,19 @@ impl Submitted {
 
 impl Call<'_> {
     /// The reasons for the first version that the subject's level rejects, from the latest back.
-    pub(super) fn incompatibilities(&self, subject: &str, new: &Submitted) -> Vec<String> {
+    pub(super) fn incompatibilities(&self, subject: &str, new: &Submitted) -> Result<Vec<String>> {
         let count = if new.level().ends_with("_TRANSITIVE") { usize::MAX } else { 1 };
         let group = new.group_of(&new.content);
         let earlier =
             self.state.live(subject).rev().filter(|it| new.group_of(&it.content) == group);
-        let mut reasons = earlier.take(count).map(|version| self.compare(new, version));
-        reasons.find(|reasons| !reasons.is_empty()).unwrap_or_default()
+        for version in earlier.take(count) {
+            self.require_time()?;
+            let reasons = self.compare(new, version);
+            if !reasons.is_empty() {
+                return Ok(reasons);
+            }
+        }
+        Ok(Vec::new())
     }
 
     fn compare(&self, new: &Submitted, version: &Version) -> Vec<String> {
@@ -88,7 +94,7 @@ impl Call<'_> {
         let new = self.submitted(subject, false)?;
         new.validate()?;
         let messages = match number {
-            None => self.incompatibilities(subject, &new),
+            None => self.incompatibilities(subject, &new)?,
             Some(None) => {
                 let latest = self.state.live(subject).next_back();
                 latest.map(|version| self.compare(&new, version)).unwrap_or_default()

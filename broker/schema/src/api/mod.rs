@@ -44,6 +44,7 @@ pub struct Environment<'a> {
     skipped_ids: i64,
     max_bytes: usize,
     allows: Allows<'a>,
+    is_overdue: &'a dyn Fn() -> bool,
 }
 
 impl<'a> Environment<'a> {
@@ -56,7 +57,13 @@ impl<'a> Environment<'a> {
         allows: Allows<'a>,
     ) -> Self {
         let skipped_ids = i64::from(losses) * IDS_PER_LOSS + i64::from(seconds);
-        Self { cluster_id, skipped_ids, max_bytes, allows }
+        Self { cluster_id, skipped_ids, max_bytes, allows, is_overdue: &|| false }
+    }
+
+    /// Once `is_overdue`, a decision parses no further version of a subject, and fails.
+    #[must_use]
+    pub fn with_deadline(self, is_overdue: &'a dyn Fn() -> bool) -> Self {
+        Self { is_overdue, ..self }
     }
 }
 
@@ -240,6 +247,13 @@ impl Call<'_> {
         };
         let resource = topic.map_or_else(|| "the cluster".into(), |it| format!("topic '{it}'"));
         Err(failure!(DENIED, "Not authorized: this request needs {needed} on {resource}"))
+    }
+
+    fn require_time(&self) -> Result<()> {
+        if (self.environment.is_overdue)() {
+            return Err(failure!(TIMED_OUT, "Comparing the subject's versions timed out"));
+        }
+        Ok(())
     }
 
     fn require_room(&self) -> Result<()> {

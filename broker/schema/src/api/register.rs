@@ -35,7 +35,7 @@ impl Call<'_> {
             Some(number) => {
                 self.state.version(subject, number).filter(|it| self.is_equivalent(&new, it))
             }
-            None => self.find(subject, &new, true),
+            None => self.find(subject, &new, true)?,
         };
         let found = found.filter(|it| new.id.is_none_or(|id| id == it.id));
         if let Some(version) = found.filter(|it| !it.is_deleted) {
@@ -96,7 +96,7 @@ impl Call<'_> {
                 ));
             }
         }
-        let reasons = self.incompatibilities(subject, new);
+        let reasons = self.incompatibilities(subject, new)?;
         if reasons.is_empty() {
             return Ok(());
         }

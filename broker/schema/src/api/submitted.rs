@@ -166,21 +166,25 @@ impl<'a> Call<'a> {
         subject: &str,
         submitted: &Submitted,
         deleted: bool,
-    ) -> Option<&'a Version> {
+    ) -> Result<Option<&'a Version>> {
         let is_equivalent = self.equivalence(submitted);
-        let search = |is_deleted: bool| {
-            let versions = || self.state.versions(subject).filter(|it| it.is_deleted == is_deleted);
-            versions()
-                .rfind(|it| it.content.text == submitted.content.text && is_equivalent(it))
-                .or_else(|| versions().rfind(|it| is_equivalent(it)))
-        };
-        search(false).or_else(|| deleted.then(|| search(true))?)
+        let mut versions = Vec::from_iter(self.state.versions(subject).rev());
+        versions.retain(|it| deleted || !it.is_deleted);
+        versions
+            .sort_by_cached_key(|it| (it.is_deleted, it.content.text != submitted.content.text));
+        for version in versions {
+            self.require_time()?;
+            if is_equivalent(version) {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn look_up(&self, subject: &str) -> Result<Response> {
         let deleted = self.request.flag("deleted");
         self.version(subject, "latest", deleted)?;
-        let found = self.find(subject, &self.submitted(subject, false)?, deleted);
+        let found = self.find(subject, &self.submitted(subject, false)?, deleted)?;
         self.show(found.ok_or_else(|| failure!(NO_SCHEMA, "Schema not found"))?)
     }
 }
