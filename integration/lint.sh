@@ -11,9 +11,9 @@ if [ ! -x "$ruff/bin/ruff" ]; then
   python3 -m venv "$ruff"
   "$ruff/bin/pip" install --quiet ruff==0.12.0
 fi
-"$ruff/bin/ruff" check --quiet --no-cache compat/python/security.py packages/*.py
+"$ruff/bin/ruff" check --quiet --no-cache compat/python/{security,serializers}.py packages/*.py
 
-npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js
+npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)
 
 javac -Xlint:all,-path -Werror -proc:none -cp "$(kafka/kafka.sh fetch)/*" -d "$work" tests/security/tls/Reference.java apps/streams/EndToEnd.java
@@ -24,8 +24,8 @@ javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.secur
 "$ruff/bin/ruff" check --quiet --no-cache apps/*.py apps/*/*.py
 (cd .. && git ls-files -z '*.md' | xargs -0 python3 integration/packages/links.py)
 
-# go vet takes whole packages, so only its findings in this file count.
+# go vet takes whole packages, so only its findings in these files count.
 cd compat/go
-gofmt -d security.go | diff /dev/null -
+gofmt -d security.go registry.go registry_formats.go | diff /dev/null -
 go vet -json . 2> "$work/vet" >&2 || { cat "$work/vet" >&2; exit 1; }
-if grep -A1 'security\.go:' "$work/vet"; then exit 1; fi
+if grep -EA1 '(security|registry.*)\.go:' "$work/vet"; then exit 1; fi

@@ -36,7 +36,7 @@ if [ $# -eq 0 ]; then
   exit
 fi
 client=$1; shift
-folder=$(awk -F '\t' -v client="$client" '$1 == client { print $2 }' "$here/clients.tsv")
-[ -n "$folder" ] || { echo "compat.sh: unknown client $client; see clients.tsv" >&2; exit 2; }
+folder=$(awk -F '\t' -v client="$client" '$1 == client { print $2 }' "$here"/{,registry-}clients.tsv)
+[ -n "$folder" ] || { echo "compat.sh: unknown client $client; see clients.tsv and registry-clients.tsv" >&2; exit 2; }
 dir=$(installed "$folder") || exit 1
 exec "$here/$folder/run" "$dir" "$client" "$address" "$@"

@@ -483,6 +483,10 @@ func versionOf(path string) string {
 
 func main() {
 	name, address, wanted := os.Args[1], os.Args[2], os.Args[3:]
+	if name == "franz-go-sr" {
+		runRegistryChecks(suite{openFranz(address), name}, wanted)
+		return
+	}
 	library, found := map[string]struct {
 		path string
 		open func(string) Client
