@@ -1,5 +1,5 @@
 # `docker compose up` starts one broker: localhost:9092 from the host, kelda:19092 from containers.
-# Its web console is http://localhost:9404/console.
+# Its web console is http://localhost:9404/console, and its schema registry http://localhost:8081.
 # `--profile cluster` adds three nodes in three racks: localhost:9192, :9292 and :9392 from the
 # host, kelda-1:19092 to kelda-3:19092 from containers.
 # `--profile secure` adds a broker with TLS and ACLs: localhost:9492 for users with a certificate,
@@ -8,6 +8,7 @@
 # on port 9504 (docs/tiered-storage.md).
 # `--profile compat` adds the compatibility suite (integration/compat). Each client is a service
 # that logs its results. The clients run one at a time because their timeouts are short.
+# `--profile compat-secure` runs the schema registry's clients against the broker with TLS and ACLs.
 x-cluster: &cluster
   KAFKA_PROCESS_ROLES: broker,controller
   KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kelda-1:9093,2@kelda-2:9093,3@kelda-3:9093
@@ -16,11 +17,21 @@ x-cluster: &cluster
   KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
   KAFKA_DEFAULT_REPLICATION_FACTOR: 3
   KAFKA_MIN_INSYNC_REPLICAS: 2
+  KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
 x-node: &node
   profiles: [cluster]
   build: .
   image: kelda
   stop_grace_period: 30s
+x-secure-client: &secure-client
+  profiles: [compat-secure]
+  # The broker's certificate and advertised listeners name localhost.
+  network_mode: service:kelda-secure
+  environment:
+    COMPAT_REGISTRY: https://localhost:8081
+    COMPAT_SECURITY: /mnt/shared/config
+  volumes:
+    - compat-login:/mnt/shared/config:ro
 
 services:
   kelda:
@@ -33,10 +44,12 @@ services:
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT
       KAFKA_INTER_BROKER_LISTENER_NAME: INTERNAL
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
+      KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
       # The web console needs no login, so its port is published only on the host's loopback address.
       KELDA_CONSOLE_ACCESS: open
     ports:
       - "9092:9092"
+      - "127.0.0.1:8081:8081"
       - "127.0.0.1:9404:9404"
     volumes:
       - data:/var/lib/kafka/data
@@ -52,6 +65,7 @@ services:
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9192,INTERNAL://kelda-1:19092
     ports:
       - "9192:9192"
+      - "127.0.0.1:8181:8081"
     volumes:
       - data-1:/var/lib/kafka/data
 
@@ -65,6 +79,7 @@ services:
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9292,INTERNAL://kelda-2:19092
     ports:
       - "9292:9292"
+      - "127.0.0.1:8281:8081"
     volumes:
       - data-2:/var/lib/kafka/data
 
@@ -78,11 +93,12 @@ services:
       KAFKA_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9392,INTERNAL://kelda-3:19092
     ports:
       - "9392:9392"
+      - "127.0.0.1:8381:8081"
     volumes:
       - data-3:/var/lib/kafka/data
 
   kelda-secure:
-    profiles: [secure]
+    profiles: [secure, compat-secure]
     build: .
     image: kelda
     # The first start generates a CA and the certificates; later starts keep them.
@@ -95,11 +111,15 @@ services:
     environment:
       KAFKA_LISTENERS: SSL://:9492,SASL_SSL://:9494
       KAFKA_LOG_DIRS: /var/lib/kafka/data
+      KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
+      KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
+      KELDA_SCHEMA_REGISTRY_SECURITY_PROTOCOL: SSL
       # Commands that run through `docker compose exec` connect as the admin.
       KELDA_CLIENT_CONFIG: /etc/kafka/secrets/clients/admin/client.properties
     ports:
       - "9492:9492"
       - "9494:9494"
+      - "8481:8081"
     volumes:
       - data-secure:/var/lib/kafka/data
       - secrets:/etc/kafka/secrets
@@ -136,14 +156,50 @@ services:
       KELDA_REMOTE_UPLOAD_MAX_AGE_MS: 10000
       KAFKA_REMOTE_LOG_MANAGER_TASK_INTERVAL_MS: 5000
       KAFKA_LOG_RETENTION_CHECK_INTERVAL_MS: 5000
+      KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
       KELDA_CONSOLE_ACCESS: open
     ports:
       - "9592:9592"
+      - "127.0.0.1:8581:8081"
       - "127.0.0.1:9504:9404"
     volumes:
       - data-tiered:/var/lib/kafka/data
     stop_grace_period: 30s
 
+  python-serializers:
+    profiles: [compat]
+    build: integration/compat/python
+    image: kelda-compat-python
+    command: [python-serializers, "kelda:19092"]
+    environment:
+      COMPAT_REGISTRY: http://kelda:8081
+    depends_on:
+      kelda:
+        condition: service_healthy
+  js-serializers:
+    profiles: [compat]
+    build: integration/compat/node
+    image: kelda-compat-node
+    command: [js-serializers, "kelda:19092"]
+    environment:
+      COMPAT_REGISTRY: http://kelda:8081
+    depends_on:
+      kelda:
+        condition: service_healthy
+      python-serializers:
+        condition: service_completed_successfully
+  franz-go-sr:
+    profiles: [compat]
+    build: integration/compat/go
+    image: kelda-compat-go
+    command: [franz-go-sr, "kelda:19092"]
+    environment:
+      COMPAT_REGISTRY: http://kelda:8081
+    depends_on:
+      kelda:
+        condition: service_healthy
+      js-serializers:
+        condition: service_completed_successfully
   java-4-4:
     profiles: [compat]
     build: integration/compat/java
@@ -152,6 +208,8 @@ services:
     depends_on:
       kelda:
         condition: service_healthy
+      franz-go-sr:
+        condition: service_completed_successfully
   java-3-9:
     profiles: [compat]
     build: integration/compat/java
@@ -292,7 +350,49 @@ services:
         condition: service_healthy
       rdkafka:
         condition: service_completed_successfully
+
+  compat-login:
+    <<: *secure-client
+    build: .
+    image: kelda
+    command: [bash, /compat/login.sh, /etc/kafka/secrets/ca.pem, /mnt/shared/config]
+    environment:
+      KELDA_CLIENT_CONFIG: /etc/kafka/secrets/clients/admin/client.properties
+    healthcheck:
+      disable: true
+    volumes:
+      - ./integration/compat:/compat:ro
+      - secrets:/etc/kafka/secrets:ro
+      - compat-login:/mnt/shared/config
+    depends_on:
+      kelda-secure:
+        condition: service_healthy
+  python-serializers-secure:
+    <<: *secure-client
+    build: integration/compat/python
+    image: kelda-compat-python
+    command: [python-serializers, "localhost:9494"]
+    depends_on:
+      compat-login:
+        condition: service_completed_successfully
+  js-serializers-secure:
+    <<: *secure-client
+    build: integration/compat/node
+    image: kelda-compat-node
+    command: [js-serializers, "localhost:9494"]
+    depends_on:
+      python-serializers-secure:
+        condition: service_completed_successfully
+  franz-go-sr-secure:
+    <<: *secure-client
+    build: integration/compat/go
+    image: kelda-compat-go
+    command: [franz-go-sr, "localhost:9494"]
+    depends_on:
+      js-serializers-secure:
+        condition: service_completed_successfully
 volumes:
+  compat-login:
   data:
   data-1:
   data-2:

@@ -4,3 +4,7 @@ services:
   kelda:
     build: integration/kafka
     image: kelda-compat-kafka
+  python-serializers: &skipped
+    entrypoint: [echo, "skipped, because Apache Kafka has no schema registry:"]
+  js-serializers: *skipped
+  franz-go-sr: *skipped

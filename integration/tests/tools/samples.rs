@@ -56,6 +56,7 @@ fn compose_accepts_every_profile() -> Result<()> {
     for (options, expected) in [
         ("--profile cluster", "INTERNAL://kelda-3:19092"),
         ("--profile secure", "SASL_SSL://:9494"),
+        ("--profile compat-secure", "https://localhost:8081"),
         ("--profile tiered", "endpoint=http://minio:9000"),
         ("-f integration/compat/kafka.yml --profile compat", "image: kelda-compat-kafka"),
     ] {

@@ -312,6 +312,7 @@ fn the_secure_compose_service_admits_only_its_users() -> Result<()> {
         (service.context("the service")?.replace("9492", "PORT_1").replace("9494", "PORT_2"))
             .replace("PORT_1", &port.to_string())
             .replace("PORT_2", &(port + 2).to_string())
+            .replace("0.0.0.0:8081", &format!("127.0.0.1:{}", port + 1))
             .replace("://:", "://127.0.0.1:")
             .replace("/etc/kafka/secrets", "secrets")
             .replace("/var/lib/kafka/data", "data");
