@@ -48,7 +48,7 @@ class Chart(unittest.TestCase):
     def kcat(self, namespace: str, node: Process) -> list[str]:
         """A command that bootstraps from the client Service, which routes to this node."""
         service = self.plane.get(namespace, "services/kelda")["spec"]
-        (port,) = service["ports"]
+        port = service["ports"][0]
         self.assertLessEqual(service["selector"].items(), node.pod["metadata"]["labels"].items())
         self.assertEqual(node.port(port["targetPort"]), port["port"])
         host = f"kelda.{namespace}.svc.cluster.local"
@@ -122,6 +122,24 @@ class Chart(unittest.TestCase):
         run(*kcat, "-P", "-t", "orders", stdin="one\n")
         self.assertEqual(run(*kcat, "-qe", "-G", "group", "-o", "beginning", "orders"), "one\n")
 
+    def test_the_schema_registry_is_opt_in(self) -> None:
+        self.plane.create_namespace("schemas")
+        values = {"replicas": 1, "controllers": 1}
+        self.deploy("schemas", values)
+        self.assertEqual(len(self.plane.get("schemas", "services/kelda")["spec"]["ports"]), 1)
+        tls = {"enabled": True, "secretName": "tls", "clientAuth": "required"}
+        both = {"tls": tls, "sasl": {"enabled": True}, "schemaRegistry": {"enabled": True}}
+        self.assert_refused("schemas", {**values, **both}, "a password and a certificate")
+
+        self.plane.create_namespace("registry")
+        notes = self.deploy("registry", {**values, "schemaRegistry": {"enabled": True}})
+        _, port = self.plane.get("registry", "services/kelda")["spec"]["ports"]
+        self.assertIn(f"http://kelda.registry.svc.cluster.local:{port['port']}", notes)
+        node = self.node("registry", 0)
+        self.start([node])
+        url = f"http://{node.address}:{node.port(port['targetPort'])}/subjects"
+        eventually(lambda: http_status(url, host="kelda.registry.svc.cluster.local:8081") == 200)
+
     def test_tls_sasl_and_acls_protect_every_listener(self) -> None:
         self.plane.create_namespace("secure")
         ca, key, certificate = WORK / "ca.crt", WORK / "tls.key", WORK / "tls.crt"
@@ -140,6 +158,7 @@ class Chart(unittest.TestCase):
             "tls": {"enabled": True, "secretName": "kelda-tls"},
             "sasl": {"enabled": True},
             "authorization": {"enabled": True},
+            "schemaRegistry": {"enabled": True},
         }
         self.assertNotIn("can read and delete all data", self.deploy("secure", values))
         nodes = [self.node("secure", ordinal) for ordinal in range(3)]
@@ -161,6 +180,7 @@ class Chart(unittest.TestCase):
             run(*shop, "-Cqe", "-t", "private")
         with self.assertRaisesRegex(AssertionError, "Authentication failed"):
             run(*kcat, "-X", "sasl.password=wrong", "-L")
+        self.assertEqual(http_status(f"https://{nodes[0].address}:8081/subjects"), 401)
 
         # Another application's certificate from the same CA does not replace a password.
         other = WORK / "other.crt"

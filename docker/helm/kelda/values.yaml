@@ -43,6 +43,10 @@ authorization:
   # Principals besides the nodes that need no ACL, such as User:admin.
   superUsers: []
 
+# The schema registry, on port 8081 of the client Service. It uses the clients' TLS, logins and ACLs.
+schemaRegistry:
+  enabled: false
+
 # Tiered storage. Each topic also needs `remote.storage.enable=true`.
 tiered:
   # The object store, such as s3://bucket/prefix?region=eu-west-1.

@@ -12,6 +12,9 @@
     {{- fail "sasl, authorization and tls.clientAuth require tls.enabled, which authenticates the nodes" -}}
   {{- end -}}
 {{- end -}}
+{{- if and (.Values.schemaRegistry).enabled .Values.sasl.enabled (eq .Values.tls.clientAuth "required") -}}
+  {{- fail "schemaRegistry cannot require both a password and a certificate: disable sasl or change tls.clientAuth" -}}
+{{- end -}}
 {{- range .Values.decommissioned -}}
   {{- if lt (int .) $replicas -}}
     {{- fail (printf "decommissioned lists node %d, which replicas=%d would run" (int .) $replicas) -}}

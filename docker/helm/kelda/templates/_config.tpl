@@ -51,6 +51,14 @@ ssl.truststore.location: /etc/kelda/tls/{{ .Values.tls.truststoreKey }}
 {{- if (.Values.tiered).environmentCredentials -}}
   {{- $_ := set $managed "kelda.remote.storage.environment.credentials" true -}}
 {{- end -}}
+{{- if (.Values.schemaRegistry).enabled -}}
+  {{- $_ := set $managed "kelda.schema.registry.listener" "0.0.0.0:8081" -}}
+  {{- if $tls.enabled -}}
+    {{- $_ := set $managed "kelda.schema.registry.security.protocol" "SSL" -}}
+    {{- /* With SASL, a certificate of the CA must not replace the password. */ -}}
+    {{- $_ := set $managed "listener.name.kelda_schema_registry.ssl.client.auth" (ternary "none" $tls.clientAuth .Values.sasl.enabled) -}}
+  {{- end -}}
+{{- end -}}
 
 {{- range concat (keys $managed | sortAlpha) (list "node.id" "broker.id" "process.roles" "listeners" "advertised.listeners" "kelda.admin.listener") -}}
   {{- if hasKey $.Values.config . -}}

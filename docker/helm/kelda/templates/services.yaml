@@ -11,6 +11,9 @@ spec:
     {{- include "kelda.selector" . | nindent 4 }}
   ports:
     - {name: client, port: 9092, targetPort: client}
+    {{- if (.Values.schemaRegistry).enabled }}
+    - {name: registry, port: 8081, targetPort: registry}
+    {{- end }}
 ---
 # Gives each pod a DNS name. Voters must resolve each other before they can become ready.
 apiVersion: v1

@@ -93,6 +93,9 @@ spec:
             - {name: client, containerPort: 9092}
             - {name: controller, containerPort: 9093}
             - {name: admin, containerPort: 9404}
+            {{- if (.Values.schemaRegistry).enabled }}
+            - {name: registry, containerPort: 8081}
+            {{- end }}
           {{- $scheme := include "kelda.adminScheme" . }}
           # A new broker that is not a voter opens its ports only after it has reached the quorum.
           startupProbe:
