@@ -16,7 +16,7 @@ flags=(--locked --features "integration/live,integration/kafka")
 # In these binaries, a job is a module of the second level, named BINARY/GROUP/MODULE.
 grouped='^security$'
 # These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(balance/cycle$|console/tour$|clients/|cluster/settings$|interop/|migration/|packages/|tiered/'
+busy='^(balance/cycle$|console/tour$|clients/|cluster/settings$|interop/|migration/|packages/|schemas/clients$|tiered/'
 busy+='|security/(clients/|(apis/comparison|authorization/kafka|listeners/cluster)$)'
 busy+='|security/(providers/brokers|tls/(init|java|stores))$'
 busy+='|tools/(kafka_tools|cli)$|faults/hostile_load$)'

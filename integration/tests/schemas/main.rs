@@ -3,5 +3,8 @@
 mod access;
 mod api;
 mod avro;
+mod clients;
+mod karapace;
+mod leader_kills;
 mod recovery;
 mod validation;
