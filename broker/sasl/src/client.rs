@@ -10,7 +10,7 @@ use crate::error::quoted;
 use crate::login::{self, Login};
 use crate::scram::{self, Hash};
 use crate::settings::Settings;
-use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, gssapi, oauth, plain};
+use crate::{ClientError, ConfigError, JaasFile, Lookup, Mechanism, gssapi, http, oauth, plain};
 
 enum Credential {
     /// The whole message.
@@ -95,6 +95,21 @@ impl ClientConfig {
     /// The mechanism to request in SaslHandshake.
     pub fn mechanism(&self) -> Mechanism {
         self.mechanism
+    }
+
+    /// The same login as the value of an HTTP `Authorization` header, or `None` for Kerberos. This
+    /// may call the token endpoint.
+    pub fn http_authorization(&self) -> Result<Option<String>, ClientError> {
+        Ok(match &*self.credential {
+            Credential::Plain(message) => {
+                let user_info = String::from_utf8_lossy(&message[1..]).replacen('\0', ":", 1);
+                Some(http::basic(&Zeroizing::new(user_info)))
+            }
+            Credential::Scram(client) => Some(http::basic(&client.user_info())),
+            Credential::OAuth(client) => oauth::parse_message(client.message()?.as_bytes())
+                .map(|(_, token)| format!("Bearer {token}")),
+            Credential::Gssapi(_) => None,
+        })
     }
 
     /// Starts an authentication. Kerberos derives the server's principal from `host`.

@@ -8,6 +8,7 @@ mod client;
 mod error;
 mod gs2;
 mod gssapi;
+pub mod http;
 mod jaas;
 mod java;
 mod login;

@@ -3,27 +3,21 @@
 //! Errors name the setting instead of the URL, which may contain a secret.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kelda_tls::rustls::{ClientConnection, StreamOwned};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use ureq::http::{Response, Uri};
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
-    Transport, TransportAdapter,
-};
 use ureq::{Agent, Body};
 use zeroize::Zeroizing;
 
 use crate::error::quoted;
 use crate::login::Login;
 use crate::settings::{Setting, Settings};
-use crate::{ClientError, ConfigError, Mechanism, java};
+use crate::{ClientError, ConfigError, Mechanism, http, java};
 
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -127,8 +121,7 @@ pub(super) fn read_file(path: &Path) -> Result<Content, ClientError> {
 fn exchange(
     send: impl FnOnce() -> Result<Response<Body>, ureq::Error>,
 ) -> Result<Content, ClientError> {
-    // At level TRACE, the HTTP client would log the bytes on the wire, with secrets and tokens.
-    let result = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
+    let result = http::unlogged(|| {
         let response = send().map_err(ureq::Error::into_io)?;
         Ok::<_, io::Error>((response.status(), read(response.into_body().into_reader())?))
     });
@@ -158,20 +151,14 @@ fn agent(settings: &Settings, login: &Login, https: bool) -> Result<Agent, Confi
         Ok::<_, ConfigError>(Duration::from_millis(if ms == 0 { 10_000 } else { ms.into() }))
     };
     let (connect, read) = (timeout("connect")?, timeout("read")?);
-    let config = Agent::config_builder()
-        .proxy(None)
-        .https_only(https)
-        .http_status_as_error(false)
+    let config = http::config(https)
         .max_redirects(3)
-        .max_idle_connections(0)
-        .user_agent("kelda")
         .accept("application/json")
         .timeout_connect(Some(connect))
         .timeout_recv_response(Some(read))
         .timeout_global(Some(connect + read))
         .build();
-    let tls = TlsConnector(https.then(|| tls_client(login)).transpose()?);
-    Ok(Agent::with_parts(config, TcpConnector::default().chain(tls), DefaultResolver::default()))
+    Ok(http::agent(config, https.then(|| tls_client(login)).transpose()?))
 }
 
 /// Trusts the store in the JAAS options, or else the JVM's in `KAFKA_OPTS`, or else the system's.
@@ -179,73 +166,4 @@ fn tls_client(login: &Login) -> Result<kelda_tls::Client, ConfigError> {
     let entry = login.entries(Mechanism::OAuthBearer).next();
     let settings = kelda_tls::Settings::from_lookup(|name| entry?.option(name).map(str::to_owned));
     settings.and_then(|it| kelda_tls::Client::new(&it)).map_err(|e| login.error(e.to_string()))
-}
-
-struct TlsConnector(Option<kelda_tls::Client>);
-
-impl std::fmt::Debug for TlsConnector {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("TlsConnector")
-    }
-}
-
-impl<In: Transport> Connector<In> for TlsConnector {
-    type Out = Either<In, TlsTransport>;
-
-    fn connect(
-        &self,
-        details: &ConnectionDetails,
-        chained: Option<In>,
-    ) -> Result<Option<Self::Out>, ureq::Error> {
-        let (Some(client), true) = (&self.0, details.needs_tls()) else {
-            return Ok(chained.map(Either::A));
-        };
-        let transport = chained.ok_or(ureq::Error::ConnectionFailed)?;
-        let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let mut connection = client.connect(host).map_err(io::Error::other)?;
-        let mut socket = TransportAdapter::new(transport.boxed(), details.current_time.clone());
-        socket.set_timeout(details.timeout);
-        connection.complete_io(&mut socket)?;
-        let config = details.config;
-        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
-        Ok(Some(Either::B(TlsTransport { buffers, stream: StreamOwned::new(connection, socket) })))
-    }
-}
-
-struct TlsTransport {
-    buffers: LazyBuffers,
-    stream: StreamOwned<ClientConnection, TransportAdapter>,
-}
-
-impl std::fmt::Debug for TlsTransport {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("TlsTransport")
-    }
-}
-
-impl Transport for TlsTransport {
-    fn buffers(&mut self) -> &mut dyn Buffers {
-        &mut self.buffers
-    }
-
-    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
-        self.stream.sock.set_timeout(timeout);
-        self.stream.write_all(&self.buffers.output()[..amount])?;
-        Ok(self.stream.flush()?)
-    }
-
-    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
-        self.stream.sock.set_timeout(timeout);
-        let amount = self.stream.read(self.buffers.input_append_buf())?;
-        self.buffers.input_appended(amount);
-        Ok(amount > 0)
-    }
-
-    fn is_open(&mut self) -> bool {
-        self.stream.sock.get_mut().is_open()
-    }
-
-    fn is_tls(&self) -> bool {
-        true
-    }
 }

@@ -115,7 +115,7 @@ fn is_token(token: &str) -> bool {
 }
 
 /// Returns the authorization id and the token. Extensions are checked and ignored.
-fn parse_message(message: &[u8]) -> Option<(Option<String>, &str)> {
+pub(crate) fn parse_message(message: &[u8]) -> Option<(Option<String>, &str)> {
     let (header, rest) = gs2::Header::parse(str::from_utf8(message).ok()?)?;
     let mut auth = None;
     for pair in rest.strip_prefix(SEPARATOR)?.strip_suffix("\x01\x01")?.split(SEPARATOR) {

@@ -41,6 +41,10 @@ impl Client {
         Self { hash, user: user.to_owned(), password, token, cache: Mutex::default() }
     }
 
+    pub(crate) fn user_info(&self) -> Zeroizing<String> {
+        Zeroizing::new(format!("{}:{}", self.user, *self.password))
+    }
+
     fn bare(&self, nonce: &str) -> String {
         let extension = if self.token { ",tokenauth=true" } else { "" };
         format!("n={},r={nonce}{extension}", gs2::escape(&self.user))

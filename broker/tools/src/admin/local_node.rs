@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use kelda_client::Security;
 use kelda_client::error::CliError;
 use kelda_client::properties::Properties;
 use kelda_config::Settings;
 use kelda_config::security::prefixed;
 
-use super::{PASSWORD, USERNAME};
+use super::{PASSWORD, USERNAME, tls_client};
 
 const LISTENER: &str = "KELDA_ADMIN";
 /// The image's entry point starts the node with the first of these files that exists.
@@ -66,11 +65,8 @@ impl LocalNode {
     /// TLS settings to try in order. The first trust the node's own certificate. The second trust
     /// its trust store, because the certificate in use may differ from the file. Neither checks the
     /// host name, since a node's certificate rarely names the loopback address.
-    pub(super) fn tls(&self) -> Result<Vec<Security>, CliError> {
-        let mut common = vec![
-            ("security.protocol", Some("SSL")),
-            ("ssl.endpoint.identification.algorithm", Some("")),
-        ];
+    pub(super) fn tls(&self) -> Result<Vec<kelda_tls::Client>, CliError> {
+        let mut common = vec![("ssl.endpoint.identification.algorithm", Some(""))];
         if self.0.text(&prefixed(LISTENER, "ssl.client.auth")).eq_ignore_ascii_case("required") {
             let keys = kelda_tls::RECONFIGURABLE.iter().filter(|it| it.starts_with("ssl.key"));
             common.extend(keys.map(|name| (*name, self.get(name))));
@@ -92,8 +88,8 @@ impl LocalNode {
             ];
             let pairs = common.iter().chain(&trust);
             let pairs = pairs.filter_map(|(name, value)| Some(((*name).into(), (*value)?.into())));
-            match Security::from_properties(&Properties::from_iter(pairs)) {
-                Ok(security) => usable.push(security),
+            match tls_client(&Properties::from_iter(pairs)) {
+                Ok(client) => usable.push(client),
                 Err(other) => error = error.or(Some(other)),
             }
         }

@@ -2,17 +2,15 @@
 
 mod local_node;
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use kelda_client::client::host_and_port;
 use kelda_client::error::CliError;
 use kelda_client::properties::Properties;
-use kelda_client::{Security, transport};
 use kelda_config::BrokerConfig;
-use kelda_tls::{Side, explain_io, looks_like_tls};
+use kelda_sasl::http;
+use kelda_tls::{Side, explain_io};
 
 use self::local_node::LocalNode;
 
@@ -21,8 +19,6 @@ pub(super) const DEFAULT_PORT: u16 = 9404;
 const USERNAME: &str = "kelda.admin.username";
 const PASSWORD: &str = "kelda.admin.password";
 const WITHIN: Duration = Duration::from_secs(5);
-/// Largest answer that is read.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
 /// The admin listener that this environment configures for a node, or else the default one.
 pub(super) fn default_address() -> String {
@@ -33,10 +29,11 @@ pub(super) fn default_address() -> String {
 /// An admin listener, with the TLS settings and the login for it.
 pub(super) struct Listener {
     address: String,
-    /// The settings to try in order, until the TLS handshake succeeds. There is at least one.
-    securities: Vec<Security>,
-    /// The `Authorization` header line, or nothing.
-    authorization: String,
+    scheme: &'static str,
+    /// The clients to try in order, until the TLS handshake succeeds. There is at least one.
+    clients: Vec<http::Client>,
+    /// The value of the `Authorization` header.
+    authorization: Option<String>,
 }
 
 impl Listener {
@@ -61,83 +58,74 @@ impl Listener {
 
     fn with_node(
         admin: &str,
-        mut properties: Properties,
+        properties: Properties,
         node: Option<LocalNode>,
     ) -> Result<Self, CliError> {
         let address = host_and_port(admin, DEFAULT_PORT);
-        let securities = match &node {
+        let tls = match &node {
             Some(node) if node.uses_tls() && !admin.contains("://") => node.tls()?,
-            _ => {
-                let is_tls = admin.trim().to_ascii_lowercase().starts_with("https://");
-                let protocol = if is_tls { "SSL" } else { "PLAINTEXT" };
-                properties.insert("security.protocol".to_owned(), protocol.to_owned());
-                vec![Security::from_properties(&properties)?]
+            _ if admin.trim().to_ascii_lowercase().starts_with("https://") => {
+                vec![tls_client(&properties)?]
             }
+            _ => Vec::new(),
+        };
+        let (scheme, clients) = if tls.is_empty() {
+            ("http", vec![http::Client::new(None, WITHIN)])
+        } else {
+            ("https", tls.into_iter().map(|tls| http::Client::new(Some(tls), WITHIN)).collect())
         };
         let get = |name| properties.get(name).map(String::as_str);
         let login = get(USERNAME).zip(get(PASSWORD)).or_else(|| node.as_ref()?.login());
-        let authorization = login.map(|(user, password)| {
-            let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
-            format!("Authorization: Basic {encoded}\r\n")
-        });
-        Ok(Self { address, securities, authorization: authorization.unwrap_or_default() })
+        let authorization =
+            login.map(|(user, password)| http::basic(&format!("{user}:{password}")));
+        Ok(Self { address, scheme, clients, authorization })
     }
 
     pub(super) fn has_login(&self) -> bool {
-        !self.authorization.is_empty()
+        self.authorization.is_some()
     }
 
     /// The status and body of a response.
     pub(super) fn get(&self, path: &str) -> Result<(u16, String), CliError> {
         let admin = &self.address;
-        let response = self.ask(path).map_err(|error| {
+        let (status, body) = self.send(path).map_err(|error| {
             CliError::Unhealthy(match (error.kind(), explain_io(&error, Side::Client)) {
                 (_, Some(reason)) => format!("{admin}: TLS failed: {reason}"),
-                (ErrorKind::WouldBlock | ErrorKind::TimedOut, _) => {
-                    format!("request to {admin} timed out after {WITHIN:?}")
+                (ErrorKind::TimedOut, _) => format!("request to {admin} {error}"),
+                (ErrorKind::InvalidData, _) if self.scheme == "http" => {
+                    format!("{admin}: {error}; if it uses TLS, pass --admin https://{admin}")
                 }
                 _ => format!(
                     "{admin}: {error}; check that kelda.admin.listener is enabled, and pass its address with --admin HOST:PORT"
                 ),
             })
         })?;
-        if looks_like_tls(&response) {
-            let fix = format!("{admin} uses TLS; pass --admin https://{admin}");
-            return Err(CliError::Unhealthy(fix));
-        }
-        let response = String::from_utf8_lossy(&response);
-        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
-        match head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0) {
-            401 => Err(CliError::Failed(format!(
+        if status == 401 {
+            return Err(CliError::Failed(format!(
                 "{admin} requires a valid login; set the client properties {USERNAME} and {PASSWORD}"
-            ))),
-            status => Ok((status, body.to_owned())),
+            )));
         }
+        Ok((status, String::from_utf8_lossy(&body).into_owned()))
     }
 
-    fn ask(&self, path: &str) -> std::io::Result<Vec<u8>> {
-        let Self { address, securities, authorization } = self;
-        let mut stream = Err(ErrorKind::NotConnected.into());
-        for security in securities {
-            stream = security.wrap(transport::connect(address, WITHIN)?, address);
-            if stream.is_ok() {
+    fn send(&self, path: &str) -> io::Result<(u16, Vec<u8>)> {
+        let url = format!("{}://{}{path}", self.scheme, self.address);
+        let headers = self.authorization.as_deref().map(|value| ("Authorization", value));
+        let mut response = Err(ErrorKind::NotConnected.into());
+        for client in &self.clients {
+            response = client.send("GET", &url, headers.as_slice(), None);
+            if !response.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
                 break;
             }
         }
-        let mut stream = stream?;
-        // Of version 1.0, so that the body comes in one piece.
-        let request = format!(
-            "GET {path} HTTP/1.0\r\nHost: {address}\r\n{authorization}Connection: close\r\n\r\n"
-        );
-        stream.write_all(request.as_bytes())?;
-        stream.flush()?;
-        let mut response = Vec::new();
-        match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut response) {
-            // A reset may follow the alert of a TLS listener.
-            Err(error) if !looks_like_tls(&response) => Err(error),
-            _ => Ok(response),
-        }
+        response
     }
+}
+
+fn tls_client(properties: &Properties) -> Result<kelda_tls::Client, CliError> {
+    kelda_tls::Settings::from_lookup(|name| properties.get(name).cloned())
+        .and_then(|settings| kelda_tls::Client::new(&settings))
+        .map_err(|error| CliError::Failed(format!("invalid client properties: {error}")))
 }
 
 /// A name as one segment of a path.
