@@ -80,7 +80,7 @@ impl Execution {
         self.running.retain(|place, Running { planned, was_seen, doubts }| {
             match find(place) {
                 None => progress.skipped += 1,
-                Some(now) if now.replicas == planned.to => {
+                Some(now) if is_complete(planned, now) => {
                     progress.complete(planned, now, &mut step);
                 }
                 Some(now) => {
@@ -113,7 +113,7 @@ impl Execution {
             };
             let Some(next) = self.pending.pop_front_if(has_room) else { return };
             match find(&next.place) {
-                Some(now) if now.replicas == next.to => self.progress.complete(&next, now, step),
+                Some(now) if is_complete(&next, now) => self.progress.complete(&next, now, step),
                 Some(now) if now.replicas == next.from || is_under_way(&next, now) => {
                     step.start.extend((now.replicas == next.from).then(|| next.clone()));
                     copies += usize::from(next.copies());
@@ -161,6 +161,12 @@ impl Progress {
             step.elect.push(done.place.clone());
         }
     }
+}
+
+/// A move that removes no replica shows its target from the start, so only the ISR tells its end.
+fn is_complete(planned: &Move, now: &Partition) -> bool {
+    let removes = planned.from.iter().any(|id| !planned.to.contains(id));
+    now.replicas == planned.to && (removes || planned.added().all(|id| now.isr.contains(&id)))
 }
 
 /// During a reassignment, a partition has the replicas of both its origin and its target.

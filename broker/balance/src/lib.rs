@@ -9,6 +9,7 @@ mod continuous;
 mod execution;
 mod handover;
 mod plan;
+mod resize;
 mod throttles;
 
 pub use cluster::{Broker, Cluster, Disk, Partition, Place, State};
@@ -16,4 +17,5 @@ pub use continuous::{Balancer, Need, Policy, Round};
 pub use execution::{ELECTIONS_MAX, Execution, Progress, Step};
 pub use handover::{Handover, handover};
 pub use plan::{Blocked, Load, Move, Obstacle, Options, Plan, Reason, Scope, plan};
+pub use resize::{ResizeError, resize};
 pub use throttles::{RATES, REPLICA_LISTS, Resource, Throttles};

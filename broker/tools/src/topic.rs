@@ -33,6 +33,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::to_base64;
 use serde_json::{Value, json};
 
+use crate::balance::ReplicationFactor;
 use crate::{counted, internal_topics, say};
 
 /// A topic's `resource_type` in requests about configs.
@@ -88,6 +89,8 @@ enum Action {
     },
     /// Add partitions, or set and delete configs.
     Alter(Alter),
+    /// Add or remove replicas of every partition of a topic. Leaders stay in place.
+    ReplicationFactor(ReplicationFactor),
     /// Delete topics.
     Delete {
         /// Topic names.
@@ -134,6 +137,7 @@ impl Topic {
             Action::List { exclude_internal, json } => list(&mut client, exclude_internal, json),
             Action::Describe { names, json } => describe(&connect, &mut client, &names, json),
             Action::Alter(alter) => alter.run(&mut client, timeout_ms),
+            Action::ReplicationFactor(change) => change.run(&self.connect),
             Action::Delete { names, if_exists, yes } => {
                 internal_topics::confirm_deletion(&mut client, &names, !yes)?;
                 delete(&mut client, &names, timeout_ms, if_exists)

@@ -72,7 +72,7 @@ impl Reason {
     }
 }
 
-/// One reassignment. It keeps the replication factor.
+/// One reassignment. Those of [`plan`] keep the replication factor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Move {
     /// The partition.

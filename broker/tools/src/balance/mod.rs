@@ -1,4 +1,5 @@
-//! `kelda cluster rebalance` and `kelda broker`: shells around [`kelda_balance`].
+//! `kelda cluster rebalance`, `kelda broker` and `kelda topic replication-factor`: shells around
+//! [`kelda_balance`].
 //!
 //! The commands keep no state of their own, so running one again resumes it.
 
@@ -7,6 +8,7 @@ mod maintenance;
 mod mover;
 mod print;
 mod progress;
+mod replication;
 mod session;
 mod throttle;
 mod voters;
@@ -17,6 +19,7 @@ use kelda_client::connect::ConnectArgs;
 
 use self::mover::Mover;
 use self::print::Report;
+pub(crate) use self::replication::ReplicationFactor;
 use self::session::Session;
 
 /// What a command does with its plan.

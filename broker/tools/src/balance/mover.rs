@@ -1,4 +1,4 @@
-//! Plans, executes and cancels moves for `rebalance` and `decommission`.
+//! Plans, executes and cancels moves for `rebalance`, `decommission` and `replication-factor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
@@ -13,11 +13,11 @@ use kelda_client::client::refusal;
 use kelda_client::refusal::{Refusal, check};
 use protocol_compat::ErrorCode;
 
-use super::Limits;
 use super::print::Report;
 use super::progress::Bars;
 use super::session::{Session, Snapshot, TopicIds};
 use super::throttle::{self, Throttler};
+use super::{Limits, ReplicationFactor};
 use crate::counted;
 
 /// The time between two looks at the moves in progress.
@@ -46,11 +46,17 @@ pub(super) struct Mover<'a> {
     limits: &'a Limits,
     /// The brokers to empty; none for a rebalance.
     leaving: &'a [i32],
+    /// If set, only this topic changes, and no leader is elected.
+    resize: Option<&'a ReplicationFactor>,
 }
 
 impl<'a> Mover<'a> {
     pub(super) fn new(session: &'a mut Session, limits: &'a Limits, leaving: &'a [i32]) -> Self {
-        Self { session, limits, leaving }
+        Self { session, limits, leaving, resize: None }
+    }
+
+    pub(super) fn resizing(self, change: &'a ReplicationFactor) -> Self {
+        Self { resize: Some(change), ..self }
     }
 
     pub(super) fn propose(&mut self) -> Result<Proposal, CliError> {
@@ -68,16 +74,23 @@ impl<'a> Mover<'a> {
         }
         let scope = if self.leaving.is_empty() { Scope::Cluster } else { Scope::Leaving };
         let max_disk_percent = self.limits.max_disk_percent;
-        let mut plan = plan(cluster, Options { scope, max_disk_percent, tolerance_percent: 0 });
+        let cluster = &snapshot.cluster;
+        let mut plan = match self.resize {
+            Some(change) => change.plan(self.session, &snapshot)?,
+            None => plan(cluster, Options { scope, max_disk_percent, tolerance_percent: 0 }),
+        };
         let mut inherited = Vec::new();
-        for place in &snapshot.planned {
+        let is_in_scope = |place: &&Place| self.resize.is_none_or(|it| it.topic == place.0);
+        for place in snapshot.planned.iter().filter(is_in_scope) {
             let moving = cluster.partitions.get(place).filter(|it| it.is_reassigning());
             let Some(partition) = moving else { continue };
             // The next plan covers the partition, once this move has ended.
             plan.blocked.retain(|blocked| blocked.place != *place);
             if partition.leader.is_some() {
                 inherited.push(Move::in_progress(place, partition));
-            } else if partition.replicas.iter().any(|id| self.leaving.contains(id)) {
+            } else if self.resize.is_some()
+                || partition.replicas.iter().any(|id| self.leaving.contains(id))
+            {
                 plan.blocked.push(Blocked { place: place.clone(), obstacle: Obstacle::Offline });
             }
         }
@@ -131,9 +144,12 @@ impl<'a> Mover<'a> {
                     "stopped: someone else cancelled {cancelled}"
                 )));
             }
-            report.refuse(&proposal.plan.blocked, "the decommission cannot continue")?;
+            let task = if self.resize.is_some() { "change" } else { "decommission" };
+            report.refuse(&proposal.plan.blocked, &format!("the {task} cannot continue"))?;
             // New topics may have been placed on a leaving broker before it was cordoned.
             let has_more = !self.leaving.is_empty() && proposal.plan.moves.iter().any(Move::copies);
+            // Partitions may have been added to a topic while it was resized.
+            let has_more = has_more || (self.resize.is_some() && !proposal.is_empty());
             if !is_resuming && progress.skipped == 0 && !has_more {
                 self.session.elect(&proposal.plan.elections)?;
                 report.moved(total, start.elapsed());
@@ -153,7 +169,7 @@ impl<'a> Mover<'a> {
         Ok(useful)
     }
 
-    /// Cancels the planned moves in progress: all of them, or those of the leaving brokers.
+    /// Cancels the planned moves in progress: all, or those of the leaving brokers or the resize.
     pub(super) fn cancel(&mut self, report: &mut Report) -> Result<(), CliError> {
         let (leaving, mut cancelled) = (self.leaving, 0);
         // A running command may start more moves before it notices.
@@ -163,8 +179,12 @@ impl<'a> Mover<'a> {
                 let topics = ongoing.keys().map(|(topic, _)| topic.as_str()).collect();
                 let planned = throttle::of_topics(admin, topics)?.planned();
                 ongoing.retain(|place, it| {
-                    let is_meant =
-                        leaving.is_empty() || leaving.iter().any(|id| it.removing.contains(id));
+                    let is_meant = match self.resize {
+                        Some(change) => change.topic == place.0 && it.removing.is_empty(),
+                        None => {
+                            leaving.is_empty() || leaving.iter().any(|id| it.removing.contains(id))
+                        }
+                    };
                     is_meant && planned.contains(place)
                 });
                 Ok(ongoing)
@@ -208,7 +228,9 @@ impl<'a> Mover<'a> {
                 fail_on(&rejected, ErrorCode::UnknownTopicOrPartition)?;
                 rejected.keys().for_each(|deleted| execution.reject(deleted));
             }
-            self.session.elect(&step.elect)?;
+            if self.resize.is_none() {
+                self.session.elect(&step.elect)?;
+            }
             let Progress { completed, skipped, cancelled, bytes } = execution.progress();
             bars.advance(completed + skipped + cancelled, bytes);
             if measured.elapsed() >= MEASURE_EVERY {
@@ -257,7 +279,7 @@ fn reassign(
     if targets.is_empty() {
         return Ok(Outcomes::new());
     }
-    // Only Kafka 4.1 and later can forbid a change of the replication factor. Plans make none.
+    // Only Kafka 4.1 and later can forbid a change of the replication factor.
     let rejected = admin.reassign(targets, true)?;
     let lost_controller = rejected.values().find(|it| it.0 == ErrorCode::NotController.code());
     lost_controller.map_or(Ok(()), |(code, message)| check(*code, message.as_deref()))?;

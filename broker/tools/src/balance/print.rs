@@ -58,11 +58,16 @@ impl Report {
         self.item("notes", json!(text), text);
     }
 
-    pub(super) fn plan(&mut self, proposal: &Proposal) {
+    pub(super) fn moves(&mut self, proposal: &Proposal) {
         match &mut self.json {
             Some(object) => drop(object.insert("plan".to_owned(), plan_object(proposal))),
             None => print_plan(proposal),
         }
+    }
+
+    /// The moves, and the brokers that they leave unbalanced.
+    pub(super) fn plan(&mut self, proposal: &Proposal) {
+        self.moves(proposal);
         for (id, broker) in &proposal.snapshot.cluster.brokers {
             let holds = proposal.plan.after.get(id).is_some_and(|load| load.replicas > 0);
             if holds && !matches!(broker.state, State::Active | State::Leaving) {
@@ -180,12 +185,23 @@ fn print_plan(proposal: &Proposal) {
     };
     excerpt(&["PARTITION", "FROM", "TO", "COPY", "REASON"], &plan.moves, row);
     let copies = plan.moves.iter().filter(|planned| planned.copies()).count();
-    say!(
-        "Plan: move {} ({}), and change {}.",
-        counted(copies, "partition"),
-        HumanBytes(plan.bytes()),
-        counted(plan.moves.len() - copies + plan.elections.len(), "other leader")
-    );
+    if plan.moves.iter().any(|it| it.from.len() != it.to.len()) {
+        let added: usize = plan.moves.iter().map(|it| it.added().count()).sum();
+        let removed: usize =
+            plan.moves.iter().map(|it| it.from.len().saturating_sub(it.to.len())).sum();
+        say!(
+            "Plan: add {} ({}), and delete {removed}.",
+            counted(added, "replica"),
+            HumanBytes(plan.bytes())
+        );
+    } else {
+        say!(
+            "Plan: move {} ({}), and change {}.",
+            counted(copies, "partition"),
+            HumanBytes(plan.bytes()),
+            counted(plan.moves.len() - copies + plan.elections.len(), "other leader")
+        );
+    }
     if let remote @ 1.. = remote_bytes(proposal) {
         say!("These partitions have {} in remote storage, which stays there.", HumanBytes(remote));
     }
