@@ -15,9 +15,9 @@ use protocol_compat::ErrorCode;
 use super::client::{CLIENT_ID, Client, ClientError, refusal, text};
 use crate::connections::Connections;
 use crate::error::CliError;
-use crate::escape;
 use crate::properties::{self, Properties};
 use crate::security::Security;
+use crate::{escape, profiles};
 
 /// Pause before something is tried again.
 pub const RETRY: Duration = Duration::from_millis(100);
@@ -27,6 +27,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The options that select client properties.
 #[derive(Clone, Default, Args)]
 pub struct PropertyArgs {
+    /// A connection profile; see `kelda profile`. Default: $KELDA_CLIENT_PROFILE.
+    #[arg(long, value_name = "NAME", global = true, help_heading = "Connection")]
+    profile: Option<String>,
     /// A file of Kafka client properties, for TLS and SASL. Default: $KELDA_CLIENT_CONFIG.
     #[arg(long, value_name = "FILE", global = true, help_heading = "Connection")]
     command_config: Option<PathBuf>,
@@ -48,7 +51,8 @@ impl PropertyArgs {
         if self.command_property.iter().any(|item| !item.contains('=')) {
             return Err(CliError::Usage("--command-property: expected NAME=VALUE".to_owned()));
         }
-        properties::load(self.command_config.as_deref(), &self.command_property)
+        let (profile, file) = (self.profile.as_deref(), self.command_config.as_deref());
+        properties::load_over(profile, file, &self.command_property)
     }
 }
 
@@ -128,6 +132,7 @@ pub struct Connect {
 impl Connect {
     /// Settings from client properties, with a timeout of a minute. `servers` overrides them.
     pub fn new(servers: Option<&str>, properties: &Properties) -> Result<Self, CliError> {
+        profiles::check_servers(properties, bootstrap(servers, properties))?;
         properties::warn_of_ignored_credentials(properties);
         Ok(Self {
             bootstrap_server: bootstrap(servers, properties).to_owned(),

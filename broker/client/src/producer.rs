@@ -42,6 +42,21 @@ pub struct Line {
     pub headers: Vec<Header>,
 }
 
+/// A record that may have its own partition and timestamp.
+#[derive(Clone, Debug)]
+pub struct Record {
+    line: Line,
+    partition: Option<i32>,
+    timestamp: Option<i64>,
+}
+
+impl Line {
+    /// [`Options::partition`] overrides `partition`. The default timestamp is the time of sending.
+    pub fn at(self, partition: Option<i32>, timestamp: Option<i64>) -> Record {
+        Record { line: self, partition, timestamp }
+    }
+}
+
 /// How records are sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -63,7 +78,7 @@ pub struct Sender {
     timeout_ms: i32,
     leaders: Leaders,
     /// Records of each partition.
-    waiting: Vec<Vec<Line>>,
+    waiting: Vec<Vec<Record>>,
     bytes: usize,
     /// Where the next record without a key goes.
     next: i32,
@@ -125,13 +140,30 @@ impl Sender {
     /// Sends what `parse` makes of each line. What comes before a line that is none is sent, too.
     pub fn send_lines<L: Into<Option<Line>>>(
         &mut self,
-        mut input: Lines<impl Read>,
+        input: Lines<impl Read>,
         mut parse: impl FnMut(&[u8]) -> Result<L, CliError>,
     ) -> Result<(), CliError> {
+        self.send_records("standard input", input, |line| {
+            Ok(parse(line)?.into().map(|line: Line| line.at(None, None)))
+        })
+    }
+
+    /// The number of partitions of the topic.
+    pub fn partition_count(&self) -> i32 {
+        self.leaders.partition_count()
+    }
+
+    /// As [`Sender::send_lines`]. Errors call the input `source`.
+    pub fn send_records(
+        &mut self,
+        source: &str,
+        mut input: Lines<impl Read>,
+        mut parse: impl FnMut(&[u8]) -> Result<Option<Record>, CliError>,
+    ) -> Result<(), CliError> {
         while let Some(line) = input.next() {
-            let line = line.map_err(|error| CliError::Failed(format!("standard input: {error}")));
-            match line.and_then(|line| parse(&line)).map(Into::into) {
-                Ok(Some(record)) => self.take(record)?,
+            let line = line.map_err(|error| CliError::Failed(format!("{source}: {error}")));
+            match line.and_then(|line| parse(&line)) {
+                Ok(Some(record)) => self.enqueue(record)?,
                 Ok(None) => {}
                 Err(error) => return self.flush().and(Err(error)),
             }
@@ -145,10 +177,15 @@ impl Sender {
 
     /// Takes a record, and sends those that wait when they are many.
     pub fn take(&mut self, line: Line) -> Result<(), CliError> {
-        let count = self.leaders.partition_count();
+        self.enqueue(line.at(None, None))
+    }
+
+    fn enqueue(&mut self, record: Record) -> Result<(), CliError> {
+        let (line, count) = (&record.line, self.partition_count());
         let by_key = line.key.as_deref().and_then(|key| partition_for_key(key, count));
         let in_turn = self.next % count.max(1);
-        let partition = self.options.partition.or(by_key).unwrap_or(in_turn);
+        let partition = self.options.partition.or(record.partition).or(by_key).unwrap_or(in_turn);
+        self.leaders.address(partition)?;
         let size = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let headers: usize =
             line.headers.iter().map(|(name, value)| name.len() + size(value)).sum();
@@ -157,7 +194,7 @@ impl Sender {
         if self.waiting.len() <= at {
             self.waiting.resize_with(at + 1, Vec::new);
         }
-        self.waiting[at].push(line);
+        self.waiting[at].push(record);
         if self.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -168,7 +205,7 @@ impl Sender {
         // The next records without keys go elsewhere, all of a batch to one place.
         self.next = self.next.wrapping_add(1) & i32::MAX;
         // Each leader has its own deadline, so one that hangs does not fail the others' batches.
-        let mut by_leader: BTreeMap<String, BTreeMap<i32, &[Line]>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<String, BTreeMap<i32, &[Record]>> = BTreeMap::new();
         for (partition, lines) in (0..).zip(&waiting).filter(|(_, lines)| !lines.is_empty()) {
             let address = self.leaders.address(partition).unwrap_or_default().to_owned();
             by_leader.entry(address).or_default().insert(partition, lines);
@@ -182,7 +219,7 @@ impl Sender {
     }
 
     /// Sends one batch to each partition, or halves where the topic allows no batch as large.
-    fn send_all(&mut self, partitions: BTreeMap<i32, &[Line]>) -> Result<(), CliError> {
+    fn send_all(&mut self, partitions: BTreeMap<i32, &[Record]>) -> Result<(), CliError> {
         let (mut outcomes, mut result) = (BTreeMap::new(), Ok(()));
         if let Err(error) = self.send(&partitions, &mut outcomes) {
             result = self.failed(error);
@@ -216,7 +253,7 @@ impl Sender {
     /// Sends one request to each leader, and retries until every partition has an outcome.
     fn send(
         &mut self,
-        partitions: &BTreeMap<i32, &[Line]>,
+        partitions: &BTreeMap<i32, &[Record]>,
         outcomes: &mut BTreeMap<i32, Outcome>,
     ) -> Result<(), CliError> {
         if self.is_unnamed {
@@ -259,9 +296,9 @@ impl Sender {
         result
     }
 
-    fn batch(&self, lines: &[Line], base_sequence: i32) -> Result<Bytes, CliError> {
+    fn batch(&self, lines: &[Record], base_sequence: i32) -> Result<Bytes, CliError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let timestamp = Timestamp(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+        let now = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
         let options = BatchOptions {
             compression: self.options.codec.into(),
             producer: self.producer.map(|(id, epoch)| ProducerStamp { id, epoch, base_sequence }),
@@ -269,10 +306,10 @@ impl Sender {
         };
         let mut builder = BatchBuilder::new(options);
         let failed = |error: protocol_compat::batch::BatchError| CliError::Failed(error.message);
-        for line in lines {
+        for Record { line, timestamp, .. } in lines {
             let headers = line.headers.iter().map(|(name, value)| (&**name, value.as_deref()));
             let record = NewRecord {
-                timestamp,
+                timestamp: Timestamp(timestamp.unwrap_or(now)),
                 key: line.key.as_deref(),
                 value: line.value.as_deref(),
                 headers: &headers.collect::<Vec<_>>(),

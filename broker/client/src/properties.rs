@@ -9,7 +9,7 @@ use kelda_config::properties::parse;
 use kelda_config::{SecurityProtocol, definition};
 
 use crate::error::CliError;
-use crate::escape;
+use crate::{escape, profiles};
 
 /// Names and values. Some values are secrets.
 pub type Properties = BTreeMap<String, String>;
@@ -20,18 +20,25 @@ const FILE_VARIABLE: &str = "KELDA_CLIENT_CONFIG";
 const PREFIX: &str = "KELDA_CLIENT_";
 
 /// Client properties, besides the `ssl.*` and `sasl.*` settings that brokers have too.
-const KNOWN: [&str; 20] = [
+const KNOWN: [&str; 27] = [
+    "basic.auth.credentials.source",
+    "basic.auth.user.info",
+    "bearer.auth.credentials.source",
+    "bearer.auth.token",
     "bootstrap.controllers",
     "bootstrap.servers",
     "client.id",
     "config.providers",
     "kelda.admin.password",
+    "kelda.admin.url",
     "kelda.admin.username",
+    profiles::SELECTED,
     "sasl.mechanism",
     "sasl.mechanisms",
     "sasl.oauthbearer.header.urlencode",
     "sasl.password",
     "sasl.username",
+    "schema.registry.url",
     "security.protocol",
     "security.providers",
     "ssl.ca.location",
@@ -73,15 +80,25 @@ pub fn of_arguments(given: &[String]) -> Properties {
 
 /// The properties of a client. From weakest to strongest: the file `KELDA_CLIENT_CONFIG` (unless
 /// `file` replaces it), the variables `KELDA_CLIENT_*`, `file`, and the `NAME=VALUE` arguments.
+/// The profile `KELDA_CLIENT_PROFILE` replaces the first two.
 /// Warns on standard error about a name that looks misspelled.
 ///
 /// # Errors
 /// A file cannot be read, a reference to a config provider cannot be resolved, or the arguments
 /// give a login that the other properties would ignore.
 pub fn load(file: Option<&Path>, given: &[String]) -> Result<Properties, CliError> {
+    load_over(None, file, given)
+}
+
+/// As [`load`], with a profile that takes precedence over `KELDA_CLIENT_PROFILE`.
+pub(crate) fn load_over(
+    profile: Option<&str>,
+    file: Option<&Path>,
+    given: &[String],
+) -> Result<Properties, CliError> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let properties = load_with(&variables.collect(), file, given)?;
+    let properties = load_with(&variables.collect(), profile, file, given)?;
     // Some commands load their properties twice.
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
@@ -108,33 +125,57 @@ fn warning(name: &str) -> Option<String> {
     Some(format!("ignored the unknown client property {}{hint}", escape::line(name)))
 }
 
+/// Adds the properties of a stronger source.
+pub fn overlay(properties: &mut Properties, stronger: Properties) {
+    for (_, weaker) in REPLACES.iter().filter(|(name, _)| stronger.contains_key(*name)) {
+        properties.remove(*weaker);
+    }
+    properties.extend(stronger);
+}
+
+/// The two weakest sources: a profile alone, or else the default file and the variables.
+fn defaults(
+    environment: &BTreeMap<String, String>,
+    profile: Option<&str>,
+    has_file: bool,
+) -> Result<[Properties; 2], CliError> {
+    // Compose files write `X=${X:-}`, so an empty variable counts as unset.
+    let get = |name: &str| environment.get(name).map(String::as_str).filter(|it| !it.is_empty());
+    let names = environment.keys().filter(|name| name.starts_with(PREFIX) && get(name).is_some());
+    let mut names = names.filter(|name| *name != profiles::VARIABLE);
+    if let Some(name) = profile.or_else(|| get(profiles::VARIABLE)) {
+        if let (None, Some(other)) = (profile, names.next()) {
+            return Err(CliError::Usage(format!(
+                "both {} and {other} are set; unset one, or pass --profile",
+                profiles::VARIABLE
+            )));
+        }
+        let mut stored = profiles::read(name)?;
+        profiles::check_complete(name, &stored)?;
+        stored.insert(profiles::SELECTED.to_owned(), name.to_owned());
+        return Ok([stored, Properties::new()]);
+    }
+    let file = get(FILE_VARIABLE).filter(|_| !has_file).map(|path| read(Path::new(path)));
+    let variables = names.filter(|name| *name != FILE_VARIABLE).map(|name| {
+        (name[PREFIX.len()..].to_lowercase().replace('_', "."), environment[name].clone())
+    });
+    Ok([file.transpose()?.unwrap_or_default(), variables.collect()])
+}
+
 fn load_with(
     environment: &BTreeMap<String, String>,
+    profile: Option<&str>,
     file: Option<&Path>,
     given: &[String],
 ) -> Result<Properties, CliError> {
-    // Compose files write `X=${X:-}`, so an empty variable counts as unset.
-    let variables = environment.iter().filter(|(_, value)| !value.is_empty());
-    let (default_file, variables): (Vec<_>, Vec<_>) =
-        variables.partition(|(name, _)| *name == FILE_VARIABLE);
-    let default_file = default_file.first().filter(|_| file.is_none());
-    let variables = variables.into_iter().filter_map(|(name, value)| {
-        Some((name.strip_prefix(PREFIX)?.to_lowercase().replace('_', "."), value.clone()))
-    });
-    let layers = [
-        default_file.map(|(_, path)| read(Path::new(path))).transpose()?.unwrap_or_default(),
-        variables.collect(),
-        file.map(read).transpose()?.unwrap_or_default(),
-        of_arguments(given),
-    ];
+    let [base, variables] = defaults(environment, profile, file.is_some())?;
+    let layers =
+        [base, variables, file.map(read).transpose()?.unwrap_or_default(), of_arguments(given)];
     let mut all = Properties::new();
     for layer in &layers {
-        let replaced = REPLACES.iter().filter(|(name, _)| layer.contains_key(*name));
-        for (_, weaker) in replaced {
-            all.remove(*weaker);
-        }
-        all.extend(layer.clone());
+        overlay(&mut all, layer.clone());
     }
+    profiles::check_servers(&layers[0], all.get("bootstrap.servers").map_or("", String::as_str))?;
     // A stronger JAAS entry replaces a user name and password on purpose, so that is no conflict.
     let strongest = |name: &str| layers.iter().rposition(|layer| layer.contains_key(name));
     if all.contains_key("sasl.jaas.config") {

@@ -148,7 +148,7 @@ pub(crate) fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError> {
+pub(crate) fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError> {
     let mechanism = get("sasl.mechanism").or_else(|| get("sasl.mechanisms"));
     let has_jaas = get("sasl.jaas.config").is_some();
     match (get("sasl.username"), get("sasl.password")) {
@@ -173,6 +173,6 @@ fn login(get: &dyn Fn(&str) -> Option<String>) -> Result<ClientConfig, CliError>
     }
 }
 
-fn invalid(error: impl fmt::Display) -> CliError {
+pub(crate) fn invalid(error: impl fmt::Display) -> CliError {
     CliError::Failed(format!("invalid client properties: {error}"))
 }

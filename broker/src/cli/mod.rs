@@ -28,6 +28,10 @@ enum Command {
     Serve(serve::Serve),
     #[command(flatten)]
     Tool(Tool),
+    /// List, show, register, check and delete the schemas of any schema registry.
+    Schema(kelda_tools::Schemas),
+    /// Save the connection settings of clusters under names, for --profile.
+    Profile(kelda_tools::Profiles),
     /// Rebuild a node of a lost cluster from the bucket of its tiered storage.
     Restore(kelda_tools::Restore),
     /// Print a shell completion script: `source <(kelda completions bash)`.
@@ -56,6 +60,8 @@ pub fn main() -> ExitCode {
     let result = match Cli::parse_from(&arguments).command {
         Command::Serve(serve) => serve.run(),
         Command::Tool(tool) => tool.run_with(crate::server::preflight::run),
+        Command::Schema(schemas) => schemas.run(),
+        Command::Profile(profiles) => profiles.run(),
         Command::Restore(restore) => restore.run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();

@@ -7,10 +7,36 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use kelda_client::consumer::Found;
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::batch::{Record, TimestampType};
 use serde_json::{Value, json};
 
+use crate::encoding::Encoding;
 use crate::output::payload;
+
+/// What is printed for a key or a value.
+pub(super) enum Shown {
+    /// The bytes themselves.
+    Raw,
+    Decoded {
+        encoding: Encoding,
+        text: String,
+        schema_id: Option<i32>,
+    },
+    /// The bytes in base64, for this reason.
+    Undecodable(String),
+}
+
+impl Shown {
+    fn write(&self, out: &mut impl Write, bytes: Option<&[u8]>) -> io::Result<()> {
+        let bytes = bytes.unwrap_or_default();
+        match self {
+            Self::Raw => out.write_all(&payload(bytes)),
+            Self::Decoded { text, .. } => out.write_all(escape::line(text).as_bytes()),
+            Self::Undecodable(_) => write!(out, "base64:{}", BASE64_STANDARD.encode(bytes)),
+        }
+    }
+}
 
 /// A part of a format text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,15 +117,16 @@ impl Format {
         out: &mut impl Write,
         topic: &str,
         found: &Found<'_>,
+        shown: &[Shown; 2],
     ) -> io::Result<()> {
         match self {
             Self::Json => {
-                out.write_all(&payload(&serde_json::to_vec(&object(topic, found))?))?;
+                out.write_all(&payload(object(topic, found, shown).as_bytes()))?;
                 out.write_all(b"\n")
             }
-            Self::Text(FormatText(pieces)) => pieces
-                .iter()
-                .try_for_each(|piece| piece.write(out, topic, found.partition, found.record)),
+            Self::Text(FormatText(pieces)) => pieces.iter().try_for_each(|piece| {
+                piece.write(out, topic, found.partition, found.record, shown)
+            }),
         }
     }
 }
@@ -132,6 +159,7 @@ impl Piece {
         topic: &str,
         partition: i32,
         record: &Record,
+        [key, value]: &[Shown; 2],
     ) -> io::Result<()> {
         let size = |bytes: Option<&Bytes>| {
             bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).unwrap_or(i64::MAX))
@@ -142,9 +170,9 @@ impl Piece {
             Self::Partition => write!(out, "{partition}"),
             Self::Offset => write!(out, "{}", record.offset),
             Self::Timestamp => write!(out, "{}", record.timestamp.0),
-            Self::Key => out.write_all(&payload(record.key.as_deref().unwrap_or_default())),
+            Self::Key => key.write(out, record.key.as_deref()),
             Self::KeySize => write!(out, "{}", size(record.key.as_ref())),
-            Self::Value => out.write_all(&payload(record.value.as_deref().unwrap_or_default())),
+            Self::Value => value.write(out, record.value.as_deref()),
             Self::ValueSize => write!(out, "{}", size(record.value.as_ref())),
             Self::Headers => {
                 for (at, header) in record.headers.iter().enumerate() {
@@ -162,9 +190,10 @@ impl Piece {
 }
 
 /// Whether a JSON string cannot hold a part of the record.
-pub(super) fn has_binary(record: &Record) -> bool {
+pub(super) fn has_binary(record: &Record, shown: &[Shown; 2]) -> bool {
     let own = [record.key.as_ref(), record.value.as_ref()];
-    own.into_iter().chain(header_parts(record)).any(is_binary)
+    let raw = own.into_iter().zip(shown).filter(|(_, shown)| matches!(shown, Shown::Raw));
+    raw.map(|(bytes, _)| bytes).chain(header_parts(record)).any(is_binary)
 }
 
 fn is_binary(bytes: Option<&Bytes>) -> bool {
@@ -176,7 +205,7 @@ fn header_parts(record: &Record) -> impl Iterator<Item = Option<&Bytes>> {
 }
 
 /// kcat's fields. A field that is not UTF-8 has its exact bytes in a second one, `NAME_base64`.
-fn object(topic: &str, found: &Found<'_>) -> Value {
+fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
     let text = |bytes: Option<&Bytes>| Value::from(bytes.map(|it| String::from_utf8_lossy(it)));
     let base64 = |bytes: Option<&Bytes>| Value::from(bytes.map(|it| BASE64_STANDARD.encode(it)));
     let record = found.record;
@@ -189,21 +218,40 @@ fn object(topic: &str, found: &Found<'_>) -> Value {
             TimestampType::LogAppendTime => "logappend",
         },
         "ts": record.timestamp.0,
-        "key": text(record.key.as_ref()),
-        "payload": text(record.value.as_ref()),
     });
     if !record.headers.is_empty() {
         object["headers"] = header_parts(record).map(text).collect();
     }
-    for (name, bytes) in [("key_base64", &record.key), ("payload_base64", &record.value)] {
-        if is_binary(bytes.as_ref()) {
-            object[name] = base64(bytes.as_ref());
+    // A `Value` would sort the fields of decoded JSON and round its numbers.
+    let mut embedded = String::new();
+    for (name, bytes, shown) in [("key", &record.key, key), ("payload", &record.value, value)] {
+        let mut set = |suffix: &str, value: Value| object[format!("{name}{suffix}")] = value;
+        if let Shown::Decoded { encoding, text, schema_id } = shown {
+            set("_format", encoding.name().into());
+            if let Some(id) = schema_id {
+                set("_schema_id", json!(id));
+            }
+            if encoding.is_json() {
+                embedded += &format!(",\"{name}\":{}", escape::line(text));
+            } else {
+                set("", json!(text));
+            }
+            continue;
+        }
+        set("", text(bytes.as_ref()));
+        if let Shown::Undecodable(reason) = shown {
+            set("_error", json!(reason));
+        }
+        if is_binary(bytes.as_ref()) || matches!(shown, Shown::Undecodable(_)) {
+            set("_base64", base64(bytes.as_ref()));
         }
     }
     if header_parts(record).any(is_binary) {
         object["headers_base64"] = header_parts(record).map(base64).collect();
     }
-    object
+    let mut line = object.to_string();
+    line.insert_str(line.len() - 1, &embedded);
+    line
 }
 
 #[cfg(test)]
@@ -232,7 +280,12 @@ mod tests {
         let batch = &BatchIter::new(&bytes).flatten().next().expect("a batch").header;
         let mut out = Vec::new();
         format
-            .write(&mut out, "t", &Found { partition: 3, batch, record: &record })
+            .write(
+                &mut out,
+                "t",
+                &Found { partition: 3, batch, record: &record },
+                &[Shown::Raw, Shown::Raw],
+            )
             .expect("memory");
         String::from_utf8(out).expect("text")
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kelda_client::connect::PropertyArgs;
 use kelda_client::error::CliError;
-use kelda_client::escape;
+use kelda_client::{escape, profiles};
 
 use crate::admin;
 use crate::diagnosis::{Diagnosis, Report};
@@ -21,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct Health {
-    /// Host and port of the admin listener. Start with https:// for TLS. Default: the listener
-    /// that KELDA_ADMIN_LISTENER sets, or localhost:9404.
+    /// Host and port of the admin listener. Start with https:// for TLS. Default: the client
+    /// property kelda.admin.url, the listener that KELDA_ADMIN_LISTENER sets, or localhost:9404.
     #[arg(long, env = "KELDA_ADMIN_URL")]
     admin: Option<String>,
     /// For container health checks: wait until the broker is ready; later calls watch it for 30 s.
@@ -36,8 +36,14 @@ impl Health {
     pub(super) fn run(self) -> Result<(), CliError> {
         let begin = Instant::now();
         let path = if self.watch { "/readyz/news" } else { "/readyz" };
-        let address = self.admin.unwrap_or_else(admin::default_address);
-        let listener = admin::Listener::new(&address, self.properties.load()?)?;
+        let properties = self.properties.load()?;
+        let address = self.admin.or_else(|| properties.get("kelda.admin.url").cloned());
+        if let (None, Some(name)) = (&address, profiles::selected(&properties)) {
+            let text = format!("profile {name} has no kelda.admin.url; set it, or pass --admin");
+            return Err(CliError::Usage(text));
+        }
+        let address = address.unwrap_or_else(admin::default_address);
+        let listener = admin::Listener::new(&address, properties)?;
         loop {
             let answer = listener.get(path);
             let (is_over, pause) = match &answer {

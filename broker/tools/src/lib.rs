@@ -11,6 +11,7 @@ mod cluster;
 mod consume;
 mod diagnosis;
 mod doctor;
+mod encoding;
 mod format;
 mod group;
 mod health;
@@ -22,8 +23,10 @@ pub mod node_config;
 pub mod output;
 mod owner;
 mod produce;
+mod profile;
 mod releases;
 mod restore;
+mod schema;
 mod scram;
 mod security;
 pub mod stock;
@@ -36,7 +39,9 @@ use clap::Subcommand;
 use kelda_client::{CliError, refusal};
 
 pub use self::doctor::startup::{Preflight, Startup};
+pub use self::profile::Profiles;
 pub use self::restore::Restore;
+pub use self::schema::Schemas;
 use self::topic::{create_topic, delete_topics};
 
 /// A command that does not run a broker.

@@ -4,6 +4,7 @@ mod access;
 mod api;
 mod avro;
 mod clients;
+mod commands;
 mod karapace;
 mod leader_kills;
 mod recovery;

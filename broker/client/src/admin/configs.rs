@@ -92,7 +92,7 @@ impl Cluster {
     }
 
     /// Some configs of a broker whose address is known.
-    pub(super) fn broker_configs(
+    pub(crate) fn broker_configs(
         &mut self,
         broker: &Broker,
         keys: &[&str],

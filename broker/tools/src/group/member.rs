@@ -152,7 +152,12 @@ impl Membership {
     /// Commits for its generation; nothing where another has begun, whose members read these records again.
     pub(crate) fn commit(&mut self, offsets: &BTreeMap<Place, Committed>) -> Result<(), CliError> {
         let committer = Committer { member: self.id.clone(), generation: self.generation };
-        self.cluster.commit(&self.group, &committer, offsets).map(drop)
+        if let Some((_, reason)) = self.cluster.commit(&self.group, &committer, offsets)?.first() {
+            eprintln!(
+                "kelda: the offset commit failed with {reason}; the group may repeat records"
+            );
+        }
+        Ok(())
     }
 
     /// Leaves, so that others have its part at once.

@@ -1,34 +1,23 @@
 //! `kafka-console-consumer`: prints the records of topics, by itself or as a member of a group.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Write};
-use std::ops::ControlFlow;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Parser;
-use kelda_client::admin::{Committed, Place};
-use kelda_client::consumer::{EARLIEST, Found, LATEST, Position, Reader};
+use kelda_client::consumer::{EARLIEST, LATEST, Position};
 use kelda_client::error::CliError;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::formatter::Formatter;
 use super::properties::Properties;
-use super::subscription::Subscription;
 use super::{KAFKA_VERSION, failed, log, pattern};
-use crate::consume::is_closed;
+use crate::consume::poll_loop::{Limits, PollLoop, write_failed};
+use crate::consume::subscription::Subscription;
 use crate::group::Membership;
 use crate::say;
 
-/// How long brokers without news hold an answer back.
-const WAIT: Duration = Duration::from_millis(500);
-const COMMIT: Duration = Duration::from_secs(5);
 /// The default of a consumer.
 const METADATA_AGE_MS: &str = "300000";
-/// What a signal leaves for the last commit.
-const GRACE: Duration = Duration::from_secs(5);
 
 /// Print the records of topics.
 #[derive(Debug, Parser)]
@@ -131,16 +120,28 @@ impl ConsoleConsumer {
             .map_err(|_| failed(format!("metadata.max.age.ms={age}: expected milliseconds")))?;
         let patience = self.timeout_ms.and_then(|ms| u64::try_from(ms).ok());
         let patience = patience.map(Duration::from_millis);
-        let mut printing = Printing {
-            formatter: self.formatter()?,
-            out: BufWriter::new(io::stdout().lock()),
-            printed: 0,
-            max: self.max_messages.and_then(|max| u64::try_from(max).ok()),
-            patience,
-            age: Duration::from_millis(age_ms),
-            signal: Arc::default(),
-            commits: client.get("enable.auto.commit").is_none() || client.is("enable.auto.commit"),
-        };
+        let formatter = self.formatter()?;
+        let mut printing = PollLoop::new(
+            Limits {
+                records: self.max_messages.and_then(|max| u64::try_from(max).ok()),
+                idle: patience,
+                metadata_age: Duration::from_millis(age_ms),
+                exits_at_end: false,
+                commits: client.get("enable.auto.commit").is_none()
+                    || client.is("enable.auto.commit"),
+            },
+            |reader, partition, committed| {
+                let next = match committed {
+                    Some(offset) => offset,
+                    None if start >= 0 => start,
+                    None => reader.offset_at(partition, start)?,
+                };
+                Ok(Position { next, ..Position::default() })
+            },
+            |out, _, found| {
+                formatter.iter().try_for_each(|it| it.write(out, found)).map_err(write_failed)
+            },
+        );
         // A topic that is not there may come, and a broker come back.
         let (server, patient) = (&self.bootstrap_server, patience.unwrap_or(Duration::MAX));
         let connect = client.connect_within(patient, server, "console-consumer");
@@ -150,27 +151,25 @@ impl ConsoleConsumer {
                 connect,
                 topic: self.topic,
                 include,
-                partition: self.partition,
+                creates: true,
+                partitions: self.partition.into_iter().collect(),
                 committed,
-                start,
-                reset,
+                reset: Some(reset),
                 readers: Vec::new(),
             };
             reading.look()?;
-            printing.signal = signal_to_end();
+            printing.stop_on_signal();
             printing.run(&mut reading, member)
         });
         let ended = match ended {
             Err(CliError::TimedOut(_)) if patience.is_some() => Ok(()),
-            _ if is_closed(&mut printing.out) => Ok(()),
+            _ if printing.is_closed() => Ok(()),
             ended => ended,
         };
         // Nobody may read this any more either.
         let _ = writeln!(io::stderr(), "Processed a total of {} messages", printing.printed);
-        match printing.signal.load(Ordering::Relaxed) {
-            0 => ended,
-            signal => std::process::exit(128 + signal),
-        }
+        printing.exit_if_signalled();
+        ended
     }
 
     /// Where a partition begins that has no offset yet.
@@ -234,167 +233,4 @@ impl ConsoleConsumer {
             }),
         }
     }
-}
-
-struct Printing<W: Write> {
-    formatter: Option<Formatter>,
-    out: BufWriter<W>,
-    printed: u64,
-    max: Option<u64>,
-    /// It ends after so long without records.
-    patience: Option<Duration>,
-    /// How long it goes without a look at what there is to read.
-    age: Duration,
-    /// What tells the process to end, once something does.
-    signal: Arc<AtomicI32>,
-    /// Whether a group hears how far it got.
-    commits: bool,
-}
-
-impl<W: Write> Printing<W> {
-    /// Reads until it is to end; a group hears how far it got, whatever the reason.
-    fn run(
-        &mut self,
-        reading: &mut Subscription,
-        mut member: Option<Membership>,
-    ) -> Result<(), CliError> {
-        let ended = self.read(reading, member.as_mut());
-        if let Some(mut member) = member {
-            self.commit(&mut member, &reading.readers)?;
-            member.leave()?;
-        }
-        ended
-    }
-
-    fn read(
-        &mut self,
-        reading: &mut Subscription,
-        mut member: Option<&mut Membership>,
-    ) -> Result<(), CliError> {
-        let now = Instant::now();
-        let (mut heard, mut committed, mut looked) = (now, now, now);
-        let mut is_fresh = true;
-        while self.signal.load(Ordering::Relaxed) == 0 && self.max != Some(self.printed) {
-            if looked.elapsed() >= self.age {
-                reading.look()?;
-                (is_fresh, looked) = (true, Instant::now());
-            }
-            if let Some(member) = &mut member {
-                if member.beat()? || (is_fresh && member.is_outdated(&reading.topics())?) {
-                    self.commit(member, &reading.readers)?;
-                    join(member, reading)?;
-                    heard = Instant::now();
-                }
-                if committed.elapsed() >= COMMIT {
-                    self.commit(member, &reading.readers)?;
-                    committed = Instant::now();
-                }
-            } else if is_fresh {
-                reading.begin()?;
-            }
-            is_fresh = false;
-            let left = self.patience.map(|patience| patience.saturating_sub(heard.elapsed()));
-            if left == Some(Duration::ZERO) {
-                break;
-            }
-            let before = self.printed;
-            self.poll(&mut reading.readers, left.unwrap_or(WAIT).min(WAIT))?;
-            if self.printed > before {
-                heard = Instant::now();
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads each topic once; all together wait so long.
-    fn poll(&mut self, readers: &mut [Reader], wait: Duration) -> Result<(), CliError> {
-        let mut active: Vec<_> = readers.iter_mut().filter(|reader| reader.has_more()).collect();
-        let Some(share) = wait.checked_div(u32::try_from(active.len()).unwrap_or(u32::MAX)) else {
-            std::thread::sleep(wait);
-            return Ok(());
-        };
-        let written = |error| failed(format!("standard output: {error}"));
-        for reader in &mut active {
-            if self.max == Some(self.printed) {
-                break;
-            }
-            let polled = reader.poll(share, &mut |found: &Found<'_>| {
-                if let Some(formatter) = &self.formatter {
-                    formatter.write(&mut self.out, found).map_err(written)?;
-                }
-                self.printed += 1;
-                let is_enough = self.max == Some(self.printed);
-                Ok(if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            });
-            match polled {
-                // It is gone. The next look tells whether it came back.
-                Err(CliError::NotFound(_)) => reader.positions.clear(),
-                polled => polled?,
-            }
-            self.out.flush().map_err(written)?;
-        }
-        Ok(())
-    }
-
-    /// Says how far it got.
-    fn commit(&self, member: &mut Membership, readers: &[Reader]) -> Result<(), CliError> {
-        let positions: BTreeMap<Place, Committed> = readers
-            .iter()
-            .flat_map(|reader| {
-                let topic = reader.topic();
-                let positions = reader.positions.iter();
-                positions.map(|(index, position)| {
-                    let committed = Committed { offset: position.next, epoch: position.epoch };
-                    ((topic.to_owned(), *index), committed)
-                })
-            })
-            .collect();
-        if self.commits && !positions.is_empty() { member.commit(&positions) } else { Ok(()) }
-    }
-}
-
-/// Joins the group, and goes on where it stands in the partitions that it gives.
-fn join(member: &mut Membership, reading: &mut Subscription) -> Result<(), CliError> {
-    let part = member.join(reading.topics())?;
-    let committed = member.committed()?;
-    // Whoever leads the group may know of partitions that are new here.
-    reading.look()?;
-    for reader in &mut reading.readers {
-        reader.positions.clear();
-        let topic = reader.topic().to_owned();
-        for place in part.iter().filter(|(name, _)| *name == topic) {
-            let next = match committed.get(place) {
-                Some(offset) => *offset,
-                None => reader.offset_at(place.1, reader.reset.unwrap_or(LATEST))?,
-            };
-            reader.positions.insert(place.1, Position { next, ..Position::default() });
-        }
-    }
-    Ok(())
-}
-
-/// Becomes the signal that tells the process to end. Where it has not soon, it ends all the same.
-fn signal_to_end() -> Arc<AtomicI32> {
-    let told = Arc::new(AtomicI32::new(0));
-    let tell = told.clone();
-    std::thread::spawn(move || {
-        if let Ok(signal) = wait_for_signal() {
-            tell.store(signal, Ordering::Relaxed);
-            std::thread::sleep(GRACE);
-            std::process::exit(128 + signal);
-        }
-    });
-    told
-}
-
-fn wait_for_signal() -> io::Result<i32> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
-        let (mut interrupted, mut terminated) = (signal(interrupt)?, signal(terminate)?);
-        Ok(tokio::select! {
-            _ = interrupted.recv() => interrupt.as_raw_value(),
-            _ = terminated.recv() => terminate.as_raw_value(),
-        })
-    })
 }

@@ -17,14 +17,13 @@ mod get_offsets;
 mod json_file;
 mod leader_election;
 mod log_dirs;
-mod pattern;
+pub(crate) mod pattern;
 mod properties;
 mod quotas;
 mod reassign;
 mod reset_offsets;
 mod reset_plan;
 mod storage;
-mod subscription;
 mod target;
 mod topics;
 

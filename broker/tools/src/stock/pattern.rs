@@ -4,10 +4,10 @@ use kelda_client::error::CliError;
 use kelda_pattern::Regex;
 
 /// An expression that whole names match.
-pub(super) struct Pattern(Regex);
+pub(crate) struct Pattern(pub(crate) Regex);
 
 impl Pattern {
-    pub(super) fn is_match(&self, name: &str) -> bool {
+    pub(crate) fn is_match(&self, name: &str) -> bool {
         self.0.is_match(name).unwrap_or(false)
     }
 }

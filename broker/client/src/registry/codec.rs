@@ -1,0 +1,180 @@
+//! Parses registered schemas with their references, and converts prefixed data to and from JSON.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use kelda_serdes::{Format, Schema, prefix, split_prefix};
+
+use super::{Definition, Error, Registry, context};
+
+/// The most text of a schema with its imports, and of all cached schemas.
+const TEXT_BYTES_MAX: usize = 8 << 20;
+/// Each cache entry counts as at least this much text.
+const ENTRY_BYTES_MIN: usize = 1 << 10;
+const IMPORTS_MAX: usize = 1_000;
+const IMPORT_DEPTH_MAX: usize = 100;
+
+/// A schema id, and the subject that selects its context.
+type Key = (i32, Option<String>);
+
+/// Schemas, and the reasons why ids cannot be used. The oldest entries are evicted first.
+#[derive(Default)]
+pub(super) struct Cache {
+    entries: HashMap<Key, Result<Arc<Schema>, Error>>,
+    sizes: VecDeque<(Key, usize)>,
+    bytes: usize,
+}
+
+impl Cache {
+    fn insert(&mut self, key: Key, entry: Result<Arc<Schema>, Error>, bytes: usize) {
+        let bytes = bytes.max(ENTRY_BYTES_MIN);
+        self.bytes += bytes;
+        while self.bytes > TEXT_BYTES_MAX
+            && let Some((oldest, size)) = self.sizes.pop_front()
+        {
+            self.entries.remove(&oldest);
+            self.bytes -= size;
+        }
+        self.sizes.push_back((key.clone(), bytes));
+        self.entries.insert(key, entry);
+    }
+}
+
+/// The transitive references of a schema, dependencies first.
+#[derive(Default)]
+struct Imports {
+    names: BTreeSet<String>,
+    texts: Vec<(String, String)>,
+    bytes: usize,
+}
+
+/// A key or value as JSON.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Decoded {
+    /// The schema id.
+    pub id: i32,
+    /// The format of the schema.
+    pub format: Format,
+    /// One line of JSON.
+    pub json: String,
+}
+
+/// Converts JSON to the data of one schema.
+#[derive(Debug)]
+pub struct Encoder {
+    id: i32,
+    schema: Arc<Schema>,
+    message: Option<String>,
+}
+
+impl Encoder {
+    /// The data, prefixed with the schema id.
+    pub fn encode(&self, json: &str) -> Result<Vec<u8>, Error> {
+        let payload = self.schema.encode(json, self.message.as_deref()).map_err(Error::invalid)?;
+        Ok([&prefix(self.id)[..], &payload].concat())
+    }
+}
+
+impl Registry<'_> {
+    /// Fetches the references of a schema and parses it. `subject` selects their context.
+    pub fn parse(&self, definition: &Definition, subject: Option<&str>) -> Result<Schema, Error> {
+        self.parse_sized(definition, subject).map(|(schema, _)| schema)
+    }
+
+    fn parse_sized(
+        &self,
+        definition: &Definition,
+        subject: Option<&str>,
+    ) -> Result<(Schema, usize), Error> {
+        let name = definition.type_name();
+        let format = Format::from_name(name).ok_or_else(|| {
+            Error::invalid(format!("the schema type {name:.40} is not supported"))
+        })?;
+        let mut imports = Imports::default();
+        self.import(definition, subject.unwrap_or_default(), 0, &mut imports)?;
+        let texts: Vec<_> = imports.texts.iter().map(|(name, text)| (&**name, &**text)).collect();
+        let schema = Schema::parse(format, definition.text(), &texts).map_err(Error::invalid)?;
+        Ok((schema, imports.bytes))
+    }
+
+    fn import(
+        &self,
+        definition: &Definition,
+        subject: &str,
+        depth: usize,
+        imports: &mut Imports,
+    ) -> Result<(), Error> {
+        let names = definition.references().iter().map(|it| it.name.len() + it.subject.len());
+        imports.bytes += definition.text().len() + names.sum::<usize>();
+        let count = imports.names.len().max(definition.references().len());
+        if imports.bytes > TEXT_BYTES_MAX || count > IMPORTS_MAX || depth > IMPORT_DEPTH_MAX {
+            return Err(Error::invalid(format!(
+                "the schema's references exceed {IMPORTS_MAX} schemas, {IMPORT_DEPTH_MAX} levels \
+                 or {TEXT_BYTES_MAX} bytes"
+            )));
+        }
+        for reference in definition.references() {
+            if !imports.names.insert(reference.name.clone()) {
+                continue;
+            }
+            let inherited =
+                if context(&reference.subject).is_empty() { context(subject) } else { "" };
+            let subject = format!("{inherited}{}", reference.subject);
+            let imported = self.version(&subject, Some(reference.version), true)?.definition;
+            self.import(&imported, &subject, depth + 1, imports)?;
+            imports.texts.push((reference.name.clone(), imported.schema));
+        }
+        Ok(())
+    }
+
+    /// The parsed schema with this id, from the cache if possible. `subject` is a hint that selects
+    /// the context. An unknown or invalid id is cached too, until [`Registry::forget_failures`].
+    pub fn schema(&mut self, id: i32, subject: Option<&str>) -> Result<Arc<Schema>, Error> {
+        let key = (id, subject.map(str::to_owned));
+        if let Some(entry) = self.cache.entries.get(&key) {
+            return entry.clone();
+        }
+        let parsed = self.definition(id, subject).and_then(|it| self.parse_sized(&it, subject));
+        let (entry, bytes) = match parsed {
+            Ok((schema, bytes)) => (Ok(Arc::new(schema)), bytes),
+            Err(error) if error.is_about_data() => {
+                let bytes = error.to_string().len();
+                (Err(error), bytes)
+            }
+            Err(error) => return Err(error),
+        };
+        self.cache.insert(key, entry.clone(), bytes);
+        entry
+    }
+
+    /// Lets the next calls request the ids that were unknown, denied or invalid again.
+    pub fn forget_failures(&mut self) {
+        let Cache { entries, sizes, bytes } = &mut self.cache;
+        entries.retain(|_, entry| entry.is_ok());
+        sizes.retain(|(key, _)| entries.contains_key(key));
+        *bytes = sizes.iter().map(|(_, size)| size).sum();
+    }
+
+    /// Decodes a key or value that starts with a schema id.
+    pub fn decode(&mut self, data: &[u8], subject: Option<&str>) -> Result<Decoded, Error> {
+        let (id, payload) = split_prefix(data)
+            .filter(|(id, _)| *id >= 0)
+            .ok_or_else(|| Error::invalid("the data does not start with a schema id"))?;
+        let schema = self.schema(id, subject)?;
+        let json = schema.decode(payload).map_err(|error| {
+            Error::invalid(format!("the data does not match schema {id}: {error}"))
+        })?;
+        Ok(Decoded { id, format: schema.format(), json })
+    }
+
+    /// An encoder for the schema with this id. `message` names a Protobuf message.
+    pub fn encoder(
+        &mut self,
+        id: i32,
+        subject: Option<&str>,
+        message: Option<&str>,
+    ) -> Result<Encoder, Error> {
+        Ok(Encoder { id, schema: self.schema(id, subject)?, message: message.map(str::to_owned) })
+    }
+}

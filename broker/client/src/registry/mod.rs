@@ -1,0 +1,237 @@
+//! A blocking client for any schema registry with Confluent's REST API.
+
+mod codec;
+mod discovery;
+mod error;
+mod http;
+
+use kelda_serdes::Format;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub use self::codec::{Decoded, Encoder};
+pub use self::discovery::RegistryArgs;
+pub use self::error::Error;
+pub use self::http::Http;
+
+/// Carries requests to a registry.
+pub trait Transport {
+    /// Returns the status and the body of the response. `path` starts with `/` and has the query.
+    fn send(&self, method: &str, path: &str, body: Option<&[u8]>) -> Result<(u16, Vec<u8>), Error>;
+}
+
+/// A schema's import of a version of another subject.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reference {
+    /// The Avro type name, Protobuf import path or JSON Schema `$ref`.
+    pub name: String,
+    /// The subject of the imported schema.
+    pub subject: String,
+    /// Its version.
+    pub version: i32,
+}
+
+impl Reference {
+    /// A reference to `version` of `subject`.
+    pub fn new(name: &str, subject: &str, version: i32) -> Self {
+        Self { name: name.to_owned(), subject: subject.to_owned(), version }
+    }
+}
+
+/// The text of a schema, with its format and references.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Definition {
+    schema: String,
+    schema_type: Option<String>,
+    references: Option<Vec<Reference>>,
+}
+
+impl Definition {
+    /// A schema to register or check.
+    pub fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
+        let schema_type = Some(format.name().to_owned());
+        Self { schema: text, schema_type, references: Some(references) }
+    }
+
+    /// The schema's text.
+    pub fn text(&self) -> &str {
+        &self.schema
+    }
+
+    /// `AVRO`, `PROTOBUF`, `JSON`, or a type that only another registry knows.
+    pub fn type_name(&self) -> &str {
+        self.schema_type.as_deref().unwrap_or("AVRO")
+    }
+
+    /// The direct references.
+    pub fn references(&self) -> &[Reference] {
+        self.references.as_deref().unwrap_or_default()
+    }
+}
+
+/// A version of a subject.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Version {
+    /// The subject.
+    pub subject: String,
+    /// The version number.
+    pub version: i32,
+    /// The schema id.
+    pub id: i32,
+    /// The schema.
+    #[serde(flatten)]
+    pub definition: Definition,
+}
+
+/// A registry, with a bounded cache of parsed schemas.
+pub struct Registry<'a> {
+    transport: Box<dyn Transport + 'a>,
+    cache: codec::Cache,
+}
+
+/// Escapes a subject for a path segment or a query value.
+pub fn segment(subject: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    let is_dots = matches!(subject, "." | "..");
+    utf8_percent_encode(subject, if is_dots { NON_ALPHANUMERIC } else { RESERVED }).to_string()
+}
+
+/// An explicit `normalize=false` could override the subject's own setting.
+fn normalizing(normalize: bool) -> &'static str {
+    if normalize { "?normalize=true" } else { "" }
+}
+
+impl<'a> Registry<'a> {
+    /// Sends no request yet.
+    pub fn new(transport: impl Transport + 'a) -> Self {
+        Self { transport: Box::new(transport), cache: codec::Cache::default() }
+    }
+
+    /// Sends any request. A status other than 2xx is an error.
+    pub fn call<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, Error> {
+        let body = body.map(Value::to_string);
+        let (status, body) =
+            self.transport.send(method, path, body.as_deref().map(str::as_bytes))?;
+        if !(200..300).contains(&status) {
+            return Err(Error::of_response(status, &body));
+        }
+        serde_json::from_slice(&body).map_err(|_| {
+            Error::unusable(format!("the response to {method} {path} is not a schema registry's"))
+        })
+    }
+
+    /// Sends a GET request.
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.call("GET", path, None)
+    }
+
+    /// The subjects in order, with the soft-deleted ones if `deleted` is set.
+    pub fn subjects(&self, deleted: bool) -> Result<Vec<String>, Error> {
+        let mut subjects: Vec<String> = self.get(&format!("/subjects?deleted={deleted}"))?;
+        subjects.sort_unstable();
+        Ok(subjects)
+    }
+
+    /// The version numbers of a subject.
+    pub fn versions(&self, subject: &str, deleted: bool) -> Result<Vec<i32>, Error> {
+        self.get(&format!("/subjects/{}/versions?deleted={deleted}", segment(subject)))
+    }
+
+    /// One version of a subject, or the latest.
+    pub fn version(
+        &self,
+        subject: &str,
+        version: Option<i32>,
+        deleted: bool,
+    ) -> Result<Version, Error> {
+        let version = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
+        self.get(&format!("/subjects/{}/versions/{version}?deleted={deleted}", segment(subject)))
+    }
+
+    /// The schema with this id. `subject` is a hint that selects the context.
+    pub fn definition(&self, id: i32, subject: Option<&str>) -> Result<Definition, Error> {
+        let path = format!("/schemas/ids/{id}");
+        let Some(subject) = subject else { return self.get(&path) };
+        match self.get(&format!("{path}?subject={}", segment(subject))) {
+            // The producer may name its subjects in another way.
+            Err(error)
+                if matches!(error.status(), Some(403 | 404)) && context(subject).is_empty() =>
+            {
+                self.get(&path)
+            }
+            result => result,
+        }
+    }
+
+    /// Registers a schema unless the subject has it, and returns its version.
+    pub fn register(
+        &self,
+        subject: &str,
+        definition: &Definition,
+        normalize: bool,
+    ) -> Result<Version, Error> {
+        let (subject, query, body) = (segment(subject), normalizing(normalize), json!(definition));
+        let _: Value =
+            self.call("POST", &format!("/subjects/{subject}/versions{query}"), Some(&body))?;
+        // Older registries return only the id.
+        self.call("POST", &format!("/subjects/{subject}{query}"), Some(&body))
+    }
+
+    /// The reasons why the subject's compatibility level rejects a schema; empty if it accepts it.
+    /// With `version`, the schema is compared with only that version.
+    pub fn incompatibilities(
+        &self,
+        subject: &str,
+        version: Option<i32>,
+        definition: &Definition,
+    ) -> Result<Vec<String>, Error> {
+        #[derive(Deserialize)]
+        struct Verdict {
+            is_compatible: bool,
+            messages: Option<Vec<String>>,
+        }
+        let version = version.map(|it| format!("/{it}")).unwrap_or_default();
+        let path =
+            format!("/compatibility/subjects/{}/versions{version}?verbose=true", segment(subject));
+        let verdict: Verdict = self.call("POST", &path, Some(&json!(definition)))?;
+        Ok(match verdict.messages {
+            _ if verdict.is_compatible => Vec::new(),
+            Some(messages) if !messages.is_empty() => messages,
+            _ => vec!["the registry gave no reason".to_owned()],
+        })
+    }
+
+    /// Deletes a subject or one of its versions, and returns the deleted versions. A permanent
+    /// deletion must follow a soft one.
+    pub fn delete(
+        &self,
+        subject: &str,
+        version: Option<i32>,
+        permanent: bool,
+    ) -> Result<Vec<i32>, Error> {
+        let (path, query) =
+            (format!("/subjects/{}", segment(subject)), format!("?permanent={permanent}"));
+        match version {
+            Some(version) => {
+                Ok(vec![self.call("DELETE", &format!("{path}/versions/{version}{query}"), None)?])
+            }
+            None => self.call("DELETE", &format!("{path}{query}"), None),
+        }
+    }
+}
+
+/// The prefix `:.CONTEXT:` of a subject, or nothing.
+fn context(subject: &str) -> &str {
+    let end = subject.strip_prefix(":.").and_then(|rest| rest.find(':'));
+    end.map_or("", |end| &subject[..end + 3])
+}

@@ -1,0 +1,115 @@
+//! Turns keys and values into the text that `kelda consume` prints.
+
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use kelda_client::connect::{ConnectArgs, Failure, retry};
+use kelda_client::consumer::Found;
+use kelda_client::registry::{Registry, RegistryArgs};
+use kelda_client::{CliError, escape};
+use kelda_serdes::split_prefix;
+
+use crate::encoding::Encoding;
+use crate::format::Shown;
+
+/// After this time, a schema id that was unknown is requested again.
+const FAILURES_CACHED_FOR: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(super) struct DecodeArgs {
+    /// Print keys and values that start with a schema id as JSON. --schema-registry implies this.
+    #[arg(long, short)]
+    decode: bool,
+    /// How to print keys. `schema` is Avro, Protobuf or JSON Schema; integers are big-endian.
+    #[arg(long, value_name = "FORMAT")]
+    key_format: Option<Encoding>,
+    /// How to print values.
+    #[arg(long, value_name = "FORMAT")]
+    value_format: Option<Encoding>,
+    #[command(flatten)]
+    registry: RegistryArgs,
+}
+
+pub(super) struct Decoder {
+    /// For keys and for values. `None` decides by the data.
+    encodings: [Option<Encoding>; 2],
+    registry: Option<Registry<'static>>,
+    patience: Duration,
+    refreshed: Instant,
+    /// The records with a key or value that could not be decoded.
+    pub(super) failures: u64,
+}
+
+impl DecodeArgs {
+    pub(super) fn open(
+        &self,
+        connect: &ConnectArgs,
+        patience: Duration,
+    ) -> Result<Decoder, CliError> {
+        let default = (!self.decode && !self.registry.is_given()).then_some(Encoding::Text);
+        let encodings = [self.key_format.or(default), self.value_format.or(default)];
+        let has_schemas = encodings.iter().any(|it| matches!(it, None | Some(Encoding::Schema)));
+        let registry = has_schemas.then(|| self.registry.open(connect)).transpose()?;
+        Ok(Decoder { encodings, registry, patience, refreshed: Instant::now(), failures: 0 })
+    }
+}
+
+impl Decoder {
+    /// The key and the value. Undecodable data is reported; only a failure of the registry itself
+    /// is an error.
+    pub(super) fn record(
+        &mut self,
+        topic: &str,
+        found: &Found<'_>,
+    ) -> Result<[Shown; 2], CliError> {
+        let mut shown = [Shown::Raw, Shown::Raw];
+        let parts = [("key", &found.record.key), ("value", &found.record.value)];
+        for (index, (part, data)) in parts.into_iter().enumerate() {
+            let Some(data) = data else { continue };
+            shown[index] = self.part(self.encodings[index], topic, part, data)?;
+            if let Shown::Undecodable(reason) = &shown[index] {
+                let (partition, offset) = (found.partition, found.record.offset);
+                let _ = writeln!(
+                    io::stderr(),
+                    "kelda: cannot decode the {part} at offset {offset} of {topic}-{partition}: {}",
+                    escape::line(reason)
+                );
+            }
+        }
+        self.failures += u64::from(shown.iter().any(|it| matches!(it, Shown::Undecodable(_))));
+        Ok(shown)
+    }
+
+    fn part(
+        &mut self,
+        encoding: Option<Encoding>,
+        topic: &str,
+        part: &str,
+        data: &[u8],
+    ) -> Result<Shown, CliError> {
+        let has_id = split_prefix(data).is_some_and(|(id, _)| id > 0);
+        let encoding = encoding.unwrap_or(if has_id { Encoding::Schema } else { Encoding::Text });
+        let decoded = match (encoding, &mut self.registry) {
+            (Encoding::Text, _) => return Ok(Shown::Raw),
+            (Encoding::Schema, Some(registry)) => {
+                if self.refreshed.elapsed() >= FAILURES_CACHED_FOR {
+                    registry.forget_failures();
+                    self.refreshed = Instant::now();
+                }
+                let subject = format!("{topic}-{part}");
+                retry(self.patience, || match registry.decode(data, Some(&subject)) {
+                    Ok(decoded) => Ok(Ok((decoded.json, Some(decoded.id)))),
+                    Err(error) if error.is_about_data() => Ok(Err(error.to_string())),
+                    Err(error) if error.is_retriable() => Err(Failure::Passing(error.to_string())),
+                    Err(error) => Err(Failure::Lasting(error.into())),
+                })?
+            }
+            _ => encoding.print(data).map(|text| (text, None)),
+        };
+        Ok(match decoded {
+            Ok((text, schema_id)) => Shown::Decoded { encoding, text, schema_id },
+            Err(reason) => Shown::Undecodable(reason),
+        })
+    }
+}

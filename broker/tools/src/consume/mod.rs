@@ -1,0 +1,263 @@
+//! `kelda consume`: prints the records of a topic.
+
+mod decode;
+pub(crate) mod poll_loop;
+pub(crate) mod subscription;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use kelda_client::connect::{Connect, ConnectArgs};
+use kelda_client::consumer::{EARLIEST, LATEST, Position, Reader};
+use kelda_client::error::CliError;
+use kelda_client::transport::raise_file_limit;
+
+use self::decode::DecodeArgs;
+use self::poll_loop::{Limits, PollLoop, write_failed};
+use self::subscription::Subscription;
+use crate::format::{Format, has_binary};
+use crate::group::Membership;
+use crate::stock::pattern::Pattern;
+use crate::{counted, time};
+
+/// With a group or a pattern, the time between searches for new topics and partitions.
+const METADATA_AGE: Duration = Duration::from_secs(5);
+/// A JoinGroup request waits for the other members, which may take their session timeout.
+const JOIN_TIMEOUT_SECONDS: u64 = 60;
+
+#[derive(Debug, Args)]
+pub(super) struct Consume {
+    /// The topic, or a pattern with --regex.
+    topic: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// Consume only this partition. Repeatable.
+    #[arg(long, short)]
+    partition: Vec<i32>,
+    /// Start position: beginning, end, an offset, -N for the last N offsets of each partition
+    /// (including transaction markers), or s@MS for a timestamp.
+    #[arg(long, short, default_value = "beginning", allow_hyphen_values = true, value_parser = start)]
+    offset: Start,
+    /// Exit after this many records.
+    #[arg(long, short)]
+    count: Option<u64>,
+    /// Exit at the current end of the partitions.
+    #[arg(long, short)]
+    exit: bool,
+    /// Output format: %t topic, %p partition, %o offset, %T timestamp, %k key, %s value, %K key
+    /// size, %S value size, %h headers.
+    #[arg(long, short, default_value = r"%s\n")]
+    format: String,
+    /// Print one JSON object per record. Bytes that are not UTF-8 are in key_base64, payload_base64
+    /// and headers_base64. `kelda produce --json` replays this output.
+    #[arg(long, visible_alias = "json", short = 'J', conflicts_with = "format")]
+    json_lines: bool,
+    /// Use read_uncommitted: include records of open and aborted transactions.
+    #[arg(long)]
+    uncommitted: bool,
+    /// Consume all topics whose whole name matches TOPIC, except internal ones.
+    #[arg(long, short, conflicts_with = "partition")]
+    regex: bool,
+    /// Join this consumer group, and commit what was printed. The start position then applies only
+    /// to partitions without a committed offset.
+    #[arg(long, short, conflicts_with = "partition", value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// Start at this time: 2026-12-17T06:00 (UTC unless it has an offset), an age such as 2h, or
+    /// milliseconds since 1970.
+    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = instant)]
+    since: Option<i64>,
+    /// Stop each partition before its first record of this time or later. Implies --exit.
+    #[arg(long, value_name = "TIME", value_parser = instant)]
+    until: Option<i64>,
+    #[command(flatten)]
+    decoding: DecodeArgs,
+}
+
+/// Where to begin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Start {
+    Beginning,
+    End,
+    At(i64),
+    Last(i64),
+    Time(i64),
+}
+
+fn start(text: &str) -> Result<Start, String> {
+    let number = |text: &str| text.parse::<i64>().ok().filter(|number| *number >= 0);
+    let start = match text {
+        "beginning" | "earliest" | "start" => Some(Start::Beginning),
+        "end" | "latest" => Some(Start::End),
+        _ => match (text.strip_prefix('-'), text.strip_prefix("s@")) {
+            (Some(count), _) => number(count).map(Start::Last),
+            (_, Some(time)) => number(time).map(Start::Time),
+            _ => number(text).map(Start::At),
+        },
+    };
+    start.ok_or_else(|| "expected beginning, end, an offset, -N or s@MILLISECONDS".to_owned())
+}
+
+/// Parses a time or an age to milliseconds since the epoch.
+fn instant(text: &str) -> Result<i64, String> {
+    let before_now = || {
+        let age = i64::try_from(time::parse_duration(text).ok()?.as_millis()).ok()?;
+        Some(jiff::Timestamp::now().as_millisecond() - age)
+    };
+    match text.parse().ok().or_else(|| time::parse(text).ok()).or_else(before_now) {
+        Some(1_000_000_000..10_000_000_000) if text.parse::<i64>().is_ok() => {
+            Err(format!("this looks like seconds; in milliseconds it is {text}000"))
+        }
+        // ListOffsets gives negative timestamps other meanings.
+        Some(ms) => Ok(ms.max(0)),
+        None => Err("expected a time such as 2026-12-17T06:00, an age such as 2h, or milliseconds"
+            .to_owned()),
+    }
+}
+
+impl Consume {
+    pub(super) fn run(mut self) -> Result<(), CliError> {
+        let format = if self.json_lines { Format::Json } else { Format::parse(&self.format)? };
+        self.exit |= self.until.is_some();
+        self.offset = self.since.map_or(self.offset, Start::Time);
+        if matches!((self.offset, self.until), (Start::Time(since), Some(until)) if since > until) {
+            return Err(CliError::Usage("--until is before the start time".to_owned()));
+        }
+        let connect = self.connect.load()?;
+        let mut reading = self.subscribe(&connect)?;
+        let mut decoder = self.decoding.open(&self.connect, connect.patience())?;
+        let connect = Connect { timeout: connect.timeout.max(JOIN_TIMEOUT_SECONDS), ..connect };
+        let member = self.group.as_ref().map(|it| Membership::new(&connect, it)).transpose()?;
+        let initial: BTreeMap<_, _> = reading
+            .readers
+            .iter()
+            .map(|it| (it.topic().to_owned(), it.partition_count()))
+            .collect();
+        let searches = !self.exit && (self.regex || member.is_some());
+        let mut must_warn = self.json_lines;
+        let mut printing = PollLoop::new(
+            Limits {
+                records: self.count,
+                idle: None,
+                exits_at_end: self.exit,
+                metadata_age: if searches { METADATA_AGE } else { Duration::MAX },
+                commits: true,
+            },
+            |reader, partition, committed| {
+                // All records of a partition that appeared after the start are new.
+                let is_new = initial.get(reader.topic()).is_none_or(|count| partition >= *count);
+                let start = if is_new { Start::Beginning } else { self.offset };
+                self.position(reader, partition, committed.map_or(start, Start::At))
+            },
+            |out, topic, found| {
+                let shown = decoder.record(topic, found)?;
+                if must_warn && has_binary(found.record, &shown) {
+                    must_warn = false;
+                    eprintln!(
+                        "warning: the record at offset {} of partition {} is not UTF-8: for such \
+                         records, only key_base64, payload_base64 and headers_base64 are exact",
+                        found.record.offset, found.partition
+                    );
+                }
+                format.write(out, topic, found, &shown).map_err(write_failed)
+            },
+        );
+        if member.is_some() {
+            printing.stop_on_signal();
+        }
+        let ended = printing.run(&mut reading, member);
+        if printing.is_closed() {
+            return Ok(());
+        }
+        ended?;
+        printing.exit_if_signalled();
+        drop(printing);
+        match decoder.failures {
+            0 => Ok(()),
+            count => Err(CliError::Failed(format!(
+                "{} could not be decoded; the output has the data in base64",
+                counted(count, "record")
+            ))),
+        }
+    }
+
+    fn subscribe(&self, connect: &Connect) -> Result<Subscription, CliError> {
+        let topic = &self.topic;
+        let include = self.regex.then(|| kelda_pattern::compile_whole(topic)).transpose();
+        let include =
+            include.map_err(|it| CliError::Usage(format!("invalid pattern {topic}: {it}")))?;
+        // Each topic has its own connections.
+        drop(raise_file_limit());
+        let mut reading = Subscription {
+            connect: connect.clone(),
+            topic: Some(topic.clone()),
+            include: include.map(Pattern),
+            creates: false,
+            partitions: self.partition.iter().copied().collect(),
+            committed: !self.uncommitted,
+            reset: (!self.exit && (self.regex || self.group.is_some())).then_some(EARLIEST),
+            readers: Vec::new(),
+        };
+        reading.look()?;
+        match reading.readers.first().map(Reader::partition_count) {
+            None if self.exit => {
+                return Err(CliError::NotFound(format!("no topic matches {topic}")));
+            }
+            None => eprintln!("kelda: no topic matches {topic} yet"),
+            Some(count) => {
+                if let Some(index) = reading.partitions.iter().find(|it| !(0..count).contains(it)) {
+                    let text = format!("topic {topic} has no partition {index}: it has {count}");
+                    return Err(CliError::NotFound(text));
+                }
+            }
+        }
+        Ok(reading)
+    }
+
+    fn position(
+        &self,
+        reader: &mut Reader,
+        partition: i32,
+        start: Start,
+    ) -> Result<Position, CliError> {
+        let mut at = |time| match reader.offset_at(partition, time)? {
+            // No record is as late as that.
+            -1 => reader.offset_at(partition, LATEST),
+            offset => Ok(offset),
+        };
+        let mut end = self.exit.then(|| at(LATEST)).transpose()?;
+        if let Some(until) = self.until {
+            end = end.min(Some(at(until)?));
+        }
+        let next = match start {
+            Start::Beginning => at(EARLIEST)?,
+            Start::End => at(LATEST)?,
+            Start::At(offset) => offset.max(at(EARLIEST)?),
+            Start::Last(count) => {
+                let last = end.map_or_else(|| at(LATEST), Ok)?;
+                last.saturating_sub(count).max(at(EARLIEST)?)
+            }
+            Start::Time(time) => at(time)?,
+        };
+        // An end before the committed offset must not move the group backwards.
+        Ok(Position { next, end: end.map(|end| end.max(next)), ..Position::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_are_kcats() {
+        assert_eq!(start("beginning"), Ok(Start::Beginning));
+        assert_eq!(start("end"), Ok(Start::End));
+        assert_eq!(start("12"), Ok(Start::At(12)));
+        assert_eq!(start("-5"), Ok(Start::Last(5)));
+        assert_eq!(start("s@1700000000000"), Ok(Start::Time(1_700_000_000_000)));
+        for bad in ["", "x", "s@", "--3", "s@-1"] {
+            assert!(start(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Parses a line that `kelda consume --json` printed.
+
+use std::collections::BTreeMap;
+
+use kelda_client::producer::{Header, Line};
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use super::encode::Encoder;
+use crate::encoding::Encoding;
+
+/// Fields that only describe the source of a record. kcat prints `broker`.
+const IGNORED: &str =
+    "topic offset tstype broker key_schema_id payload_schema_id key_error payload_error";
+
+pub(super) struct Exported {
+    pub(super) line: Line,
+    pub(super) partition: Option<i32>,
+    pub(super) timestamp: Option<i64>,
+}
+
+/// The fields that have not been used yet.
+struct Fields<'a>(BTreeMap<String, &'a RawValue>);
+
+pub(super) fn parse(text: &[u8], [key, value]: &[Encoder; 2]) -> Result<Exported, String> {
+    let fields = serde_json::from_slice(text).map_err(|error| {
+        let reason = error.to_string().replace("line 1 column", "column");
+        format!("expected one JSON object on each line: {reason:.200}")
+    })?;
+    let mut fields = Fields(fields);
+    // A misspelled field must not turn into a tombstone.
+    if !fields.0.contains_key("payload") && !fields.0.contains_key("payload_base64") {
+        return Err("the field payload is missing; a tombstone has \"payload\":null".to_owned());
+    }
+    let (key, value) = (fields.part("key", key)?, fields.part("payload", value)?);
+    let exported = Exported {
+        line: Line { key, value, headers: fields.headers()? },
+        partition: fields.take("partition", "a partition number")?,
+        timestamp: fields.take("ts", "milliseconds since 1970")?,
+    };
+    match fields.0.keys().find(|name| IGNORED.split(' ').all(|it| it != *name)) {
+        Some(name) => Err(format!(
+            "unknown field {name:.40}; expected key, payload, headers, partition and ts"
+        )),
+        None => Ok(exported),
+    }
+}
+
+impl Fields<'_> {
+    fn take<T: DeserializeOwned>(&mut self, name: &str, kind: &str) -> Result<Option<T>, String> {
+        let json = self.0.remove(name).map_or("null", RawValue::get);
+        serde_json::from_str(json).map_err(|_| format!("{name} must be {kind}"))
+    }
+
+    fn part(&mut self, name: &str, encoder: &Encoder) -> Result<Option<Vec<u8>>, String> {
+        if let Some(exact) = self.take::<String>(&format!("{name}_base64"), "a string")? {
+            let bytes = Some(Encoding::Base64.parse(&exact)?);
+            let is_edited =
+                self.0.contains_key(name) && self.take(name, "a string")? != lossy(&bytes);
+            return if is_edited { Err(contradiction(name)) } else { Ok(bytes) };
+        }
+        let format: Option<String> = self.take(&format!("{name}_format"), "a string")?;
+        if let Some(format) = format.as_ref().filter(|it| **it != encoder.encoding.name()) {
+            return Err(format!(
+                "{name} was decoded; pass --{}-format {format:.40} to encode it again, or export \
+                 without decoding for an exact copy",
+                encoder.part
+            ));
+        }
+        let text = match self.0.get(name).map(|it| it.get()) {
+            None => None,
+            // With a format, null is the value of a schema and no tombstone.
+            Some("null") if format.is_none() => None,
+            Some(json) if encoder.encoding.is_json() || !json.starts_with('"') => {
+                Some(json.to_owned())
+            }
+            Some(_) => self.take(name, "valid Unicode")?,
+        };
+        self.0.remove(name);
+        encoder.encode(text.map(String::into_bytes))
+    }
+
+    fn headers(&mut self) -> Result<Vec<Header>, String> {
+        const KIND: &str = "an array that alternates names and values";
+        let texts: Option<Vec<Option<String>>> = self.take("headers", KIND)?;
+        let parts: Vec<_> = match self.take::<Vec<Option<String>>>("headers_base64", KIND)? {
+            Some(exact) => {
+                let decode =
+                    |it: Option<String>| it.map(|it| Encoding::Base64.parse(&it)).transpose();
+                let parts: Vec<_> = exact.into_iter().map(decode).collect::<Result<_, _>>()?;
+                if texts.is_some_and(|texts| parts.iter().map(lossy).ne(texts)) {
+                    return Err(contradiction("headers"));
+                }
+                parts
+            }
+            None => texts.into_iter().flatten().map(|it| it.map(String::into_bytes)).collect(),
+        };
+        let header = |pair: &[Option<Vec<u8>>]| match pair {
+            [Some(name), value] => Ok((name.clone(), value.clone())),
+            _ => Err(format!("headers must be {KIND}")),
+        };
+        parts.chunks(2).map(header).collect()
+    }
+}
+
+fn lossy(bytes: &Option<Vec<u8>>) -> Option<String> {
+    bytes.as_deref().map(|it| String::from_utf8_lossy(it).into_owned())
+}
+
+fn contradiction(name: &str) -> String {
+    format!("{name} and {name}_base64 differ; remove the one that should not be sent")
+}

@@ -1,0 +1,310 @@
+//! `kelda schema`: the subjects of Kelda's registry, or of any other with Confluent's REST API.
+
+mod setting;
+mod source;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, value_parser};
+use kelda_client::connect::ConnectArgs;
+use kelda_client::registry::{Error, Registry, RegistryArgs, Version};
+use kelda_client::{CliError, escape};
+use kelda_config::nearest::nearest;
+use serde_json::{Value, json};
+
+use self::setting::{COMPATIBILITY, Change, MODE};
+use self::source::Source;
+use crate::group::print::table;
+use crate::output::{payload, print_raw};
+use crate::{counted, say};
+
+const SUBJECT_NOT_FOUND: i64 = 40401;
+const VERSION_NOT_FOUND: i64 = 40402;
+const SUBJECT_SOFT_DELETED: i64 = 40404;
+const SUBJECT_NOT_SOFT_DELETED: i64 = 40405;
+const VERSION_SOFT_DELETED: i64 = 40406;
+const VERSION_NOT_SOFT_DELETED: i64 = 40407;
+
+/// `kelda schema`.
+#[derive(Debug, Args)]
+pub struct Schemas {
+    #[command(subcommand)]
+    action: Action,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(flatten)]
+    registry: RegistryArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the subjects, or the versions of one subject.
+    List {
+        /// List the versions of this subject.
+        subject: Option<String>,
+        /// Include soft-deleted subjects or versions.
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Print a schema. Its id, version and references go to standard error.
+    #[command(visible_alias = "describe", disable_version_flag = true)]
+    Show(Show),
+    /// Register a schema as the next version of a subject, unless the subject has it.
+    Register {
+        #[command(flatten)]
+        source: Source,
+        /// Normalize the schema first.
+        #[arg(long)]
+        normalize: bool,
+    },
+    /// Check a schema against a subject without registering it. Exits with 1 if it is incompatible.
+    #[command(disable_version_flag = true)]
+    Check {
+        #[command(flatten)]
+        source: Source,
+        /// Compare with only this version. Default: those that the compatibility level selects.
+        #[arg(long, short, value_parser = value_parser!(i32).range(1..))]
+        version: Option<i32>,
+    },
+    /// Soft-delete a subject or one version. Records that use it can still be decoded.
+    #[command(disable_version_flag = true)]
+    Delete(Delete),
+    /// Show or set the compatibility level: BACKWARD, FORWARD, FULL, their _TRANSITIVE forms or NONE.
+    Compatibility(Change),
+    /// Show or set the mode: READWRITE, READONLY or IMPORT.
+    Mode {
+        #[command(flatten)]
+        change: Change,
+        /// Set IMPORT although schemas exist.
+        #[arg(long, requires = "set")]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Show {
+    /// The subject.
+    #[arg(required_unless_present = "id")]
+    subject: Option<String>,
+    /// The version. Default: the latest.
+    #[arg(long, short, value_parser = value_parser!(i32).range(1..))]
+    version: Option<i32>,
+    /// Print the schema with this id.
+    #[arg(long, conflicts_with = "version")]
+    id: Option<i32>,
+    /// Also find a soft-deleted version.
+    #[arg(long)]
+    deleted: bool,
+}
+
+#[derive(Debug, Args)]
+struct Delete {
+    /// The subject.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    subject: String,
+    /// Delete only this version.
+    #[arg(long, short, value_parser = value_parser!(i32).range(1..))]
+    version: Option<i32>,
+    /// Erase what was soft-deleted before. Records that use it can no longer be decoded.
+    #[arg(long)]
+    permanent: bool,
+    /// Succeed if there is nothing to delete.
+    #[arg(long)]
+    if_exists: bool,
+}
+
+impl Schemas {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The reason for the failure, with its exit code.
+    pub fn run(self) -> Result<(), CliError> {
+        let (registry, json) = (&self.registry.open(&self.connect)?, self.json);
+        match self.action {
+            Action::List { subject: None, deleted } => subjects(registry, deleted, json),
+            Action::List { subject: Some(name), deleted } => {
+                versions(registry, &name, deleted, json)
+            }
+            Action::Show(show) => show.run(registry, json),
+            Action::Register { source, normalize } => register(registry, &source, normalize, json),
+            Action::Check { source, version } => check(registry, &source, version, json),
+            Action::Delete(delete) => delete.run(registry, json),
+            Action::Compatibility(change) => change.run(registry, &COMPATIBILITY, false, json),
+            Action::Mode { change, force } => change.run(registry, &MODE, force, json),
+        }
+    }
+}
+
+/// A version of a subject, or the latest.
+pub(crate) fn find(
+    registry: &Registry<'_>,
+    subject: &str,
+    version: Option<i32>,
+    deleted: bool,
+) -> Result<Version, CliError> {
+    registry.version(subject, version, deleted).map_err(|error| explain(registry, subject, error))
+}
+
+/// Suggests a name for an unknown subject.
+fn explain(registry: &Registry<'_>, subject: &str, error: Error) -> CliError {
+    if error.code() != Some(SUBJECT_NOT_FOUND) {
+        return error.into();
+    }
+    let subjects = registry.subjects(false).unwrap_or_default();
+    let names = || subjects.iter().map(String::as_str);
+    let of_topic = names().find(|name| name.strip_suffix("-value") == Some(subject));
+    let hint = match of_topic.or_else(|| nearest(subject, names())) {
+        Some(near) => format!("nearest: {near}"),
+        None => "see `kelda schema list`".to_owned(),
+    };
+    CliError::NotFound(escape::line(&format!("subject {subject} not found; {hint}")).into_owned())
+}
+
+fn summary(found: &Version) -> Value {
+    let Version { subject, version, id, definition, .. } = found;
+    json!({"subject": subject, "version": version, "id": id, "type": definition.type_name()})
+}
+
+fn headline(found: &Version) -> String {
+    let Version { subject, version, id, definition, .. } = found;
+    format!("{subject} version {version}: {} schema with id {id}", definition.type_name())
+}
+
+fn subjects(registry: &Registry<'_>, deleted: bool, json: bool) -> Result<(), CliError> {
+    let subjects = registry.subjects(deleted)?;
+    if json {
+        say!("{}", json!(subjects));
+    } else {
+        subjects.iter().for_each(|subject| say!("{subject}"));
+    }
+    Ok(())
+}
+
+fn versions(
+    registry: &Registry<'_>,
+    subject: &str,
+    deleted: bool,
+    json: bool,
+) -> Result<(), CliError> {
+    let all = registry.versions(subject, deleted).map_err(|it| explain(registry, subject, it))?;
+    let live = match registry.versions(subject, false) {
+        Err(error) if error.status() == Some(404) => Vec::new(),
+        live => live?,
+    };
+    let (mut objects, mut rows) = (Vec::new(), Vec::new());
+    for version in all {
+        let found = registry.version(subject, Some(version), true)?;
+        let state = if live.contains(&version) { "live" } else { "deleted" };
+        let mut object = summary(&found);
+        object["state"] = state.into();
+        objects.push(object);
+        let format = found.definition.type_name();
+        rows.push(vec![version.to_string(), found.id.to_string(), format.into(), state.into()]);
+    }
+    if json {
+        say!("{}", Value::from(objects));
+    } else {
+        table(&["VERSION", "ID", "TYPE", "STATE"], &rows);
+    }
+    Ok(())
+}
+
+impl Show {
+    fn run(&self, registry: &Registry<'_>, json: bool) -> Result<(), CliError> {
+        let subject = self.subject.as_deref();
+        let (mut object, headline, definition) = if let Some(id) = self.id {
+            let definition = registry.definition(id, subject)?;
+            let format = definition.type_name();
+            (json!({"id": id, "type": format}), format!("{format} schema with id {id}"), definition)
+        } else {
+            let found = find(registry, subject.unwrap_or_default(), self.version, self.deleted)?;
+            (summary(&found), headline(&found), found.definition)
+        };
+        if json {
+            object["schema"] = definition.text().into();
+            object["references"] = json!(definition.references());
+            say!("{object}");
+            return Ok(());
+        }
+        eprintln!("{}", escape::line(&headline));
+        for it in definition.references() {
+            let line = format!("reference {}={}:{}", it.name, it.subject, it.version);
+            eprintln!("{}", escape::line(&line));
+        }
+        let pretty = registry.parse(&definition, subject).map(|schema| schema.pretty());
+        let text = pretty.unwrap_or_else(|_| definition.text().to_owned());
+        print_raw(&payload(text.trim_end().as_bytes()));
+        Ok(())
+    }
+}
+
+fn register(
+    registry: &Registry<'_>,
+    source: &Source,
+    normalize: bool,
+    json: bool,
+) -> Result<(), CliError> {
+    let registered = registry.register(&source.subject, &source.read(registry)?, normalize)?;
+    if json {
+        say!("{}", summary(&registered));
+    } else {
+        say!("{}", headline(&registered));
+    }
+    Ok(())
+}
+
+fn check(
+    registry: &Registry<'_>,
+    source: &Source,
+    version: Option<i32>,
+    json: bool,
+) -> Result<(), CliError> {
+    let (subject, definition) = (&source.subject, source.read(registry)?);
+    let reasons = match find(registry, subject, version, false) {
+        Ok(_) => registry.incompatibilities(subject, version, &definition)?,
+        // Registries differ in what they report for a first version.
+        Err(CliError::NotFound(notice)) if version.is_none() => {
+            eprintln!("kelda: checking only that the schema is valid: {notice}");
+            let validated = registry.parse(&definition, Some(subject))?.validate();
+            validated.err().iter().map(ToString::to_string).collect()
+        }
+        Err(error) => return Err(error),
+    };
+    let is_compatible = reasons.is_empty();
+    if json {
+        say!("{}", json!({"subject": subject, "compatible": is_compatible, "reasons": reasons}));
+    } else {
+        say!("{} with {subject}", if is_compatible { "compatible" } else { "incompatible" });
+        reasons.iter().for_each(|reason| say!("  {reason}"));
+    }
+    if is_compatible { Ok(()) } else { Err(CliError::Said) }
+}
+
+impl Delete {
+    fn run(&self, registry: &Registry<'_>, json: bool) -> Result<(), CliError> {
+        let Self { subject, version, permanent, .. } = self;
+        let versions =
+            registry.delete(subject, *version, *permanent).or_else(|error| match error.code() {
+                Some(
+                    SUBJECT_NOT_FOUND | VERSION_NOT_FOUND | SUBJECT_SOFT_DELETED
+                    | VERSION_SOFT_DELETED,
+                ) if self.if_exists => Ok(Vec::new()),
+                Some(SUBJECT_SOFT_DELETED | VERSION_SOFT_DELETED) => Err(CliError::NotFound(
+                    "the schema is already soft-deleted; --permanent erases it".to_owned(),
+                )),
+                Some(SUBJECT_NOT_SOFT_DELETED | VERSION_NOT_SOFT_DELETED) => Err(CliError::Failed(
+                    "the schema is still live; delete it without --permanent first".to_owned(),
+                )),
+                _ => Err(explain(registry, subject, error)),
+            })?;
+        if json {
+            say!("{}", json!({"subject": subject, "versions": versions, "permanent": permanent}));
+        } else {
+            let verb = if *permanent { "permanently deleted" } else { "soft-deleted" };
+            say!("{verb} {} of {subject}", counted(versions.len(), "version"));
+        }
+        Ok(())
+    }
+}
