@@ -215,6 +215,7 @@ impl BrokerConfig {
         let cluster_id = reader.cluster_id();
         let admin_listener = reader.http_listener("kelda.admin.listener", 9404);
         reader.http_listener(http::SCHEMA_REGISTRY, 8081);
+        reader.console_registry();
         let reads_from_closest = reader.reads_from_closest();
         reader.contradictions();
         reader.tiered_storage(roles, has_others);

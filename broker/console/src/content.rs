@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use bytes::Bytes;
 use kelda_client::escape;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -18,8 +17,13 @@ pub(crate) struct Content {
 
 impl Content {
     /// Copies at most `limit` bytes, so that the batch can be freed.
-    pub(crate) fn new(bytes: &Bytes, limit: usize) -> Self {
+    pub(crate) fn new(bytes: &[u8], limit: usize) -> Self {
         Self { head: bytes[..bytes.len().min(limit)].to_vec(), size: bytes.len() }
+    }
+
+    /// All bytes, unless the limit has cut them.
+    pub(crate) fn whole(&self) -> Option<&[u8]> {
+        (!self.is_cut()).then_some(&self.head)
     }
 
     fn is_cut(&self) -> bool {
@@ -98,7 +102,7 @@ fn is_json(text: &str) -> bool {
 }
 
 /// Splits JSON into strings, punctuation and other literals.
-fn tokens(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn tokens(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
         rest = rest.trim_start();
@@ -158,7 +162,7 @@ mod tests {
     use super::*;
 
     fn content(bytes: &[u8], limit: usize) -> Content {
-        Content::new(&Bytes::copy_from_slice(bytes), limit)
+        Content::new(bytes, limit)
     }
 
     #[test]

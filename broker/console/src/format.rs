@@ -74,6 +74,16 @@ pub(crate) fn list(items: impl IntoIterator<Item: ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// The usual spelling of a registry's `schemaType`.
+pub(crate) fn schema_type(name: &str) -> &str {
+    match name {
+        "AVRO" => "Avro",
+        "PROTOBUF" => "Protobuf",
+        "JSON" => "JSON Schema",
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

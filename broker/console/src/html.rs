@@ -1,5 +1,7 @@
 //! The frame of every page, and the elements that pages share. The templates escape all text.
 
+use std::ops::Range;
+
 use kelda_client::escape;
 use maud::{DOCTYPE, Markup, html};
 
@@ -8,11 +10,12 @@ use crate::format::count;
 use crate::problem::Problem;
 use crate::query::{Query, link};
 
-const ROWS_PER_PAGE: usize = 50;
-const SECTIONS: [(&str, &str); 6] = [
+pub(crate) const ROWS_PER_PAGE: usize = 50;
+const SECTIONS: [(&str, &str); 7] = [
     ("/console", "Cluster"),
     ("/console/topics", "Topics"),
     ("/console/groups", "Groups"),
+    ("/console/schemas", "Schemas"),
     ("/console/transactions", "Transactions"),
     ("/console/reassignments", "Reassignments"),
     ("/console/acls", "ACLs"),
@@ -100,10 +103,10 @@ pub(crate) fn empty(title: &str, hint: &str) -> Markup {
 
 /// As [`empty`], unless a filter removed the rows.
 pub(crate) fn no_rows(query: &Query, title: &str, hint: &str) -> Markup {
-    if query.get("q").is_empty() {
+    if query.get("q").is_empty() && query.get("where").is_empty() {
         return empty(title, hint);
     }
-    let all = query.with(&[("q", ""), ("page", "")]);
+    let all = query.with(&[("q", ""), ("where", ""), ("page", "")]);
     html! { div.card.empty { h3 { "Nothing matches the filter" } p { a href=(all) { "Show all" } } } }
 }
 
@@ -164,14 +167,25 @@ pub(crate) fn table(headings: &[&str], rows: &Markup) -> Markup {
 
 /// The rows of the page that the parameter `name` selects, and the links to other pages.
 pub(crate) fn paginate<'a, T>(query: &Query, name: &str, rows: &'a [T]) -> (&'a [T], Markup) {
-    let pages = rows.len().div_ceil(ROWS_PER_PAGE).max(1);
+    let (shown, links) = page_range(query, name, rows.len(), ROWS_PER_PAGE);
+    (&rows[shown], links)
+}
+
+/// As [`paginate`], for `total` rows in pages of `size`.
+pub(crate) fn page_range(
+    query: &Query,
+    name: &str,
+    total: usize,
+    size: usize,
+) -> (Range<usize>, Markup) {
+    let pages = total.div_ceil(size).max(1);
     let page = query.get(name).parse().unwrap_or(1).clamp(1, pages);
-    let (start, end) = ((page - 1) * ROWS_PER_PAGE, (page * ROWS_PER_PAGE).min(rows.len()));
+    let (start, end) = ((page - 1) * size, (page * size).min(total));
     let steps = [("First", 1), ("Previous", page - 1), ("Next", page + 1), ("Last", pages)];
     let links = html! {
         @if pages > 1 {
             nav.pager aria-label="Pages" {
-                span { (count(start + 1)) "–" (count(end)) " of " (count(rows.len())) }
+                span { (count(start + 1)) "–" (count(end)) " of " (count(total)) }
                 @for (label, target) in steps {
                     @let is_other = target != page && (1..=pages).contains(&target);
                     a.button href=[is_other.then(|| query.with(&[(name, &target.to_string())]))] {
@@ -181,7 +195,7 @@ pub(crate) fn paginate<'a, T>(query: &Query, name: &str, rows: &'a [T]) -> (&'a 
             }
         }
     };
-    (&rows[start..end], links)
+    (start..end, links)
 }
 
 /// The path of a topic's page, with a suffix such as `/records`.
@@ -192,6 +206,11 @@ pub(crate) fn topic_path(topic: &str, suffix: &str) -> String {
 
 pub(crate) fn topic_link(topic: &str) -> Markup {
     html! { a href=(topic_path(topic, "")) { (escape::line(topic)) } }
+}
+
+/// The path of a schema's page. `subject` selects the context of the id, and may be empty.
+pub(crate) fn schema_path(id: i32, subject: &str) -> String {
+    link(&format!("/console/schemas/ids/{id}"), &[("subject", subject)])
 }
 
 /// A group id can be any text, even `..`, so it is a parameter and not a part of the path.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! request > access.rs, sessions.rs > a thread > pages/ > Kafka's APIs, through the Backend
+//!                                                      > registry.rs > the schema registry
 //! ```
 //!
 //! The console is a Kafka client and has no authorization rules. The [`Backend`] authorizes each
@@ -10,12 +11,16 @@
 mod access;
 mod chart;
 mod content;
+mod decoder;
+mod fields;
 mod format;
 mod html;
+mod listing;
 mod login;
 mod pages;
 mod problem;
 mod query;
+mod registry;
 mod search;
 mod server;
 mod sessions;
@@ -23,8 +28,10 @@ mod sessions;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
+use kelda_client::registry::Transport;
 pub use server::routes;
 
 /// The broker that hosts the console.
@@ -40,6 +47,16 @@ pub trait Backend: Send + Sync {
     /// # Errors
     /// No broker has this address, or no socket is available.
     fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream>;
+
+    /// The schema registry as this user may see it, or `None` if there is none. Every page calls
+    /// this, so it must not block. The requests may block, and must have a timeout.
+    fn schema_registry(
+        &self,
+        _user: &str,
+        _client: SocketAddr,
+    ) -> Option<Arc<dyn Transport + Send + Sync>> {
+        None
+    }
 }
 
 /// How clients authenticate on a broker's listeners.

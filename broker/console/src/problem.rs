@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use kelda_client::client::{name_of, refusal};
-use kelda_client::{CliError, ClientError};
+use kelda_client::{CliError, ClientError, registry};
 
 /// How the names of authorization errors end.
 pub(crate) const DENIED: &str = "_AUTHORIZATION_FAILED";
@@ -50,6 +50,27 @@ impl From<CliError> for Problem {
             CliError::Usage(_) => Self::invalid(detail),
             _ if detail.contains(DENIED) => Self::new(StatusCode::FORBIDDEN, "Not allowed", detail),
             _ => Self::new(StatusCode::SERVICE_UNAVAILABLE, "The request failed", detail),
+        }
+    }
+}
+
+impl From<registry::Error> for Problem {
+    fn from(error: registry::Error) -> Self {
+        let detail = error.to_string();
+        match error.status() {
+            Some(403) => Self::new(StatusCode::FORBIDDEN, "Not allowed", detail),
+            Some(404) if error.is_about_data() => Self::not_found(detail),
+            Some(400 | 414 | 422) => Self::invalid(detail),
+            _ => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "The schema registry is unavailable",
+                format!(
+                    "The request failed: {}. The built-in registry needs a leader for the topic \
+                     `_schemas`. For an external one, check `kelda.console.schema.registry.url` \
+                     and `kelda.console.schema.registry.config`.",
+                    detail.trim_end_matches('.')
+                ),
+            ),
         }
     }
 }

@@ -11,6 +11,8 @@ use kelda_client::consumer::{Found, Position, read_within};
 use protocol_compat::batch::{BatchIter, Record};
 
 use crate::content::Content;
+use crate::decoder::{Decoded, Decoder, Side};
+use crate::fields::Condition;
 use crate::problem::Problem;
 
 /// A search ends after examining this much, or after [`TIME_MAX`]. The next page continues it.
@@ -27,14 +29,28 @@ const HEADERS_MAX: usize = 32;
 const WINDOW_GROWTH: i64 = 4;
 const WINDOW_MAX: i64 = 4_096;
 
+/// A key or a value.
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) raw: Content,
+    pub(crate) decoded: Option<Decoded<Content>>,
+}
+
+impl Part {
+    /// The decoded content if there is any, and otherwise the raw one.
+    pub(crate) fn shown(&self) -> &Content {
+        self.decoded.as_ref().and_then(|it| it.json.as_ref().ok()).map_or(&self.raw, |it| &it.1)
+    }
+}
+
 /// A record that a search found.
 #[derive(Clone, Debug)]
 pub(crate) struct Hit {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) timestamp: i64,
-    pub(crate) key: Option<Content>,
-    pub(crate) value: Option<Content>,
+    pub(crate) key: Option<Part>,
+    pub(crate) value: Option<Part>,
     pub(crate) headers: Vec<(Content, Option<Content>)>,
     pub(crate) header_count: usize,
 }
@@ -48,6 +64,8 @@ pub(crate) struct Search<'a> {
     pub(crate) is_backward: bool,
     /// Text that the key, the value or a header must contain.
     pub(crate) filter: &'a str,
+    pub(crate) conditions: &'a [Condition],
+    pub(crate) decoder: Decoder,
     pub(crate) limit: usize,
     pub(crate) budget: Budget,
     /// Why batches were skipped.
@@ -106,14 +124,14 @@ impl Search<'_> {
             }
             width = (width * WINDOW_GROWTH).min(WINDOW_MAX);
         }
-        Ok(self.merge(found))
+        Ok(self.merge(found).into_iter().map(|hit| self.finish(hit)).collect())
     }
 
     fn windows(&self, found: &BTreeMap<i32, VecDeque<Hit>>, width: i64) -> BTreeMap<i32, Window> {
         let window = |(partition, range): (&i32, &Range<i64>)| {
             let room = self.limit.saturating_sub(found.get(partition).map_or(0, VecDeque::len));
             // Without a filter, more offsets than records are needed only where offsets have gaps.
-            let is_dense = self.filter.is_empty() && width <= 64;
+            let is_dense = !self.is_filtered() && width <= 64;
             let width = if is_dense { width.min(i64::try_from(room).ok()?) } else { width };
             let lowest = if self.is_backward { range.end.saturating_sub(width) } else { 0 };
             let range = range.start.max(lowest)..range.end;
@@ -210,25 +228,91 @@ impl Search<'_> {
         page
     }
 
-    fn matches(&self, record: &Record) -> bool {
-        let contains = |part: &Bytes| {
-            let text = Some(String::from_utf8_lossy(part));
-            let readings = std::iter::successors(text, |text| unescape(text).map(Into::into));
-            readings.take(JSON_DEPTH_MAX + 1).any(|text| text.contains(self.filter))
-        };
-        self.filter.is_empty() || parts(record).any(contains)
+    pub(crate) fn is_filtered(&self) -> bool {
+        !self.filter.is_empty() || !self.conditions.is_empty()
     }
 
-    fn hit(&self, partition: i32, record: &Record) -> Hit {
-        let share = PAGE_BYTES_MAX / self.limit.max(1);
+    fn decode(&mut self, side: Side, data: &[u8]) -> Option<Decoded<String>> {
+        let before = self.decoder.loading;
+        let decoded = self.decoder.decode(side, data)?;
+        // The decoder limits that time itself.
+        self.budget.began += self.decoder.loading - before;
+        if self.decoder.is_spent() {
+            self.budget.examined = BYTES_MAX;
+        }
+        Some(decoded)
+    }
+
+    fn matches(&mut self, record: &Record) -> bool {
+        let (filter, conditions) = (self.filter, self.conditions);
+        let contains = |part: &[u8]| {
+            let text = Some(String::from_utf8_lossy(part));
+            let readings = std::iter::successors(text, |text| unescape(text).map(Into::into));
+            readings.take(JSON_DEPTH_MAX + 1).any(|text| text.contains(filter))
+        };
+        let mut has_text = filter.is_empty() || parts(record).any(|part| contains(part));
+        for (side, data) in Side::BOTH.into_iter().zip([&record.key, &record.value]) {
+            let mut conditions = conditions.iter().filter(|it| it.side == side).peekable();
+            if has_text && conditions.peek().is_none() {
+                continue;
+            }
+            let decoded = data.as_ref().and_then(|data| self.decode(side, data)).map(|it| it.json);
+            let content = match &decoded {
+                Some(Ok((_, json))) => {
+                    self.budget.examined += json.len();
+                    has_text = has_text || contains(json.as_bytes());
+                    Some(json.as_bytes())
+                }
+                Some(Err(_)) if conditions.peek().is_some() => return false,
+                _ => data.as_deref(),
+            };
+            if !conditions.all(|it| it.holds(content)) {
+                return false;
+            }
+        }
+        has_text
+    }
+
+    /// The most that a hit keeps of a key or a value.
+    fn share(&self, side: Side) -> usize {
+        PAGE_BYTES_MAX / self.limit.max(1) / if side == Side::Key { 4 } else { 1 }
+    }
+
+    fn decode_to_show(&mut self, side: Side, data: &[u8]) -> Option<Decoded<Content>> {
+        let Decoded { id, json } = self.decode(side, data)?;
+        let json = json.map(|(format, it)| (format, Content::new(it.as_bytes(), self.share(side))));
+        Some(Decoded { id, json })
+    }
+
+    /// Most hits never reach the page, so only content that is about to be cut is decoded here.
+    fn part(&mut self, side: Side, data: &[u8]) -> Part {
+        let raw = Content::new(data, self.share(side));
+        let decoded = if raw.whole().is_none() { self.decode_to_show(side, data) } else { None };
+        Part { raw, decoded }
+    }
+
+    /// Decodes what [`Self::part`] has left.
+    fn finish(&mut self, mut hit: Hit) -> Hit {
+        for (side, part) in Side::BOTH.into_iter().zip([&mut hit.key, &mut hit.value]) {
+            if let Some(part) = part
+                && let Some(data) = part.raw.whole()
+            {
+                part.decoded = self.decode_to_show(side, data);
+            }
+        }
+        hit
+    }
+
+    fn hit(&mut self, partition: i32, record: &Record) -> Hit {
+        let share = self.share(Side::Value);
         let small = |bytes: &Bytes| Content::new(bytes, share / HEADERS_MAX);
         let headers = record.headers.iter().take(HEADERS_MAX);
         Hit {
             partition,
             offset: record.offset.0,
             timestamp: record.timestamp.0,
-            key: record.key.as_ref().map(|key| Content::new(key, share / 4)),
-            value: record.value.as_ref().map(|value| Content::new(value, share)),
+            key: record.key.as_ref().map(|key| self.part(Side::Key, key)),
+            value: record.value.as_ref().map(|value| self.part(Side::Value, value)),
             headers: headers.map(|it| (small(&it.key), it.value.as_ref().map(small))).collect(),
             header_count: record.headers.len(),
         }
@@ -320,7 +404,8 @@ mod tests {
 
     fn search(remaining: BTreeMap<i32, Range<i64>>, is_backward: bool, filter: &str) -> Search<'_> {
         let (budget, errors) = (Budget::start(), Vec::new());
-        Search { remaining, is_backward, filter, limit: 20, budget, errors }
+        let (conditions, decoder) = (&[], Decoder::default());
+        Search { remaining, is_backward, filter, conditions, decoder, limit: 20, budget, errors }
     }
 
     #[test]

@@ -27,6 +27,8 @@ const PAGES_MAX: usize = 4;
 const LOGINS_MAX: usize = 2;
 /// How long a request waits for a thread.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Schemas are parsed and records are decoded recursively.
+const STACK_BYTES: usize = 8 << 20;
 const FORM_BYTES_MAX: usize = 16 << 10;
 
 const HEADERS: [(&str, &str); 6] = [
@@ -120,7 +122,8 @@ async fn on_thread<R: Send + 'static>(
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "The console is busy", detail));
     };
     let (sender, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("console".to_owned()).spawn(move || {
+    let thread = std::thread::Builder::new().name("console".to_owned()).stack_size(STACK_BYTES);
+    let thread = thread.spawn(move || {
         let _permit = permit;
         let _ = sender.send(job());
     });
@@ -212,8 +215,9 @@ impl Console {
         let (backend, address) = (Arc::clone(&self.backend), visitor.address);
         let bootstrap = self.settings.bootstrap.clone();
         let job = move || -> Result<Response, Problem> {
+            let registry = backend.schema_registry(user.name(), address);
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
-            Ok(match pages::render(&mut Visit::new(bootstrap, connect)?, &query)? {
+            Ok(match pages::render(&mut Visit::new(bootstrap, registry, connect)?, &query)? {
                 View::Page { title, body } => page(&frame, StatusCode::OK, &title, &body),
                 View::Json(text) => {
                     ([(header::CONTENT_TYPE, "application/json")], text).into_response()

@@ -1,5 +1,7 @@
 //! Connects the web console to this broker: its settings, its logins and its requests.
 
+mod registry;
+
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
@@ -7,8 +9,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
+use kelda_client::registry::Transport;
+use kelda_config::BrokerConfig;
 use kelda_console::{Backend, Logins, Settings};
 
+use self::registry::{Access, External};
 use super::http_security::{events, failure_delay};
 use crate::api::relay;
 use crate::core::shared::Shared;
@@ -21,6 +26,19 @@ struct Broker {
     shared: Weak<Shared>,
     events: Events,
     failure_delay: Duration,
+    external: Option<Arc<External>>,
+}
+
+/// Logs the URL of the console, whose listener is bound to `address`.
+pub(super) fn announce(config: &BrokerConfig, address: SocketAddr) {
+    let is_tls = config.settings.text("kelda.admin.security.protocol") == "SSL";
+    let host = match &config.admin_listener {
+        Some((host, _)) if !address.ip().is_unspecified() => host,
+        _ => "localhost",
+    };
+    let address = crate::net::transport::address(host, address.port());
+    let url = format!("{}://{address}/console", if is_tls { "https" } else { "http" });
+    tracing::info!(%url, "web console");
 }
 
 /// The routes of the console, or `None` if it is off.
@@ -52,7 +70,8 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
         hosts: hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect(),
     };
     let (events, failure_delay) = (events(config), failure_delay(config));
-    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay };
+    let external = External::of(config).map(Arc::new);
+    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay, external };
     Some(kelda_console::routes(Arc::new(broker), settings))
 }
 
@@ -83,5 +102,18 @@ impl Backend for Broker {
     fn connect(&self, user: &str, client: SocketAddr, broker: &str) -> io::Result<UnixStream> {
         let shared = self.shared.upgrade().ok_or_else(|| io::Error::other("the broker stopped"))?;
         relay::connect(&shared, Principal::user(user), client, broker)
+    }
+
+    fn schema_registry(
+        &self,
+        user: &str,
+        client: SocketAddr,
+    ) -> Option<Arc<dyn Transport + Send + Sync>> {
+        if self.external.is_none() && !crate::schema_registry::is_enabled(&*self.shared.upgrade()?)
+        {
+            return None;
+        }
+        let (shared, external) = (self.shared.clone(), self.external.clone());
+        Some(Arc::new(Access { shared, external, user: user.to_owned(), client }))
     }
 }

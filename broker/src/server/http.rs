@@ -95,6 +95,9 @@ impl Admin {
         let protection = Protection::new(&shared.config, &shared.security);
         let console = super::console::routes(&shared);
         let has_console = console.is_some();
+        if has_console {
+            super::console::announce(&shared.config, socket.local_addr()?);
+        }
         let routes = Router::new()
             .route("/", get(move |headers: HeaderMap| async move { index(&headers, has_console) }))
             .route("/metrics", get(page))

@@ -16,6 +16,10 @@ use integration::harness::{eventually, free_port_pair, repository, run, spawn_bo
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+/// Sets the title if a browser takes it for markup.
+pub(crate) const MARKUP: &str =
+    "</pre><img src=x onerror=document.title=1><script>document.title=1</script>";
+
 const FLAGS: [&str; 10] = [
     "--headless",
     "--disable-gpu",
@@ -114,6 +118,32 @@ impl Browser {
             let text = text.as_str().unwrap_or_default().to_owned();
             crate::contains_all(&text, parts).map(|()| text)
         })
+    }
+
+    /// As [`Self::shows`]. Also checks that no text became markup, and takes a screenshot.
+    pub(crate) fn check(&self, name: &str, parts: &[&str]) -> Result<String> {
+        let text = self.shows(parts)?;
+        let injected = "document.querySelectorAll('main :is(img, script, u)').length";
+        ensure!(self.evaluate(injected)? == 0, "{name}: text became markup");
+        ensure!(self.evaluate("document.title.endsWith('Kelda')")? == true, "{name}: a script ran");
+        let errors = self.errors()?;
+        ensure!(errors.is_empty(), "{name}: {errors:?}");
+        self.screenshot(name).map(|()| text)
+    }
+
+    /// Checks that the page fits a phone's screen, and takes a screenshot in the dark theme.
+    pub(crate) fn check_narrow(&self, name: &str) -> Result<()> {
+        let screen = json!({"width": 390, "height": 860, "deviceScaleFactor": 1, "mobile": false});
+        self.devtools("Emulation.setDeviceMetricsOverride", &screen)?;
+        self.set_theme("dark")?;
+        eventually(|| {
+            let width = self.evaluate("document.documentElement.scrollWidth")?;
+            ensure!(width.as_u64().is_some_and(|it| it <= 390), "{name} is {width} pixels wide");
+            Ok(())
+        })?;
+        self.screenshot(&format!("{name}-narrow"))?;
+        self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}))?;
+        self.set_theme("light")
     }
 
     /// Script errors and policy violations since the last call. An HTTP status is neither.

@@ -12,12 +12,10 @@ use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{JoinGroupRequest, SyncGroupRequest};
 use kelda_client::{Client, report};
 
-use crate::browser::Browser;
+use crate::browser::{Browser, MARKUP};
 use crate::node::{LIMIT, Node, Pki, password};
 use crate::{contains_all, log_in, page};
 
-/// Sets the title if a browser takes it for markup.
-const MARKUP: &str = "</pre><img src=x onerror=document.title=1><script>document.title=1</script>";
 const ORDER: &str =
     r#"{"id":12345678901234567890,"items":[{"sku":"<b>A-7</b>","count":2}],"paid":true}"#;
 
@@ -121,18 +119,7 @@ fn each_page_shows_the_cluster_as_its_user_may_see_it() -> Result<()> {
     every_node_enforces_the_acls(&rig)?;
     let browser = Browser::start()?;
     let url = format!("http://{}/console", rig.nodes[0].address("admin"));
-    let check = |name: &str, parts: &[&str]| -> Result<String> {
-        let text = browser.shows(parts)?;
-        let injected = "document.querySelectorAll('main :is(img, script, u)').length";
-        ensure!(browser.evaluate(injected)? == 0, "{name}: text became markup");
-        ensure!(
-            browser.evaluate("document.title.endsWith('Kelda')")? == true,
-            "{name}: a script ran"
-        );
-        let errors = browser.errors()?;
-        ensure!(errors.is_empty(), "{name}: {errors:?}");
-        browser.screenshot(name).map(|()| text)
-    };
+    let check = |name: &str, parts: &[&str]| browser.check(name, parts);
     let follow = |link: &str, name: &str, parts: &[&str]| {
         browser.click(link).and_then(|()| check(name, parts))
     };
@@ -205,6 +192,7 @@ fn every_node_enforces_the_acls(rig: &Rig) -> Result<()> {
         let get = |path: &str, status| eventually(|| page(&admin, &cookie, path, status));
         for (path, status, shown) in [
             ("/topics/orders/records", 200, &["first", "A-7", "third"][..]),
+            ("/topics/orders", 200, &["Consumer groups", "billing", "Stable"]),
             ("/topics/ledger", 200, &["Partition 0"]),
             ("/topics/ledger/records", 403, &["Not allowed"]),
             ("/topics/ledger/records?format=json", 403, &["Not allowed"]),
@@ -217,8 +205,11 @@ fn every_node_enforces_the_acls(rig: &Rig) -> Result<()> {
             ("/acls", 403, &["Not allowed"]),
             ("/brokers/2", 403, &["Not allowed"]),
         ] {
-            let body = get(path, status)?;
-            contains_all(&body, shown)?;
+            // On a busy machine, a search can reach its time limit before the last record.
+            let body = eventually(|| {
+                let body = page(&admin, &cookie, path, status)?;
+                contains_all(&body, shown).map(|()| body)
+            })?;
             ensure!(!body.contains("confidential") && !body.contains("payroll"), "{path}: {body}");
         }
         // A denial does not reveal whether the topic exists.

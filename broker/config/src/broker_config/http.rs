@@ -25,6 +25,18 @@ impl Reader<'_> {
         }
         address
     }
+
+    /// DescribeConfigs shows the URL, so it must not have a password.
+    pub(super) fn console_registry(&mut self) {
+        let name = "kelda.console.schema.registry.url";
+        if self.settings.text(name).contains('@') {
+            let valid = "remove the login from the URL, and set basic.auth.user.info in the file \
+                of kelda.console.schema.registry.config";
+            let mut problem = self.settings.problem(name, valid);
+            problem.value = "[hidden]".to_owned();
+            self.problems.push(problem);
+        }
+    }
 }
 
 impl BrokerConfig {

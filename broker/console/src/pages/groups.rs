@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::ListGroupsRequest;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kelda_client::admin::{Group, Lag, Member, Place};
 use kelda_client::{escape, report};
 use maud::{Markup, html};
@@ -19,7 +20,7 @@ use crate::query::Query;
 /// The list measures the lag of its groups for this long. Each group's own page always has it.
 const LAG_TIME_MAX: Duration = Duration::from_millis(400);
 
-fn state(name: &str) -> Markup {
+pub(super) fn state(name: &str) -> Markup {
     let tone = match name {
         "Stable" => "good",
         "Empty" | "Dead" => "",
@@ -28,7 +29,7 @@ fn state(name: &str) -> Markup {
     badge(tone, name)
 }
 
-fn total(lags: &BTreeMap<Place, Lag>) -> String {
+pub(super) fn total(lags: &BTreeMap<Place, Lag>) -> String {
     let sum = lags.values().filter_map(Lag::records).reduce(i64::saturating_add);
     let has_gaps = lags.values().any(|lag| lag.committed.is_some() && lag.records().is_none());
     format!("{}{}", if has_gaps && sum.is_some() { "≥ " } else { "" }, count(sum.unwrap_or(-1)))
@@ -38,15 +39,21 @@ fn age(seconds: Option<f64>) -> String {
     seconds.map_or_else(|| UNKNOWN.to_owned(), |seconds| format::millis(seconds * 1e3))
 }
 
-pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
+/// The groups in the order of their ids, with their coordinators.
+pub(super) fn all(visit: &mut Visit) -> Vec<(ListedGroup, i32)> {
     let mut groups = Vec::new();
     for id in visit.live_brokers() {
         let Some(response) = visit.call(id, &ListGroupsRequest::default()) else { continue };
         visit.accepts(id, response.error_code);
         groups.extend(response.groups.into_iter().map(|group| (group, id)));
     }
-    groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
     groups.sort_by(|a, b| a.0.group_id.cmp(&b.0.group_id));
+    groups
+}
+
+pub(super) fn list(visit: &mut Visit, query: &Query) -> Rendered {
+    let mut groups = all(visit);
+    groups.retain(|(it, _)| query.matches(&[&it.group_id, &it.group_state, &it.group_type]));
     let (shown, pager) = html::paginate(query, "page", &groups);
     let began = Instant::now();
     let rows = html! {

@@ -3,9 +3,11 @@
 mod acls;
 mod activity;
 mod cluster;
+mod consumers;
 mod groups;
 mod reassignments;
 mod records;
+mod schemas;
 mod topics;
 mod transactions;
 mod visit;
@@ -40,6 +42,7 @@ pub(crate) fn render(visit: &mut Visit, query: &Query) -> Rendered {
         ["topics", topic, "records"] => records::browse(visit, query, topic),
         ["groups"] => groups::list(visit, query),
         ["groups", "detail"] => groups::detail(visit, query),
+        ["schemas", ref path @ ..] => schemas::render(visit, query, path),
         ["transactions"] => transactions::list(visit, query),
         ["reassignments"] => reassignments::list(visit, query),
         ["acls"] => acls::list(visit, query),

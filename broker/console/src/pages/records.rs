@@ -1,4 +1,4 @@
-//! The record browser: by offset or time, with a text filter, a live tail, and JSON.
+//! The record browser: by offset or time, with filters, a live tail, and JSON.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -8,10 +8,10 @@ use jiff::{Timestamp, civil};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, TopicName};
-use kelda_client::CliError;
 use kelda_client::admin::{Partition, Place};
 use kelda_client::client::text;
 use kelda_client::consumer::{EARLIEST, LATEST};
+use kelda_client::{CliError, escape};
 use maud::{Markup, html};
 use protocol_compat::ErrorCode;
 use serde_json::{Value, json};
@@ -19,11 +19,12 @@ use serde_json::{Value, json};
 use super::visit::by_broker;
 use super::{Rendered, View, Visit, page, topics};
 use crate::content::{self, preview};
+use crate::decoder::{Decoded, Decoder, Side};
 use crate::format::{self, count, plural};
-use crate::html;
 use crate::problem::Problem;
 use crate::query::{Query, link};
-use crate::search::{Budget, Hit, Search};
+use crate::search::{Budget, Hit, Part, Search};
+use crate::{fields, html};
 
 const RECORDS_MAX: usize = 50;
 const PARTITIONS_MAX: usize = 100;
@@ -73,6 +74,7 @@ fn parse_time(text: &str) -> Result<i64, Problem> {
 
 /// One page of records.
 struct Found {
+    topic: String,
     hits: Vec<Hit>,
     /// The cursor of the next page.
     next: Option<String>,
@@ -105,8 +107,11 @@ pub(super) fn browse(visit: &mut Visit, query: &Query, topic: &str) -> Rendered 
         Err(problem) if problem.status.as_u16() == 400 => html::problem(&problem),
         Err(problem) => return Err(problem),
     };
-    let kept = ["partition", "q", "committed"].map(|name| (name, query.get(name)));
+    let kept = ["partition", "q", "where", "committed"].map(|name| (name, query.get(name)));
     let controls = html! {
+        input type="search" name="where" value=(query.get("where")) aria-label="Field filter"
+            placeholder="value.customer.id = 42" spellcheck="false"
+            title="Compare fields with =, !=, <, <=, >, >= or contains. Join conditions with and.";
         input name="partition" value=(query.get("partition")) placeholder="All partitions"
             aria-label="Partition";
         (html::select(query, "from", &STARTS))
@@ -140,6 +145,7 @@ fn find(
     topic: &str,
     all: &[(Place, Partition)],
 ) -> Result<Found, Problem> {
+    let conditions = &fields::parse(query.get("where"))?;
     let wanted = parse_partitions(query.get("partition").trim())?;
     let mut partitions: Vec<_> =
         all.iter().filter(|it| wanted.contains(&it.0.1)).cloned().collect();
@@ -199,7 +205,9 @@ fn find(
     };
     let limit = limit.clamp(1, RECORDS_MAX);
     let (filter, budget) = (query.get("q"), Budget::start());
-    let mut search = Search { remaining, is_backward, filter, limit, budget, errors: Vec::new() };
+    let (decoder, errors) = (Decoder::new(visit.registry.as_ref(), topic), Vec::new());
+    let mut search =
+        Search { remaining, is_backward, filter, conditions, decoder, limit, budget, errors };
     let unread = search.remaining.clone();
     let hits = search.run(&mut |wanted| fetch(visit, topic, &partitions, is_committed, wanted))?;
     let has_more = search.remaining.values().any(|range| !range.is_empty());
@@ -220,9 +228,23 @@ fn find(
                 .to_owned(),
         );
     }
+    let needs_schemas =
+        !conditions.is_empty() || (search.is_filtered() && visit.registry.is_some());
+    if let Some(failure) = &search.decoder.failure {
+        visit.note(format!("Some records are not decoded: {failure}"));
+    } else if needs_schemas && let Some(reason) = &search.decoder.first_error {
+        visit.note(format!("The filter may miss records that are not decoded: {reason}"));
+    }
     search.errors.into_iter().for_each(|error| visit.note(error));
     let next = has_more.then(|| cursor(&search.remaining, is_backward));
-    Ok(Found { is_partial: has_more && hits.len() < limit, hits, next, ends, is_backward })
+    Ok(Found {
+        topic: topic.to_owned(),
+        is_partial: has_more && hits.len() < limit,
+        hits,
+        next,
+        ends,
+        is_backward,
+    })
 }
 
 fn fetch(
@@ -295,7 +317,7 @@ fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
                 span { "Key" } span { "Value" } span.number { "Size" }
             }
             div id="records" data-tail=[tail] {
-                @for hit in &found.hits { (record(query, hit)) }
+                @for hit in &found.hits { (record(query, &found.topic, hit)) }
                 @if found.next.is_some() && !query.get("since").is_empty() {
                     p.gap { "The live tail skipped some records here" }
                 }
@@ -304,24 +326,40 @@ fn list(query: &Query, found: &Found, tail: Option<&str>) -> Markup {
     }
 }
 
-fn record(query: &Query, hit: &Hit) -> Markup {
+/// A key or a value in full, with its schema or the reason why it is not decoded.
+fn full(part: Option<&Part>, subject: &str) -> Markup {
+    html! {
+        (content::full(part.map(Part::shown)))
+        @if let Some(Decoded { id, json }) = part.and_then(|it| it.decoded.as_ref()) {
+            @let schema = html! { a href=(html::schema_path(*id, subject)) { "schema " (id) } };
+            p.muted.origin {
+                @match json {
+                    Ok((kind, _)) => { (format::schema_type(kind.name())) ", decoded with " (schema) }
+                    Err(reason) => { "Not decoded with " (schema) ": " (escape::line(reason)) }
+                }
+            }
+        }
+    }
+}
+
+fn record(query: &Query, topic: &str, hit: &Hit) -> Markup {
     let (key, value) = (hit.key.as_ref(), hit.value.as_ref());
     let (partition, offset) = (hit.partition.to_string(), hit.offset.to_string());
     let alone = [("partition", &*partition), ("from", "offset"), ("at", &*offset), ("limit", "1")];
-    let size: usize = key.iter().chain(&value).map(|it| it.size).sum();
+    let size: usize = key.iter().chain(&value).map(|it| it.raw.size).sum();
     html! {
         details open[query.get("limit") == "1"] {
             summary.row {
                 span.number { (partition) }
                 span.number { (count(hit.offset)) }
                 span.muted { (format::time(hit.timestamp)) }
-                span.mono { (preview(key)) }
-                span.mono { (preview(value)) }
+                span.mono { (preview(key.map(Part::shown))) }
+                span.mono { (preview(value.map(Part::shown))) }
                 span.number.muted { (format::bytes(size as f64)) }
             }
             dl {
-                dt { "Key" } dd { (content::full(key)) }
-                dt { "Value" } dd { (content::full(value)) }
+                dt { "Key" } dd { (full(key, &Side::Key.subject(topic))) }
+                dt { "Value" } dd { (full(value, &Side::Value.subject(topic))) }
                 @for (name, value) in &hit.headers {
                     dt { "Header" }
                     dd.mono { span.name { (preview(Some(name))) } ": " (preview(value.as_ref())) }
@@ -339,14 +377,26 @@ fn to_json(hit: &Hit) -> Value {
     let headers = hit.headers.iter().map(|(name, value)| {
         json!({"key": content::to_json(Some(name)), "value": content::to_json(value.as_ref())})
     });
-    json!({
+    let mut record = json!({
         "partition": hit.partition,
         "offset": hit.offset,
         "timestamp": hit.timestamp,
-        "key": content::to_json(hit.key.as_ref()),
-        "value": content::to_json(hit.value.as_ref()),
+        "key": content::to_json(hit.key.as_ref().map(|it| &it.raw)),
+        "value": content::to_json(hit.value.as_ref().map(|it| &it.raw)),
         "headers": headers.collect::<Vec<_>>(),
-    })
+    });
+    for (side, part) in Side::BOTH.into_iter().zip([&hit.key, &hit.value]) {
+        if let Some(Decoded { id, json }) = part.as_ref().and_then(|it| it.decoded.as_ref()) {
+            record["decoded"][side.name()] = match json {
+                Ok((kind, text)) => {
+                    let text = content::to_json(Some(text));
+                    json!({"schema_id": id, "format": kind.name(), "json": text})
+                }
+                Err(reason) => json!({"schema_id": id, "error": reason}),
+            };
+        }
+    }
+    record
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use kelda_coordinator::topics::is_internal;
 use maud::{Markup, html};
 
 use super::visit::Numbers;
-use super::{Rendered, Visit, page};
+use super::{Rendered, Visit, consumers, page, schemas};
 use crate::format::{self, UNKNOWN, count, plural};
 use crate::html::{self, badge, stat, topic_path};
 use crate::query::{Query, link};
@@ -165,6 +165,9 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
     };
     let headings =
         with_sizes(&["Partition", "Leader", "Replicas", ">Start offset", ">End offset"], &remote);
+    let indexes = all.iter().map(|(place, _)| place.1).collect();
+    let groups = consumers::of_topic(visit, query, topic, indexes, &bounds);
+    let subjects = schemas::of_topic(visit, topic);
     let body = html! {
         (heading(topic, &all, "Partitions"))
         (visit.notices())
@@ -174,6 +177,7 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
             (stat("Records", &records(&all, &bounds), ""))
             (stat("Size of one replica", &format::size(total(&all, &sizes)), ""))
             @if !remote.is_empty() { (stat("Remote size", &format::size(total(&all, &remote)), "")) }
+            (subjects)
         }
         @if only_unhealthy {
             div.toolbar { a.button href=(query.path) { "Show all partitions" } }
@@ -182,6 +186,7 @@ pub(super) fn partitions(visit: &mut Visit, query: &Query, topic: &str) -> Rende
         }
         (html::table(&headings, &rows))
         (pager)
+        (groups)
     };
     page(topic, body)
 }

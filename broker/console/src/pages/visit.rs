@@ -16,6 +16,7 @@ use maud::Markup;
 
 use crate::html;
 use crate::problem::{DENIED, Problem};
+use crate::registry::Source;
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 3;
 /// After this time a page opens no further connection.
@@ -29,6 +30,7 @@ pub(crate) struct Visit {
     pub(super) cluster: Cluster,
     /// The registered brokers, by id.
     pub(super) brokers: Vec<Broker>,
+    pub(super) registry: Option<Source>,
     failed: BTreeSet<i32>,
     pub(super) notices: Vec<String>,
 }
@@ -36,6 +38,7 @@ pub(crate) struct Visit {
 impl Visit {
     pub(crate) fn new(
         bootstrap: String,
+        registry: Option<Source>,
         connect: impl Fn(&str) -> io::Result<UnixStream> + Send + Sync + 'static,
     ) -> Result<Self, Problem> {
         let deadline = Instant::now() + PAGE_TIMEOUT;
@@ -51,7 +54,7 @@ impl Visit {
             }),
         })?;
         let brokers = cluster.brokers()?;
-        Ok(Self { cluster, brokers, failed: BTreeSet::new(), notices: Vec::new() })
+        Ok(Self { cluster, brokers, registry, failed: BTreeSet::new(), notices: Vec::new() })
     }
 
     /// The ids of the unfenced brokers.

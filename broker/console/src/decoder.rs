@@ -1,0 +1,122 @@
+//! Decodes the keys and values of one page that start with a schema id, within a budget.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use kelda_client::registry::Registry;
+use kelda_serdes::{Format, split_prefix};
+
+use crate::registry::{self, Source, WAIT_MAX};
+
+/// The unusable ids that a page requests for keys, and again for values. Any binary content that
+/// starts with a zero byte looks like an id.
+const MISSES_MAX: usize = 50;
+/// A search ends after it has loaded so many schemas, or has decoded for so long.
+const SEARCH_SCHEMAS_MAX: usize = 100;
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(600);
+/// After this much loading and decoding, the remaining records of a page stay as they are.
+const PAGE_TIME_MAX: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Side {
+    Key,
+    Value,
+}
+
+impl Side {
+    pub(crate) const BOTH: [Self; 2] = [Self::Key, Self::Value];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
+    /// The subject that serializers use by default.
+    pub(crate) fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", self.name())
+    }
+}
+
+/// Content with a schema id: its JSON, or the reason why it is not decoded.
+#[derive(Clone, Debug)]
+pub(crate) struct Decoded<T> {
+    pub(crate) id: i32,
+    pub(crate) json: Result<(Format, T), String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Decoder {
+    registry: Option<Registry<'static>>,
+    subjects: [String; 2],
+    requested: BTreeSet<(Side, i32)>,
+    misses: [usize; 2],
+    /// The time spent on requesting and parsing schemas.
+    pub(crate) loading: Duration,
+    decoding: Duration,
+    /// Why the registry cannot be used.
+    pub(crate) failure: Option<String>,
+    /// The first reason why some content was not decoded.
+    pub(crate) first_error: Option<String>,
+}
+
+impl Decoder {
+    pub(crate) fn new(source: Option<&Source>, topic: &str) -> Self {
+        let registry = source.map(|source| registry::open(source, WAIT_MAX));
+        Self { registry, subjects: Side::BOTH.map(|side| side.subject(topic)), ..Self::default() }
+    }
+
+    /// Whether a search should end and leave the rest to the next page.
+    pub(crate) fn is_spent(&self) -> bool {
+        self.decoding >= SEARCH_TIME_MAX
+            || (self.failure.is_none() && self.loading >= WAIT_MAX / 2)
+            || self.requested.len() >= SEARCH_SCHEMAS_MAX + self.misses.iter().sum::<usize>()
+    }
+
+    /// `None` unless the data starts with a schema id.
+    pub(crate) fn decode(&mut self, side: Side, data: &[u8]) -> Option<Decoded<String>> {
+        // Ids start at 1. Small 64-bit integers look like id 0.
+        let (id, payload) = split_prefix(data).filter(|(id, _)| *id > 0)?;
+        let json = self.read(side, id, payload);
+        if let Err(reason) = &json {
+            self.first_error.get_or_insert_with(|| reason.clone());
+        }
+        Some(Decoded { id, json })
+    }
+
+    fn read(&mut self, side: Side, id: i32, payload: &[u8]) -> Result<(Format, String), String> {
+        let registry = self.registry.as_mut().ok_or("no schema registry is configured")?;
+        let is_new = !self.requested.contains(&(side, id));
+        let misses = &mut self.misses[side as usize];
+        match &self.failure {
+            Some(failure) if is_new => return Err(failure.clone()),
+            _ if is_new && *misses >= MISSES_MAX => {
+                return Err(format!("this page has already met {MISSES_MAX} unusable schema ids"));
+            }
+            _ if self.loading + self.decoding >= PAGE_TIME_MAX => {
+                return Err("decoding this page took too long; open the record's link".to_owned());
+            }
+            _ => {}
+        }
+        let began = Instant::now();
+        let schema = registry.schema(id, Some(&self.subjects[side as usize]));
+        let loaded = Instant::now();
+        self.loading += loaded - began;
+        self.requested.insert((side, id));
+        let schema = schema.map_err(|error| {
+            let reason = format!("{:.300}", error.to_string());
+            if error.is_about_data() {
+                *misses += usize::from(is_new);
+            } else {
+                self.requested.remove(&(side, id));
+                self.failure = Some(reason.clone());
+            }
+            reason
+        })?;
+        let json = schema.decode(payload);
+        self.decoding += loaded.elapsed();
+        let json = json.map_err(|error| format!("the data does not match the schema: {error}"))?;
+        Ok((schema.format(), json))
+    }
+}

@@ -1,0 +1,232 @@
+//! Conditions on the fields of keys and values, such as `value.customer.id = 42 and key != "a"`.
+//!
+//! A condition takes one pass over the JSON text and builds no tree, so a large record needs no
+//! further memory, and integers keep their digits.
+
+use std::cmp::Ordering;
+
+use serde_json::value::RawValue;
+
+use crate::content::tokens;
+use crate::decoder::Side;
+use crate::problem::Problem;
+
+const CONDITIONS_MAX: usize = 8;
+/// Deeper values match no condition.
+const DEPTH_MAX: usize = 128;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Operator {
+    Is(&'static [Ordering]),
+    IsNot,
+    Contains,
+}
+
+/// An operator comes before those that are its prefixes.
+const OPERATORS: [(&str, Operator); 8] = [
+    ("==", Operator::Is(&[Ordering::Equal])),
+    ("=", Operator::Is(&[Ordering::Equal])),
+    ("!=", Operator::IsNot),
+    ("<=", Operator::Is(&[Ordering::Less, Ordering::Equal])),
+    ("<", Operator::Is(&[Ordering::Less])),
+    (">=", Operator::Is(&[Ordering::Greater, Ordering::Equal])),
+    (">", Operator::Is(&[Ordering::Greater])),
+    ("contains ", Operator::Contains),
+];
+
+#[derive(Debug)]
+enum Step {
+    Field(String),
+    Index(usize),
+}
+
+#[derive(Debug)]
+pub(crate) struct Condition {
+    pub(crate) side: Side,
+    path: Vec<Step>,
+    operator: Operator,
+    operand: String,
+    /// Whether the operand is neither a number nor `true`, `false` or `null`.
+    is_string: bool,
+}
+
+/// Parses conditions that `and` separates.
+pub(crate) fn parse(text: &str) -> Result<Vec<Condition>, Problem> {
+    let (mut rest, mut conditions) = (text.trim(), Vec::new());
+    while !rest.is_empty() {
+        if conditions.len() == CONDITIONS_MAX {
+            return Err(Problem::invalid(format!("Enter at most {CONDITIONS_MAX} conditions.")));
+        }
+        let condition = match conditions.is_empty() || eat(&mut rest, "and ") {
+            true => condition(&mut rest),
+            false => Err("`and`, or double quotes around text with spaces,"),
+        };
+        conditions.push(condition.map_err(|expected| {
+            let place = if rest.is_empty() {
+                "the end".to_owned()
+            } else {
+                format!("`{:.30}`", rest.trim())
+            };
+            Problem::invalid(format!(
+                "The field filter needs {expected} at {place}. An example is \
+                 `value.customer.id = 42 and key contains \"eu\"`."
+            ))
+        })?);
+    }
+    Ok(conditions)
+}
+
+/// Removes white space and `prefix`, in any case, if they are there.
+fn eat(rest: &mut &str, prefix: &str) -> bool {
+    let parts = rest.trim_start().split_at_checked(prefix.len());
+    let Some((_, after)) = parts.filter(|it| it.0.eq_ignore_ascii_case(prefix)) else {
+        return false;
+    };
+    *rest = after;
+    true
+}
+
+/// Removes a JSON string, or the text before white space or one of `ends`.
+fn word(rest: &mut &str, ends: &str) -> Option<String> {
+    let (word, length) = if rest.starts_with('"') {
+        let token = tokens(rest).next()?;
+        (serde_json::from_str(token).ok()?, token.len())
+    } else {
+        let word = rest.split(|it: char| it.is_whitespace() || ends.contains(it)).next();
+        word.filter(|it| !it.is_empty()).map(|it| (it.to_owned(), it.len()))?
+    };
+    *rest = &rest[length..];
+    Some(word)
+}
+
+/// The error is what was expected at `rest`.
+fn condition(rest: &mut &str) -> Result<Condition, &'static str> {
+    let side = Side::BOTH.into_iter().find(|it| eat(rest, it.name())).ok_or("`key` or `value`")?;
+    let mut path = Vec::new();
+    loop {
+        if eat(rest, ".") {
+            path.push(Step::Field(word(rest, ".[=!<>").ok_or("a field name")?));
+        } else if eat(rest, "[") {
+            let index = rest.split_once(']').and_then(|it| Some((it.0.parse().ok()?, it.1)));
+            let (index, after) = index.ok_or("an index such as `[0]`")?;
+            path.push(Step::Index(index));
+            *rest = after;
+        } else {
+            break;
+        }
+    }
+    let operator = OPERATORS.into_iter().find(|(name, _)| eat(rest, name));
+    let (_, operator) = operator.ok_or("`=`, `!=`, `<`, `<=`, `>`, `>=` or `contains`")?;
+    *rest = rest.trim_start();
+    let is_quoted = rest.starts_with('"');
+    let operand = word(rest, "'<>").ok_or("a number, a word or text in double quotes")?;
+    let is_string = is_quoted || !(is_keyword(&operand) || number(&operand).is_some());
+    Ok(Condition { side, path, operator, operand, is_string })
+}
+
+fn is_keyword(text: &str) -> bool {
+    matches!(text, "true" | "false" | "null")
+}
+
+fn number(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|it: &f64| it.is_finite())
+}
+
+fn compare_numbers(left: &str, right: &str) -> Option<Ordering> {
+    match (left.parse::<i128>(), right.parse()) {
+        (Ok(left), Ok(right)) => Some(left.cmp(&right)),
+        _ => number(left)?.partial_cmp(&number(right)?),
+    }
+}
+
+/// The content of a string token.
+fn string(token: &str) -> Option<std::borrow::Cow<'_, str>> {
+    match token.strip_prefix('"')?.strip_suffix('"')? {
+        plain if !plain.contains('\\') => Some(plain.into()),
+        _ => serde_json::from_str::<String>(token).ok().map(Into::into),
+    }
+}
+
+impl Condition {
+    /// Whether a key or value meets the condition. Text that is not JSON counts as one string.
+    pub(crate) fn holds(&self, content: Option<&[u8]>) -> bool {
+        let Ok(text) = content.map_or(Ok("null"), std::str::from_utf8) else { return false };
+        let is_whole = self.path.is_empty();
+        // The key `42` is a number, but `key = "42"` must find it too.
+        let wants_text = self.is_string || self.operator == Operator::Contains;
+        let is_text = is_whole && wants_text && content.is_some() && !text.starts_with('"');
+        if is_text || serde_json::from_str::<&RawValue>(text).is_err() {
+            return is_whole && self.accepts(text, true);
+        }
+        let mut rest = tokens(text).filter(|token| !matches!(*token, "," | ":"));
+        rest.next().is_some_and(|first| self.find(first, &mut rest, Some(&self.path), 0))
+    }
+
+    /// Searches the value that starts with `first`, and consumes it unless it has a match. Without
+    /// a `path`, the value is only skipped.
+    fn find<'a>(
+        &self,
+        first: &str,
+        rest: &mut impl Iterator<Item = &'a str>,
+        path: Option<&[Step]>,
+        depth: usize,
+    ) -> bool {
+        match (first, path.filter(|_| depth < DEPTH_MAX)) {
+            ("{", Some([])) if self.operator == Operator::IsNot => return true,
+            ("[", Some([])) if self.operand == "null" && self.operator == Operator::IsNot => {
+                return true;
+            }
+            ("[", Some(path)) => {
+                for index in 0.. {
+                    let Some(item) = rest.next().filter(|it| *it != "]") else { break };
+                    let path = match path {
+                        [Step::Index(wanted), path @ ..] => (*wanted == index).then_some(path),
+                        _ => Some(path),
+                    };
+                    if self.find(item, rest, path, depth + 1) {
+                        return true;
+                    }
+                }
+            }
+            ("{", Some([Step::Field(wanted), path @ ..])) => {
+                while let Some(name) = rest.next().filter(|it| *it != "}") {
+                    let path = string(name).is_some_and(|name| name == **wanted).then_some(path);
+                    if rest.next().is_some_and(|value| self.find(value, rest, path, depth + 1)) {
+                        return true;
+                    }
+                }
+            }
+            ("{" | "[", _) => {
+                let mut open = 1_usize;
+                while open > 0
+                    && let Some(token) = rest.next()
+                {
+                    open += usize::from(matches!(token, "{" | "["));
+                    open -= usize::from(matches!(token, "}" | "]"));
+                }
+            }
+            (_, Some([])) => {
+                let text = string(first);
+                return self.accepts(text.as_deref().unwrap_or(first), text.is_some());
+            }
+            _ => {}
+        }
+        false
+    }
+
+    fn accepts(&self, text: &str, is_string: bool) -> bool {
+        let order = if self.is_string {
+            is_string.then(|| text.cmp(&self.operand))
+        } else if is_keyword(&self.operand) {
+            (!is_string && text == self.operand).then_some(Ordering::Equal)
+        } else {
+            // Protobuf's JSON has 64-bit integers in strings.
+            compare_numbers(text, &self.operand)
+        };
+        match self.operator {
+            Operator::Is(orders) => order.is_some_and(|order| orders.contains(&order)),
+            Operator::IsNot => order != Some(Ordering::Equal),
+            Operator::Contains => (is_string || !is_keyword(text)) && text.contains(&self.operand),
+        }
+    }
+}

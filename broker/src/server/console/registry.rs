@@ -1,0 +1,161 @@
+//! The schema registry as a user of the web console may see it.
+//!
+//! The built-in registry authorizes each request itself. An external one knows only the broker's
+//! login, so the broker applies the same rule to it: a subject needs DESCRIBE on its topic resource.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use ::controller::acl::{AclOperation, ResourceType};
+use kelda_client::properties::{self, Properties};
+use kelda_client::registry::{Error, Http, Transport};
+use kelda_config::BrokerConfig;
+use kelda_schema::acl_resource;
+use protocol_compat::api_table::ListenerKind;
+use protocol_compat::frame::RequestHeader;
+use serde_json::{Value, json};
+
+use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
+use crate::core::shared::Shared;
+use crate::net::connection::Peer;
+use crate::net::principal::Principal;
+use crate::schema_registry;
+use crate::security::ADMIN;
+
+/// For each server. A page waits longer, so it can still try a second one.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+type Response = Result<(u16, Vec<u8>), Error>;
+
+/// The topic whose ACLs apply. A registry ignores `:.:`, the prefix of the default context.
+fn resource(subject: &str) -> &str {
+    acl_resource(subject.trim_start_matches(":.:"))
+}
+
+/// The registry at `kelda.console.schema.registry.url`.
+pub(super) struct External {
+    urls: String,
+    file: String,
+    /// Dropped after a failure, so that a changed password or certificate needs no restart.
+    http: Mutex<Option<Arc<Http>>>,
+}
+
+impl External {
+    pub(super) fn of(config: &BrokerConfig) -> Option<Self> {
+        let urls = config.settings.text("kelda.console.schema.registry.url").to_owned();
+        let file = config.settings.text("kelda.console.schema.registry.config").to_owned();
+        let external = (!urls.is_empty()).then(|| Self { urls, file, http: Mutex::default() })?;
+        if let Err(error) = external.client() {
+            tracing::warn!(%error, "the web console cannot use its schema registry");
+        }
+        Some(external)
+    }
+
+    fn cached(&self) -> MutexGuard<'_, Option<Arc<Http>>> {
+        self.http.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn client(&self) -> Result<Arc<Http>, Error> {
+        if let Some(http) = &*self.cached() {
+            return Ok(Arc::clone(http));
+        }
+        let properties = match &*self.file {
+            "" => Ok(Properties::new()),
+            file => properties::read(Path::new(file)),
+        };
+        let http =
+            properties.and_then(|it| Http::new(&self.urls, &it, TIMEOUT)).map_err(|error| {
+                Error::unavailable(format!(
+                    "invalid kelda.console.schema.registry.* settings: {error}"
+                ))
+            })?;
+        Ok(Arc::clone(self.cached().insert(Arc::new(http))))
+    }
+
+    fn get(&self, path: &str) -> Response {
+        self.client()?.send("GET", path, None).inspect_err(|_| *self.cached() = None)
+    }
+
+    /// Requests a list of subjects or versions, and keeps those that the caller may describe.
+    fn list(&self, caller: &Caller<'_>, path: &str) -> Response {
+        let body = match self.get(path)? {
+            (200..300, body) => body,
+            failure => return Ok(failure),
+        };
+        let mut items: Vec<Value> = serde_json::from_slice(&body)
+            .map_err(|_| Error::unavailable("the response is not a schema registry's"))?;
+        items.retain(|item| {
+            let subject = item.get("subject").unwrap_or(item).as_str();
+            subject.is_some_and(|it| {
+                caller.may(AclOperation::Describe, ResourceType::Topic, resource(it))
+            })
+        });
+        Ok((200, Value::from(items).to_string().into()))
+    }
+
+    fn get_as(&self, caller: &Caller<'_>, path: &str) -> Response {
+        let denied = |message: String| {
+            Ok((403, json!({"error_code": 40301, "message": message}).to_string().into()))
+        };
+        let (route, query) = path.split_once('?').unwrap_or((path, ""));
+        match route.split('/').skip(1).collect::<Vec<_>>()[..] {
+            ["subjects"] | ["schemas", "ids", _, "versions"] => self.list(caller, path),
+            ["subjects" | "config" | "mode", subject, ..] => {
+                let subject = percent_encoding::percent_decode_str(subject).decode_utf8_lossy();
+                match resource(&subject) {
+                    topic if topic.starts_with(":*:") => {
+                        denied("A subject must name one context".to_owned())
+                    }
+                    topic if caller.allows(AclOperation::Describe, ResourceType::Topic, topic) => {
+                        self.get(path)
+                    }
+                    topic => denied(format!("Subject {subject} needs DESCRIBE on topic {topic}")),
+                }
+            }
+            ["schemas", "ids", id] => {
+                match self.list(caller, &format!("{route}/versions?deleted=true&{query}"))? {
+                    (200, body) if body == b"[]" => {
+                        denied(format!("Schema {id} needs DESCRIBE on one of its subjects"))
+                    }
+                    (200, _) => self.get(path),
+                    failure => Ok(failure),
+                }
+            }
+            _ => denied(format!("The console may not request {route}")),
+        }
+    }
+}
+
+/// The requests of one user.
+pub(super) struct Access {
+    pub(super) shared: Weak<Shared>,
+    pub(super) external: Option<Arc<External>>,
+    pub(super) user: String,
+    pub(super) client: SocketAddr,
+}
+
+impl Transport for Access {
+    fn send(&self, method: &str, path: &str, _: Option<&[u8]>) -> Response {
+        if method != "GET" {
+            return Err(Error::unavailable("the console is read-only"));
+        }
+        let stopped = || Error::unavailable("the schema registry is not running");
+        let (shared, principal) =
+            (self.shared.upgrade().ok_or_else(stopped)?, Principal::user(&self.user));
+        let Some(external) = &self.external else {
+            return schema_registry::get(&shared, principal, self.client, path).ok_or_else(stopped);
+        };
+        let Some(authorizer) = &shared.authorizer else { return external.get(path) };
+        let header = &RequestHeader {
+            api_key: SCHEMA_REGISTRY_API,
+            api_version: 0,
+            correlation_id: 0,
+            client_id: Some("kelda-console".into()),
+        };
+        let peer = &Peer::new(self.client, self.client, ADMIN.into());
+        let origin = Origin { listener: ListenerKind::Broker, header, peer, principal: &principal };
+        external.get_as(&Caller::new(authorizer, origin, shared.controller.image(), None), path)
+    }
+}
