@@ -78,11 +78,6 @@ impl Json {
         }
     }
 
-    /// Prints several lines, indented by two spaces.
-    pub(crate) fn pretty(&self) -> String {
-        serde_json::to_string_pretty(self).expect("member names are strings")
-    }
-
     /// Converts to serde_json's value, which sorts members by name.
     pub(crate) fn to_value(&self) -> serde_json::Value {
         serde_json::to_value(self).expect("member names are strings")

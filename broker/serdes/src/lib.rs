@@ -154,6 +154,15 @@ impl Schema {
         dispatch!(self.validate())
     }
 
+    /// As [`Self::validate`], but an Avro default may have the wrong type. Other registries accept
+    /// that, so many schemas in use have such defaults.
+    pub fn validate_leniently(&self) -> Result<(), Error> {
+        match &self.parsed {
+            Parsed::Avro(avro) if self.text_bytes <= SCHEMA_BYTES_MAX => avro.validate_with(false),
+            _ => self.validate(),
+        }
+    }
+
     /// The schema's language.
     pub fn format(&self) -> Format {
         match self.parsed {

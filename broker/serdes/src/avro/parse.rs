@@ -247,7 +247,9 @@ impl Parser {
             (Kind::Record { fields: a, .. }, Kind::Record { fields: b, .. }) => {
                 a.keys().eq(b.keys()) && a.values().zip(b.values()).all(same_field)
             }
-            (Kind::Enum { symbols: a, .. }, Kind::Enum { symbols: b, .. }) => a.iter().eq(b.iter()),
+            (Kind::Enum { symbols: a, default: x }, Kind::Enum { symbols: b, default: y }) => {
+                a.iter().eq(b.iter()) && x == y
+            }
             (Kind::Fixed(a), Kind::Fixed(b)) => a == b,
             (a, b) => a.name() == b.name(),
         };

@@ -20,7 +20,7 @@ impl Schema {
     }
 
     pub(crate) fn pretty(&self) -> String {
-        self.to_json(false).pretty()
+        crate::json_schema::text::pretty(&self.canonical())
     }
 
     fn to_json(&self, sorted: bool) -> Json {

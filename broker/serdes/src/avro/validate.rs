@@ -7,9 +7,13 @@ use crate::json::Json;
 const STEPS_MAX: usize = 2_000_000;
 
 impl Schema {
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        self.validate_with(true)
+    }
+
     /// Namespaces are not checked: Java accepted any before Avro 1.12, and connectors derive them
     /// from topic names.
-    pub(crate) fn validate(&self) -> Result<(), Error> {
+    pub(crate) fn validate_with(&self, checks_defaults: bool) -> Result<(), Error> {
         let mut budget = Budget(STEPS_MAX);
         for node in self.nodes[self.first_own..].iter().filter(|node| node.named.is_some()) {
             let (_, simple) = split_name(node.label());
@@ -22,8 +26,10 @@ impl Schema {
                 }
                 Kind::Record { fields, .. } => {
                     for (name, field) in fields.iter() {
-                        let checked =
-                            check_name(name).and_then(|()| self.check_default(field, &mut budget));
+                        let mut checked = check_name(name);
+                        if checks_defaults && checked.is_ok() {
+                            checked = self.check_default(field, &mut budget);
+                        }
                         checked.map_err(|fault| in_type(fault.in_field(name)))?;
                     }
                 }

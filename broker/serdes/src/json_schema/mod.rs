@@ -13,7 +13,7 @@ mod records;
 mod resolve;
 #[cfg(test)]
 mod tests;
-mod text;
+pub(crate) mod text;
 
 use std::sync::OnceLock;
 

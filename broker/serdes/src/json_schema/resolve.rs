@@ -184,7 +184,9 @@ impl<'a> Resolver<'a> {
 }
 
 fn id(schema: &Json, draft: Draft) -> Option<&str> {
-    schema.get(if draft == Draft::V4 { "id" } else { "$id" })?.as_str()
+    // Jackson writes draft 4's `id` without `$schema`.
+    let of_jackson = || schema.get("id")?.as_str().filter(|id| id.starts_with("urn:jsonschema:"));
+    schema.get(if draft == Draft::V4 { "id" } else { "$id" }).map_or_else(of_jackson, Json::as_str)
 }
 
 /// `$recursiveAnchor` is a dynamic anchor without a name.

@@ -66,7 +66,7 @@ pub(super) fn escape_controls(text: &str) -> String {
 }
 
 /// Indents valid JSON.
-pub(super) fn pretty(text: &str) -> String {
+pub(crate) fn pretty(text: &str) -> String {
     let (mut out, mut level, mut previous) = (String::new(), 0, "");
     for token in tokens(text) {
         let (opened, closes) = (matches!(previous, "{" | "["), matches!(token, "}" | "]"));
@@ -79,6 +79,9 @@ pub(super) fn pretty(text: &str) -> String {
         }
         out.push_str(token);
         previous = token;
+        if out.len() > crate::PARSED_BYTES_MAX {
+            return text.to_owned();
+        }
     }
     out
 }

@@ -77,7 +77,6 @@ impl<'a> Scope<'a> {
         name: &'a str,
         messages: &'a [DescriptorProto],
         fields: impl Iterator<Item = &'a FieldDescriptorProto> + Clone,
-        form: Form,
     ) -> Result<Self, Error> {
         let indexes: HashMap<_, _> =
             messages.iter().map(|m| format!(".{}", tree::join(name, m.name()))).zip(0..).collect();
@@ -102,7 +101,7 @@ impl<'a> Scope<'a> {
                 }
                 // A client that counts the messages of the text counts an entry only if it is spelled out.
                 let is_counted = Some(index) < last_message && is_spelled_out[index];
-                is_map(field, message) && !(is_counted && form == Form::Canonical)
+                is_map(field, message) && !is_counted
             });
             match index.filter(|&index| !scope.is_implicit[index]) {
                 Some(index) => {
@@ -230,7 +229,7 @@ impl Printer<'_> {
             self.line(&format!("import {modifier}{};", quote(name.as_bytes())))?;
         }
         self.option_statements("FileOptions", package, options!(file))?;
-        let mut scope = Scope::new(package, &file.message_type, file.extension.iter(), self.form)?;
+        let mut scope = Scope::new(package, &file.message_type, file.extension.iter())?;
         let extensions = self.extension_order(&scope, &file.extension);
         self.definitions(&mut scope, &file.enum_type, &extensions)?;
         self.starts_section = true;
@@ -247,7 +246,7 @@ impl Printer<'_> {
         }
         self.option_statements("MessageOptions", name, options!(message))?;
         let all_fields = || message.field.iter().chain(&message.extension);
-        let mut scope = Scope::new(name, &message.nested_type, all_fields(), self.form)?;
+        let mut scope = Scope::new(name, &message.nested_type, all_fields())?;
         // Map entries may swap their indexes, because no record names one. Groups may not.
         let has_groups = all_fields().any(|field| field.r#type() == Type::Group);
         let mut fields: Vec<_> = message.field.iter().collect();

@@ -143,7 +143,7 @@ fn a_spelled_out_map_entry_stays_only_where_it_shifts_an_index() {
         let [long, short] = [entry, "map<string, bool> m = 1;"]
             .map(|map| parse(&proto3(&format!("message A {{ {map} {rest} }}"))));
         assert_round_trips(&long);
-        assert_eq!(long.normalized, short.normalized);
+        assert_eq!(long.normalized != short.normalized, is_kept);
         assert_eq!(long.canonical != short.canonical, is_kept);
     }
 }
