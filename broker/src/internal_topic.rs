@@ -33,7 +33,7 @@ const FETCH_BYTES: u32 = 1 << 20;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 const LIST_OFFSETS_VERSION: i16 = 8;
 pub(crate) const EARLIEST: i64 = -2;
-const LATEST: i64 = -1;
+pub(crate) const LATEST: i64 = -1;
 
 pub(crate) type OnLeader<T> = Pin<Box<dyn Future<Output = Result<T, ErrorCode>>>>;
 
@@ -64,7 +64,7 @@ pub(crate) fn check(code: i16) -> Result<(), ErrorCode> {
     }
 }
 
-fn leader(
+pub(crate) fn leader(
     core: &Core,
     (topic, index): (&str, PartitionIndex),
 ) -> Result<(BrokerId, LeaderEpoch, TopicId), ErrorCode> {
@@ -105,12 +105,36 @@ pub(crate) async fn append(
 /// Reads committed records without waiting for new ones.
 pub(crate) async fn fetch(
     core: &Rc<Core>,
+    partition: (&str, PartitionIndex),
+    position: Position,
+) -> Result<Fetched, ErrorCode> {
+    fetch_with(core, partition, position, |core, partition, position| {
+        Box::pin(async move {
+            partition.high_watermark_known().await?;
+            fetch_here(core, partition, position).await
+        })
+    })
+    .await
+}
+
+/// As [`fetch`], even if this broker is a new leader whose high watermark may be outdated.
+pub(crate) async fn fetch_unconfirmed(
+    core: &Rc<Core>,
+    partition: (&str, PartitionIndex),
+    position: Position,
+) -> Result<Fetched, ErrorCode> {
+    fetch_with(core, partition, position, fetch_here).await
+}
+
+async fn fetch_with(
+    core: &Rc<Core>,
     (topic, index): (&str, PartitionIndex),
     position: Position,
+    here: OnPartition<Position, Fetched>,
 ) -> Result<Fetched, ErrorCode> {
     let (leader, leader_epoch, topic_id) = leader(core, (topic, index))?;
     if leader == core.shared.node_id() {
-        return on_partition(core, topic, index, position, fetch_here).await;
+        return on_partition(core, topic, index, position, here).await;
     }
     // With the replica id -1, a follower's request is that of a consumer.
     let request = FollowerFetch {
@@ -152,7 +176,6 @@ pub(crate) async fn fetch(
 
 fn fetch_here(core: Rc<Core>, partition: Rc<Partition>, position: Position) -> OnLeader<Fetched> {
     Box::pin(async move {
-        partition.high_watermark_known().await?;
         let high_watermark = {
             let replica = partition.replica.borrow();
             let log = replica.log();
@@ -184,19 +207,6 @@ fn fetch_here(core: Rc<Core>, partition: Rc<Partition>, position: Position) -> O
         let records = records.ok_or(ErrorCode::KafkaStorageError)?;
         Ok(Fetched::Records { records, high_watermark })
     })
-}
-
-/// Fails while a new leader's high watermark may be below that of its predecessor. A fetch from
-/// this broker's own replica checks that itself.
-pub(crate) async fn confirm_high_watermark(
-    core: &Rc<Core>,
-    (topic, index): (&str, PartitionIndex),
-) -> Result<(), ErrorCode> {
-    let (leader, epoch, _) = leader(core, (topic, index))?;
-    if leader != core.shared.node_id() {
-        list_offset(core, leader, (topic, index), Some(epoch), LATEST).await?;
-    }
-    Ok(())
 }
 
 /// Asks another broker for one of the special offsets of a partition that it leads.

@@ -1,9 +1,13 @@
 //! The parts of an HTTP request.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, OnceLock};
+
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use crate::error::{Result, failure};
+use crate::record::Reference;
 use crate::subject;
 
 /// The largest body: a schema of the largest size, escaped.
@@ -11,6 +15,14 @@ pub const BODY_BYTES_MAX: usize = 3 * kelda_serdes::SCHEMA_BYTES_MAX;
 /// More than any route has, so that a longer path matches none.
 const SEGMENTS_MAX: usize = 10;
 const PARAMETERS_MAX: usize = 100;
+
+/// The ids that a request's schema is known to be compatible with.
+#[derive(Debug, Default)]
+pub(crate) struct Compatible {
+    /// The subject, the level and the schema's references, for which `ids` hold.
+    pub(crate) under: (String, String, Box<[Reference]>),
+    pub(crate) ids: BTreeSet<i32>,
+}
 
 /// A request to the REST API.
 #[derive(Debug)]
@@ -22,6 +34,10 @@ pub struct Request {
     pub(crate) context: String,
     query: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
+    /// Keeps a repeated decision short enough to win against other writers.
+    pub(crate) compatible: Mutex<Compatible>,
+    /// A repeated deletion of `latest` must not go on to another version.
+    pub(crate) deleted_version: OnceLock<i32>,
 }
 
 impl Request {
@@ -40,7 +56,15 @@ impl Request {
             path.drain(..2);
         }
         let query = form_urlencoded::parse(query.as_bytes()).into_owned().take(PARAMETERS_MAX);
-        Self { method: method.to_owned(), path, context, query: query.collect(), body }
+        Self {
+            method: method.to_owned(),
+            path,
+            context,
+            query: query.collect(),
+            body,
+            compatible: Mutex::default(),
+            deleted_version: OnceLock::new(),
+        }
     }
 
     /// Whether the request gets a schema by its id. A success is then valid in any later state,
@@ -58,13 +82,15 @@ impl Request {
         self.method == "GET" || self.method == "POST" && !is_test
     }
 
-    /// Whether deciding may parse schemas, which can take long.
+    /// Whether deciding may compare a schema with many versions, which can take long.
     #[must_use]
-    pub fn may_parse(&self) -> bool {
-        self.method == "POST" || self.wants_descriptor()
+    pub fn may_compare(&self) -> bool {
+        self.method == "POST"
     }
 
-    pub(crate) fn wants_descriptor(&self) -> bool {
+    /// Whether a Protobuf schema must be parsed for the response.
+    #[must_use]
+    pub fn wants_descriptor(&self) -> bool {
         self.parameter("format") == Some("serialized")
     }
 

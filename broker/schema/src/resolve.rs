@@ -1,8 +1,8 @@
 //! Parses a schema together with the schemas that it references.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use kelda_serdes::Schema;
+use kelda_serdes::{Format, Schema};
 
 use crate::error::{Result, failure};
 use crate::record::Reference;
@@ -17,25 +17,22 @@ struct Imports<'a> {
     state: &'a State,
     context: &'a str,
     root: &'a Content,
-    seen: HashSet<&'a str>,
+    seen: HashMap<&'a str, &'a Content>,
+    /// A name that stands for two schemas. The first one applies.
+    ambiguous: Option<&'a str>,
     /// Names and texts, each after those that it references.
     found: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> Imports<'a> {
     fn add(&mut self, context: &'a str, reference: &'a Reference, depth: usize) -> Result<()> {
-        if !self.seen.insert(&reference.name) {
-            return Ok(());
-        }
-        if depth > CHAIN_MAX || self.seen.len() > REFERENCES_MAX {
-            return Err(failure!(
-                INVALID_SCHEMA,
-                "Invalid schema: a schema may reach {REFERENCES_MAX} references, in chains of at \
-                 most {CHAIN_MAX}"
-            ));
-        }
         // If a name stands for two versions, the schema's own choice applies.
         let own = self.root.references.iter().find(|it| it.name == reference.name);
+        if self.root.format == Format::Json && own.is_some_and(|it| it.subject != reference.subject)
+        {
+            // A relative name can mean another file in each directory.
+            self.ambiguous = Some(&reference.name);
+        }
         let (context, reference) = own.map_or((context, reference), |own| (self.context, own));
         let target = subject::qualify(context, &reference.subject);
         let target = self.state.version(&target, reference.version);
@@ -49,6 +46,20 @@ impl<'a> Imports<'a> {
                  {version} of subject '{subject}'"
             ));
         };
+        if let Some(known) = self.seen.get(reference.name.as_str()) {
+            if **known != *target.content {
+                self.ambiguous = Some(&reference.name);
+            }
+            return Ok(());
+        }
+        self.seen.insert(&reference.name, &target.content);
+        if depth > CHAIN_MAX || self.seen.len() > REFERENCES_MAX {
+            return Err(failure!(
+                INVALID_SCHEMA,
+                "Invalid schema: a schema may reach {REFERENCES_MAX} references, in chains of at \
+                 most {CHAIN_MAX}"
+            ));
+        }
         for next in &target.content.references {
             self.add(target.context(), next, depth + 1)?;
         }
@@ -57,9 +68,23 @@ impl<'a> Imports<'a> {
     }
 }
 
-pub(crate) fn parse(state: &State, context: &str, root: &Content) -> Result<Schema> {
-    let mut imports = Imports { state, context, root, seen: HashSet::new(), found: Vec::new() };
+fn imports<'a>(state: &'a State, context: &'a str, root: &'a Content) -> Result<Imports<'a>> {
+    let mut imports =
+        Imports { state, context, root, seen: HashMap::new(), ambiguous: None, found: Vec::new() };
     root.references.iter().try_for_each(|reference| imports.add(context, reference, 1))?;
-    Schema::parse(root.format, &root.text, &imports.found)
+    Ok(imports)
+}
+
+/// Rejects a new schema whose meaning would depend on the order of its references.
+pub(crate) fn check_names(state: &State, context: &str, root: &Content) -> Result<()> {
+    let Some(name) = imports(state, context, root)?.ambiguous else { return Ok(()) };
+    Err(failure!(
+        INVALID_SCHEMA,
+        "Invalid schema: its references use the name '{name}' for two different schemas"
+    ))
+}
+
+pub(crate) fn parse(state: &State, context: &str, root: &Content) -> Result<Schema> {
+    Schema::parse(root.format, &root.text, &imports(state, context, root)?.found)
         .map_err(|error| failure!(INVALID_SCHEMA, "Invalid {} schema: {error}", root.format.name()))
 }

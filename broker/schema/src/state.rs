@@ -108,8 +108,11 @@ impl Version {
 #[derive(Clone, Copy, Default, Debug)]
 struct ContextIds {
     counter: IdCounter,
-    /// The repairs that precede the counter's record.
-    repairs: i64,
+    /// The offset of the counter's record.
+    counted_at: i64,
+    /// The most that an id has exceeded its record's offset. A new id takes at least one offset,
+    /// so this bounds the ids in lost records.
+    lead: i64,
 }
 
 /// All subjects, configs and modes.
@@ -124,7 +127,10 @@ pub struct State {
     ids: OrdMap<String, ContextIds>,
     /// Keys that other registries spelled differently, by the hash of their canonical form.
     spellings: OrdSet<(u64, Arc<[u8]>)>,
-    repairs: i64,
+    /// The end of the last gap in the log.
+    gap_end: i64,
+    /// The offset of the last record.
+    offset: i64,
     removals: u64,
     size_bytes: usize,
 }
@@ -136,6 +142,7 @@ impl State {
     /// # Errors
     /// The record is invalid. Its id, if it has one, is still never issued.
     pub fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        self.offset = offset;
         // Karapace deletes with an empty value.
         let value = value.filter(|it| !it.is_empty());
         let parsed: Key = from_json(key)?;
@@ -176,18 +183,17 @@ impl State {
             }
             (KeyType::Noop, Some(value)) if subject::split(subject).1 == ID_COUNTER => {
                 let IdCounter { highest, skipped } = from_json(value)?;
-                let repairs = self.repairs;
                 let ids = self.reserve_id(subject, highest);
-                (ids.counter.skipped, ids.repairs) = (skipped, repairs);
+                (ids.counter.skipped, ids.counted_at) = (skipped, offset);
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Notes that a repair of the log has dropped records at this point.
-    pub fn note_repair(&mut self) {
-        self.repairs += 1;
+    /// Notes that a repair or retention has removed records before this offset.
+    pub fn note_gap(&mut self, end: i64) {
+        self.gap_end = end;
     }
 
     fn note_spelling(&mut self, canonical: &[u8], key: &[u8], has_value: bool) {
@@ -204,6 +210,7 @@ impl State {
     fn reserve_id(&mut self, subject: &str, id: i64) -> &mut ContextIds {
         let ids = self.ids.entry(subject::context(subject).to_owned()).or_default();
         ids.counter.highest = ids.counter.highest.max(id);
+        ids.lead = ids.lead.max(id.saturating_sub(self.offset));
         ids
     }
 
@@ -372,16 +379,21 @@ impl State {
 
     /// The counter of a context once `skipped` ids are skipped, and whether that has moved it.
     pub(crate) fn id_counter(&self, context: &str, skipped: i64) -> (IdCounter, bool) {
-        let ContextIds { counter, repairs } = self.ids.get(context).copied().unwrap_or_default();
+        let ContextIds { counter, counted_at, lead } =
+            self.ids.get(context).copied().unwrap_or_default();
         let mut due = skipped.saturating_sub(counter.skipped).max(0);
         if (0..skipped).contains(&counter.highest) {
             // The counter's record may be among the lost ones. Skipping its ids again would reach
             // those that follow a later loss.
             due = due.min(IDS_PER_LOSS.max(skipped - counter.highest));
         }
-        let due = due.saturating_add((self.repairs - repairs).min(1) * IDS_PER_LOSS);
-        let moved = IdCounter { highest: counter.highest.saturating_add(due), skipped };
-        (moved, due > 0 || skipped != counter.skipped)
+        let mut highest = counter.highest.saturating_add(due);
+        let has_gap = self.gap_end > counted_at;
+        if has_gap {
+            let lead = if due > 0 { highest } else { lead.max(1) };
+            highest = highest.max(lead.saturating_add(self.gap_end).saturating_add(IDS_PER_LOSS));
+        }
+        (IdCounter { highest, skipped }, has_gap || skipped != counter.skipped)
     }
 
     /// A tombstone for every spelling of a key.

@@ -167,6 +167,20 @@ fn a_deletion_takes_two_steps_and_spares_referenced_versions() {
 }
 
 #[test]
+fn a_reference_name_with_two_meanings_needs_the_schemas_own_choice() {
+    let mut it = Registry::default();
+    for (name, fields) in [("A", "a"), ("B", "a b?")] {
+        it.register("R", &record(fields));
+        it.register(name, &referring(name, "R", "R"));
+    }
+    for (names, expected) in [(&["A", "B"][..], 42_201), (&["A", "B", "R"], 5)] {
+        let references = names.iter().map(|it| json!({"name": it, "subject": it, "version": 1}));
+        let body = json!({"schema": r#"["A", "B"]"#, "references": Vec::from_iter(references)});
+        assert_eq!(it.register("s", &body), expected);
+    }
+}
+
+#[test]
 fn limits_reject_with_their_own_errors() {
     let mut it = Registry::default();
     it.register("R", &record("a"));
@@ -183,6 +197,14 @@ fn limits_reject_with_their_own_errors() {
     for line in ["POST /subjects/R", "POST /compatibility/subjects/R/versions"] {
         assert_eq!(it.call(line, &record("b")), 50_002);
     }
+}
+
+#[test]
+fn only_normalization_rejects_a_default_of_the_wrong_type() {
+    let schema = record("a?")["schema"].as_str().unwrap().replace('0', "null");
+    let (mut it, body) = (Registry::default(), json!({"schema": schema}));
+    assert_eq!(it.call("POST /subjects/s/versions?normalize=true", &body), 42_201);
+    assert_eq!(it.register("s", &body), 1);
 }
 
 #[test]
@@ -216,7 +238,9 @@ fn contexts_have_their_own_ids_and_configs() {
     assert_eq!([it.register(":.:s", &record("a")), it.register(":.dev:s", &record("b"))], [1, 1]);
     it.call("PUT /contexts/.dev/config", &json!({"compatibility": "NONE"}));
     assert_eq!(["s", ":.dev:s"].map(|name| it.register(name, &record("c"))), [40_901, 2]);
+    it.call("PUT /config/alias", &json!({"alias": ":.dev:s"}));
     for (line, expected) in [
+        ("GET /schemas/ids/1/subjects?subject=alias", json!([":.dev:s"])),
         ("GET /contexts", json!([".", ".dev"])),
         ("GET /subjects", json!(["s", ":.dev:s"])),
         ("GET /subjects?subjectPrefix=", json!(["s"])),
@@ -240,6 +264,8 @@ fn a_contract_is_inherited_and_can_start_a_compatibility_group() {
     it.call("PUT /config/s", &config);
     let bodies = [major("a", "1"), record("a b?"), record("c"), major("c", "2"), major("a", "1")];
     assert_eq!(bodies.map(|body| it.register("s", &body)), [1, 2, 40_901, 3, 1]);
+    let only_rules = it.call("POST /subjects/s/versions", &json!({"ruleSet": {"domainRules": []}}));
+    assert_eq!(only_rules, it.send("GET /subjects/s/versions/4"));
     let found = it.send("GET /subjects/s/metadata?key=major&value=1");
     assert_eq!(found["id"], 2);
     assert_eq!(found["metadata"], properties(json!({"major": "1", "owner": "o"})));
@@ -293,6 +319,28 @@ fn a_writer_that_keeps_losing_gets_the_next_turn() {
 }
 
 proptest! {
+    #[test]
+    fn no_id_is_issued_again_after_gaps(
+        losses in 0..2_u32,
+        steps in prop::collection::vec((1..4_usize, 0..8_usize), 1..6),
+    ) {
+        let (mut it, mut issued) = (Registry { losses, ..Registry::default() }, BTreeSet::new());
+        for (count, lost) in steps {
+            for _ in 0..count {
+                let name = format!("f{}", issued.len());
+                prop_assert!(issued.insert(it.register(&name, &record(&name)).as_i64()));
+            }
+            let kept = it.log.len().saturating_sub(lost);
+            it.log[kept..].fill(Record::default());
+            it.state = State::default();
+            for record in std::mem::take(&mut it.log) {
+                if it.append(record).is_err() {
+                    it.state.note_gap(it.log.len() as i64);
+                }
+            }
+        }
+    }
+
     #[test]
     fn no_id_gets_two_schemas_under_deletion_compaction_and_loss(
         steps in prop::collection::vec((0..10, 0..3_usize, 1..6_usize), 1..80),

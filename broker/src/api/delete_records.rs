@@ -37,7 +37,8 @@ pub async fn handle(
     // All logs start their change before the first wait, so that the waits overlap.
     let mut started = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let refused = is_internal(&topic.name) && &*context.client_id != "__admin_client";
+        let refused = is_internal(&topic.name) && &*context.client_id != "__admin_client"
+            || topic.name.as_str() == kelda_schema::TOPIC && core.shared.schemas.is_some();
         // Of a partition that is named twice the last word counts.
         let asked: IndexMap<i32, i64> =
             topic.partitions.iter().map(|asked| (asked.partition_index, asked.offset)).collect();

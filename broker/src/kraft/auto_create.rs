@@ -41,6 +41,9 @@ pub(crate) async fn create_for(
             if &***name == TRANSACTION_TOPIC {
                 return transaction_topic(core);
             }
+            if &***name == kelda_schema::TOPIC && core.shared.schemas.is_some() {
+                return schemas_topic(core);
+            }
             topic_of_defaults(core, name.clone())
         })
         .collect();
@@ -143,7 +146,7 @@ fn setting(name: &str, value: &str) -> CreatableTopicConfig {
 /// Kafka's default of 3 would leave a single node without coordinators, so a sole controller limits
 /// it to the active brokers. An explicit value holds if other brokers can join: as in Kafka, the
 /// topic is then not created until they have.
-pub(crate) fn own_replicas(core: &Core, setting: &str) -> i16 {
+fn own_replicas(core: &Core, setting: &str) -> i16 {
     let config = core.config();
     let wanted = i16::try_from(config.settings.int(setting)).unwrap_or(i16::MAX);
     let is_explicit = config.settings.explicit_value(setting).is_some();
@@ -233,6 +236,27 @@ fn offsets_topic(core: &Core) -> CreatableTopic {
             setting("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
             setting("compression.type", "producer"),
         ])
+}
+
+fn schemas_topic(core: &Core) -> CreatableTopic {
+    let replicas = own_replicas(core, "offsets.topic.replication.factor");
+    CreatableTopic::default()
+        .with_name(TopicName(text(kelda_schema::TOPIC)))
+        .with_num_partitions(1)
+        .with_replication_factor(replicas)
+        .with_configs(vec![
+            setting("cleanup.policy", "compact"),
+            setting("compression.type", "producer"),
+            setting("max.message.bytes", "8388608"),
+            setting("min.insync.replicas", if replicas < 3 { "1" } else { "2" }),
+            setting("segment.bytes", "104857600"),
+            setting("unclean.leader.election.enable", "false"),
+        ])
+}
+
+pub(crate) async fn create_schemas_topic(core: Rc<Core>) -> Result<(), ErrorCode> {
+    let created = create_as(&core, None, None, vec![schemas_topic(&core)]);
+    tokio::time::timeout(BRIEF_PATIENCE, created).await.unwrap_or(Err(ErrorCode::RequestTimedOut))
 }
 
 /// A topic takes letters only with this set to true.

@@ -23,11 +23,19 @@ const CONFIGS: [&str; 2] = ["confluent.key.schema.validation", "confluent.value.
 /// Different ids in one batch, and ids that a core remembers for one subject.
 const IDS_MAX: usize = 1_024;
 
+#[inline]
 fn id_of(data: &[u8]) -> Option<i32> {
     match *data {
         [0, a, b, c, d, ..] => Some(i32::from_be_bytes([a, b, c, d])),
         _ => None,
     }
+}
+
+/// Keeps the search out of the loop over a batch's records.
+#[cold]
+#[inline(never)]
+fn is_among(ids: &[i32], id: i32) -> bool {
+    ids.contains(&id)
 }
 
 fn invalid(batch_index: i32, message: String) -> BatchError {
@@ -77,7 +85,7 @@ impl SchemaIds {
         });
         let accepts = |ids: Option<&[i32]>, data: Option<&[u8]>| {
             ids.zip(data).is_none_or(|(ids, data)| {
-                id_of(data).is_some_and(|id| ids.first() == Some(&id) || ids.contains(&id))
+                id_of(data).is_some_and(|id| ids.first() == Some(&id) || is_among(ids, id))
             })
         };
         check_accepting(records, rules, unpacker, move |key, value| {

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use controller::acl::{AclOperation, CLUSTER_NAME, ResourceType};
 use kelda_schema::{Environment, Operation, Request, Response, TOPIC};
@@ -16,9 +15,6 @@ use crate::net::connection::Peer;
 use crate::net::principal::Principal;
 use crate::runtime::clock::monotonic;
 use crate::security::SCHEMA_REGISTRY;
-
-/// When `_schemas` has been unreadable for this long, the last view answers what it can.
-const STALE_AFTER: Duration = Duration::from_secs(3);
 
 static HEADER: RequestHeader = RequestHeader {
     api_key: SCHEMA_REGISTRY_API,
@@ -65,15 +61,14 @@ impl Call {
                 return Ok(response);
             }
         }
-        let mut current = registry.current_view(STALE_AFTER).await;
-        if current.is_err() {
-            if let Some(view) = registry.view().filter(|_| self.request.allows_stale_state()) {
-                let response = self.decide(&view, true).await?;
-                if response.holds_in_stale_state() {
-                    return Ok(response);
-                }
+        let current = registry.current_view(REQUEST_TIMEOUT).await;
+        if current.is_err()
+            && let Some(view) = registry.view().filter(|_| self.request.allows_stale_state())
+        {
+            let response = self.decide(&view, true).await?;
+            if response.holds_in_stale_state() {
+                return Ok(response);
             }
-            current = registry.current_view(REQUEST_TIMEOUT - STALE_AFTER).await;
         }
         let view = current.map_err(unreadable)?;
         let response = self.decide(&view, true).await?;
@@ -100,10 +95,10 @@ impl Call {
         logs_denials: bool,
     ) -> Result<Response, Response> {
         let registry = &self.service.registry;
-        let lane = match self.request.may_parse() {
-            true => &registry.parsing,
-            false if self.request.is_id_lookup() => return Ok(self.decide_now(view, logs_denials)),
-            false => &registry.reading,
+        let lane = match (self.request.is_id_lookup(), self.request.wants_descriptor()) {
+            (true, false) => return Ok(self.decide_now(view, logs_denials)),
+            _ if self.request.may_compare() => &registry.comparing,
+            _ => &registry.reading,
         };
         let (call, view) = (Arc::clone(self), Arc::clone(view));
         lane.run(move || call.decide_now(&view, logs_denials)).await

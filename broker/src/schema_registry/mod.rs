@@ -102,7 +102,7 @@ pub(crate) struct Registry {
     generation: AtomicU64,
     /// This broker's writers take turns, so that they do not conflict with each other.
     writing: Mutex<()>,
-    parsing: Lane,
+    comparing: Lane,
     reading: Lane,
     service: OnceLock<(tokio::runtime::Handle, std::sync::Weak<Shared>)>,
     /// By the first digit of the status.

@@ -13,12 +13,15 @@ use kelda_client::client::text;
 use kelda_schema::TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{self, BatchIter};
+use protocol_compat::ids::Offset;
 use storage::format::loss_record;
 use tokio::time::{sleep, timeout};
 
 use super::{PARTITION, Service, Source, View};
 use crate::core::Core;
-use crate::internal_topic::{self, Fetched, Position};
+use crate::internal_topic::{self, Fetched, LATEST, OnLeader, Position};
+use crate::partition::Partition;
+use crate::partition::each_partition::on_partition;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 
@@ -114,27 +117,24 @@ impl Reader {
             self.publish();
             return if is_awaited { self.service.on_core(confirm_absence).await } else { Ok(()) };
         }
-        if !self.is_confirmed {
-            let confirm = |core| async move {
-                internal_topic::confirm_high_watermark(&core, PARTITION).await
-            };
-            match self.service.on_core(confirm).await {
-                Ok(()) => self.is_confirmed = true,
-                Err(ErrorCode::OffsetNotAvailable) => {}
+        let was_confirmed = self.is_confirmed;
+        self.is_confirmed =
+            match self.service.on_core(move |core| confirm_leader(core, was_confirmed)).await {
+                Ok(()) => true,
+                Err(ErrorCode::OffsetNotAvailable) => false,
                 Err(code) => return Err(code),
-            }
-        }
+            };
         self.read_to_end(source).await?;
         self.publish();
         if self.is_confirmed { Ok(()) } else { Err(ErrorCode::OffsetNotAvailable) }
     }
 
     async fn read_to_end(&mut self, source: Source) -> Result<(), ErrorCode> {
-        let (mut end, mut has_jumped) = (None, false);
+        let mut end = None;
         loop {
             let position = self.view.position;
             let fetch = move |core: Rc<Core>| async move {
-                let fetched = internal_topic::fetch(&core, PARTITION, position).await;
+                let fetched = internal_topic::fetch_unconfirmed(&core, PARTITION, position).await;
                 if Source::of(&core.image()) == source {
                     fetched
                 } else {
@@ -145,10 +145,6 @@ impl Reader {
             self.last_read = monotonic();
             match fetched {
                 Fetched::Records { records, high_watermark } => {
-                    if std::mem::take(&mut has_jumped) && high_watermark == position.offset {
-                        // Retention has removed every record, and with them the highest id.
-                        self.view.state.note_repair();
-                    }
                     self.apply(&records)?;
                     if self.view.position.offset >= *end.get_or_insert(high_watermark) {
                         return Ok(());
@@ -158,7 +154,8 @@ impl Reader {
                     }
                 }
                 Fetched::StartsAt(offset) => {
-                    (self.view.position, has_jumped) = (Position { offset, epoch: None }, true);
+                    self.view.position = Position { offset, epoch: None };
+                    self.view.state.note_gap(offset.0);
                 }
                 Fetched::Truncated => {
                     self.restart();
@@ -179,7 +176,7 @@ impl Reader {
             if !header.attributes.is_control() {
                 let all = batch::records(&records.slice_ref(batch.bytes), DECOMPRESSED_BYTES_MAX);
                 for record in all.map_err(|error| error.code)? {
-                    self.apply_record(&record.map_err(|error| error.code)?);
+                    self.apply_record(&record.map_err(|error| error.code)?, header.next_offset());
                 }
             }
             let epoch = Some(header.partition_leader_epoch).filter(|epoch| epoch.0 >= 0);
@@ -188,10 +185,10 @@ impl Reader {
         Ok(())
     }
 
-    fn apply_record(&mut self, record: &batch::Record) {
+    fn apply_record(&mut self, record: &batch::Record, batch_end: Offset) {
         let (key, offset) = (record.key.as_deref().unwrap_or_default(), record.offset.0);
         if key == loss_record::KEY {
-            self.view.state.note_repair();
+            self.view.state.note_gap(batch_end.0);
         } else if let Err(error) = self.view.state.apply(offset, key, record.value.as_deref()) {
             self.service.registry.skipped_records.fetch_add(1, Ordering::Relaxed);
             if let Some(held_back) = self.warnings.line(monotonic()) {
@@ -216,6 +213,25 @@ impl Reader {
             let (versions, possible_losses) = (view.state.version_count(), view.source.losses.0);
             tracing::info!(versions, possible_losses, "the schema registry has loaded {TOPIC}");
         }
+    }
+}
+
+/// Fails with OFFSET_NOT_AVAILABLE while the leader may not know of every committed record: it is
+/// new, or the controller may have replaced it without this broker's knowledge.
+async fn confirm_leader(core: Rc<Core>, was_confirmed: bool) -> Result<(), ErrorCode> {
+    fn here(_: Rc<Core>, partition: Rc<Partition>, (): ()) -> OnLeader<()> {
+        Box::pin(async move { partition.high_watermark_known().await })
+    }
+    if core.shared.is_unheard() {
+        return Err(ErrorCode::OffsetNotAvailable);
+    }
+    let (leader, epoch, _) = internal_topic::leader(&core, PARTITION)?;
+    if was_confirmed {
+        Ok(())
+    } else if leader == core.shared.node_id() {
+        on_partition(&core, TOPIC, PARTITION.1, (), here).await
+    } else {
+        internal_topic::list_offset(&core, leader, PARTITION, Some(epoch), LATEST).await.map(drop)
     }
 }
 

@@ -84,6 +84,14 @@ impl Failure {
             Self::Append(CONFLICT | RESERVED) => {
                 (UNAVAILABLE, format!("Other writes to the topic {TOPIC} are in progress"))
             }
+            Self::Append(ErrorCode::NotEnoughReplicas) => (
+                UNAVAILABLE,
+                format!("The topic {TOPIC} has fewer in-sync replicas than min.insync.replicas"),
+            ),
+            Self::Append(ErrorCode::KafkaStorageError) => (
+                UNAVAILABLE,
+                format!("The disk of the leader of {TOPIC} is nearly full or has failed"),
+            ),
             Self::Append(code) => (
                 UNAVAILABLE,
                 format!(
@@ -161,7 +169,7 @@ impl Call {
             return Err(Failure::OtherWriter);
         }
         let Some((_, epoch)) = view.source.topic else {
-            let created = service.on_core(create_topic).await;
+            let created = service.on_core(auto_create::create_schemas_topic).await;
             return Err(Failure::Create(created.err().unwrap_or(ErrorCode::LeaderNotAvailable)));
         };
         let image = service.shared.controller.image();
@@ -190,20 +198,6 @@ fn build(decision: &Response) -> Result<Bytes, ErrorCode> {
         batch.push(record).map_err(|error| error.code)?;
     }
     batch.build().map_err(|error| error.code)
-}
-
-async fn create_topic(core: Rc<Core>) -> Result<(), ErrorCode> {
-    let replicas = auto_create::own_replicas(&core, REPLICATION_FACTOR);
-    let configs = [
-        ("cleanup.policy", "compact"),
-        ("compression.type", "producer"),
-        ("max.message.bytes", "8388608"),
-        ("min.insync.replicas", if replicas < 3 { "1" } else { "2" }),
-        ("segment.bytes", "104857600"),
-        ("unclean.leader.election.enable", "false"),
-    ];
-    let configs = configs.map(|(name, value)| (name, value.to_owned()));
-    auto_create::create_with(&core, TOPIC, (1, replicas), &configs).await
 }
 
 /// Another registry does not know conditional appends, and could issue the same ids.

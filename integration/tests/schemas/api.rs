@@ -57,7 +57,9 @@ fn every_broker_writes_and_sees_each_acknowledged_write() -> Result<()> {
 
 #[test]
 fn writes_wait_for_the_other_registry_to_leave_its_group() -> Result<()> {
-    let registry = Registry::start(2, &[])?;
+    let registry = Registry::start(2, &[("auto.create.topics.enable", "true")])?;
+    // A client that auto-creates the topic gets the registry's configs.
+    registry.router().any()?.metadata(12, &[TOPIC], true);
     registry.http(1).register("s", &schema("a"))?;
     let group = GroupId("schema-registry".into());
     let join = JoinGroupRequest::default()

@@ -1,6 +1,8 @@
 //! No id is issued twice when `_schemas` loses records.
 
 use std::fs;
+use std::io::{Write, read_to_string};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use integration::harness::damage::flip_bit;
 use integration::harness::registry::{Registry, TOPIC};
 use integration::harness::{build_kelda, eventually, run};
-use integration::wire::batch::now_ms;
+use integration::wire::batch::{Batch, Record, now_ms};
 use serde_json::json;
 
 use crate::api::{erase, schema};
@@ -93,14 +95,51 @@ fn an_unclean_election_skips_the_lost_ids() -> Result<()> {
 fn a_repair_of_the_only_replica_skips_the_lost_ids() -> Result<()> {
     let mut registry = Registry::start(1, &[])?;
     register(&registry, "kept")?;
-    let lost = register(&registry, "lost")?;
-    let node = registry.cluster.node(1);
-    node.stop();
-    let segment = node.data().join("_schemas-0/00000000000000000000.log");
-    flip_bit(&segment, segment.metadata()?.len() - 10, 1)?;
-    run(Command::new(build_kelda()).args(["log", "repair", "--apply"]).arg(node.data()), TIMEOUT)?;
-    node.start_again();
-    ensure!(register(&registry, "new")? > lost);
+    let mut lost = register(&registry, "lost")?;
+    for name in ["also_lost", "new"] {
+        let node = registry.cluster.node(1);
+        node.stop();
+        let segment = node.data().join("_schemas-0/00000000000000000000.log");
+        flip_bit(&segment, segment.metadata()?.len() - 10, 1)?;
+        run(
+            Command::new(build_kelda()).args(["log", "repair", "--apply"]).arg(node.data()),
+            TIMEOUT,
+        )?;
+        node.start_again();
+        let id = register(&registry, name)?;
+        ensure!(id > lost);
+        lost = id;
+    }
     assert_eq!(registry.http(1).get("/subjects")?, json!(["kept", "new"]));
     Ok(())
+}
+
+#[test]
+fn a_replaced_leader_does_not_deny_an_acknowledged_schema() -> Result<()> {
+    let mut registry = Registry::start(3, &[])?;
+    registry.router().create(TOPIC, &[&[3, 1, 2]], &[("cleanup.policy", "compact")])?;
+    register(&registry, "before")?;
+    registry.cluster.node(3).freeze();
+    let id = register(&registry, "during")?;
+    let mut socket = TcpStream::connect(registry.address(3))?;
+    write!(socket, "GET /schemas/ids/{id} HTTP/1.0\r\n\r\n")?;
+    registry.cluster.node(3).thaw();
+    let response = read_to_string(socket)?;
+    ensure!(response.contains("during") || response.contains("50301"), "{response}");
+    Ok(())
+}
+
+#[test]
+fn a_restarted_leader_serves_its_schemas_below_the_minimum_isr() -> Result<()> {
+    let mut registry = Registry::start(3, &[])?;
+    let configs = [("cleanup.policy", "compact"), ("min.insync.replicas", "2")];
+    registry.router().create(TOPIC, &[&[2, 3]], &configs)?;
+    let id = register(&registry, "kept")?;
+    registry.cluster.node(3).stop();
+    let uncommitted = Batch::of(vec![Record::keyed(r#"{"keytype":"NOOP"}"#, "")]).bytes();
+    let response = registry.cluster.node(2).connect().try_produce(9, TOPIC, 0, 1, uncommitted)?;
+    assert_eq!(response.error_code, 0);
+    registry.cluster.node(2).stop();
+    registry.cluster.node(2).start_again();
+    eventually(|| registry.http(2).get(&format!("/schemas/ids/{id}"))).map(drop)
 }

@@ -1,11 +1,14 @@
 //! Selects the versions and directions that a compatibility level checks.
 
+use std::sync::PoisonError;
+
 use serde_json::{Value, json};
 
 use super::read::version_number;
 use super::submitted::Submitted;
 use super::{Call, Response};
 use crate::error::{Result, failure};
+use crate::request::Compatible;
 use crate::resolve;
 use crate::state::{Content, Version};
 
@@ -28,9 +31,12 @@ impl Submitted {
 
     pub(super) fn validate(&self) -> Result<()> {
         let format = self.content.format.name();
-        self.schema
-            .validate()
-            .map_err(|it| failure!(INVALID_SCHEMA, "Invalid {format} schema: {it}"))
+        let validated = if self.is_normalized {
+            self.schema.validate()
+        } else {
+            self.schema.validate_leniently()
+        };
+        validated.map_err(|it| failure!(INVALID_SCHEMA, "Invalid {format} schema: {it}"))
     }
 
     /// The value of the metadata property that the config `compatibilityGroup` names.
@@ -47,12 +53,21 @@ impl Call<'_> {
         let group = new.group_of(&new.content);
         let earlier =
             self.state.live(subject).rev().filter(|it| new.group_of(&it.content) == group);
+        let mut known = self.request.compatible.lock().unwrap_or_else(PoisonError::into_inner);
+        let under = (subject.to_owned(), new.level().to_owned(), new.content.references.clone());
+        if known.under != under {
+            *known = Compatible { under, ..Compatible::default() };
+        }
         for version in earlier.take(count) {
+            if known.ids.contains(&version.id) {
+                continue;
+            }
             self.require_time()?;
             let reasons = self.compare(new, version);
             if !reasons.is_empty() {
                 return Ok(reasons);
             }
+            known.ids.insert(version.id);
         }
         Ok(Vec::new())
     }

@@ -42,9 +42,11 @@ impl Call<'_> {
 
     pub(super) fn delete_version(&self, subject: &str, number: &str) -> Result<Response> {
         let is_permanent = self.request.flag("permanent");
+        let pinned = self.request.deleted_version.get().map(i32::to_string);
+        let number = pinned.as_deref().unwrap_or(number);
         let version =
             self.version(subject, number, is_permanent || version_number(number)?.is_some())?;
-        let number = version.number;
+        let number = *self.request.deleted_version.get_or_init(|| version.number);
         let records = match (is_permanent, version.is_deleted) {
             (true, true) => self.removal(version.context(), &[version]),
             (false, false) => vec![Version { is_deleted: true, ..version.clone() }.record()],

@@ -17,6 +17,7 @@ use crate::record::{KeyType, Record, to_json};
 use crate::state::{IDS_PER_LOSS, State};
 use crate::{Request, acl_resource, subject};
 
+const GLOBAL_CONTEXT: &str = ":.__GLOBAL:";
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
 /// What a request does to a subject.
@@ -105,13 +106,10 @@ impl Response {
     }
 
     /// Whether `next`, a later decision of the same request, shows that these records were
-    /// committed. A deletion of the latest version must not go on to the version before it.
+    /// committed.
     #[must_use]
     pub fn is_completed_by(&self, next: &Self) -> bool {
-        let is_other_version = self.change["action"] == "delete"
-            && !next.records.is_empty()
-            && next.change["versions"][0].as_i64() < self.change["versions"][0].as_i64();
-        is_other_version || next.status == 404 || next.records.is_empty() && next.body == self.body
+        next.status == 404 || next.records.is_empty() && next.body == self.body
     }
 
     fn bytes(body: Vec<u8>) -> Self {
@@ -195,7 +193,8 @@ impl Call<'_> {
                 if name.len() < 2 =>
             {
                 let kind = if *kind == "config" { KeyType::Config } else { KeyType::Mode };
-                let scope = subject::qualify(&self.request.context, name.first().unwrap_or(&""));
+                let name = name.first().filter(|name| **name != GLOBAL_CONTEXT).unwrap_or(&"");
+                let scope = subject::qualify(&self.request.context, name);
                 self.require(if method == "GET" { Read } else { Configure }, &scope)?;
                 match (method, kind) {
                     ("GET", _) => self.get_setting(kind, &scope),
@@ -222,11 +221,13 @@ impl Call<'_> {
         };
         let subject = allowed(subject::qualify(&self.request.context, name))?;
         // A deletion must name what it deletes.
-        let config = self.state.setting(KeyType::Config, &subject).filter(|_| operation != Delete);
-        match config.as_ref().and_then(|it| it.get("alias")?.as_str()) {
-            None | Some("") => Ok(subject),
-            Some(alias) => allowed(subject::qualify(subject::context(&subject), alias)),
-        }
+        self.alias(&subject).filter(|_| operation != Delete).map_or(Ok(subject), allowed)
+    }
+
+    fn alias(&self, subject: &str) -> Option<String> {
+        let config = self.state.setting(KeyType::Config, subject)?;
+        let alias = config.get("alias")?.as_str().filter(|alias| !alias.is_empty())?;
+        Some(subject::qualify(subject::context(subject), alias))
     }
 
     fn is_listed(&self, subject: &str) -> bool {

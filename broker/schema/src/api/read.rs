@@ -60,6 +60,7 @@ impl<'a> Call<'a> {
         let (state, id) = (self.state, id.parse().map_err(|_| not_found())?);
         let given = self.request.parameter("subject").unwrap_or_default();
         let hint = subject::qualify(&self.request.context, given);
+        let hint = self.alias(&hint).unwrap_or(hint);
         let mut exact = state.with_id_in(&hint, id);
         let in_context = |context| state.with_id(id).filter(move |it| it.context() == context);
         // A deserializer names the topic's subject without its context.
@@ -67,9 +68,9 @@ impl<'a> Call<'a> {
             && !hint.is_empty()
             && hint == given
             && subject::context(&hint).is_empty()
-            && in_context("").next().is_none()
+            && (state.versions(&hint).next().is_none() || in_context("").next().is_none())
         {
-            exact = state.with_id(id).find(|it| subject::split(&it.subject).1 == hint);
+            exact = state.contexts().find_map(|it| state.with_id_in(&format!("{it}{hint}"), id));
         }
         let first = exact.or_else(|| in_context(subject::context(&hint)).next());
         let first = first.ok_or_else(not_found)?;

@@ -23,8 +23,12 @@ fn context_record(context: &str) -> Record {
     (key.into_bytes(), Some(format!("{{{fields}}}").into_bytes()))
 }
 
-fn registered(id: i32) -> Response {
-    Response::json(&json!({"id": id}))
+/// Serializers take the rules to apply from the response, if it has a schema.
+fn registered(version: &Version) -> Response {
+    if version.content.contract == Packed::default() {
+        return Response::json(&json!({"id": version.id}));
+    }
+    Response::json(&version.value())
 }
 
 impl Call<'_> {
@@ -39,7 +43,7 @@ impl Call<'_> {
         };
         let found = found.filter(|it| new.id.is_none_or(|id| id == it.id));
         if let Some(version) = found.filter(|it| !it.is_deleted) {
-            return Ok(registered(version.id));
+            return Ok(registered(version));
         }
         subject::check(subject)?;
         self.require_writable(subject)?;
@@ -78,13 +82,15 @@ impl Call<'_> {
         }
         let change = json!({"action": "register", "subject": subject, "version": number, "id": id});
         let (subject, unknown) = (subject.into(), Packed::default());
-        records.push(Version { subject, number, id, is_deleted: false, content, unknown }.record());
-        Ok(registered(id).after(records, change))
+        let version = Version { subject, number, id, is_deleted: false, content, unknown };
+        records.push(version.record());
+        Ok(registered(&version).after(records, change))
     }
 
     fn check(&self, subject: &str, new: &Submitted) -> Result<()> {
         let context = subject::context(subject);
         new.validate()?;
+        resolve::check_names(self.state, context, &new.content)?;
         // The stored text differs from the submitted one, and readers depend on it.
         resolve::parse(self.state, context, &new.content)?;
         for Reference { name, subject, version } in &new.content.references {

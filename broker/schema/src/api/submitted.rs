@@ -36,6 +36,7 @@ pub(super) struct Submitted {
     pub(super) version: Option<i32>,
     /// The subject's config.
     pub(super) config: Object,
+    pub(super) is_normalized: bool,
     normalized: String,
     /// The contract fields of the request.
     given: Object,
@@ -63,7 +64,14 @@ fn check_size(text: &str) -> Result<()> {
 impl<'a> Call<'a> {
     /// Parses the body. An import keeps the text and the contract as they are given.
     pub(super) fn submitted(&self, subject: &str, is_import: bool) -> Result<Submitted> {
-        let body: Body = self.request.json()?;
+        let mut body: Body = self.request.json()?;
+        if body.schema.is_none() && (body.metadata.is_some() || body.rule_set.is_some()) {
+            // The request changes only the contract.
+            let latest = &self.version(subject, "latest", false)?.content;
+            body.schema = Some(latest.text.to_string());
+            body.schema_type = Some(latest.format.name().to_owned());
+            body.references = Some(latest.references.to_vec());
+        }
         let text = body.schema.filter(|text| !text.trim().is_empty());
         let text = text.ok_or_else(|| {
             failure!(
@@ -91,12 +99,13 @@ impl<'a> Call<'a> {
         let schema = resolve::parse(self.state, context, &content)?;
         let config = self.state.inherited(KeyType::Config, subject);
         let normalized = schema.normalized();
+        let is_normalized =
+            self.request.flag("normalize") || config.get("normalize") == Some(&Value::Bool(true));
         if !is_import {
             let previous =
                 self.state.live(subject).next_back().map(|it| it.content.contract.clone());
             content.contract = contract::complete(&given, &previous.unwrap_or_default(), &config);
-            if self.request.flag("normalize") || config.get("normalize") == Some(&Value::Bool(true))
-            {
+            if is_normalized {
                 content.references.sort();
                 content.text = normalized.as_str().into();
             } else {
@@ -105,7 +114,7 @@ impl<'a> Call<'a> {
             check_size(&content.text)?;
         }
         let (id, version) = (body.id.filter(|id| *id > 0), body.version.filter(|it| *it > 0));
-        Ok(Submitted { schema, content, id, version, config, normalized, given })
+        Ok(Submitted { schema, content, id, version, config, is_normalized, normalized, given })
     }
 
     /// Authorizes references, and replaces the version -1 with the latest.

@@ -65,6 +65,8 @@ pub(crate) enum Kind {
     Scrape,
     /// Large requests and responses of the schema registry.
     SchemaRegistry,
+    /// Its large responses to lookups by id, which consumers wait for.
+    SchemaLookup,
     /// Fetch sessions and share sessions.
     Session,
     /// Bytes that were read before their request was admitted.
@@ -83,7 +85,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Every kind in the order of declaration, with its label and its percentage of the budget.
-    const ALL: [(Self, &str, usize); 19] = [
+    const ALL: [(Self, &str, usize); 20] = [
         (Self::Request, "request", 16),
         (Self::LargeRequest, "large_request", 0),
         (Self::SmallProduce, "small_produce", 1),
@@ -95,7 +97,8 @@ impl Kind {
         (Self::Conversion, "conversion", 7),
         (Self::FollowerFetch, "follower_fetch", 8),
         (Self::Scrape, "scrape", 4),
-        (Self::SchemaRegistry, "schema_registry", 2),
+        (Self::SchemaRegistry, "schema_registry", 1),
+        (Self::SchemaLookup, "schema_lookup", 1),
         (Self::Session, "session", 9),
         (Self::ReadBuffer, "read_buffer", 2),
         (Self::WriteBuffer, "write_buffer", 4),

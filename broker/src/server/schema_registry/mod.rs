@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, HttpBody, to_bytes};
+use axum::body::{Body, HttpBody};
 use axum::extract::State;
 use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
 use bytes::Bytes;
+use futures_util::StreamExt;
 use kelda_config::BrokerConfig;
 use kelda_console::Visitor;
 use kelda_schema::{BODY_BYTES_MAX, Request, Response};
@@ -38,6 +39,8 @@ const LIMITS: Limits = Limits {
 const UNCHARGED_BYTES: usize = 32 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+const CONTENT_TYPES: [&str; 3] =
+    [CONTENT_TYPE, "application/vnd.schemaregistry+json", "application/json"];
 
 struct Served {
     shared: Arc<Shared>,
@@ -60,6 +63,8 @@ pub(super) fn bind(config: &BrokerConfig) -> Result<Option<TcpListener>, ServerE
 pub(super) fn start(shared: &Arc<Shared>, socket: TcpListener) -> io::Result<HttpListener> {
     let service = Service::of(shared).ok_or_else(|| io::Error::other("the registry is off"))?;
     let (address, config) = (socket.local_addr()?, &shared.config);
+    // Accepted sockets inherit this. A client that stops reading would keep its response in memory.
+    socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(BODY_TIMEOUT))?;
     let uses_tls = http_protocol(&config.settings, SCHEMA_REGISTRY).uses_tls();
     tracing::info!("schema registry: {}://{address}", if uses_tls { "https" } else { "http" });
     if !uses_tls && !address.ip().is_loopback() && shared.security.authenticates_clients() {
@@ -98,10 +103,15 @@ async fn handle(
     State(served): State<Arc<Served>>,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
+    let is_lookup = request.uri().path().rsplit('/').skip(1).take(2).eq(["ids", "schemas"]);
+    let kind = if is_lookup { Kind::SchemaLookup } else { Kind::SchemaRegistry };
+    let accepted = request.headers().get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    let is_accepted = |name: &&str| accepted.is_some_and(|it| it.contains(name));
+    let content_type = CONTENT_TYPES.into_iter().find(is_accepted).unwrap_or(CONTENT_TYPE);
     let (Ok(mut response) | Err(mut response)) = served.respond(request).await;
     let mut charge = None;
     if response.body.len() > UNCHARGED_BYTES {
-        charge = served.shared.memory.try_charge(Kind::SchemaRegistry, response.body.len());
+        charge = served.shared.memory.try_charge(kind, response.body.len());
         if charge.is_none() {
             response = out_of_memory();
         }
@@ -112,7 +122,7 @@ async fn handle(
     *sent.status_mut() =
         StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut set = |name, value| sent.headers_mut().insert(name, HeaderValue::from_static(value));
-    set(header::CONTENT_TYPE, CONTENT_TYPE);
+    set(header::CONTENT_TYPE, content_type);
     set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     if response.status == 401 {
         set(header::WWW_AUTHENTICATE, "Basic realm=\"kelda\", charset=\"UTF-8\"");
@@ -138,7 +148,9 @@ impl Served {
         if head.method == Method::POST && is_cross_site_form(&head.headers) {
             return Err(Response::error(415, &format!("The Content-Type must be {CONTENT_TYPE}")));
         }
-        let (body, _charge) = self.read(body).await?;
+        let read = timeout(BODY_TIMEOUT, self.read(body)).await;
+        let (body, _charge) =
+            read.map_err(|_| Response::error(408, "Reading the request body timed out"))??;
         let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
         let request =
             Request::new(method, head.uri.path_and_query().map_or("", |it| it.as_str()), body);
@@ -148,21 +160,22 @@ impl Served {
     async fn read(&self, body: Body) -> Result<(Vec<u8>, Option<Charge>), Response> {
         let too_large =
             || Response::error(413, &format!("A request body has at most {BODY_BYTES_MAX} bytes"));
-        let mut charge = match body.size_hint().exact().map_or(Ok(BODY_BYTES_MAX), usize::try_from)
-        {
-            Ok(0) => return Ok((Vec::new(), None)),
-            Ok(..=UNCHARGED_BYTES) => None,
-            Ok(size) if size <= BODY_BYTES_MAX => {
-                let charge =
-                    timeout(BODY_TIMEOUT, self.shared.memory.charge(Kind::SchemaRegistry, size));
-                Some(charge.await.map_err(|_| out_of_memory())?)
+        let declared = body.size_hint().exact().map_or(Ok(BODY_BYTES_MAX), usize::try_from);
+        let declared =
+            declared.ok().filter(|size| *size <= BODY_BYTES_MAX).ok_or_else(too_large)?;
+        let (mut chunks, mut body, mut charge) = (body.into_data_stream(), Vec::new(), None);
+        while let Some(chunk) = chunks.next().await {
+            body.extend_from_slice(
+                &chunk.map_err(|_| Response::error(400, "The request body is incomplete"))?,
+            );
+            if body.len() > BODY_BYTES_MAX {
+                return Err(too_large());
             }
-            _ => return Err(too_large()),
-        };
-        let read = timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await;
-        let read = read.map_err(|_| Response::error(408, "Reading the request body timed out"))?;
-        let body = read.map_err(|_| too_large())?;
+            if body.len() > UNCHARGED_BYTES && charge.is_none() {
+                charge = Some(self.shared.memory.charge(Kind::SchemaRegistry, declared).await);
+            }
+        }
         charge.iter_mut().for_each(|charge| charge.resize(body.len()));
-        Ok((body.into(), charge))
+        Ok((body, charge))
     }
 }
