@@ -3,7 +3,6 @@
 import base64
 import json
 import os
-import ssl
 import sys
 import time
 import uuid
@@ -35,13 +34,12 @@ RETYPED: Record = {**FIRST, "amount": "three"}
 NESTED: Record = {**FIRST, "customer": {"city": "Vík"}}
 
 LOGIN: dict[str, str] = json.loads(Path(security.DIRECTORY, "settings.json").read_text()) if security.DIRECTORY else {}
-TLS = ssl.create_default_context(cafile=LOGIN.get("ca"))
 
 
 def registry(password: str | None = LOGIN.get("password")) -> SchemaRegistryClient:
     """A new client, whose cache is empty."""
     login = {"basic.auth.user.info": f"{LOGIN['user']}:{password}"} if password else {}
-    return SchemaRegistryClient({"url": os.environ["COMPAT_REGISTRY"], "ssl.ca.location": TLS, **login})
+    return SchemaRegistryClient({"url": os.environ["COMPAT_REGISTRY"], "ssl.ca.location": LOGIN.get("ca"), **login})
 
 
 def refusal(status: int, call: Callable[[], object]) -> str:
