@@ -47,6 +47,13 @@ pub fn resize(
     if factor < min_isr.max(1) && !changes.is_empty() {
         return Err(ResizeError(format!("min.insync.replicas is {min_isr}; lower it first")));
     }
+    // The effective minimum is capped by the replica count, which rises before the ISR does.
+    if let Some(count) = changes.iter().map(|it| it.2.len()).min().filter(|it| *it < min_isr) {
+        return Err(ResizeError(format!(
+            "with min.insync.replicas={min_isr}, acks=all would fail until the new replicas catch \
+             up; set it to {count} on the topic first, and restore it afterwards"
+        )));
+    }
     let before = tally.loads.clone();
     for _ in 0..PASSES {
         for (place, partition, target) in &mut changes {
@@ -203,6 +210,13 @@ mod tests {
         assert!(targets(&cluster, 3).contains("ISR of only 2"));
         cluster.partitions.values_mut().for_each(|it| it.leader = None);
         assert_eq!(targets(&cluster, 2), "partition 0 has no leader");
+    }
+
+    #[test]
+    fn growth_that_would_block_producers_is_refused() {
+        let error = resize(&cluster("abc", &[&[1]]), "t", 3, 2, 100).unwrap_err();
+        assert!(error.to_string().contains("set it to 1"), "{error}");
+        assert!(resize(&cluster("abc", &[&[1, 2]]), "t", 3, 2, 100).is_ok());
     }
 
     #[test]

@@ -148,3 +148,24 @@ pub(crate) fn check_servers(properties: &Properties, servers: &str) -> Result<()
         .into_owned(),
     ))
 }
+
+/// Fails if a profile has `property`, and an option or variable names another URL, which would
+/// receive the profile's credentials.
+pub fn check_url(
+    properties: &Properties,
+    property: &str,
+    given: Option<&str>,
+) -> Result<(), CliError> {
+    let urls = |list: &str| -> BTreeSet<String> {
+        list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect()
+    };
+    match (selected(properties), properties.get(property), given) {
+        (Some(name), Some(own), Some(given)) if !urls(given).is_subset(&urls(own)) => {
+            Err(CliError::Usage(format!(
+                "an option or variable contradicts {property} of profile {name}; remove it, or \
+                 send the profile's credentials there with -X {property}=URL"
+            )))
+        }
+        _ => Ok(()),
+    }
+}

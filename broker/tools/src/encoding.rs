@@ -9,6 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use clap::ValueEnum;
 use kelda_client::CliError;
 use kelda_client::lines::Lines;
+use protocol_compat::wire::Reader;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Encoding {
@@ -61,6 +62,17 @@ impl Encoding {
             Self::Int64 => text.trim().parse().ok().map(|it: i64| it.to_be_bytes().into()),
         };
         bytes.ok_or_else(|| format!("\"{text:.40}\" is not valid {}", self.name()))
+    }
+}
+
+/// The position of the message in its schema, from Protobuf data with a schema id.
+pub(crate) fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
+    let mut reader = Reader::new(kelda_serdes::split_prefix(data)?.1, 0, false);
+    // The numbers are zigzag-encoded and never negative.
+    let mut next = || i32::try_from(reader.uvarint("index").ok()? / 2).ok();
+    match next()? {
+        0 => Some(vec![0]),
+        count => (0..count).map(|_| next()).collect(),
     }
 }
 

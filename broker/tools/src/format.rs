@@ -11,7 +11,7 @@ use kelda_client::escape;
 use protocol_compat::batch::{Record, TimestampType};
 use serde_json::{Value, json};
 
-use crate::encoding::Encoding;
+use crate::encoding::{Encoding, message_indexes};
 use crate::output::payload;
 
 /// What is printed for a key or a value.
@@ -21,7 +21,7 @@ pub(super) enum Shown {
     Decoded {
         encoding: Encoding,
         text: String,
-        schema_id: Option<i32>,
+        schema: Option<(i32, kelda_serdes::Format)>,
     },
     /// The bytes in base64, for this reason.
     Undecodable(String),
@@ -226,10 +226,13 @@ fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
     let mut embedded = String::new();
     for (name, bytes, shown) in [("key", &record.key, key), ("payload", &record.value, value)] {
         let mut set = |suffix: &str, value: Value| object[format!("{name}{suffix}")] = value;
-        if let Shown::Decoded { encoding, text, schema_id } = shown {
+        if let Shown::Decoded { encoding, text, schema } = shown {
             set("_format", encoding.name().into());
-            if let Some(id) = schema_id {
+            if let Some((id, format)) = schema {
                 set("_schema_id", json!(id));
+                if *format == kelda_serdes::Format::Protobuf {
+                    set("_message_indexes", json!(bytes.as_deref().and_then(message_indexes)));
+                }
             }
             if encoding.is_json() {
                 embedded += &format!(",\"{name}\":{}", escape::line(text));

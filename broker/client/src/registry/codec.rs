@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kelda_serdes::{Format, Schema, prefix, split_prefix};
 
-use super::{Definition, Error, Registry, context};
+use super::{Definition, Error, Reference, Registry, context};
 
 /// The most text of a schema with its imports, and of all cached schemas.
 const TEXT_BYTES_MAX: usize = 8 << 20;
@@ -42,7 +42,9 @@ impl Cache {
 
 /// The transitive references of a schema, dependencies first.
 #[derive(Default)]
-struct Imports {
+struct Imports<'a> {
+    /// The subject and the references of the schema itself.
+    root: (&'a str, &'a [Reference]),
     names: BTreeSet<String>,
     texts: Vec<(String, String)>,
     bytes: usize,
@@ -91,8 +93,10 @@ impl Registry<'_> {
         let format = Format::from_name(name).ok_or_else(|| {
             Error::invalid(format!("the schema type {name:.40} is not supported"))
         })?;
-        let mut imports = Imports::default();
-        self.import(definition, subject.unwrap_or_default(), 0, &mut imports)?;
+        let subject = subject.unwrap_or_default();
+        let mut imports =
+            Imports { root: (subject, definition.references()), ..Imports::default() };
+        self.import(definition, subject, 0, &mut imports)?;
         let texts: Vec<_> = imports.texts.iter().map(|(name, text)| (&**name, &**text)).collect();
         let schema = Schema::parse(format, definition.text(), &texts).map_err(Error::invalid)?;
         Ok((schema, imports.bytes))
@@ -103,7 +107,7 @@ impl Registry<'_> {
         definition: &Definition,
         subject: &str,
         depth: usize,
-        imports: &mut Imports,
+        imports: &mut Imports<'_>,
     ) -> Result<(), Error> {
         let names = definition.references().iter().map(|it| it.name.len() + it.subject.len());
         imports.bytes += definition.text().len() + names.sum::<usize>();
@@ -118,6 +122,9 @@ impl Registry<'_> {
             if !imports.names.insert(reference.name.clone()) {
                 continue;
             }
+            // If a name stands for two versions, the schema's own choice applies.
+            let own = imports.root.1.iter().find(|it| it.name == reference.name);
+            let (subject, reference) = own.map_or((subject, reference), |it| (imports.root.0, it));
             let inherited =
                 if context(&reference.subject).is_empty() { context(subject) } else { "" };
             let subject = format!("{inherited}{}", reference.subject);

@@ -12,6 +12,7 @@ use super::{Error, Http, Registry, Transport};
 use crate::admin::{Broker, Cluster};
 use crate::connect::{Connect, ConnectArgs};
 use crate::error::CliError;
+use crate::profiles;
 use crate::properties::Properties;
 use crate::refusal::Refusal;
 use crate::security::host;
@@ -44,6 +45,7 @@ impl RegistryArgs {
     /// Opens the registry. A broker is contacted only if no URL is configured.
     pub fn open(&self, arguments: &ConnectArgs) -> Result<Registry<'static>, CliError> {
         let (connect, properties) = (arguments.load()?, arguments.properties.load()?);
+        profiles::check_url(&properties, "schema.registry.url", self.schema_registry.as_deref())?;
         let property = properties.get("schema.registry.url").filter(|it| !it.is_empty());
         if let Some(urls) = self.schema_registry.as_ref().or(property) {
             let http = Http::beside(Some(&connect), urls, &properties, connect.timeout())?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kelda_client::client::host_and_port;
 use kelda_client::error::CliError;
+use kelda_client::profiles;
 use kelda_client::properties::Properties;
 use kelda_config::BrokerConfig;
 use kelda_sasl::http;
@@ -42,6 +43,7 @@ impl Listener {
     ///
     /// For an address on this host, the node's own settings supply what the caller leaves open.
     pub(super) fn new(admin: &str, properties: Properties) -> Result<Self, CliError> {
+        profiles::check_url(&properties, "kelda.admin.url", Some(admin))?;
         Self::with_node(admin, properties, LocalNode::at(&host_and_port(admin, DEFAULT_PORT)))
     }
 

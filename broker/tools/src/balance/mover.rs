@@ -180,6 +180,8 @@ impl<'a> Mover<'a> {
                 let planned = throttle::of_topics(admin, topics)?.planned();
                 ongoing.retain(|place, it| {
                     let is_meant = match self.resize {
+                        // A reduction copies nothing, so no throttle marks it as planned.
+                        Some(change) if it.adding.is_empty() => return change.topic == place.0,
                         Some(change) => change.topic == place.0 && it.removing.is_empty(),
                         None => {
                             leaving.is_empty() || leaving.iter().any(|id| it.removing.contains(id))

@@ -99,7 +99,7 @@ impl Decoder {
                 }
                 let subject = format!("{topic}-{part}");
                 retry(self.patience, || match registry.decode(data, Some(&subject)) {
-                    Ok(decoded) => Ok(Ok((decoded.json, Some(decoded.id)))),
+                    Ok(decoded) => Ok(Ok((decoded.json, Some((decoded.id, decoded.format))))),
                     Err(error) if error.is_about_data() => Ok(Err(error.to_string())),
                     Err(error) if error.is_retriable() => Err(Failure::Passing(error.to_string())),
                     Err(error) => Err(Failure::Lasting(error.into())),
@@ -108,7 +108,7 @@ impl Decoder {
             _ => encoding.print(data).map(|text| (text, None)),
         };
         Ok(match decoded {
-            Ok((text, schema_id)) => Shown::Decoded { encoding, text, schema_id },
+            Ok((text, schema)) => Shown::Decoded { encoding, text, schema },
             Err(reason) => Shown::Undecodable(reason),
         })
     }

@@ -116,6 +116,21 @@ fn instant(text: &str) -> Result<i64, String> {
     }
 }
 
+/// Where a group continues. After a restore, its offset may lie beyond the end of the log.
+fn resume(reader: &mut Reader, partition: i32, offset: i64) -> Result<Start, CliError> {
+    let isolation = std::mem::replace(&mut reader.committed, false);
+    let end = reader.offset_at(partition, LATEST);
+    reader.committed = isolation;
+    if offset <= end? {
+        return Ok(Start::At(offset));
+    }
+    let name = format!("{}-{partition}", reader.topic());
+    eprintln!(
+        "kelda: the group's offset {offset} is beyond the end of {name}; reading from the start"
+    );
+    Ok(Start::Beginning)
+}
+
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), CliError> {
         let format = if self.json_lines { Format::Json } else { Format::parse(&self.format)? };
@@ -148,7 +163,8 @@ impl Consume {
                 // All records of a partition that appeared after the start are new.
                 let is_new = initial.get(reader.topic()).is_none_or(|count| partition >= *count);
                 let start = if is_new { Start::Beginning } else { self.offset };
-                self.position(reader, partition, committed.map_or(start, Start::At))
+                let start = committed.map_or(Ok(start), |it| resume(reader, partition, it))?;
+                self.position(reader, partition, start)
             },
             |out, topic, found| {
                 let shown = decoder.record(topic, found)?;
@@ -172,6 +188,9 @@ impl Consume {
         }
         ended?;
         printing.exit_if_signalled();
+        if printing.is_uncommitted {
+            return Err(CliError::Said);
+        }
         drop(printing);
         match decoder.failures {
             0 => Ok(()),

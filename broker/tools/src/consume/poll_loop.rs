@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, StdoutLock, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kelda_client::admin::Committed;
@@ -63,6 +64,10 @@ pub(crate) struct PollLoop<'a> {
     print: Box<Print<'a>>,
     out: Output,
     pub(crate) printed: u64,
+    /// Whether the coordinator rejected the latest commit.
+    pub(crate) is_uncommitted: bool,
+    /// Whether a heartbeat failed during a poll.
+    must_join: Arc<AtomicBool>,
     /// The signal that ends the loop, or 0.
     signal: Arc<AtomicI32>,
 }
@@ -81,7 +86,16 @@ impl<'a> PollLoop<'a> {
     ) -> Self {
         let out = BufWriter::new(Stdout { lock: io::stdout().lock(), failure: None });
         let (seek, print) = (Box::new(seek), Box::new(print));
-        Self { limits, seek, print, out, printed: 0, signal: Arc::default() }
+        Self {
+            limits,
+            seek,
+            print,
+            out,
+            printed: 0,
+            is_uncommitted: false,
+            must_join: Arc::default(),
+            signal: Arc::default(),
+        }
     }
 
     /// Makes SIGINT and SIGTERM end the loop instead of the process.
@@ -115,7 +129,11 @@ impl<'a> PollLoop<'a> {
     }
 
     fn has_enough(&self) -> bool {
-        self.limits.records == Some(self.printed)
+        self.limits.records == Some(self.printed) || self.signal.load(Ordering::Relaxed) != 0
+    }
+
+    fn must_pause(&self) -> bool {
+        self.has_enough() || self.must_join.load(Ordering::Relaxed)
     }
 
     fn read(
@@ -126,13 +144,16 @@ impl<'a> PollLoop<'a> {
         let now = Instant::now();
         let (mut heard, mut committed, mut looked) = (now, now, now);
         let (mut is_fresh, mut wait) = (true, WAIT);
-        while self.signal.load(Ordering::Relaxed) == 0 && !self.has_enough() {
+        while !self.has_enough() {
             if looked.elapsed() >= self.limits.metadata_age {
                 reading.look()?;
                 (is_fresh, looked) = (true, Instant::now());
             }
             if let Some(member) = &mut member {
-                if member.beat()? || (is_fresh && member.is_outdated(&reading.topics())?) {
+                if self.must_join.swap(false, Ordering::Relaxed)
+                    || member.beat()?
+                    || (is_fresh && member.is_outdated(&reading.topics())?)
+                {
                     self.commit(member, &reading.readers)?;
                     self.join(member, reading)?;
                     heard = Instant::now();
@@ -152,7 +173,10 @@ impl<'a> PollLoop<'a> {
                 break;
             }
             let before = self.printed;
-            self.poll(reading, left.unwrap_or(wait).min(wait))?;
+            let must_join = Arc::clone(&self.must_join);
+            with_heartbeats(member.as_deref_mut(), &must_join, || {
+                self.poll(reading, left.unwrap_or(wait).min(wait))
+            })?;
             let is_busy = self.printed > before;
             if is_busy {
                 heard = Instant::now();
@@ -172,7 +196,7 @@ impl<'a> PollLoop<'a> {
             return Ok(());
         };
         for reader in active {
-            if self.has_enough() {
+            if self.must_pause() {
                 break;
             }
             match self.poll_topic(reader, share) {
@@ -191,7 +215,7 @@ impl<'a> PollLoop<'a> {
             (self.print)(&mut self.out, &topic, found)
                 .inspect_err(|_| unprinted = Some((found.partition, found.record.offset.0)))?;
             self.printed += 1;
-            Ok(if self.has_enough() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(if self.must_pause() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         });
         let flushed = self.out.flush().map_err(write_failed);
         for (partition, earlier) in before {
@@ -207,7 +231,7 @@ impl<'a> PollLoop<'a> {
         polled.and(flushed)
     }
 
-    fn commit(&self, member: &mut Membership, readers: &[Reader]) -> Result<(), CliError> {
+    fn commit(&mut self, member: &mut Membership, readers: &[Reader]) -> Result<(), CliError> {
         let mut offsets = BTreeMap::new();
         for reader in readers {
             for (index, position) in &reader.positions {
@@ -215,7 +239,10 @@ impl<'a> PollLoop<'a> {
                 offsets.insert((reader.topic().to_owned(), *index), committed);
             }
         }
-        if self.limits.commits && !offsets.is_empty() { member.commit(&offsets) } else { Ok(()) }
+        if self.limits.commits && !offsets.is_empty() {
+            self.is_uncommitted = !member.commit(&offsets)?;
+        }
+        Ok(())
     }
 
     /// Without a group, starts the partitions that have no position yet.
@@ -253,6 +280,24 @@ impl<'a> PollLoop<'a> {
         }
         Ok(())
     }
+}
+
+/// Keeps a member in its group during `work`, which may block on a slow pipe or on the registry.
+fn with_heartbeats<T>(
+    member: Option<&mut Membership>,
+    must_join: &AtomicBool,
+    work: impl FnOnce() -> T,
+) -> T {
+    let Some(member) = member else { return work() };
+    std::thread::scope(|scope| {
+        let (_working, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(WAIT) == Err(RecvTimeoutError::Timeout) {
+                must_join.fetch_or(member.beat().unwrap_or(true), Ordering::Relaxed);
+            }
+        });
+        work()
+    })
 }
 
 /// Becomes the signal that tells the process to end. Where it has not soon, it ends all the same.

@@ -145,19 +145,24 @@ impl Membership {
     }
 
     /// Where the group stands.
+    /// Returns whether the coordinator accepted the offsets.
     pub(crate) fn committed(&mut self) -> Result<BTreeMap<Place, i64>, CliError> {
         self.cluster.offsets(&self.group)
     }
 
     /// Commits for its generation; nothing where another has begun, whose members read these records again.
-    pub(crate) fn commit(&mut self, offsets: &BTreeMap<Place, Committed>) -> Result<(), CliError> {
+    pub(crate) fn commit(
+        &mut self,
+        offsets: &BTreeMap<Place, Committed>,
+    ) -> Result<bool, CliError> {
         let committer = Committer { member: self.id.clone(), generation: self.generation };
-        if let Some((_, reason)) = self.cluster.commit(&self.group, &committer, offsets)?.first() {
+        let rejected = self.cluster.commit(&self.group, &committer, offsets)?;
+        if let Some((_, reason)) = rejected.first() {
             eprintln!(
                 "kelda: the offset commit failed with {reason}; the group may repeat records"
             );
         }
-        Ok(())
+        Ok(rejected.is_empty())
     }
 
     /// Leaves, so that others have its part at once.

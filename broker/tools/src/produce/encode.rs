@@ -43,6 +43,8 @@ pub(super) struct Encoder {
     /// `key` or `value`.
     pub(super) part: &'static str,
     pub(super) encoding: Encoding,
+    /// Whether an option names the subject or the schema id.
+    pub(super) is_explicit: bool,
     schema: Option<registry::Encoder>,
 }
 
@@ -64,7 +66,8 @@ impl EncodeArgs {
             ),
         ];
         let [key, value] = parts.map(|(part, format, subject, id, message)| {
-            let names_schema = subject.is_some() || id.is_some() || message.is_some();
+            let is_explicit = subject.is_some() || id.is_some();
+            let names_schema = is_explicit || message.is_some();
             let encoding =
                 format.unwrap_or(if names_schema { Encoding::Schema } else { Encoding::Text });
             let schema = if encoding == Encoding::Schema {
@@ -83,7 +86,7 @@ impl EncodeArgs {
             } else {
                 None
             };
-            Ok(Encoder { part, encoding, schema })
+            Ok(Encoder { part, encoding, is_explicit, schema })
         });
         let encoders = [key?, value?];
         if self.registry.is_given() && encoders.iter().all(|it| it.schema.is_none()) {

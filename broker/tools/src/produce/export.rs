@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use kelda_client::producer::{Header, Line};
+use kelda_serdes::split_prefix;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::encode::Encoder;
-use crate::encoding::Encoding;
+use crate::encoding::{Encoding, message_indexes};
 
 /// Fields that only describe the source of a record. kcat prints `broker`.
-const IGNORED: &str =
-    "topic offset tstype broker key_schema_id payload_schema_id key_error payload_error";
+const IGNORED: &str = "topic offset tstype broker key_error payload_error";
 
 pub(super) struct Exported {
     pub(super) line: Line,
@@ -77,7 +77,30 @@ impl Fields<'_> {
             Some(_) => self.take(name, "valid Unicode")?,
         };
         self.0.remove(name);
-        encoder.encode(text.map(String::into_bytes))
+        let data = encoder.encode(text.map(String::into_bytes))?;
+        self.check_schema(name, encoder, data.as_deref().unwrap_or_default())?;
+        Ok(data)
+    }
+
+    /// Decoded JSON may also fit another schema or message, which must not replace its own unasked.
+    fn check_schema(&mut self, name: &str, encoder: &Encoder, data: &[u8]) -> Result<(), String> {
+        let (part, used) = (encoder.part, split_prefix(data).map(|(id, _)| id));
+        let id: Option<i32> = self.take(&format!("{name}_schema_id"), "a number")?;
+        if let Some(id) = id.filter(|id| !encoder.is_explicit && Some(*id) != used) {
+            return Err(format!(
+                "{name} has schema {id}, which is not the subject's latest; choose a schema with \
+                 --{part}-schema-id or --{part}-subject"
+            ));
+        }
+        let indexes: Option<Vec<i32>> =
+            self.take(&format!("{name}_message_indexes"), "an array")?;
+        if indexes.is_some() && indexes != message_indexes(data) {
+            return Err(format!(
+                "{name} is another Protobuf message; name it with --{part}-message, or remove \
+                 {name}_message_indexes"
+            ));
+        }
+        Ok(())
     }
 
     fn headers(&mut self) -> Result<Vec<Header>, String> {

@@ -79,6 +79,9 @@ fn a_profile_is_private_and_fixes_the_cluster() -> Result<()> {
     }
     shell.ok(&format!("profile set prod -X kelda.admin.url={own}"));
     shell.says("health --profile prod", "", 6, &own);
+    for line in ["health --admin", "schema list --schema-registry"] {
+        shell.says(&format!("{line} {other} --profile prod"), "", 2, "contradicts");
+    }
     shell.variables = vec![("KAFKA_BOOTSTRAP_SERVERS", other.clone())];
     shell.says("topic delete t --profile prod", "", 2, "remove one of them");
     shell.variables =

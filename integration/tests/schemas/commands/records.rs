@@ -4,6 +4,7 @@ use std::fs::{self, File};
 
 use anyhow::{Result, ensure};
 use integration::harness::{Broker, Kind, eventually};
+use integration::load::commit;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::ids::Timestamp;
 
@@ -94,7 +95,7 @@ fn integers_hex_and_base64_are_read_and_printed() {
 
 #[test]
 fn a_group_commits_exactly_what_was_printed() -> Result<()> {
-    let (_broker, shell) = start();
+    let (broker, shell) = start();
     let lines: Vec<_> = (1..=6).map(|it| format!(r#"{{"payload":"{it}","ts":{it}000}}"#)).collect();
     shell.run("produce t -J", &lines.join("\n"), 0);
     assert_eq!(shell.ok("consume t --since 2000 --until 1970-01-01T00:00:04 -f %s"), "23");
@@ -106,6 +107,8 @@ fn a_group_commits_exactly_what_was_printed() -> Result<()> {
     {
         assert_eq!(shell.ok(&format!("consume t -g g -f %s {limit}")), expected, "{limit}");
     }
+    commit(&mut broker.connect(), "g", "t", 99);
+    assert_eq!(shell.ok("consume t -g g -f %s -e"), "123456", "an offset beyond the end");
     Ok(())
 }
 

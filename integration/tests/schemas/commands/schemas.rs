@@ -152,3 +152,35 @@ fn a_group_does_not_pass_a_record_while_the_registry_is_down() -> Result<()> {
     assert_eq!(shell.ok(&format!("{down},{}", registry.url(1))), format!("{RECORD}\n"));
     Ok(())
 }
+
+#[test]
+fn a_replay_changes_no_schema_or_message_unasked() -> Result<()> {
+    let (_registry, shell) = start()?;
+    let schema = r#"syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 2; }"#;
+    shell.run("schema register t-value -", schema, 0);
+    shell.run("produce t --value-message B", r#"{"n":1}"#, 0);
+    let export = shell.ok("consume t -e -d -J");
+    shell.says("produce t -J --value-format schema", &export, 1, "--value-message");
+    shell.run("produce t -J --value-message B", &export, 0);
+    shell.run("schema register t-value -", &format!("{schema} message C {{}}"), 0);
+    shell.says("produce t -J --value-message B", &export, 1, "--value-schema-id");
+    Ok(())
+}
+
+#[test]
+fn a_schemas_own_reference_wins_over_an_indirect_one() -> Result<()> {
+    let (_registry, shell) = start()?;
+    let wider = ORDER.replace("}]}", r#"},{"name":"price","type":"int","default":3}]}"#);
+    shell.run("schema register orders-value -", &wider, 0);
+    let item = r#"{"type":"record","name":"Item","fields":[{"name":"o","type":"Order"}]}"#;
+    shell.run("schema register item - -r Order=orders-value:1", item, 0);
+    let sale = item.replace("Item", "Sale").replace("Order", "Item");
+    shell.run("schema register t-value - -r Item=item -r Order=orders-value:2", &sale, 0);
+    shell.run(
+        "produce t --value-format schema",
+        r#"{"o":{"o":{"name":"a","count":2,"price":3}}}"#,
+        0,
+    );
+    assert!(shell.ok("consume t -e --value-format hex").ends_with("02610406\n"));
+    Ok(())
+}
