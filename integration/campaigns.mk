@@ -100,6 +100,9 @@ transaction-loop: ## Kill a broker and its clients during transactions [ROUNDS]
 	$(CARGO) build --release --locked -p broker --bin kelda
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 transactions
 
+schema-kill-loop: $(if $(KELDA_BIN),,build) ## Kill the leader of _schemas during concurrent registrations [ROUNDS]
+	KELDA_BIN="$(RELEASE_BIN)" KELDA_TEST_ROUNDS=$(ROUNDS) integration/test.sh --workspace --test schemas -- --nocapture leader_kills::
+
 power-loop: ## Simulate power losses of a broker's disk; needs root [ROUNDS]
 	$(CARGO) build --release --locked -p broker --bin kelda
 	$(CARGO) run --release --locked -p integration --bin killloop -- $(ROUNDS) 1 power
@@ -138,6 +141,10 @@ bench-store: setup-faults setup-clients $(BENCH_BEFORE) ## Measure large batches
 bench-tiered: setup-faults setup-clients $(BENCH_BEFORE) ## Measure tiered storage against Aiven's plugin and on MinIO [BENCH]
 	$(CARGO) build --release --locked -p broker -p integration --bin kelda --bin bench
 	"$(BUILD_DIR)/release/bench" --tiered --before "$(BENCH_BEFORE)" $(BENCH)
+
+bench-schemas: $(if $(KELDA_BIN),,build) setup-faults $(BENCH_BEFORE) ## Measure the schema registry and id validation [BENCH]
+	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin schemabench --test tidy
+	KELDA_BIN="$(RELEASE_BIN)" "$(BUILD_DIR)/debug/schemabench" "$(BENCH_BEFORE)" $(BENCH)
 
 $(BUILD_DIR)/released/%/optimized/kelda:
 	mkdir -p $(@D)/source
