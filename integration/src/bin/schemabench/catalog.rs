@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{Scale, cpu_seconds, megabytes, row};
 
 const VERSIONS: usize = 5;
-const CONNECTIONS: usize = 4;
+const CONNECTIONS: usize = 32;
 const ROUND: Duration = Duration::from_secs(1);
 const WORDS: [&str; 8] =
     ["customer", "created", "amount", "status", "region", "sku", "payment", "source"];
