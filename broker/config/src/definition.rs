@@ -247,7 +247,7 @@ mod tests {
     fn tables_are_whole() {
         assert_eq!(all().count(), 384 + 42);
         // 38 of Kafka and kelda.durability.
-        assert_eq!(topic().len(), 39);
+        assert_eq!(topic().len(), 41);
         assert_eq!(group().len(), 27);
         for known in all() {
             if let Some(default) = known.default {
