@@ -62,12 +62,17 @@ fn each_restore_of_a_backup_issues_new_ids() -> Result<()> {
         lost = id;
     }
     // The procedure that makes records with a lost id readable again.
-    let (mut http, mut body) = (registry.http(1), schema("lost"));
-    body["id"] = 2.into();
-    http.ok("PUT", "/mode/lost?force=true", &json!({"mode": "IMPORT"}))?;
-    assert_eq!(http.register("lost", &body)?, 2);
-    http.ok("DELETE", "/mode/lost", &json!(null))?;
-    assert_eq!(http.get("/subjects")?, json!(["kept", "lost", "second"]));
+    fs::write(registry.file("lost.avsc"), schema("lost")["schema"].as_str().context("no text")?)?;
+    for step in [
+        "mode kept --set IMPORT --force",
+        "register kept lost.avsc --id 2",
+        "mode kept --reset",
+        "delete kept --version 2",
+    ] {
+        registry.kelda(&format!("schema {step}"))?;
+    }
+    assert!(registry.kelda("schema show --id 2")?.contains("lost"));
+    assert_eq!(registry.http(1).get("/subjects/kept/versions/latest")?["id"], 1);
     assert_eq!(register(&registry, "next")?, lost + 1);
     Ok(())
 }

@@ -122,7 +122,8 @@ impl Server {
         } else {
             "requires a login; set the client property basic.auth.user.info=USER:PASSWORD or \
              bearer.auth.token, or send the Kafka login with \
-             basic.auth.credentials.source=SASL_INHERIT"
+             basic.auth.credentials.source=SASL_INHERIT; for a client certificate, the \
+             brokers need listener.name.kelda_schema_registry.ssl.client.auth=requested"
         };
         Error::of_response(401, &[])
             .with_message(format!("the schema registry {} {reason}", self.base))

@@ -48,13 +48,21 @@ pub struct Definition {
     schema: String,
     schema_type: Option<String>,
     references: Option<Vec<Reference>>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    id: Option<i32>,
 }
 
 impl Definition {
     /// A schema to register or check.
     pub fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
         let schema_type = Some(format.name().to_owned());
-        Self { schema: text, schema_type, references: Some(references) }
+        Self { schema: text, schema_type, references: Some(references), id: None }
+    }
+
+    /// Sets the id that a subject in IMPORT mode gives the schema.
+    #[must_use]
+    pub fn with_id(self, id: Option<i32>) -> Self {
+        Self { id, ..self }
     }
 
     /// The schema's text.

@@ -100,7 +100,10 @@ impl Decoder {
                 let subject = format!("{topic}-{part}");
                 retry(self.patience, || match registry.decode(data, Some(&subject)) {
                     Ok(decoded) => Ok(Ok((decoded.json, Some((decoded.id, decoded.format))))),
-                    Err(error) if error.is_about_data() => Ok(Err(error.to_string())),
+                    // A missing ACL must not make a group commit past all of its records.
+                    Err(error) if error.is_about_data() && error.status() != Some(403) => {
+                        Ok(Err(error.to_string()))
+                    }
                     Err(error) if error.is_retriable() => Err(Failure::Passing(error.to_string())),
                     Err(error) => Err(Failure::Lasting(error.into())),
                 })?

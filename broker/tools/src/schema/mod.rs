@@ -58,6 +58,9 @@ enum Action {
         /// Normalize the schema first.
         #[arg(long)]
         normalize: bool,
+        /// Give the schema this id. The subject must be in IMPORT mode.
+        #[arg(long, value_parser = value_parser!(i32).range(1..))]
+        id: Option<i32>,
     },
     /// Check a schema against a subject without registering it. Exits with 1 if it is incompatible.
     #[command(disable_version_flag = true)]
@@ -128,7 +131,9 @@ impl Schemas {
                 versions(registry, &name, deleted, json)
             }
             Action::Show(show) => show.run(registry, json),
-            Action::Register { source, normalize } => register(registry, &source, normalize, json),
+            Action::Register { source, normalize, id } => {
+                register(registry, &source, normalize, id, json)
+            }
             Action::Check { source, version } => check(registry, &source, version, json),
             Action::Delete(delete) => delete.run(registry, json),
             Action::Compatibility(change) => change.run(registry, &COMPATIBILITY, false, json),
@@ -244,9 +249,11 @@ fn register(
     registry: &Registry<'_>,
     source: &Source,
     normalize: bool,
+    id: Option<i32>,
     json: bool,
 ) -> Result<(), CliError> {
-    let registered = registry.register(&source.subject, &source.read(registry)?, normalize)?;
+    let registered =
+        registry.register(&source.subject, &source.read(registry)?.with_id(id), normalize)?;
     if json {
         say!("{}", summary(&registered));
     } else {
@@ -267,7 +274,7 @@ fn check(
         // Registries differ in what they report for a first version.
         Err(CliError::NotFound(notice)) if version.is_none() => {
             eprintln!("kelda: checking only that the schema is valid: {notice}");
-            let validated = registry.parse(&definition, Some(subject))?.validate();
+            let validated = registry.parse(&definition, Some(subject))?.validate_leniently();
             validated.err().iter().map(ToString::to_string).collect()
         }
         Err(error) => return Err(error),

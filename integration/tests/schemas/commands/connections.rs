@@ -32,6 +32,15 @@ fn a_profile_reaches_a_secured_cluster_and_its_registry() -> Result<()> {
     shell.says(bob, "", 1, "--schema-registry URL");
     assert_eq!(shell.ok(&format!("{bob} --schema-registry {url}")), "t-value\n");
 
+    // A group does not pass a record whose schema its user may not read yet.
+    shell.run("schema register hidden -", r#""long""#, 0);
+    shell.run("produce t --value-subject hidden", "8", 0);
+    registry.add_user("bob", &["--consumer -t t -g g"])?;
+    let consume = format!("consume t -e --group g -X sasl.username=bob --schema-registry {url}");
+    shell.says(&consume, "", 1, "Not authorized");
+    registry.add_user("bob", &["-o describe -t hidden"])?;
+    assert!(shell.ok(&consume).ends_with("8\n"));
+
     // Under another host name, the registry counts as an external one.
     let external =
         format!("schema list --schema-registry {}", url.replace("127.0.0.1", "localhost"));
