@@ -245,8 +245,8 @@ mod tests {
 
     #[test]
     fn tables_are_whole() {
-        assert_eq!(all().count(), 384 + 42);
-        // 38 of Kafka and kelda.durability.
+        assert_eq!(all().count(), 384 + 47);
+        // 38 of Kafka, kelda.durability, and two for schema id validation.
         assert_eq!(topic().len(), 41);
         assert_eq!(group().len(), 27);
         for known in all() {
