@@ -114,6 +114,7 @@ services:
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
       KELDA_SCHEMA_REGISTRY_LISTENER: 0.0.0.0:8081
       KELDA_SCHEMA_REGISTRY_SECURITY_PROTOCOL: SSL
+      KAFKA_LISTENER_NAME_KELDA__SCHEMA__REGISTRY_SSL_CLIENT_AUTH: requested
       # Commands that run through `docker compose exec` connect as the admin.
       KELDA_CLIENT_CONFIG: /etc/kafka/secrets/clients/admin/client.properties
     ports:
