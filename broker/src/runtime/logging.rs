@@ -92,6 +92,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::server::controller_listener", "broker::quorum::listener"),
     ("broker::server::discover", "broker::quorum::discover"),
     ("broker::server::http", "broker::admin"),
+    ("broker::server::http::listener", "broker::admin"),
     ("broker::server::member", "broker::quorum::member"),
     ("broker::server::timers", "broker::timers"),
     ("broker::share::acquire", "broker::share::take"),

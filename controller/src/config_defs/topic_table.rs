@@ -39,6 +39,10 @@ pub const TOPIC: &[ConfigDef] = &[
         Valid::Between(-131072, 22),
         &[("compression.zstd.level", 1)],
     ),
+    def("confluent.key.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
+        .internal(),
+    def("confluent.value.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
+        .internal(),
     def(
         "delete.retention.ms",
         Kind::Long,
@@ -240,8 +244,4 @@ pub const TOPIC: &[ConfigDef] = &[
         &[("kelda.durability", 1)],
     )
     .internal(),
-    def("confluent.key.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
-        .internal(),
-    def("confluent.value.schema.validation", Kind::Boolean, Some("false"), Valid::Any, &[])
-        .internal(),
 ];
