@@ -27,6 +27,7 @@ fn passwords_tokens_and_certificates_name_the_same_user() -> Result<()> {
         ("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER"),
         ("listener.name.sasl_ssl.oauthbearer.sasl.jaas.config", module),
         ("listener.name.kelda_schema_registry.ssl.client.auth", "requested"),
+        ("kelda.schema.registry.security.protocol", "SSL"),
         ("delegation.token.secret.key", "key"),
     ];
     let registry = Registry::start_secured(1, &settings)?;

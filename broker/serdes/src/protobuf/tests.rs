@@ -142,7 +142,11 @@ fn a_spelled_out_map_entry_stays_only_where_it_shifts_an_index() {
     for (rest, is_kept) in [("", false), ("message B {}", true)] {
         let [long, short] = [entry, "map<string, bool> m = 1;"]
             .map(|map| parse(&proto3(&format!("message A {{ {map} {rest} }}"))));
-        assert_round_trips(&long);
+        assert_round_trips(&short);
+        assert_eq!(parse(&long.canonical).canonical, long.canonical);
+        assert_eq!(parse(&long.normalized).canonical, long.normalized);
+        // A descriptor cannot tell how its entry was spelled.
+        assert_eq!(parse(&long.serialized().unwrap()).normalized, short.normalized);
         assert_eq!(long.normalized != short.normalized, is_kept);
         assert_eq!(long.canonical != short.canonical, is_kept);
     }

@@ -83,7 +83,7 @@ fn cores_together_exceed_a_share_by_at_most_an_eighth() {
         let accounts: Vec<_> = (0..cores).map(|_| Account::new(budget.clone(), cores)).collect();
         let charges: Vec<_> =
             accounts.iter().cycle().map_while(|it| it.try_charge(Kind::Session, 5)).collect();
-        assert!((10_000..=11_250).contains(&(charges.len() * 5)), "{}", charges.len());
+        assert!((9_000..=10_125).contains(&(charges.len() * 5)), "{}", charges.len());
         accounts.iter().for_each(|account| account.flush());
         assert_eq!(budget.used(Kind::Session), charges.len() * 5);
         drop(charges);
@@ -95,7 +95,7 @@ fn cores_together_exceed_a_share_by_at_most_an_eighth() {
 fn a_small_local_charge_does_not_write_to_the_share() {
     let budget = budget();
     let account = Account::new(Arc::clone(&budget), 1);
-    let _charge = account.try_charge(Kind::Session, 600).expect("room");
+    let _charge = account.try_charge(Kind::Session, 540).expect("room");
     assert_eq!(budget.used(Kind::Session), 0);
 }
 
