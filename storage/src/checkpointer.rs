@@ -80,6 +80,9 @@ pub struct Checkpoints {
     is_stale: AtomicBool,
     /// The calls of [`Checkpoints::write_due`] since the files were written.
     calls: AtomicUsize,
+    /// The numbers of the last write that has started, and of the last that has succeeded.
+    started_write: AtomicUsize,
+    completed_write: AtomicUsize,
     /// The journals that this process has listed. The lock is held while the list is written.
     pub(crate) journals: Mutex<Vec<String>>,
 }
@@ -125,9 +128,21 @@ impl Checkpoints {
         }
         let durable = DurableOffsets::read(fs.clone(), &dir)?;
         let (on_disk, positions) = (Mutex::new(positions.clone()), Mutex::new(positions));
-        let (files, calls, journals) = Default::default();
+        let (files, calls, started_write, completed_write, journals) = Default::default();
         let is_stale = AtomicBool::new(true);
-        Ok(Self { fs, dir, positions, files, on_disk, durable, is_stale, calls, journals })
+        Ok(Self {
+            fs,
+            dir,
+            positions,
+            files,
+            on_disk,
+            durable,
+            is_stale,
+            calls,
+            started_write,
+            completed_write,
+            journals,
+        })
     }
 
     pub(crate) fn durable(&self) -> &DurableOffsets {
@@ -232,7 +247,11 @@ impl Checkpoints {
     /// # Errors
     /// A failing disk.
     pub fn write(&self) -> Result<(), DirectoryFailed> {
-        self.write_files(&mut *lock(&self.files))
+        let started = self.started_write.load(Ordering::SeqCst);
+        let mut files = lock(&self.files);
+        // A write that started during the wait has covered the caller's changes.
+        let is_covered = self.completed_write.load(Ordering::SeqCst) > started;
+        if is_covered { Ok(()) } else { self.write_files(&mut *files) }
     }
 
     /// The periodic write, whose cost follows the changes. Kafka's files list every partition, so a
@@ -255,8 +274,10 @@ impl Checkpoints {
     }
 
     fn write_files(&self, files: &mut [Option<Vec<u8>>]) -> Result<(), DirectoryFailed> {
+        let number = self.started_write.fetch_add(1, Ordering::SeqCst) + 1;
         self.is_stale.store(false, Ordering::SeqCst);
         self.replace_files(files).inspect_err(|_| self.is_stale.store(true, Ordering::SeqCst))?;
+        self.completed_write.store(number, Ordering::SeqCst);
         self.calls.store(0, Ordering::Relaxed);
         Ok(())
     }
