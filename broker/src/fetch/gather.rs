@@ -21,6 +21,7 @@ use super::visit::{Part, State, Watch, failed, limit, visit_all};
 use crate::core::Core;
 use crate::partition::{Place, Topic};
 use crate::replica::waiters::{FollowerSession, PollRef};
+use crate::runtime::out_queue::is_memory_only;
 use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Flow;
 
@@ -127,7 +128,10 @@ impl Visits {
             visitor.rules.is_again = true;
             round = self.next_round(visitor.rules.max_bytes);
             if !round.is_empty() {
-                let held = positions.iter().filter(|at| self.reads[**at].slice.is_some()).count();
+                let held = positions
+                    .iter()
+                    .filter(|at| self.reads[**at].slice.as_ref().is_some_and(holds_file))
+                    .count();
                 round.truncate(files_max.saturating_sub(held));
             }
         }
@@ -139,7 +143,7 @@ impl Visits {
     /// Defers a partition if the response may not keep another file open.
     fn lend_file(&mut self, at: usize, permits: &mut FilePermits) {
         let read = &mut self.reads[at];
-        let Some(slice) = read.slice.take() else { return };
+        let Some(slice) = read.slice.take_if(|it| holds_file(it)) else { return };
         read.slice = permits.lend(&slice.file).map(|file| LogSlice { file, ..slice });
         if read.slice.is_none() {
             read.aborted.iter_mut().for_each(Vec::clear);
@@ -244,6 +248,10 @@ impl Visits {
         }
         groups
     }
+}
+
+fn holds_file(slice: &LogSlice) -> bool {
+    !is_memory_only(&slice.file, slice.pos, slice.len)
 }
 
 /// Every response may have one file, and a follower's more, whatever slow consumers hold.

@@ -88,7 +88,17 @@ impl OutQueue {
 
     /// Appends a slice of a file. The file stays open until it is sent.
     pub fn push_file(&mut self, file: FileRef, pos: u64, len: u32) {
-        if len > 0 {
+        if is_memory_only(&file, pos, len) {
+            // Their owner may drop these records and its charge, so they count as the queue's.
+            let held: usize = file.in_memory().iter().map(|(_, bytes)| bytes.len()).sum();
+            for bytes in parts(&*file, pos..pos + u64::from(len)).filter_map(|(_, bytes)| bytes) {
+                self.push_bytes(if held / 2 > len as usize {
+                    bytes.to_vec().into()
+                } else {
+                    bytes
+                });
+            }
+        } else if len > 0 {
             self.seal_tail();
             self.queued += len as usize;
             self.in_files += len as usize;
@@ -362,6 +372,11 @@ impl OutQueue {
         }
         Ok(all)
     }
+}
+
+/// Whether a slice has no file behind it, as remote records and deferred appends do.
+pub(crate) fn is_memory_only(file: &FileRef, pos: u64, len: u32) -> bool {
+    file.fd().is_none() && parts(&**file, pos..pos + u64::from(len)).all(|(_, it)| it.is_some())
 }
 
 fn read_slice(file: &FileRef, pos: u64, len: u32) -> io::Result<Bytes> {

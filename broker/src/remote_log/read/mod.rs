@@ -40,14 +40,16 @@ pub(super) struct Reads {
     windows: RefCell<Windows>,
     /// The memory for windows: the free KiB, and their total.
     memory: OnceCell<(Arc<Semaphore>, u32)>,
+    /// Of the loads that wait for that memory, only the first looks for windows to evict.
+    memory_queue: tokio::sync::Mutex<()>,
     opened: RefCell<VecDeque<Rc<Objects>>>,
     index_slots: Semaphore,
 }
 
 impl Default for Reads {
     fn default() -> Self {
-        let (windows, memory, opened) = Default::default();
-        Self { windows, memory, opened, index_slots: Semaphore::new(INDEX_READS_MAX) }
+        let (windows, memory, memory_queue, opened) = Default::default();
+        Self { windows, memory, memory_queue, opened, index_slots: Semaphore::new(INDEX_READS_MAX) }
     }
 }
 

@@ -263,6 +263,7 @@ fn permits_for(core: &Core, bytes: u32) -> u32 {
 }
 
 async fn take_memory(core: &Core, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
+    let _first_in_line = core.remote_logs.reads.memory_queue.lock().await;
     let (free, _) = memory(core);
     let mut acquire = pin!(Arc::clone(free).acquire_many_owned(permits_for(core, bytes)));
     let mut pause = Duration::ZERO;
@@ -319,8 +320,13 @@ async fn fill(
     };
     let mut backoff = Backoff::default();
     let content = loop {
+        let permit = match memory.take() {
+            None => take_memory(core, window_bytes(core, wanted.limit)).await.ok(),
+            permit => permit,
+        };
+        let Some(permit) = permit.filter(|_| is_wanted()) else { break None };
         count(core, &name.topic, Count::FetchRequests, 1);
-        let error = match load(&handle, wanted, reader.clone(), memory.take()).await {
+        let error = match load(&handle, wanted, reader.clone(), permit).await {
             Ok(content) => break Some(Ok(content)),
             Err(Error::Cancelled) => break None,
             Err(error) => error,
@@ -336,9 +342,6 @@ async fn fill(
             break Some(Err(error.code()));
         }
         backoff.pause().await;
-        if !is_wanted() {
-            break None;
-        }
     };
     match (window.upgrade(), content) {
         (Some(window), None) => evict(core, |it| std::ptr::eq(it, &*window)),
@@ -357,14 +360,10 @@ async fn load(
     handle: &Handle,
     wanted: Wanted,
     mut reader: Option<Reader>,
-    memory: Option<OwnedSemaphorePermit>,
+    mut permit: OwnedSemaphorePermit,
 ) -> Result<Content, Error> {
     let (core, mut next) = (&handle.core, wanted.from);
     let bytes = window_bytes(core, wanted.limit);
-    let mut permit = match memory {
-        Some(permit) => permit,
-        None => take_memory(core, bytes).await?,
-    };
     let (batches, reader) = loop {
         let mut current = match reader.take().filter(|it| !it.cursor.is_done()) {
             Some(reader) => reader,
@@ -468,5 +467,21 @@ impl File for Records {
 
     fn in_memory(&self) -> &[(u64, Bytes)] {
         &self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::out_queue::OutQueue;
+
+    #[test]
+    fn an_unsent_response_counts_its_remote_records_and_pins_little_else() {
+        for (len, is_copied) in [(10_000, true), (90_000, false)] {
+            let (window, mut out) = (Bytes::from(vec![7; 100_000]), OutQueue::default());
+            out.push_file(Arc::new(Records([(0, window.clone())])), 500, len);
+            assert_eq!((out.len(), window.is_unique()), (len as usize, is_copied));
+            assert!(out.memory_bytes() >= out.len());
+        }
     }
 }
