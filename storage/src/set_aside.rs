@@ -5,10 +5,10 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, Uuid};
 
 use crate::dirs::Lock;
-use crate::disk::{FileSystem, OpenMode};
+use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::names::{self, PartitionDirKind, PartitionDirName, SET_ASIDE_NOTE};
 use crate::format::{checked_line, journal};
@@ -95,6 +95,24 @@ pub fn note(fs: &dyn FileSystem, dir: &Path, reason: Reason) {
     if let Err(error) = written.and_then(|()| fs.sync_dir(dir)) {
         tracing::debug!(dir = %dir.display(), %error, "failed to record why data is set aside");
     }
+}
+
+/// Creates the file for journaled records that cannot be written to their log, from `first` on.
+/// The id in its directory's name begins with the generation of the log.
+pub(crate) fn create_for_entries(
+    fs: &dyn FileSystem,
+    log_dir: &Path,
+    topic: &str,
+    first: &journal::Entry,
+    reason: Reason,
+) -> io::Result<(PathBuf, FileRef)> {
+    let unique = Uuid::from_u64_pair(first.generation, first.position.into());
+    let dir = log_dir.join(names::stray_partition_dir(topic, first.partition, unique));
+    small_files::create_dir(fs, &dir)?;
+    note(fs, &dir, reason);
+    let path = dir.join(names::file_name(first.segment, names::LOG_SUFFIX));
+    let file = fs.open(&path, OpenMode::Truncate)?;
+    fs.sync_dir(&dir).map(|()| (path, file))
 }
 
 pub(crate) fn reason(fs: &dyn FileSystem, dir: &Path) -> Result<Reason, DirectoryFailed> {

@@ -67,12 +67,14 @@ impl Journals {
         }
     }
 
-    /// See [`Journal::buffer`].
-    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log) {
+    /// See [`Journal::buffer`], and for `may_defer` [`Journal::defer`].
+    pub(super) fn buffer(&self, partition: &Rc<Partition>, log: &mut Log, may_defer: bool) {
+        let owner = || Rc::downgrade(partition);
         if partition.space.has_room_for_write_buffers()
             && let Some(mut journal) = self.of(partition)
+            && !(may_defer && journal.defer(log, owner))
         {
-            journal.buffer(log, || Rc::downgrade(partition));
+            journal.buffer(log, owner);
         }
     }
 
@@ -127,6 +129,9 @@ impl Journals {
     pub(crate) fn tick(&self, core: &Core) {
         for hosted in &self.0 {
             core.shared.metrics.journal.add(hosted.journal.borrow_mut().tick());
+            if !core.shared.directories.space(hosted.directory).has_room_for_write_buffers() {
+                hosted.journal.borrow_mut().hasten_deferred();
+            }
             core.turn.wake();
         }
     }
@@ -134,7 +139,7 @@ impl Journals {
 
 fn grow(core: &Core, index: usize, job: GrowJob) {
     let mailbox = core.shared.mailbox(core.id).clone();
-    core.shared.pool.spawn(move || {
+    core.shared.pool.spawn_first(move || {
         let grown = job.run();
         mailbox.answer(move |core| {
             let hosted = &core.journals.0[index];

@@ -3,12 +3,14 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use storage::disk::{Completion, Op, Ticket};
 use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
 use super::{Partition, Partitions, fail, progress};
 use crate::core::Core;
+use crate::runtime::host;
 
 /// A ticket holds the kind of its operation in this many bits, and above them the partition's slot.
 const KIND_BITS: u32 = 16;
@@ -17,6 +19,8 @@ const WRITE: u16 = 256;
 const SYNC: u16 = 257;
 /// Added to the id of a direct write that belongs to a [round](super::write_rounds).
 const IN_ROUND: u16 = 512;
+/// The wait after a job has lacked a descriptor.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Carries out what the log asks for.
 pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
@@ -26,7 +30,8 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     }
     replica.announce();
     let written = replica.log().written();
-    core.journals.buffer(partition, replica.log_mut());
+    let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
+    core.journals.buffer(partition, replica.log_mut(), may_defer);
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
     let size_bytes = replica.log().size_bytes();
     let (rounds, is_small) =
@@ -87,14 +92,18 @@ pub(super) fn sync_if_offline(core: &Core, partition: &Partition) {
 fn start_job(core: &Core, partition: &Partition, job: LogJob) {
     let mailbox = core.shared.mailbox(core.id).clone();
     let slot = partition.slot;
-    let is_slow = job.is_slow();
+    let (is_slow, blocking) = (job.is_slow(), usize::from(job.blocks_appends()));
+    core.partitions.blocking_jobs.update(|count| count + blocking);
     let disk = Arc::clone(partition.activity(core));
     let run = move || {
         let activity = if is_slow { &disk.bulk } else { &disk.jobs };
         activity.start();
         let done = job.run();
         activity.complete();
-        mailbox.answer(move |core| core.partitions.job_done(core, slot, done));
+        mailbox.answer(move |core| {
+            core.partitions.blocking_jobs.update(|count| count - blocking);
+            core.partitions.job_done(core, slot, done);
+        });
     };
     if is_slow {
         core.shared.pool.spawn_slow(run);
@@ -136,10 +145,18 @@ impl Partitions {
         self.after(core, &partition, outcome);
     }
 
-    fn job_done(&self, core: &Rc<Core>, slot: u32, done: LogJobDone) {
+    fn job_done(&self, core: &Rc<Core>, slot: u32, mut done: LogJobDone) {
         let Some(partition) = self.slots.borrow().get(slot as usize).cloned().flatten() else {
             return;
         };
+        if let Some(job) = done.take_retry() {
+            let core = Rc::clone(core);
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(RETRY_BACKOFF).await;
+                start_job(&core, &partition, job);
+            });
+            return;
+        }
         partition.in_flight.update(|count| count - 1);
         let start = || partition.replica.borrow().log().durable_log_start();
         let before = start();

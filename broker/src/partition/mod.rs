@@ -331,6 +331,8 @@ pub struct Partitions {
     free_slots: RefCell<Vec<u32>>,
     dirty: RefCell<Vec<Rc<Partition>>>,
     active: active::Active,
+    /// The unfinished pool jobs that appends wait for.
+    blocking_jobs: Cell<usize>,
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,

@@ -3,6 +3,8 @@
 //! What clients ask for may take long, as long as they like: searches and cold reads, which wait for disks, and compression, which
 //! takes CPU. Such jobs never have all threads, so that a log that must begin a segment does not wait for them; nor does either kind
 //! of them, so that a consumer's read does not wait until the backlog of a producer is compressed.
+//!
+//! The other jobs mostly wait for the disk, which serves many at once. Temporary threads join in while they queue up.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,6 +14,10 @@ use std::thread::JoinHandle;
 use tokio::sync::oneshot;
 
 type Job = Box<dyn FnOnce() + Send>;
+
+/// Each so many queued short jobs start a temporary thread, until the pool has [`BURST_THREADS`].
+const JOBS_PER_THREAD: usize = 16;
+const BURST_THREADS: usize = 16;
 
 /// The pool has stopped, or the job panicked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -48,6 +54,7 @@ struct Shared {
     state: Mutex<State>,
     changed: Condvar,
     threads: usize,
+    temporary_max: usize,
     /// Replaces `changed` for simulated threads.
     #[cfg(test)]
     pushed: tokio::sync::Notify,
@@ -73,6 +80,7 @@ struct State {
     short: Queue,
     long: Queue,
     heavy: Queue,
+    temporary_threads: usize,
     closed: bool,
 }
 
@@ -120,7 +128,11 @@ impl Shared {
         let mut state = self.lock();
         loop {
             let Some((kind, job)) = state.next(self.threads) else {
-                if state.closed && state.long.jobs.is_empty() && state.heavy.jobs.is_empty() {
+                if state.closed
+                    && state.temporary_threads == 0
+                    && state.long.jobs.is_empty()
+                    && state.heavy.jobs.is_empty()
+                {
                     return;
                 }
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -128,6 +140,24 @@ impl Shared {
             };
             drop(state);
             state = self.run(kind, job);
+        }
+    }
+
+    /// The life of a temporary thread.
+    fn drain(&self) {
+        let mut state = self.lock();
+        while let Some(job) = state.short.jobs.pop_front() {
+            state.short.running += 1;
+            drop(state);
+            state = self.run(Kind::Short, job);
+        }
+        self.end_temporary(state);
+    }
+
+    fn end_temporary(&self, mut state: MutexGuard<'_, State>) {
+        state.temporary_threads -= 1;
+        if state.closed {
+            self.changed.notify_all();
         }
     }
 
@@ -152,26 +182,22 @@ impl Pool {
     /// The operating system gives no thread.
     pub fn start(count: usize) -> std::io::Result<(Self, PoolThreads)> {
         let count = count.max(1);
-        let (pool, mut started) = Self::without_threads(count);
+        let (pool, mut started) = Self::unstarted(count, BURST_THREADS.saturating_sub(count));
         let shared = &pool.handle.shared;
         for index in 0..count {
             let shared = Arc::clone(shared);
-            started.threads.push(
-                std::thread::Builder::new()
-                    .name(format!("pool-{index}"))
-                    .stack_size(1 << 20)
-                    .spawn(move || shared.work())?,
-            );
+            started.threads.push(thread(index).spawn(move || shared.work())?);
         }
         Ok((pool, started))
     }
 
     /// A pool for `threads` threads, none of which has started.
-    pub(crate) fn without_threads(threads: usize) -> (Self, PoolThreads) {
+    pub(crate) fn unstarted(threads: usize, temporary_max: usize) -> (Self, PoolThreads) {
         let shared = Shared {
             state: Mutex::default(),
             changed: Condvar::new(),
             threads,
+            temporary_max,
             #[cfg(test)]
             pushed: tokio::sync::Notify::new(),
         };
@@ -193,10 +219,23 @@ impl Pool {
     }
 
     fn push(&self, job: Job, kind: Kind) {
+        self.enqueue(|state| state.queue(kind).jobs.push_back(job));
+    }
+
+    fn enqueue(&self, add: impl FnOnce(&mut State)) {
         let shared = &self.handle.shared;
         let mut state = shared.lock();
-        state.queue(kind).jobs.push_back(job);
+        add(&mut state);
+        let running = state.temporary_threads;
+        let grows = running < shared.temporary_max.min(state.short.jobs.len() / JOBS_PER_THREAD);
+        state.temporary_threads += usize::from(grows);
         drop(state);
+        if grows {
+            let own = Arc::clone(shared);
+            if thread(shared.threads + running).spawn(move || own.drain()).is_err() {
+                shared.end_temporary(shared.lock());
+            }
+        }
         shared.changed.notify_one();
         #[cfg(test)]
         shared.pushed.notify_one();
@@ -205,6 +244,11 @@ impl Pool {
     /// Runs a job some time soon.
     pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.push(Box::new(job), Kind::Short);
+    }
+
+    /// Runs a job before those that are queued.
+    pub(crate) fn spawn_first(&self, job: impl FnOnce() + Send + 'static) {
+        self.enqueue(|state| state.short.jobs.push_front(Box::new(job)));
     }
 
     /// Runs a job that may take long some time.
@@ -277,6 +321,10 @@ impl Pool {
     }
 }
 
+fn thread(index: usize) -> std::thread::Builder {
+    std::thread::Builder::new().name(format!("pool-{index}")).stack_size(1 << 20)
+}
+
 fn run_from(place: &Mutex<Option<Job>>) {
     let job = place.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(job) = job {
@@ -329,6 +377,26 @@ mod tests {
             let begun = std::iter::from_fn(|| state.next(threads)).map(|(kind, _)| kind);
             assert_eq!(begun.collect::<Vec<_>>(), due, "{threads}");
         }
+    }
+
+    #[test]
+    fn a_backlog_of_short_jobs_gets_more_threads_until_it_has_ended() {
+        let (pool, threads) = Pool::start(1).expect("threads");
+        let all_running = Arc::new(std::sync::Barrier::new(BURST_THREADS));
+        let (tell, told) = mpsc::channel();
+        let jobs = BURST_THREADS * JOBS_PER_THREAD;
+        for number in 0..jobs {
+            let (all_running, tell) = (Arc::clone(&all_running), tell.clone());
+            pool.spawn(move || {
+                if number < BURST_THREADS {
+                    all_running.wait();
+                }
+                tell.send(()).expect("somebody listens");
+            });
+        }
+        drop(pool);
+        threads.join();
+        assert_eq!(told.try_iter().count(), jobs);
     }
 
     #[test]

@@ -69,6 +69,7 @@ pub struct Broker {
     release: &'static str,
     /// The `kelda` that runs; `None` is that of this tree.
     program: Option<PathBuf>,
+    descriptor_limit: Option<u32>,
     /// Further environment variables.
     variables: Vec<(String, String)>,
     _temporary: Option<TempDir>,
@@ -158,6 +159,7 @@ impl Broker {
             home: None,
             mount_namespace: None,
             program: None,
+            descriptor_limit: None,
             port,
             child: None,
             jvm_options,
@@ -353,7 +355,14 @@ impl Broker {
                         command.arg(program);
                         command
                     }
-                    None => Command::new(program),
+                    None => match self.descriptor_limit {
+                        Some(limit) => {
+                            let mut command = Command::new("prlimit");
+                            command.arg(format!("--nofile={limit}")).arg(program);
+                            command
+                        }
+                        None => Command::new(program),
+                    },
                 };
                 command.arg("serve").arg(&file);
                 command
@@ -453,6 +462,11 @@ impl Broker {
     /// Undoes [`Self::exhaust_descriptors`].
     pub fn restore_descriptors(&mut self) {
         self.limit_descriptors(getrlimit(Resource::Nofile).maximum);
+    }
+
+    /// Sets both limits on descriptors from the next start on: Kelda raises its soft limit.
+    pub fn set_descriptor_limit(&mut self, limit: u32) {
+        self.descriptor_limit = Some(limit);
     }
 
     fn limit_descriptors(&mut self, current: Option<u64>) {

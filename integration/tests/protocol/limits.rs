@@ -86,6 +86,45 @@ fn a_lack_of_descriptors_costs_what_needs_them_and_no_more() {
 }
 
 #[test]
+fn a_crash_loses_nothing_with_more_busy_partitions_than_descriptors() {
+    const PARTITIONS: i32 = 400;
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let admin = format!("127.0.0.1:{}", free_port_pair());
+    let settings =
+        [("kelda.admin.listener", &*admin), ("kelda.cores", "1"), ("log.retention.ms", "-1")];
+    let mut broker = Broker::configured(Kind::Kelda, &settings);
+    broker.set_descriptor_limit(256);
+    broker.start_again();
+    let topic = create_topic(&mut broker.connect(), "many", PARTITIONS);
+    let mut request = produce_request(&topic, 0, -1, Batch::value("x").bytes());
+    let first = request.topic_data[0].partition_data[0].clone();
+    request.topic_data[0].partition_data =
+        (0..PARTITIONS).map(|at| first.clone().with_index(at)).collect();
+    let mut offsets = 0..;
+    let mut write_to_all = |broker: &Broker| {
+        let (response, offset) = (broker.connect().call(9, &request), offsets.next());
+        let results = response.responses[0].partition_responses.iter();
+        let appended = results.filter(|it| it.error_code == 0 && Some(it.base_offset) == offset);
+        assert_eq!(appended.count(), PARTITIONS as usize, "{}", broker.log_tail());
+    };
+    let has_deferred = wait_for(LIMIT, || {
+        write_to_all(&broker);
+        let scrape = Scrape::parse(&get(&admin, "/metrics").ok()?.body).ok()?;
+        scrape.value("kelda_journal_deferred_appends_total").filter(|count| *count > 0.0)
+    });
+    assert!(has_deferred.is_some());
+    broker.kill();
+    broker.start_again();
+    let mut client = broker.connect();
+    for at in 0..PARTITIONS {
+        wait_for(LIMIT, || client.try_offset(&topic, at, -1).ok()).expect("it has a leader");
+    }
+    write_to_all(&broker);
+}
+
+#[test]
 fn requests_that_never_end_hold_large_ones_up_for_a_while_and_small_ones_not_at_all() {
     // Apache Kafka's pool would be held for as long as they like.
     if Kind::selected() == Kind::Kafka {

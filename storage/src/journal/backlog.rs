@@ -32,11 +32,13 @@ pub(super) struct Backlog<O> {
     syncing: Vec<Pinned>,
     waiting: VecDeque<(Pinned, O)>,
     ticks: u64,
+    /// All logs should sync as soon as possible.
+    pub(super) is_urgent: bool,
 }
 
 impl<O> Default for Backlog<O> {
     fn default() -> Self {
-        Self { syncing: Vec::new(), waiting: VecDeque::new(), ticks: 0 }
+        Self { syncing: Vec::new(), waiting: VecDeque::new(), ticks: 0, is_urgent: false }
     }
 }
 
@@ -70,6 +72,7 @@ impl<O> Backlog<O> {
         let logs = self.len() as u64;
         let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
         let allowed = match (consumed_bytes - oldest.consumed_bytes).checked_sub(target) {
+            _ if self.is_urgent => SYNCS_MAX,
             Some(excess) => (1 + SYNCS_MAX * excess / target).min(SYNCS_MAX),
             None => u64::from(is_idle || self.ticks - oldest.tick >= AGE_TICKS_MAX),
         };
@@ -80,7 +83,7 @@ impl<O> Backlog<O> {
     }
 
     pub(super) fn tick(&mut self) {
-        self.ticks += 1;
+        (self.ticks, self.is_urgent) = (self.ticks + 1, false);
         self.waiting.retain(|(pinned, _)| !pinned.is_released());
     }
 }

@@ -21,13 +21,14 @@ use self::backlog::Backlog;
 use self::frame::FrameBuilder;
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
+pub(crate) use self::restore::warn_unreplayed;
 use crate::dirs::LogDir;
 use crate::disk::Op;
 use crate::failure::failed;
 use crate::format::journal::{
     BLOCK, ENTRY_HEADER_BYTES, Entry, FRAME_HEADER_BYTES, FrameHeader, MARKS,
 };
-use crate::log::{DirectoryFailed, Log};
+use crate::log::{DeferredBytes, DirectoryFailed, Log};
 use crate::mutation::Safeguard;
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -69,6 +70,8 @@ pub struct JournalStats {
     pub bypassed_bytes: u64,
     /// Bytes by which the file has grown.
     pub allocated_bytes: u64,
+    /// Appends that [`Journal::defer`] took.
+    pub deferred_appends: u64,
 }
 
 #[derive(Debug)]
@@ -103,6 +106,7 @@ pub struct Journal<O> {
     busy_bytes: u64,
     /// The bounds on memory: see [`Journal::limit_memory`].
     buffers_bytes: usize,
+    deferred_bytes: DeferredBytes,
     frame_bytes_max: usize,
     frames_max: usize,
     has_failed: bool,
@@ -127,6 +131,7 @@ impl<O> Journal<O> {
             is_busy: false,
             busy_bytes: max_bytes / BUSY_DIVISOR,
             buffers_bytes: BUFFERS_BYTES,
+            deferred_bytes: DeferredBytes::default(),
             frame_bytes_max: FRAME_BYTES_MAX,
             frames_max: FRAMES_MAX,
             has_failed: false,
@@ -146,12 +151,34 @@ impl<O> Journal<O> {
     /// Takes what a log has staged and leaves the write to its segment for later, if that is
     /// worthwhile. Call before [`Log::next_io`]. Returns whether [`Log::written`] has advanced.
     pub fn buffer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
-        let limit = (self.buffers_bytes / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
+        let room = self.buffers_bytes.saturating_sub(self.deferred_bytes.get());
+        let limit = (room / self.backlog.len().max(1)).min(BUFFER_BYTES_MAX);
         let is_buffered = self.is_busy && log.buffer_staged(limit);
         if is_buffered {
             self.append(log, owner);
         }
         is_buffered
+    }
+
+    /// As [`Journal::buffer`], for a log whose write would need a job or the disk. The log's files
+    /// stay untouched until its next sync. Call this while many logs wait for such jobs.
+    pub fn defer(&mut self, log: &mut Log, owner: impl Fn() -> O) -> bool {
+        let is_deferred = self.deferred_bytes.get() < self.buffers_bytes / 2
+            && log
+                .deferrable_bytes(BUFFER_BYTES_MAX)
+                .and_then(|bytes| self.make_room(bytes.try_into().ok()?))
+                .is_some();
+        if is_deferred {
+            log.defer_staged(&self.deferred_bytes);
+            self.append(log, owner);
+            self.stats.deferred_appends += 1;
+        }
+        is_deferred
+    }
+
+    /// Writes deferred appends as fast as possible until the next tick, because the disk fills up.
+    pub fn hasten_deferred(&mut self) {
+        self.backlog.is_urgent = self.deferred_bytes.get() > 0;
     }
 
     /// Takes the write that [`Log::write_done`] has just completed. If the write is large or the
@@ -179,7 +206,8 @@ impl<O> Journal<O> {
         self.durable + (self.in_flight.len() + self.queued.len()) as u64
     }
 
-    fn push(&mut self, entry: &Entry, batches: &[Bytes], bytes: u32) -> Option<()> {
+    /// Ensures that the last queued frame can take an entry, which must follow at once.
+    fn make_room(&mut self, bytes: u32) -> Option<()> {
         if !self.queued.back().is_some_and(|frame| frame.builder.has_room(bytes)) {
             let size = FRAME_HEADER_BYTES + ENTRY_HEADER_BYTES + bytes as usize;
             if self.in_flight.len() + self.queued.len() >= self.frames_max
@@ -192,6 +220,11 @@ impl<O> Journal<O> {
             let builder = FrameBuilder::new(expected, room.min(self.frame_bytes_max));
             self.queued.push_back(Queued { position, builder, owners: Vec::new() });
         }
+        Some(())
+    }
+
+    fn push(&mut self, entry: &Entry, batches: &[Bytes], bytes: u32) -> Option<()> {
+        self.make_room(bytes)?;
         let frame = self.queued.back_mut()?;
         frame.builder.push(entry, batches, bytes);
         self.regions.set_frame_size(frame.builder.padded_len());

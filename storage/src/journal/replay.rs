@@ -1,10 +1,11 @@
 //! Restores segments from the journals of a log directory, before any log is opened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+use rustix::process::{Resource, getrlimit};
 
 use super::list;
 use super::restore::{self, Target, read};
@@ -53,30 +54,32 @@ pub(crate) fn run(
 ) -> Result<bool> {
     let mut restored_bytes = restore::resume(fs, dir, &[&[dir], others].concat())?;
     let mut replay = Replay { others, ..Replay::new(fs, dir, checkpoints, Target::apply) };
-    let (journals, mut is_damaged, mut orphans) = (find(fs, dir)?, false, Vec::new());
+    let (journals, mut damaged, mut orphans) = (find(fs, dir)?, BTreeSet::new(), BTreeSet::new());
     if !journals.is_empty() && current_partitions(fs, dir)?.len() >= WRITE_BACK_FROM_LOGS {
         fs.write_back(dir);
     }
-    for name in &journals {
-        let path = dir.join(name);
-        if replay.journal(&path, name)? {
-            is_damaged = true;
-            tracing::error!(
-                path = %path.display(),
-                "the journal is damaged: this replica may lack its last records"
-            );
+    let mut has_set_aside = false;
+    while replay.start_pass() {
+        for name in &journals {
+            let path = dir.join(name);
+            if replay.journal(&path, name)? && damaged.insert(name) {
+                tracing::error!(
+                    path = %path.display(),
+                    "the journal is damaged: this replica may lack its last records"
+                );
+            }
+            orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then_some(name));
         }
-        orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then_some(name));
-    }
-    let has_set_aside = replay.logs.values().flatten().any(Target::has_set_aside);
-    if replay.logs.values().flatten().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
-        fs.write_back(dir);
-    }
-    for (key, log) in replay.logs {
-        restored_bytes += log.map_or(Ok(0), |log| log.finish(fs, key.0, checkpoints))?;
+        has_set_aside |= replay.logs.values().any(Target::has_set_aside);
+        if replay.logs.values().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
+            fs.write_back(dir);
+        }
+        for (key, log) in std::mem::take(&mut replay.logs) {
+            restored_bytes += log.finish(fs, key.0, checkpoints)?;
+        }
     }
     checkpoints.durable().journals_replayed();
-    if is_damaged || has_set_aside {
+    if !damaged.is_empty() || has_set_aside {
         // Only these offsets will show which logs have lost records.
         checkpoints.write()?;
     }
@@ -102,8 +105,20 @@ pub(crate) fn run(
 /// Whether the segments are known to hold every entry of the journals. Changes nothing.
 pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> bool {
     let mut replay = Replay::new(fs, dir, checkpoints, Target::compare);
-    let mut is_held = |name: &String| matches!(replay.journal(&dir.join(name), name), Ok(false));
-    find(fs, dir).is_ok_and(|journals| journals.iter().all(&mut is_held))
+    let Ok(journals) = find(fs, dir) else { return false };
+    while replay.start_pass() {
+        if !journals.iter().all(|name| matches!(replay.journal(&dir.join(name), name), Ok(false))) {
+            return false;
+        }
+    }
+    true
+}
+
+/// How many logs one pass over the journals may keep open. Each may need two descriptors.
+fn logs_per_pass(fs: &dyn FileSystem) -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it / 3).ok());
+    let capacity = fs.open_files().map(|cache| cache.capacity() / 3 * 2);
+    limit.into_iter().chain(capacity).min().unwrap_or(usize::MAX).max(1)
 }
 
 struct Reader<'a> {
@@ -150,8 +165,12 @@ struct Replay<'a> {
     names: BTreeMap<&'a Path, BTreeMap<Key, TopicPartition>>,
     /// The partitions that the checkpoints name, once an entry needs them.
     recorded: Option<BTreeMap<Key, (TopicPartition, u64)>>,
-    /// `None` for a log that the broker deleted or moved.
-    logs: BTreeMap<Key, Option<Target>>,
+    /// The logs of this pass.
+    logs: BTreeMap<Key, Target>,
+    logs_max: usize,
+    /// The logs of all passes so far; false for one that the broker deleted or moved.
+    is_found: BTreeMap<Key, bool>,
+    needs_pass: bool,
     /// A log is missing, and no checkpoint exists that could show its deletion.
     has_unknown_entries: bool,
 }
@@ -163,8 +182,27 @@ impl<'a> Replay<'a> {
         checkpoints: &'a Checkpoints,
         visit: Visit,
     ) -> Self {
-        let (others, names, recorded, logs, has_unknown_entries) = Default::default();
-        Self { visit, fs, dir, checkpoints, others, names, recorded, logs, has_unknown_entries }
+        let (others, names, recorded, logs, is_found, has_unknown_entries) = Default::default();
+        Self {
+            visit,
+            fs,
+            dir,
+            checkpoints,
+            others,
+            names,
+            recorded,
+            logs,
+            logs_max: logs_per_pass(fs),
+            is_found,
+            needs_pass: true,
+            has_unknown_entries,
+        }
+    }
+
+    /// Closes the logs of the last pass. Returns whether others are left.
+    fn start_pass(&mut self) -> bool {
+        self.logs.clear();
+        std::mem::take(&mut self.needs_pass)
     }
 
     /// Returns whether frames are missing that were durable and needed.
@@ -200,12 +238,18 @@ impl<'a> Replay<'a> {
 
     fn entry(&mut self, entry: &Entry, batches: &[u8]) -> Result<()> {
         let key = (entry.topic_id, entry.partition);
-        if !self.logs.contains_key(&key) {
+        if !self.is_found.contains_key(&key) {
+            if self.logs.len() >= self.logs_max {
+                self.needs_pass = true;
+                return Ok(());
+            }
             let target = self.target(key)?;
-            self.logs.insert(key, target);
+            self.is_found.insert(key, target.is_some());
+            self.logs.extend(target.map(|target| (key, target)));
         }
-        let Some(Some(log)) = self.logs.get_mut(&key) else {
-            self.has_unknown_entries |= self.checkpoints.durable().run() == Run::Missing
+        let Some(log) = self.logs.get_mut(&key) else {
+            self.has_unknown_entries |= !self.is_found[&key]
+                && self.checkpoints.durable().run() == Run::Missing
                 && !Protection::ProofOfDeletion.is_disabled();
             return Ok(());
         };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use protocol_compat::batch::{BatchHeader, BatchIter};
-use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
+use protocol_compat::ids::{Offset, TopicId, TopicPartition};
 
 use crate::checkpointer::Checkpoints;
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
@@ -249,14 +249,13 @@ impl Target {
         let (_, file, _) = match &self.stray {
             Some(stray) => stray,
             None => {
-                let TopicPartition { topic, partition } = &self.name;
-                let unique = Uuid::from_u64_pair(entry.generation, entry.position.into());
-                let dir = self.log_dir.join(names::stray_partition_dir(topic, *partition, unique));
-                small_files::create_dir(fs, &dir)?;
-                let path = dir.join(names::file_name(entry.segment, LOG_SUFFIX));
-                let file = fs.open(&path, OpenMode::Truncate)?;
-                set_aside::note(fs, &dir, reason);
-                fs.sync_dir(&dir)?;
+                let (path, file) = set_aside::create_for_entries(
+                    fs,
+                    &self.log_dir,
+                    &self.name.topic,
+                    entry,
+                    reason,
+                )?;
                 self.stray.insert((path, file, reason))
             }
         };
@@ -276,13 +275,8 @@ impl Target {
     ) -> Result<u64, DirectoryFailed> {
         if let (Some(epochs), Some(dir), true) =
             (self.epochs, self.path.parent(), self.has_unsynced_epochs)
-            && let Some(mut manifest) = evidence::read_manifest(fs, dir)?
         {
-            manifest.rules.epochs = epochs;
-            let path = dir.join(MANIFEST);
-            let replaced = small_files::replace(fs, &path, manifest.encode());
-            replaced.map_err(|cause| failed("writing of", &path, cause))?;
-            replace_epoch_checkpoint(fs, dir, &manifest)?;
+            update_epochs(fs, dir, |known| *known = epochs)?;
         }
         if let Some(file) = self.file.filter(|_| self.needs_sync) {
             file.sync_data().map_err(|cause| failed("sync of", &self.path, cause))?;
@@ -291,11 +285,7 @@ impl Target {
             file.sync_data().map_err(|cause| failed("sync of", &path, cause))?;
             let (partition, set_aside) = (&self.name, path.display());
             if reason == Reason::Unreplayed {
-                tracing::warn!(
-                    %partition, %set_aside,
-                    "journaled records of a missing partition or segment were set aside: \
-                     put the missing files back and restart the broker to restore them"
-                );
+                warn_unreplayed(partition, &path);
             } else {
                 tracing::warn!(
                     %partition, %set_aside,
@@ -313,6 +303,28 @@ impl Target {
         }
         Ok(self.restored_bytes)
     }
+}
+
+pub(crate) fn warn_unreplayed(partition: &TopicPartition, path: &Path) {
+    tracing::warn!(
+        %partition, set_aside = %path.display(),
+        "journaled records of a missing partition or segment were set aside: \
+         put the missing files back and restart the broker to restore them"
+    );
+}
+
+/// Durably edits the leader epochs of a log that has a manifest.
+fn update_epochs(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    edit: impl FnOnce(&mut Vec<EpochEntry>),
+) -> Result<(), DirectoryFailed> {
+    let Some(mut manifest) = evidence::read_manifest(fs, dir)? else { return Ok(()) };
+    edit(&mut manifest.rules.epochs);
+    let path = dir.join(MANIFEST);
+    let replaced = small_files::replace(fs, &path, manifest.encode());
+    replaced.map_err(|cause| failed("writing of", &path, cause))?;
+    replace_epoch_checkpoint(fs, dir, &manifest)
 }
 
 /// Appends journaled records that an earlier replay set aside to their logs, where these have
@@ -349,6 +361,9 @@ pub(super) fn resume(
         if let tail::End::Batch(last) = tail::end(fs, &stray)?
             && tail::holds(fs, &dir, &last)?
         {
+            let starts =
+                tail::epochs(fs, &source).map_err(|cause| failed("reading of", &source, cause))?;
+            update_epochs(fs, &dir, |known| starts.iter().for_each(|it| _ = it.add_to(known)))?;
             tracing::info!(dir = %dir.display(), "restored journaled records that were set aside");
             fs.remove_dir_all(&stray).map_err(|cause| failed("removal of", &stray, cause))?;
         }

@@ -31,6 +31,10 @@ impl Epochs {
         self.entries.last().map(|entry| entry.epoch)
     }
 
+    pub(super) fn latest_start(&self) -> Option<Offset> {
+        self.entries.last().map(|entry| entry.start_offset)
+    }
+
     pub(super) fn entries(&self) -> &[EpochEntry] {
         &self.entries
     }

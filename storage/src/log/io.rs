@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -49,7 +49,7 @@ pub(super) enum Slot {
     Clean,
 }
 
-type Run = Box<dyn FnOnce() -> Result<Outcome, DirectoryFailed> + Send>;
+type Run = Box<dyn FnOnce() -> LogJobDone + Send>;
 
 /// Work that may block.
 pub struct LogJob {
@@ -65,7 +65,12 @@ impl LogJob {
         slot: Slot,
         run: impl FnOnce() -> Result<Outcome, DirectoryFailed> + Send + 'static,
     ) -> Self {
-        Self { name, slot, is_slow: false, run: Box::new(run) }
+        Self {
+            name,
+            slot,
+            is_slow: false,
+            run: Box::new(move || LogJobDone { slot, result: run(), retry: None }),
+        }
     }
 
     /// A job of minutes that nobody waits for.
@@ -77,6 +82,29 @@ impl LogJob {
         Self { is_slow: true, ..Self::new(name, slot, run) }
     }
 
+    /// A job whose first step must not fail for lack of a descriptor: see [`LogJobDone::take_retry`].
+    pub(super) fn retrying(
+        name: &'static str,
+        slot: Slot,
+        first: impl Fn() -> Result<(), DirectoryFailed> + Send + 'static,
+        rest: impl FnOnce() -> Result<Outcome, DirectoryFailed> + Send + 'static,
+    ) -> Self {
+        let run = move || match first() {
+            Err(error) if error.is_shortage() => {
+                let retry = Some(Mutex::new(Self::retrying(name, slot, first, rest)));
+                LogJobDone { slot, result: Err(error), retry }
+            }
+            result => LogJobDone { slot, result: result.and_then(|()| rest()), retry: None },
+        };
+        Self { name, slot, is_slow: false, run: Box::new(run) }
+    }
+
+    /// Whether the log's appends wait for this job.
+    #[must_use]
+    pub fn blocks_appends(&self) -> bool {
+        self.slot == Slot::Front
+    }
+
     /// Whether it may take minutes and nobody waits for it: for a thread of low priority.
     #[must_use]
     pub fn is_slow(&self) -> bool {
@@ -86,7 +114,7 @@ impl LogJob {
     /// Does the work. Blocks; never panics on what it finds on disk.
     #[must_use]
     pub fn run(self) -> LogJobDone {
-        LogJobDone { slot: self.slot, result: (self.run)() }
+        (self.run)()
     }
 
     /// What it does, for logs and metrics: `roll`, `seal`, `checkpoint`, `delete`, `clean`, ...
@@ -107,9 +135,17 @@ impl fmt::Debug for LogJob {
 pub struct LogJobDone {
     pub(super) slot: Slot,
     pub(super) result: Result<Outcome, DirectoryFailed>,
+    /// The mutex only keeps this type `Sync`.
+    retry: Option<Mutex<LogJob>>,
 }
 
 impl LogJobDone {
+    /// The job to run after a backoff, in place of reporting this result. The job lacked a
+    /// descriptor to write records that only memory and the journal hold.
+    pub fn take_retry(&mut self) -> Option<LogJob> {
+        self.retry.take()?.into_inner().ok()
+    }
+
     /// How it ended, for the job of [`super::Log::close`], whose log is no more.
     ///
     /// # Errors

@@ -85,6 +85,8 @@ pub struct Log {
     pub(super) restore_epoch: Option<LeaderEpoch>,
     pub(super) epochs: Epochs,
     pub(super) epochs_dirty: bool,
+    /// Where the last epoch starts that the manifest has, or is about to get.
+    pub(super) recorded_epoch_start: Option<Offset>,
     /// What a power cut may still undo; made durable before the next append.
     pub(super) names: Unsynced,
     /// `partition.metadata`, where it is to be written before the next append.
@@ -227,6 +229,7 @@ impl Log {
             read_ahead: None,
             producers: loaded.producers,
             restore_epoch: None,
+            recorded_epoch_start: loaded.epochs.latest_start(),
             epochs: loaded.epochs,
             epochs_dirty: loaded.epochs_dirty,
             names: loaded.names,
@@ -575,7 +578,7 @@ impl Log {
             self.start_cut(Cut::To(offset.max(self.log_start)));
         } else {
             // An epoch in which this replica has led and written nothing.
-            self.epochs_dirty |= self.epochs.truncate_end(self.staged);
+            self.drop_empty_epochs(self.staged);
         }
     }
 

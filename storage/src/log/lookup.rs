@@ -18,6 +18,7 @@ use super::segment::Segment;
 use super::verify::{Extent, Verifier};
 use super::{Damage, Lookup, ReadError, TimestampOffset};
 use crate::disk::{OpenMode, overlay};
+use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index::{self, OffsetIndexEntry};
 use crate::format::time_index::{self, TimeIndexEntry};
@@ -49,6 +50,7 @@ pub struct LookupJob {
     recent: Vec<View>,
     /// The batches that the file of the active segment may lack, and that segment.
     unwritten: (Offset, Vec<(u64, Bytes)>),
+    deferred_epochs: Option<Vec<EpochEntry>>,
 }
 
 impl Log {
@@ -65,6 +67,7 @@ impl Log {
             sealed: self.sealed.timeline.clone(),
             recent: recent.map(|segment| View::of(segment, lookup, self.written)).collect(),
             unwritten: (self.writing.0, unwritten.map(|(at, it)| (at, it.clone())).collect()),
+            deferred_epochs: self.writer.deferred_epochs().cloned(),
         }
     }
 }
@@ -325,6 +328,7 @@ impl LookupJob {
             let unwritten = if view.base == *active { unwritten.clone() } else { Vec::new() };
             let file = overlay::over(view.files.open_log()?, unwritten);
             let mut verifier = Verifier::new(&*file, &view.files, view.extent, u64::from(start))
+                .with_epochs(self.deferred_epochs.as_deref())
                 .with_window(WINDOW_BYTES);
             let mut found = None;
             while found.is_none()

@@ -10,6 +10,7 @@ mod append;
 mod beginnings;
 mod clean;
 mod config;
+mod deferred;
 mod epochs;
 mod error;
 pub(crate) mod evidence;
@@ -66,6 +67,7 @@ pub use types::{
     RecoveryReport, StageOutcome, TimestampOffset,
 };
 pub use upload::{SealedSegment, SegmentIndexes, SegmentReader};
+pub(crate) use write::buffer::DeferredBytes;
 pub(crate) use write::journaled::Pin;
 
 pub use crate::failure::{Damage, DirectoryFailed};

@@ -3,6 +3,7 @@
 //! A reader that follows the log asks for the offset at which its last slice ended: its position is
 //! remembered. The [`SegmentReader`] finds any other offset.
 
+use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
@@ -178,6 +179,12 @@ impl Log {
         Ok(self.reader_with(at, file))
     }
 
+    /// The reader of the deferred write buffer, which needs no file, and the number of its segment.
+    fn buffer_reader(&self) -> Option<(usize, SegmentReader<'_>)> {
+        let at = self.writer.is_deferred().then(|| self.segment_index(self.writing.0))??;
+        Some((at, self.reader_with(at, Arc::new(EmptyFile))))
+    }
+
     /// The work that reads and verifies a slice that is not in the page cache.
     #[must_use]
     pub fn cold_slice(&self, slice: &LogSlice) -> Cold {
@@ -197,6 +204,9 @@ impl Log {
     /// The reader of a slice's segment, which is usually the last one that was read.
     fn reader_of(&self, slice: &LogSlice) -> Option<SegmentReader<'_>> {
         let file = Some(overlay::beneath(&slice.file)).filter(|_| slice.len > 0)?;
+        if <dyn Any>::is::<EmptyFile>(&**file) {
+            return self.buffer_reader().map(|(_, reader)| reader);
+        }
         let last = self.segment_index(self.hints.last_segment);
         let mut candidates = last.into_iter().chain((0..self.segments.len()).rev());
         let at = candidates.find(|at| self.segments[*at].files.is_log(file))?;
@@ -208,6 +218,9 @@ impl Log {
         &self,
         offset: Offset,
     ) -> Result<Option<(usize, SegmentReader<'_>, Found)>, ReadError> {
+        if let Some((at, reader)) = self.buffer_reader().filter(|(_, it)| offset >= it.extent.end) {
+            return Ok(reader.find(offset)?.map(|found| (at, reader, found)));
+        }
         if let Some(hint) = self.hints.get(offset)
             && let Some(at) = self.segment_index(hint.segment)
             && hint.position < self.segments[at].written

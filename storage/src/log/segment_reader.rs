@@ -54,7 +54,10 @@ pub(super) struct SegmentReader<'a> {
 impl SegmentReader<'_> {
     /// The batch that holds or follows `offset`.
     pub(super) fn find(&self, offset: Offset) -> Result<Option<Found>, ReadError> {
-        let start = floor_position(self.segment, offset)?;
+        let mut start = floor_position(self.segment, offset)?;
+        if offset >= self.extent.end {
+            start = start.max(self.extent.size.into());
+        }
         self.walk(start, |batch| batch.header.last_offset() >= offset)
     }
 

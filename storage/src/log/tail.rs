@@ -12,6 +12,7 @@ use super::jobs::failed;
 use super::scan::{Scanner, Step, find_batch, intact_end};
 use super::{DirectoryFailed, evidence};
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
+use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
 
@@ -209,4 +210,15 @@ pub(crate) fn extend(
         }
     }
     target.sync_data().map(|()| appended)
+}
+
+/// The first batch of each leader epoch in a file.
+pub(crate) fn epochs(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<EpochEntry>> {
+    let (file, mut epochs) = (fs.open(path, OpenMode::Read)?, Vec::new());
+    let mut scanner = Scanner::whole(&*file, 0, file.size()?);
+    while let Step::Batch(header) = scanner.step()? {
+        let (epoch, start_offset) = (header.partition_leader_epoch, header.base_offset);
+        EpochEntry { epoch, start_offset }.add_to(&mut epochs);
+    }
+    Ok(epochs)
 }

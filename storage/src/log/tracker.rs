@@ -168,12 +168,7 @@ impl Tracker {
             return Ok(());
         }
         // A detached log's directory is about to be deleted or opened again.
-        let Ok(mut locked) = self.lock() else { return Ok(()) };
-        locked.invalidate();
-        locked.replace_if_dirty()?;
-        replace_epoch_checkpoint(&*self.home.fs, &self.home.dir, locked.manifest())?;
-        self.has_unsynced_epochs.store(false, Ordering::SeqCst);
-        Ok(())
+        self.lock().map_or(Ok(()), |mut locked| locked.sync_epochs())
     }
 
     /// Makes the next update leave a file of one line, all of which earlier releases read.
@@ -336,6 +331,26 @@ impl Locked<'_> {
         has_unsynced_epochs.store(true, Ordering::SeqCst);
         self.state.share_rules();
         Ok(true)
+    }
+
+    /// Records `epochs` so that they outlive the process. [`Tracker::sync_epochs`] must follow.
+    pub(super) fn record_epochs(&mut self, epochs: &[EpochEntry]) -> Result<(), DirectoryFailed> {
+        if self.add_epoch(epochs)? {
+            return Ok(());
+        }
+        self.tracker.distrust_epochs();
+        self.state.manifest.rules.epochs = epochs.to_vec();
+        self.state.share_rules();
+        self.sync_epochs()
+    }
+
+    fn sync_epochs(&mut self) -> Result<(), DirectoryFailed> {
+        let Tracker { home, has_unsynced_epochs, .. } = self.tracker;
+        self.invalidate();
+        self.replace_if_dirty()?;
+        replace_epoch_checkpoint(&*home.fs, &home.dir, self.manifest())?;
+        has_unsynced_epochs.store(false, Ordering::SeqCst);
+        Ok(())
     }
 
     /// Durably records a segment, or a longer prefix of one. Returns as [`Locked::update`] does.

@@ -13,6 +13,7 @@ use super::Damage;
 use super::files::SegmentFiles;
 use super::scan::{Scanner, Step, read_pieces};
 use crate::disk::File;
+use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::manifest::{Checksum, HeaderRules};
 use crate::format::names::LOG_SUFFIX;
 
@@ -89,6 +90,14 @@ impl<'a> Verifier<'a> {
             extent,
             previous: (from == 0).then_some(extent.base),
         }
+    }
+
+    /// Adds the leader epochs that the manifest does not have yet.
+    pub(super) fn with_epochs(mut self, epochs: Option<&[EpochEntry]>) -> Self {
+        for entry in epochs.into_iter().flatten() {
+            entry.add_to(&mut Arc::make_mut(&mut self.rules).epochs);
+        }
+        self
     }
 
     /// Reads `bytes` at a time.

@@ -77,7 +77,7 @@ impl Log {
             dir: self.dir.clone(),
             names: std::mem::replace(&mut self.names, Unsynced::Nothing),
             identity: self.identity.take(),
-            epochs: std::mem::take(&mut self.epochs_dirty).then(|| self.epochs.file()),
+            epochs: self.take_dirty_epochs().then(|| self.epochs.file()),
             tracker: self.tracker.clone(),
             rules: Some(HeaderRules {
                 contiguous_from: self.contiguous_from,
@@ -317,6 +317,7 @@ impl Log {
             }
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
+            Outcome::BufferWritten => self.writer.buffer_written(self.writing.0),
             Outcome::NoDescriptor => self.is_open_deferred = true,
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
             Outcome::Reloaded(loaded) => {
@@ -421,7 +422,8 @@ impl Log {
             if let Some(error) = self.dead.take() {
                 return Err(error);
             }
-            self.take_unwritten().map_or(Ok(()), |write| write())?;
+            let unwritten = self.writer.take_unwritten(self.writing.0);
+            unwritten.map_or(Ok(()), |it| it.write(&self.writing.1))?;
             // The save below writes the manifest.
             self.manifest_dirty = false;
             if !self.is_settled() {

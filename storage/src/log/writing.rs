@@ -17,12 +17,11 @@ use super::write::{Front, LogState, Mark, Opened, Strategy, reservation};
 use super::{DirectoryFailed, Durability, Log, LogIo, LogJob};
 use crate::disk::Op;
 use crate::format::journal::Entry;
-use crate::format::manifest::Offsets;
 use crate::format::names::LOG_SUFFIX;
 use crate::mutation::Protection;
 
 impl Log {
-    fn strategy(&self, buffer_bytes: usize) -> Strategy {
+    pub(super) fn strategy(&self, buffer_bytes: usize) -> Strategy {
         let is_durable = self.config.durability == Durability::Fsync;
         self.writer.strategy(LogState { is_durable, written: self.written }, buffer_bytes)
     }
@@ -77,7 +76,9 @@ impl Log {
     }
 
     fn can_write_staged(&self) -> bool {
-        self.writer.staging.next_segment() == Some(self.writing.0) && self.is_settled()
+        self.writer.staging.next_segment() == Some(self.writing.0)
+            && self.is_settled()
+            && !self.writer.is_deferred()
     }
 
     /// Reopens the segment that is written to. The outcome does not hold the file, so that the
@@ -133,7 +134,7 @@ impl Log {
         self.die(failed("write to", &self.writing.1.path(LOG_SUFFIX), cause))
     }
 
-    fn advance_written(&mut self, (end, bytes): (Offset, u32)) {
+    pub(super) fn advance_written(&mut self, (end, bytes): (Offset, u32)) {
         self.written = end;
         self.size_bytes += u64::from(bytes);
         if let Some(segment) = self.segment_mut(self.writing.0) {
@@ -148,7 +149,7 @@ impl Log {
     }
 
     /// Sends what is staged to the page cache. [`Log::crash_safe`] then reaches it without waiting
-    /// for the disk.
+    /// for the disk, unless the journal defers the append.
     pub fn skip_write_buffer(&mut self) {
         self.writer.respond_early(self.staged);
     }
@@ -163,13 +164,17 @@ impl Log {
         }
     }
 
-    /// Moves what is staged to the write buffer, if the buffer then holds less than `limit` bytes.
-    pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
-        let is_allowed = self.strategy(limit) == Strategy::Buffer
-            && self.writer.front == Front::Idle
+    pub(super) fn may_buffer(&self) -> bool {
+        self.writer.front == Front::Idle
             && !self.writer.is_direct()
             && self.sync_wanted.is_none()
             && self.refusal().is_none()
+    }
+
+    /// Moves what is staged to the write buffer, if the buffer then holds less than `limit` bytes.
+    pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
+        let is_allowed = self.strategy(limit) == Strategy::Buffer
+            && self.may_buffer()
             && self.can_write_staged();
         let files = &self.writing.1;
         let open = || files.lease().and_then(|lease| Some((files.log_for_write()?, lease)));
@@ -179,23 +184,11 @@ impl Log {
 
     /// The write that empties the buffer. No other write may be in flight.
     pub(super) fn buffer_write(&mut self) -> Option<LogIo> {
+        if self.writer.is_deferred() {
+            return self.deferred_write();
+        }
         let (file, pos, chunks) = self.writer.start_buffer_write(self.writing.0, self.written)?;
         Some(LogIo::Write { file, pos, chunks })
-    }
-
-    /// The blocking write of what is in memory only, for a log that takes no more appends.
-    pub(super) fn take_unwritten(
-        &mut self,
-    ) -> Option<impl FnOnce() -> Result<(), DirectoryFailed> + Send + use<>> {
-        let (file, position, chunks) = self.writer.take_unwritten(self.writing.0)?;
-        let files = Arc::clone(&self.writing.1);
-        Some(move || {
-            let written = file.map_or_else(|| files.open_log(), Ok).and_then(|file| {
-                files.set_dirty(true);
-                file.write_all_at(&chunks, position)
-            });
-            written.map_err(|cause| failed("write to", &files.path(LOG_SUFFIX), cause))
-        })
     }
 
     /// Reserves space when the active segment comes near the end of what it has.
@@ -366,13 +359,9 @@ impl Log {
     pub fn last_sync(&mut self) -> Option<LogJob> {
         self.writer.journaled.cancel();
         let is_needed = self.writer.journaled.is_pinned() || self.writer.unwritten().is_some();
-        let tracker = self.tracker.clone().filter(|_| is_needed)?;
-        let (write, pins) = (self.take_unwritten(), self.writer.journaled.take_pins());
-        let (files, flushed) = (self.writing.1.clone(), self.written);
-        Some(LogJob::new("last sync", Slot::Back, move || {
-            write.map_or(Ok(()), |write| write())?;
-            files.sync().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
-            tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
+        let write = is_needed.then(|| self.last_write())??;
+        let pins = self.writer.journaled.take_pins();
+        Some(LogJob::retrying("last sync", Slot::Back, write, move || {
             pins.for_each(Pin::release);
             Ok(Outcome::Settled)
         }))
@@ -381,12 +370,15 @@ impl Log {
     /// The entry, the batches and the size of the write that has just completed.
     pub(crate) fn completed_write(&self) -> Option<(Entry, &[Bytes], u32)> {
         let (write, batches) = self.writer.journaled.completed(self.written)?;
+        Some((self.entry_at(write.position)?, batches, write.bytes))
+    }
+
+    pub(super) fn entry_at(&self, position: u32) -> Option<Entry> {
         let tracker = self.tracker.as_ref()?;
         let (topic_id, generation) = tracker.offsets.identity();
-        let (partition, position) = (tracker.home.partition.partition, write.position);
+        let partition = tracker.home.partition.partition;
         let (durable, segment) = (self.durable(), self.writing.0);
-        let entry = Entry { topic_id, partition, generation, durable, segment, position };
-        Some((entry, batches, write.bytes))
+        Some(Entry { topic_id, partition, generation, durable, segment, position })
     }
 
     pub(crate) fn prefers_own_sync(&self) -> bool {

@@ -67,6 +67,11 @@ pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     Pool::start(threads)
 }
 
+/// While so many of a core's logs wait for a pool job before they can append, others defer theirs.
+pub(crate) fn blocking_jobs_max() -> usize {
+    16
+}
+
 /// Delivers the result of a pool job. The simulation delays it by the duration of the job's IO.
 pub(crate) fn finish_job(deliver: impl FnOnce() + 'static) {
     deliver();

@@ -129,6 +129,10 @@ impl Metrics {
                     "kelda_journal_written_bytes_total",
                     "Bytes written to the journals.",
                 )?,
+                deferred: counter(
+                    "kelda_journal_deferred_appends_total",
+                    "Appends to idle logs whose segment write was left for the next sync.",
+                )?,
                 bypassed: counter(
                     "kelda_journal_bypassed_bytes_total",
                     "Bytes of records that were made durable by a sync of their segment.",
@@ -198,6 +202,7 @@ pub(crate) struct JournalMetrics {
     frames: IntCounter,
     written: IntCounter,
     bypassed: IntCounter,
+    deferred: IntCounter,
     size: IntGauge,
 }
 
@@ -205,6 +210,7 @@ impl JournalMetrics {
     pub(crate) fn add(&self, stats: JournalStats) {
         self.frames.inc_by(stats.frames);
         self.written.inc_by(stats.written_bytes);
+        self.deferred.inc_by(stats.deferred_appends);
         self.bypassed.inc_by(stats.bypassed_bytes);
         self.size.add(stats.allocated_bytes.cast_signed());
     }

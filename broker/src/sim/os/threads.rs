@@ -39,7 +39,7 @@ pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Res
 
 pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     let Some(process) = Process::try_current() else { return system::start_pool(threads) };
-    let (pool, no_threads) = Pool::without_threads(threads);
+    let (pool, no_threads) = Pool::unstarted(threads, 0);
     for _ in 0..threads {
         let (pool, own) = (pool.clone(), Rc::clone(&process));
         process.spawn(async move {
@@ -49,6 +49,12 @@ pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
         });
     }
     Ok((pool, no_threads))
+}
+
+/// Simulated nodes have too few partitions for a backlog, so half of them always defer.
+pub(crate) fn blocking_jobs_max() -> usize {
+    let defers = Process::try_current().is_some_and(|it| it.cores.borrow().len().is_multiple_of(2));
+    if defers { 0 } else { system::blocking_jobs_max() }
 }
 
 /// A job runs in one step, so its result waits for as long as its IO would have taken.

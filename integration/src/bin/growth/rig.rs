@@ -1,5 +1,7 @@
 //! A cluster with the topics and clients that the operations use. Node 1 leads every partition.
 
+use std::{fs, thread};
+
 use anyhow::{Result, ensure};
 use integration::harness::{Broker, Cluster};
 use integration::wire::batch::{Batch, Record, now_ms};
@@ -54,6 +56,19 @@ pub(crate) fn router(nodes: &[Broker]) -> Result<Router> {
         Ok(())
     })?;
     Ok(router)
+}
+
+/// Kills the nodes and deletes their partitions, for which one thread would need many minutes.
+pub(crate) fn remove(mut cluster: Cluster) {
+    const THREADS: usize = 32;
+    cluster.nodes.iter_mut().for_each(Broker::end_anyhow);
+    let entries = cluster.nodes.iter().flat_map(|node| fs::read_dir(node.data())).flatten();
+    let paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    thread::scope(|scope| {
+        for paths in paths.chunks(paths.len() / THREADS + 1) {
+            scope.spawn(move || paths.iter().for_each(|path| _ = fs::remove_dir_all(path)));
+        }
+    });
 }
 
 /// Sends requests in batches without waiting for each response.

@@ -58,6 +58,8 @@ struct World {
     expected: [Expected; LOGS],
     /// With this, writes of this mean size are direct, and reads use the engine.
     direct: Option<(Arc<Limits>, usize)>,
+    /// The percentage of turns in which appends may be deferred.
+    deferred_percent: u64,
 }
 
 struct Process<'a> {
@@ -78,7 +80,14 @@ impl World {
     fn new(seed: u64, segment_bytes: u32) -> Self {
         let config = LogConfig { segment_bytes, ..config() };
         let expected = std::array::from_fn(|_| Expected { topic: 5, ..Expected::default() });
-        Self { dice: Dice::new(seed), disk: formatted(seed), config, expected, direct: None }
+        Self {
+            dice: Dice::new(seed),
+            disk: formatted(seed),
+            config,
+            expected,
+            direct: None,
+            deferred_percent: 0,
+        }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -171,7 +180,9 @@ impl Process<'_> {
     fn start_work(&mut self) {
         let cores = self.journals.len();
         for (at, log) in self.logs.iter_mut().enumerate() {
-            if self.journals[at % cores].buffer(log, || at) {
+            let (journal, percent) = (&mut self.journals[at % cores], self.world.deferred_percent);
+            let defers = percent > 0 && self.world.dice.chance(percent);
+            if journal.buffer(log, || at) || (defers && journal.defer(log, || at)) {
                 self.world.expected[at].before_truncation = None;
             }
         }
@@ -246,7 +257,11 @@ impl Process<'_> {
                 if truncates && expected.before_truncation.is_none() {
                     expected.before_truncation = Some(expected.batches.clone());
                 }
-                self.logs[at].job_done(job.run())?;
+                let mut done = job.run();
+                match done.take_retry() {
+                    Some(job) => self.jobs.push(Job::Log(at, job)),
+                    None => self.logs[at].job_done(done)?,
+                }
                 expected.before_truncation.take_if(|_| truncates);
             }
             Some(Job::Grow(at, job)) => self.journals[at].grown(job.run())?,
@@ -311,6 +326,13 @@ impl Process<'_> {
             91..=95 if !self.logs[at].is_cutting() => self.read_back(at, size % 5)?,
             96..=98 => self.world.expected[at].epoch += 1,
             99 if size % 2 == 0 => self.logs[at].skip_write_buffer(),
+            // The replica leads an epoch without records, and then follows an older one.
+            99 if self.world.deferred_percent > 0 && !self.logs[at].is_cutting() => {
+                self.logs[at].start_leader_epoch(LeaderEpoch(self.world.expected[at].epoch + 1));
+                self.turn()?;
+                let end = self.logs[at].staged();
+                self.logs[at].truncate_to(end);
+            }
             _ => {}
         }
         if self.world.dice.chance(70) { self.turn().map(drop) } else { Ok(()) }
@@ -332,6 +354,7 @@ impl Process<'_> {
                     (self.world.dice.roll(end.0.cast_unsigned()), 1 << (4 * reader));
                 let from = Offset(from.cast_signed());
                 log.read(from, max_bytes, end, true).map(|slice| {
+                    let next = log.offset_after(&slice).ok();
                     let mut bytes = vec![0; slice.len as usize];
                     let Ok(count) = slice.file.read_at(&mut bytes, slice.pos) else { return };
                     let batches = BatchIter::new(&bytes[..count]).map_while(Result::ok);
@@ -340,6 +363,9 @@ impl Process<'_> {
                     let found: Vec<_> = intact.collect::<Option<_>>().expect("intact batches");
                     let expected = &expected[usize::try_from(from.0).expect("small")..];
                     assert!(!found.is_empty() && expected.starts_with(&found));
+                    assert!(
+                        next.is_none_or(|it| usize::try_from(it.0 - from.0) == Ok(found.len()))
+                    );
                 })
             }
         };
@@ -372,7 +398,12 @@ impl Process<'_> {
 }
 
 fn run(seed: u64) {
+    run_deferring(seed, 0);
+}
+
+fn run_deferring(seed: u64, percent: u64) {
     let mut world = World::new(seed, if seed.is_multiple_of(3) { 6000 } else { 60_000 });
+    world.deferred_percent = percent;
     if seed % 2 == 1 {
         let memory = [20_000, 1 << 20, 1 << 20][world.below(3)];
         world.direct = Some((Limits::new(memory), [1, 400, 800][world.below(3)]));
@@ -381,6 +412,9 @@ fn run(seed: u64) {
         let tool = OfflineDir::read(Arc::new(world.disk.clone()), ROOT.as_ref()).expect("opened");
         assert_eq!(tool.inspect(DIR.as_ref()).expect("read").damage, []);
         let (cores, bytes) = (1 + world.below(3), 16 << (10 + world.below(4)));
+        if percent > 0 && world.dice.chance(30) {
+            world.disk.open_files().expect("a cache").set_capacity(4);
+        }
         let mut process = world.start(cores, bytes).expect("no record is lost or damaged");
         process.check_segments();
         process.world.arm(400);
@@ -413,6 +447,125 @@ fn a_power_failure_after_a_crashed_truncation_is_no_damage() {
 fn no_crash_loses_a_journaled_record_or_restores_a_truncated_one() {
     let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+#[test]
+fn no_crash_loses_a_deferred_append() {
+    let run = |seed: u64| run_deferring(seed, if seed % 5 < 2 { 100 } else { 80 });
+    let failed = seeds(60).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+    assert_eq!(failed.take(8).collect::<Vec<_>>(), [0; 0], "failed seeds; run one with KELDA_SEED");
+}
+
+#[test]
+fn a_deferred_append_in_a_new_epoch_is_durable_and_readable_without_the_logs_files() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.world.disk.open_files().expect("a cache").shrink_to(0);
+    let (path_part, errno) = ("t-0".to_owned(), libc::EIO);
+    process.world.disk.inject(Fault {
+        call: Call::Open,
+        path_part,
+        after: 0,
+        times: u32::MAX,
+        errno,
+    });
+    (process.world.deferred_percent, process.world.expected[0].epoch) = (100, 7);
+    process.commit(3);
+    let log = &mut process.logs[0];
+    let slice = log.read(Offset(3), u32::MAX, Offset(5), true).expect("in memory");
+    assert_eq!(log.offset_after(&slice).expect("in memory"), Offset(5));
+    assert_eq!((log.crash_safe(), log.needs_tick()), (Offset(6), false));
+    world.disk = world.disk.kill();
+    let process = world.start(1, 0).expect("started");
+    process.check_segments();
+    assert_eq!(process.logs[0].leader_epoch_at(Offset(5)), Some(LeaderEpoch(7)));
+}
+
+/// The first log has three batches in its closed segment, and two of a new epoch that are deferred.
+fn deferred(world: &mut World) -> Process<'_> {
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.world.disk.open_files().expect("a cache").shrink_to(0);
+    (process.world.deferred_percent, process.world.expected[0].epoch) = (100, 7);
+    process.commit(2);
+    assert_eq!(batches_in_segment(&process), 3);
+    process
+}
+
+#[test]
+fn deferred_appends_return_with_their_missing_segment() {
+    for is_killed in [false, true] {
+        let (mut world, segment) = (World::new(1, 1 << 20), format!("{DIR}/{:020}.log", 0));
+        let mut process = deferred(&mut world);
+        process.world.disk.rename(segment.as_ref(), "/away".as_ref()).expect("moved");
+        if !is_killed {
+            process.logs[0].release_journal();
+            assert!(process.finish_work().is_err_and(|it| it.damage().is_some()));
+            process.logs[0].last_sync().expect("a job").run().into_result().expect("set aside");
+            replay::remove(&world.disk, ROOT.as_ref()).expect("removed");
+        }
+        world.disk = world.disk.kill();
+        assert!(world.start(1, 0).is_err_and(|it| it.damage().is_some()));
+        world.disk = world.disk.kill();
+        world.disk.rename("/away".as_ref(), segment.as_ref()).expect("moved");
+        world.start(1, 0).expect("started").check_segments();
+    }
+}
+
+#[test]
+fn the_last_sync_outlasts_a_lack_of_descriptors() {
+    for after in 0..4 {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = deferred(&mut world);
+        let (path_part, errno) = (String::new(), libc::EMFILE);
+        process.world.disk.inject(Fault { call: Call::Open, path_part, after, times: 1, errno });
+        let retry = process.logs[0].last_sync().expect("a job").run().take_retry();
+        retry.expect("a retry").run().into_result().expect("synced");
+        replay::remove(&world.disk, ROOT.as_ref()).expect("removed");
+        world.disk = world.disk.power_loss(PowerLoss::DropUnsynced);
+        world.start(1, 0).expect("started").check_segments();
+    }
+}
+
+#[test]
+fn deferred_appends_are_written_when_the_disk_fills_up() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = deferred(&mut world);
+    process.journals[0].hasten_deferred();
+    process.finish_work().expect("written");
+    assert_eq!(batches_in_segment(&process), 5);
+}
+
+#[test]
+fn an_epoch_that_the_manifest_must_drop_is_not_deferred() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.append(0, 100);
+    process.logs[0].start_leader_epoch(LeaderEpoch(9));
+    process.finish_work().expect("written");
+    process.logs[0].truncate_to(Offset(4));
+    (process.world.deferred_percent, process.world.expected[0].epoch) = (100, 7);
+    process.commit(1);
+    world.disk = world.disk.kill();
+    world.start(1, 0).expect("started").check_segments();
+}
+
+#[test]
+fn deferred_appends_stay_within_their_memory() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = world.start(1, 1 << 20).expect("started");
+    process.commit(3);
+    process.journals[0].limit_memory(4000);
+    process.world.deferred_percent = 100;
+    for epoch in 1..3 {
+        process.world.expected[0].epoch = epoch;
+        process.commit(3);
+        let before = batches_in_segment(&process);
+        process.commit(1);
+        assert_eq!(batches_in_segment(&process), before + 4);
+    }
 }
 
 #[cfg(debug_assertions)]

@@ -3,6 +3,7 @@
 //! Batches that count as written may still be in memory only, in the write buffer or in a direct
 //! write that is in flight. The tail holds them for readers, and keeps direct writes a little longer.
 
+pub(crate) mod buffer;
 mod direct;
 pub(super) mod journaled;
 pub(super) mod reservation;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
+use self::buffer::Buffer;
 use self::direct::Direct;
 pub(super) use self::direct::{Mark, Opened};
 use self::journaled::Journaled;
@@ -23,14 +25,11 @@ use self::staging::{Staging, Unit};
 use self::strategy::Facts;
 pub(super) use self::strategy::Strategy;
 use super::pieces::{IoBudget, MemoryUse, Pieces, Position};
-use crate::disk::open_files::Lease;
 use crate::disk::{FileRef, Op};
 
 /// What the tail keeps for readers, and what it keeps while memory is scarce.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
 const SCARCE_TAIL_BYTES: usize = 512 << 10;
-/// The most appends that the write buffer takes.
-const BUFFERED_APPENDS_MAX: usize = 128;
 /// A log has readers for this many ticks after a read. It does not buffer during the first two.
 const READER_TICKS: u8 = 10;
 const UNBUFFERED_TICKS: u8 = 2;
@@ -55,17 +54,6 @@ pub(super) enum Front {
 pub(super) struct LogState {
     pub(super) is_durable: bool,
     pub(super) written: Offset,
-}
-
-/// Small appends to a log that nobody reads, collected for one write. The journal makes them durable.
-#[derive(Debug)]
-struct Buffer {
-    /// The segment stays open while there is a buffer.
-    file: FileRef,
-    _lease: Lease,
-    start: Mark,
-    appends: usize,
-    bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -102,16 +90,13 @@ impl Writer {
 
     /// How the staged batches are to be written if the write buffer may hold `buffer_bytes`.
     pub(super) fn strategy(&self, log: LogState, buffer_bytes: usize) -> Strategy {
-        let (appends, buffered) = self.buffer.as_ref().map_or((0, 0), |it| (it.appends, it.bytes));
-        let may_buffer =
-            appends < BUFFERED_APPENDS_MAX && !self.is_being_read() && self.staging.is_one_copy();
         strategy::choose(Facts {
             is_durable: log.is_durable,
             has_journal: self.journaled.is_enabled,
             staged_bytes: self.staging.next_bytes(),
             pending_bytes: self.journaled.pending_bytes(),
             has_early_response: self.early_end > log.written,
-            buffer_room: if may_buffer { buffer_bytes.saturating_sub(buffered) } else { 0 },
+            buffer_room: if self.is_being_read() { 0 } else { self.buffer_room(buffer_bytes) },
             mean_write_bytes: self.mean_write_bytes,
             direct_bytes_min: self.direct_bytes_min().filter(|_| self.paused_ticks == 0),
             is_direct: self.direct.is_some(),
@@ -166,7 +151,7 @@ impl Writer {
 
     /// Whether ticks have memory or a descriptor to release.
     pub(super) fn needs_tick(&self) -> bool {
-        self.direct.is_some() || !self.tail.is_empty()
+        self.direct.is_some() || !(self.tail.is_empty() || self.is_deferred())
     }
 
     pub(super) fn tail(&self) -> &Pieces {
@@ -220,63 +205,6 @@ impl Writer {
             Some((position, buffered)) => (position, [buffered, unit.chunks].concat()),
             None => (unit.position.into(), unit.chunks),
         })
-    }
-
-    pub(super) fn has_buffer(&self) -> bool {
-        self.buffer.is_some()
-    }
-
-    /// Whether the write buffer should be written although it has room.
-    pub(super) fn is_buffer_due(&self) -> bool {
-        self.is_unused() || self.is_being_read() || !self.staging.is_empty()
-    }
-
-    /// Moves the staged batches to the write buffer. `open` gives the segment's file, unless too
-    /// many logs hold theirs. Returns the offset after the batches, and their size.
-    pub(super) fn buffer_staged(
-        &mut self,
-        offset: Offset,
-        open: impl FnOnce() -> Option<(FileRef, Lease)>,
-    ) -> Option<(Offset, u32)> {
-        if self.buffer.is_none() {
-            let (start, (file, _lease)) =
-                (Mark { offset, position: self.staging.next()?.position }, open()?);
-            self.buffer = Some(Buffer { file, _lease, start, appends: 0, bytes: 0 });
-        }
-        let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
-        self.journaled.keep(offset, &unit, false);
-        (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
-        self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
-        Some((unit.end, unit.size()))
-    }
-
-    /// The write of the buffer alone, in a log that is written up to `end`.
-    pub(super) fn start_buffer_write(
-        &mut self,
-        segment: Offset,
-        end: Offset,
-    ) -> Option<(FileRef, u64, Vec<Bytes>)> {
-        let file = Arc::clone(&self.buffer.as_ref()?.file);
-        let (position, chunks) = self.unwritten_chunks(segment)?;
-        self.front = Front::Write { end, segment, bytes: 0 };
-        Some((file, position, chunks))
-    }
-
-    /// A write to the page cache has succeeded.
-    pub(super) fn buffer_written(&mut self, segment: Offset) {
-        if let Some(buffer) = self.buffer.take() {
-            self.tail.drop_from((segment, buffer.start.position.into()));
-        }
-    }
-
-    /// Hands over the batches that the file may lack, and forgets them.
-    pub(super) fn take_unwritten(
-        &mut self,
-        segment: Offset,
-    ) -> Option<(Option<FileRef>, u64, Vec<Bytes>)> {
-        let (position, chunks) = self.unwritten_chunks(segment)?;
-        (self.direct, self.tail) = (None, Pieces::default());
-        Some((self.buffer.take().map(|buffer| buffer.file), position, chunks))
     }
 
     pub(super) fn is_direct(&self) -> bool {

@@ -45,5 +45,6 @@ pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
         figure(total as f64),
         figure(start.elapsed().as_secs_f64()),
     );
+    rig::remove(cluster);
     Ok(vec![Measured { value: accepted, detail }])
 }

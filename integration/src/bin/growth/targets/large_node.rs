@@ -1,13 +1,11 @@
 //! One node with many more partitions than file descriptors.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, build_kelda};
+use integration::harness::Broker;
 use integration::wire::batch::read;
 use integration::wire::router::success;
 
@@ -23,16 +21,6 @@ const DESCRIPTORS: u32 = 4096;
 /// The time that the checkpoints after the last write get.
 const REST: Duration = Duration::from_secs(6);
 const IDLE: Duration = Duration::from_secs(10);
-
-/// Lowers the hard limit too, because the broker raises its soft limit.
-fn limit_descriptors(node: &mut Broker) -> Result<()> {
-    let script = node.data().with_file_name("limited");
-    fs::write(&script, format!("#!/bin/sh\nulimit -n {DESCRIPTORS} && exec \"$KELDA\" \"$@\"\n"))?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    node.set_variable("KELDA", &build_kelda().to_string_lossy());
-    node.set_program(Some(script));
-    Ok(())
-}
 
 fn read_each(node: &Broker, all: &Partitions) -> Result<()> {
     let mut client = node.connect().with_patience(LIMIT)?;
@@ -62,7 +50,7 @@ fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, String)> {
 
 pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
     let mut cluster = rig::configure(1, &[&PATIENT]);
-    limit_descriptors(cluster.node(1))?;
+    cluster.node(1).set_descriptor_limit(DESCRIPTORS);
     cluster.start_all();
     let (router, meter) = (rig::router(&cluster.nodes)?, Meter::of(&cluster.nodes));
     let size = options.size(100_000);
@@ -84,8 +72,10 @@ pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
         figure(megabytes("VmHWM")?),
         figure(size.into()),
     );
+    let resident = megabytes("VmRSS")?;
+    rig::remove(cluster);
     Ok(vec![
-        Measured { value: megabytes("VmRSS")?, detail },
+        Measured { value: resident, detail },
         Measured { value: idle, detail: format!("the mean of {} s", IDLE.as_secs()) },
     ])
 }

@@ -1,0 +1,128 @@
+//! Appends that use only memory and the journal, and leave the log's files for later.
+//!
+//! The first append to an idle log may have to record a leader epoch, reopen the segment and read
+//! its last block. After a failover, thousands of logs need that at once. Their small batches go to
+//! a deferred write buffer instead, which one job writes when the journal asks the log for a sync.
+//! Replay restores both the batches and their epochs.
+
+use std::sync::Arc;
+
+use protocol_compat::ids::Offset;
+
+use super::files::SegmentFiles;
+use super::io::Slot;
+use super::jobs::{Outcome, failed};
+use super::tracker::Home;
+use super::write::buffer::{DeferredBytes, Unwritten};
+use super::write::{Front, Strategy};
+use super::{DirectoryFailed, Log, LogIo, LogJob};
+use crate::format::journal::Entry;
+use crate::format::manifest::Offsets;
+use crate::format::names::LOG_SUFFIX;
+use crate::journal::warn_unreplayed;
+use crate::set_aside::{Reason, create_for_entries};
+
+impl Log {
+    /// The size of the staged batches, if they may join a deferred buffer of at most `limit` bytes.
+    pub(crate) fn deferrable_bytes(&self, limit: usize) -> Option<usize> {
+        let is_allowed = self.writer.staging.next_segment() == Some(self.writing.0)
+            && self.may_buffer()
+            && self.has_durable_files()
+            && self.strategy(0) == Strategy::Journal
+            && self.writer.may_defer(limit);
+        let is_cold = || {
+            self.epochs_dirty
+                || self.writer.is_deferred()
+                || self.writer.is_unused()
+                || self.writing.1.log().is_none()
+        };
+        (is_allowed && is_cold()).then(|| self.writer.staging.bytes())
+    }
+
+    /// Moves the batches of [`Self::deferrable_bytes`] to the deferred buffer.
+    pub(crate) fn defer_staged(&mut self, memory: &DeferredBytes) {
+        let epochs = self.take_dirty_epochs().then(|| self.epochs.entries().to_vec());
+        if let Some(appended) = self.writer.defer_staged(self.written, epochs, memory) {
+            self.advance_written(appended);
+        }
+    }
+
+    /// Whether the epochs have changed. The caller must record them before the next segment write.
+    pub(super) fn take_dirty_epochs(&mut self) -> bool {
+        self.recorded_epoch_start = self.epochs.latest_start();
+        std::mem::take(&mut self.epochs_dirty)
+    }
+
+    /// Forgets the epochs without records at the log end `end`.
+    pub(super) fn drop_empty_epochs(&mut self, end: Offset) {
+        if self.epochs.truncate_end(end) {
+            self.epochs_dirty = true;
+            // Replay only adds epochs, so the manifest must drop this one before the next append.
+            self.manifest_dirty |= self.tracker.is_some() && self.recorded_epoch_start >= Some(end);
+        }
+    }
+
+    /// The job that writes the deferred buffer. Readers use the buffer until the job has ended.
+    pub(super) fn deferred_write(&mut self) -> Option<LogIo> {
+        let (unwritten, files) =
+            (self.writer.copy_unwritten(self.writing.0)?, Arc::clone(&self.writing.1));
+        let write = move || unwritten.write(&files);
+        self.writer.front = Front::Job;
+        let job = LogJob::retrying("write", Slot::Front, write, || Ok(Outcome::BufferWritten));
+        Some(LogIo::Job(job))
+    }
+
+    /// The last write and the sync of a log that went offline. They can be repeated. If the segment
+    /// is missing, its batches are set aside as replay would do it.
+    pub(super) fn last_write(
+        &mut self,
+    ) -> Option<impl Fn() -> Result<(), DirectoryFailed> + Send + use<>> {
+        let first = self.entry_at(self.writer.unwritten().map_or(0, |start| start.position))?;
+        let (tracker, unwritten) =
+            (self.tracker.clone()?, self.writer.take_unwritten(self.writing.0));
+        let (files, flushed) = (Arc::clone(&self.writing.1), self.written);
+        Some(move || {
+            if let Some(unwritten) = &unwritten {
+                match unwritten.write(&files) {
+                    Err(error) if error.damage().is_some() => {
+                        return unwritten.set_aside(&tracker.home, &first);
+                    }
+                    written => written?,
+                }
+            }
+            files.sync().map_err(|cause| failed("sync of", &tracker.home.dir, cause))?;
+            tracker.offsets.raise(Offsets { flushed, ..Offsets::default() });
+            Ok(())
+        })
+    }
+}
+
+impl Unwritten {
+    /// Writes the batches after their epochs. Blocks, and can be repeated.
+    pub(super) fn write(&self, files: &SegmentFiles) -> Result<(), DirectoryFailed> {
+        let failure = |cause| failed("write to", &files.path(LOG_SUFFIX), cause);
+        let open = || files.open_log().map_err(|cause| failure(files.explain(cause)));
+        let file = self.file.clone().map_or_else(open, Ok)?;
+        if let Some((tracker, epochs)) = files.tracker.as_ref().zip(self.epochs.as_ref()) {
+            tracker.lock()?.record_epochs(epochs)?;
+        }
+        files.set_dirty(true);
+        file.write_all_at(&self.chunks, self.position).map_err(failure)
+    }
+
+    fn set_aside(
+        &self,
+        Home { fs, dir, partition, .. }: &Home,
+        first: &Entry,
+    ) -> Result<(), DirectoryFailed> {
+        let log_dir = dir.parent().unwrap_or(dir);
+        let write = || {
+            let (path, file) =
+                create_for_entries(&**fs, log_dir, &partition.topic, first, Reason::Unreplayed)?;
+            file.write_all_at(&self.chunks, 0).and_then(|()| file.sync_data()).map(|()| path)
+        };
+        let path = write().map_err(|cause| failed("setting records aside in", log_dir, cause))?;
+        warn_unreplayed(partition, &path);
+        Ok(())
+    }
+}
