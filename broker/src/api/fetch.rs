@@ -292,7 +292,11 @@ fn answer(
         Context::Sessionless => 0,
         Context::Full => {
             let mut sessions = core.sessions.borrow_mut();
-            sessions.begin(version, planned, &partitions, is_follower, core.now())
+            let id = sessions.begin(version, planned, &partitions, is_follower, core.now());
+            if is_follower {
+                sessions.bind_follower(id, connection.number);
+            }
+            id
         }
         Context::Incremental { id } => {
             let selected = core.sessions.borrow_mut().select(id, &partitions);

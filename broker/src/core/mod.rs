@@ -171,7 +171,10 @@ impl Core {
             entrances: Entrances::default(),
             departed: Departed::default(),
             shares: Shares::default(),
-            sessions: RefCell::new(Sessions::new(id, slots.div_ceil(shared.placement.count()))),
+            sessions: RefCell::new(
+                Sessions::new(id, slots.div_ceil(shared.placement.count()))
+                    .with_follower_slots(slots),
+            ),
             shared,
             remote: RemoteProduces::default(),
             polls: Polls::default(),
@@ -217,6 +220,8 @@ impl Core {
 
     /// Releases the state that handlers keep for a connection.
     pub(crate) fn connection_ended(self: &Rc<Self>, number: u64) {
+        self.sessions.borrow_mut().connection_ended(number);
+        crate::fetch::incremental::release_watches(self);
         crate::api::share_fetch::connection_ended(self, number);
     }
 

@@ -18,6 +18,7 @@ use super::session::{Context, Reader};
 use super::visit::State;
 use crate::core::Core;
 use crate::replica::waiters::{FollowerSession, Poll, PollRef};
+use crate::runtime::budget::Kind;
 
 /// One request of a session.
 #[derive(Debug)]
@@ -88,6 +89,14 @@ pub(crate) fn release_watches(core: &Rc<Core>) {
         if dropped.is_closed {
             core.polls.unregister(dropped.poll);
         }
+    }
+}
+
+/// Frees the memory of unused sessions while that of all cores is scarce.
+pub(crate) fn reclaim_memory(core: &Rc<Core>) {
+    if core.shared.memory.used(Kind::Session) > core.shared.memory.limit(Kind::Session) / 2 {
+        core.sessions.borrow_mut().evict_unused(core.now());
+        release_watches(core);
     }
 }
 

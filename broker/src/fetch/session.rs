@@ -63,6 +63,8 @@ pub(super) struct Session {
     pub(super) partitions: Partitions,
     last_used: Instant,
     is_follower: bool,
+    /// See [`Sessions::bind_follower`].
+    connection: Option<u64>,
     /// With an authorizer, the only principal that can use or close the session.
     owner: Option<Principal>,
     reader: Option<Reader>,
@@ -119,6 +121,9 @@ pub enum Context {
 pub struct Sessions {
     sessions: HashMap<i32, Session>,
     slots: usize,
+    /// The sessions of followers by connection, and how many of them need none of `slots`.
+    followers: HashMap<u64, i32>,
+    follower_slots: usize,
     random: SplitMix64,
     evicted: u64,
     /// The capacity of all sessions, in partitions.
@@ -139,6 +144,8 @@ impl Sessions {
         Self {
             sessions: HashMap::new(),
             slots,
+            followers: HashMap::new(),
+            follower_slots: 0,
             random: SplitMix64::seed_from_u64(seed),
             evicted: 0,
             capacity: 0,
@@ -147,6 +154,11 @@ impl Sessions {
             charge: None,
             dropped: Vec::new(),
         }
+    }
+
+    /// Adds slots for followers, which need a session for each of their cores.
+    pub(crate) fn with_follower_slots(self, follower_slots: usize) -> Self {
+        Self { follower_slots, ..self }
     }
 
     /// The partitions that a request must visit, and how its response is made.
@@ -237,6 +249,7 @@ impl Sessions {
             partitions: Partitions::of(planned, answered),
             last_used: now,
             is_follower,
+            connection: None,
             owner: None,
             reader: None,
             poll: None,
@@ -247,6 +260,36 @@ impl Sessions {
         let id = self.new_id();
         self.sessions.insert(id, session);
         id
+    }
+
+    /// Gives a follower's new session one of the followers' slots, until its connection ends. A
+    /// follower never continues a session after a reconnect.
+    pub(crate) fn bind_follower(&mut self, id: i32, connection: u64) {
+        if self.sessions.contains_key(&id) {
+            self.connection_ended(connection);
+        }
+        let has_slot = self.followers.len() < self.follower_slots;
+        if let Some(session) = self.sessions.get_mut(&id).filter(|_| has_slot) {
+            session.connection = Some(connection);
+            self.followers.insert(connection, id);
+        }
+    }
+
+    /// Closes the session that is bound to a connection.
+    pub(crate) fn connection_ended(&mut self, connection: u64) {
+        if let Some(&id) = self.followers.get(&connection) {
+            self.close(id);
+        }
+    }
+
+    /// Evicts the unused sessions, whose memory other cores cannot reclaim.
+    pub(super) fn evict_unused(&mut self, now: Instant) {
+        let unused =
+            self.sessions.iter().filter(|(_, it)| now.duration_since(it.last_used) > EVICTION);
+        for id in unused.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.evicted += 1;
+            self.close(id);
+        }
     }
 
     /// Reserves a session for one principal.
@@ -262,7 +305,12 @@ impl Sessions {
     }
 
     pub(crate) fn close(&mut self, id: i32) {
-        let Some(Session { partitions, poll, .. }) = self.sessions.remove(&id) else { return };
+        let Some(Session { partitions, poll, connection, .. }) = self.sessions.remove(&id) else {
+            return;
+        };
+        if let Some(connection) = connection {
+            self.followers.remove(&connection);
+        }
         self.capacity -= partitions.capacity();
         self.size_bytes -= partitions.size_bytes();
         if let Some(poll) = poll {
@@ -310,7 +358,10 @@ impl Sessions {
         let may_go = |session: &Session| {
             now.duration_since(session.last_used) > EVICTION || for_follower && !session.is_follower
         };
-        while self.sessions.len() >= self.slots || self.size_bytes + size_bytes > max_bytes {
+        let needs_slot = !for_follower || self.followers.len() >= self.follower_slots;
+        while (needs_slot && self.sessions.len() - self.followers.len() >= self.slots)
+            || self.size_bytes + size_bytes > max_bytes
+        {
             let going = self.sessions.iter().filter(|(_, session)| may_go(session));
             let oldest = going.min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
             let Some(oldest) = oldest.filter(|_| size_bytes <= max_bytes) else { return false };

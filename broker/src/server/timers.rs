@@ -98,6 +98,7 @@ async fn run_periodic(core: Rc<Core>) {
             remote_log::read::windows::tick(&core);
             close_idle(&core);
             crate::net::connection::reclaim_memory(&core);
+            crate::fetch::incremental::reclaim_memory(&core);
         }
         let every = Duration::from_millis(core.config().log_retention_check_interval_ms);
         if now.duration_since(pruned) >= PRUNE_INTERVAL {

@@ -168,6 +168,23 @@ fn followers_take_the_sessions_of_consumers() {
 }
 
 #[test]
+fn followers_have_their_own_slots_and_leave_no_session_behind() {
+    let now = crate::runtime::clock::monotonic();
+    let mut sessions = Sessions::new(CoreId(0), 1).with_follower_slots(3);
+    let consumer = begun(&mut sessions, now);
+    let (_, planned) = sessions.open(12, &request(0, 0, &[0]), now).expect("full");
+    for connection in [7, 8, 8, 8] {
+        let id = sessions.begin(12, &planned, &[answer(0, 5, 0)], true, now + EVICTION);
+        sessions.bind_follower(id, connection);
+    }
+    assert_eq!((sessions.len(), sessions.evicted()), (3, 0));
+    sessions.connection_ended(8);
+    assert_eq!(sessions.len(), 2);
+    sessions.evict_unused(now + 2 * EVICTION);
+    assert_eq!((sessions.len(), sessions.get(consumer).is_none()), (1, true));
+}
+
+#[test]
 fn what_was_served_goes_behind_what_was_not_and_keeps_its_order() {
     let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);

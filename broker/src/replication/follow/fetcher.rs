@@ -22,6 +22,7 @@ use protocol_compat::{ErrorCode, codec};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Feed;
+use super::backoff::PARTITION_RETRY;
 use super::round::{Rounds, Taken, are_markers, is_compacted_past};
 use crate::core::Core;
 use crate::net::dial::{self, Destination};
@@ -45,8 +46,6 @@ const LATE: Duration = Duration::from_millis(250);
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 /// After a connection broke. A leader that is gone is replaced in the metadata.
 const RETRY: Duration = Duration::from_millis(50);
-/// After a partition could not be fetched: its leader, or this broker, has not heard yet who leads.
-const PARTITION_RETRY: Duration = Duration::from_millis(20);
 /// After records that cannot be taken: they are the same when they come again, unless somebody does something.
 const TROUBLE_RETRY: Duration = Duration::from_secs(1);
 /// How often a partition that waits for its rate looks whether that is another.
@@ -295,6 +294,7 @@ impl<'a> Fetcher<'a> {
             let outcome = self.rounds.take(&mut partition.replica.borrow_mut(), fetched, now);
             if is_accepted && matches!(outcome, Taken::Heard | Taken::Changed) {
                 set_withdrawn(self.core, &partition, !has_room);
+                self.core.following.backoffs.borrow_mut().reset(place);
             }
             match outcome {
                 Taken::Heard if !has_room => {
@@ -326,8 +326,10 @@ impl<'a> Fetcher<'a> {
                 }
                 Taken::Refused(code) => {
                     tracing::debug!(partition = %partition.name(), code = code.name(), "replica fetch failed");
+                    let epoch = partition.replica.borrow().leader_epoch();
+                    let mut backoffs = self.core.following.backoffs.borrow_mut();
+                    self.pause(place, sleep(backoffs.rejected(place, epoch, self.core.now())));
                     refused.get_or_insert((partition, code));
-                    self.pause(place, sleep(PARTITION_RETRY));
                 }
                 Taken::Trouble => self.pause(place, sleep(TROUBLE_RETRY)),
             }

@@ -9,6 +9,7 @@
 //! A follower's next request is its word for all before the offset that it asks for: it leaves once what came is written, or durable
 //! under `kelda.durability=fsync`.
 
+mod backoff;
 mod fetcher;
 pub mod round;
 pub mod session;
@@ -30,12 +31,17 @@ use session::Session;
 #[derive(Debug)]
 pub struct Following {
     leaders: RefCell<BTreeMap<BrokerId, Rc<Feed>>>,
+    backoffs: RefCell<backoff::Backoffs>,
     full_lines: Quiet,
 }
 
 impl Default for Following {
     fn default() -> Self {
-        Self { leaders: RefCell::default(), full_lines: Quiet::new(1, Duration::from_secs(60)) }
+        Self {
+            leaders: RefCell::default(),
+            backoffs: RefCell::default(),
+            full_lines: Quiet::new(1, Duration::from_secs(60)),
+        }
     }
 }
 
@@ -89,6 +95,7 @@ impl Following {
 
     /// Follows nobody: the partition is led here, or closed.
     pub fn leave(&self, place: Place) {
+        self.backoffs.borrow_mut().reset(place);
         let leaders = self.leaders.borrow();
         leaders.values().for_each(|feed| feed.session.borrow_mut().remove(place));
     }
