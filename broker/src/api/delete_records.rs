@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::core::Core;
 use crate::net::context::Context;
 use crate::partition::Partition;
-use crate::partition::each_partition::on_partition;
+use crate::partition::each_partition::{map_partitions, on_partition};
 use crate::runtime::clock::monotonic;
 
 /// Between two looks at the followers.
@@ -34,44 +34,39 @@ pub async fn handle(
 ) -> DeleteRecordsResponse {
     let patience = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let deadline = monotonic() + patience;
+    let topics = request.topics.into_iter().map(|topic| {
+        // The last offset counts if a partition is listed twice.
+        let offsets: IndexMap<_, _> = topic
+            .partitions
+            .iter()
+            .map(|it| (PartitionIndex(it.partition_index), it.offset))
+            .collect();
+        (topic.name, Vec::from_iter(offsets))
+    });
     // All logs start their change before the first wait, so that the waits overlap.
-    let mut started = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let refused = is_internal(&topic.name) && &*context.client_id != "__admin_client"
-            || topic.name.as_str() == kelda_schema::TOPIC && core.shared.schemas.is_some();
-        // Of a partition that is named twice the last word counts.
-        let asked: IndexMap<i32, i64> =
-            topic.partitions.iter().map(|asked| (asked.partition_index, asked.offset)).collect();
-        let mut starts = Vec::with_capacity(asked.len());
-        for (index, offset) in asked {
-            let index = PartitionIndex(index);
-            let start = if refused {
-                Err(ErrorCode::InvalidTopicException)
-            } else {
-                on_partition(core, &topic.name, index, offset, advance).await
-            };
-            starts.push((index, start));
+    let started = map_partitions(topics, async |name, (index, offset)| {
+        let is_protected = is_internal(name) && &*context.client_id != "__admin_client"
+            || name.as_str() == kelda_schema::TOPIC && core.shared.schemas.is_some();
+        if is_protected {
+            return (index, Err(ErrorCode::InvalidTopicException));
         }
-        started.push((topic.name, starts));
-    }
-    let mut topics = Vec::with_capacity(started.len());
-    for (name, starts) in started {
-        let mut partitions = Vec::with_capacity(starts.len());
-        for (index, start) in starts {
-            let start = match start {
-                Ok(start) => on_partition(core, &name, index, (start, deadline), replicated).await,
-                Err(code) => Err(code),
-            };
-            let answer = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
-            partitions.push(match start {
-                Ok(start) => answer.with_low_watermark(start.0),
-                Err(code) => answer.with_error_code(code as i16).with_low_watermark(-1),
-            });
+        (index, on_partition(core, name, index, offset, advance).await)
+    });
+    let topics = map_partitions(started.await, async |name, (index, start)| {
+        let start = match start {
+            Ok(start) => on_partition(core, name, index, (start, deadline), replicated).await,
+            Err(code) => Err(code),
+        };
+        let result = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
+        match start {
+            Ok(start) => result.with_low_watermark(start.0),
+            Err(code) => result.with_error_code(code as i16).with_low_watermark(-1),
         }
-        topics
-            .push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions));
-    }
-    DeleteRecordsResponse::default().with_topics(topics)
+    });
+    let topics = topics.await.into_iter().map(|(name, partitions)| {
+        DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions)
+    });
+    DeleteRecordsResponse::default().with_topics(topics.collect())
 }
 
 type LogStart = Pin<Box<dyn Future<Output = Result<Offset, ErrorCode>>>>;

@@ -17,33 +17,33 @@ use storage::log::ProducerView;
 
 use crate::core::Core;
 use crate::partition::Partition;
-use crate::partition::each_partition::on_partition;
+use crate::partition::each_partition::{map_partitions, on_partition};
 
 /// Answers a request.
 pub async fn handle(
     core: &Rc<Core>,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let refusal = refusal(core, &topic.name);
-        let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
-        for index in topic.partition_indexes {
-            let answer = PartitionResponse::default().with_partition_index(index);
-            if let Some((code, message)) = &refusal {
-                let message = Some(text(message));
-                partitions.push(answer.with_error_code(code.code()).with_error_message(message));
-                continue;
-            }
-            let producers = on_partition(core, &topic.name, PartitionIndex(index), (), producers);
-            partitions.push(match producers.await {
-                Ok(list) => answer.with_active_producers(list.into_iter().map(state).collect()),
-                Err(code) => answer.with_error_code(code.code()),
-            });
+    let topics = request
+        .topics
+        .into_iter()
+        .map(|it| ((refusal(core, &it.name), it.name), it.partition_indexes));
+    let topics = map_partitions(topics, async |(refusal, name), index| {
+        let answer = PartitionResponse::default().with_partition_index(index);
+        if let Some((code, message)) = refusal {
+            let message = Some(text(message));
+            return answer.with_error_code(code.code()).with_error_message(message);
         }
-        topics.push(TopicResponse::default().with_name(topic.name).with_partitions(partitions));
-    }
-    DescribeProducersResponse::default().with_topics(topics)
+        let producers = on_partition(core, name, PartitionIndex(index), (), producers);
+        match producers.await {
+            Ok(list) => answer.with_active_producers(list.into_iter().map(state).collect()),
+            Err(code) => answer.with_error_code(code.code()),
+        }
+    });
+    let topics = topics.await.into_iter().map(|((_, name), partitions)| {
+        TopicResponse::default().with_name(name).with_partitions(partitions)
+    });
+    DescribeProducersResponse::default().with_topics(topics.collect())
 }
 
 /// Why no partition of a topic can be described.

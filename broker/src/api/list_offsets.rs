@@ -4,12 +4,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
-use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
 use protocol_compat::ErrorCode;
 use protocol_compat::codec::{OffsetsBefore, OffsetsBeforeResponse};
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex, Timestamp};
@@ -26,15 +25,13 @@ use crate::fetch::offsets::{
 use crate::fetch::remote_offsets;
 use crate::net::context::Context;
 use crate::partition::Partition;
-use crate::partition::each_partition::on_replica_in;
+use crate::partition::each_partition::{map_partitions, on_replica_in};
 use crate::runtime::clock::monotonic;
 
 /// The replica id of consumers. The isolation level applies only to them.
 const CONSUMER: i32 = -1;
 /// The replica id of tools that compare replicas. A follower answers them from its own log.
 const DEBUGGING: i32 = -2;
-/// The partitions of a topic that are searched at once, since each may wait for the object store.
-const REMOTE_SEARCHES: usize = 32;
 
 /// Whether a version knows a special timestamp; all versions know times.
 fn is_known(timestamp: i64, version: i16) -> bool {
@@ -81,48 +78,45 @@ pub async fn handle(
             + own_timeout
                 .map_or_else(|| storage.config().list_offsets_timeout, Duration::from_millis)
     });
-    let concurrent = if remote_deadline.is_some() { REMOTE_SEARCHES } else { 1 };
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let name = &topic.name;
-        let find = async |partition: ListOffsetsPartition| {
-            let epoch = partition.current_leader_epoch;
-            let asked = Asked {
-                timestamp: partition.timestamp,
-                epoch: (context.version >= 4 && epoch != -1).then_some(LeaderEpoch(epoch)),
-                bound,
-                remote_deadline,
-            };
-            let index = PartitionIndex(partition.partition_index);
-            let found = if !repeated.is_empty() && repeated.contains(&(name.clone(), index.0)) {
-                Err(ErrorCode::InvalidRequest)
-            } else if !is_known(asked.timestamp, context.version) {
-                Err(ErrorCode::UnsupportedVersion)
-            } else {
-                let place = (index, asked.epoch);
-                on_replica_in(core, name, place, from_any, asked, find_boxed).await
-            };
-            let found = found.map_err(|code| known_code(code, context.version));
-            let answer = ListOffsetsPartitionResponse::default().with_partition_index(index.0);
-            match found {
-                Ok(found) => answer
-                    .with_timestamp(found.timestamp)
-                    .with_offset(found.offset)
-                    .with_leader_epoch(if context.version >= 4 { found.epoch } else { -1 }),
-                Err(code) => answer
-                    .with_error_code(code as i16)
-                    .with_timestamp(-1)
-                    .with_offset(-1)
-                    .with_leader_epoch(-1),
-            }
+    let find = async |name: &TopicName, partition: ListOffsetsPartition| {
+        let epoch = partition.current_leader_epoch;
+        let asked = Asked {
+            timestamp: partition.timestamp,
+            epoch: (context.version >= 4 && epoch != -1).then_some(LeaderEpoch(epoch)),
+            bound,
+            remote_deadline,
         };
-        let asked = distinct(topic.partitions, |partition| partition.partition_index);
-        let partitions = stream::iter(asked).map(find).buffered(concurrent).collect().await;
-        topics.push(
-            ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions),
-        );
-    }
-    ListOffsetsResponse::default().with_topics(topics).with_unknown_tagged_fields(tags)
+        let index = PartitionIndex(partition.partition_index);
+        let found = if !repeated.is_empty() && repeated.contains(&(name.clone(), index.0)) {
+            Err(ErrorCode::InvalidRequest)
+        } else if !is_known(asked.timestamp, context.version) {
+            Err(ErrorCode::UnsupportedVersion)
+        } else {
+            let place = (index, asked.epoch);
+            on_replica_in(core, name, place, from_any, asked, find_boxed).await
+        };
+        let found = found.map_err(|code| known_code(code, context.version));
+        let answer = ListOffsetsPartitionResponse::default().with_partition_index(index.0);
+        match found {
+            Ok(found) => answer
+                .with_timestamp(found.timestamp)
+                .with_offset(found.offset)
+                .with_leader_epoch(if context.version >= 4 { found.epoch } else { -1 }),
+            Err(code) => answer
+                .with_error_code(code as i16)
+                .with_timestamp(-1)
+                .with_offset(-1)
+                .with_leader_epoch(-1),
+        }
+    };
+    let topics = request
+        .topics
+        .into_iter()
+        .map(|it| (it.name, distinct(it.partitions, |it| it.partition_index)));
+    let topics = map_partitions(topics, find).await.into_iter().map(|(name, partitions)| {
+        ListOffsetsTopicResponse::default().with_name(name).with_partitions(partitions)
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect()).with_unknown_tagged_fields(tags)
 }
 
 /// What version 0 asks of a partition.

@@ -12,7 +12,7 @@ use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 
 use crate::core::Core;
 use crate::partition::Partition;
-use crate::partition::each_partition::{check_epoch, on_partition_in};
+use crate::partition::each_partition::{check_epoch, map_partitions, on_partition_in};
 
 #[derive(Clone, Copy, Debug)]
 struct Asked {
@@ -25,33 +25,28 @@ pub async fn handle(
     core: &Rc<Core>,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in topic.partitions {
-            let current = partition.current_leader_epoch;
-            let asked = Asked {
-                current: (current != -1).then_some(LeaderEpoch(current)),
-                epoch: LeaderEpoch(partition.leader_epoch),
-            };
-            let index = PartitionIndex(partition.partition);
-            let place = (index, asked.current);
-            let end = on_partition_in(core, &topic.topic, place, asked, find).await;
-            let answer = EpochEndOffset::default().with_partition(index.0);
-            partitions.push(match end {
-                Ok((epoch, offset)) => answer.with_leader_epoch(epoch).with_end_offset(offset),
-                Err(code) => {
-                    answer.with_error_code(code as i16).with_leader_epoch(-1).with_end_offset(-1)
-                }
-            });
+    let topics = request.topics.into_iter().map(|it| (it.topic, it.partitions));
+    let topics = map_partitions(topics, async |name, partition| {
+        let current = partition.current_leader_epoch;
+        let asked = Asked {
+            current: (current != -1).then_some(LeaderEpoch(current)),
+            epoch: LeaderEpoch(partition.leader_epoch),
+        };
+        let index = PartitionIndex(partition.partition);
+        let place = (index, asked.current);
+        let end = on_partition_in(core, name, place, asked, find).await;
+        let answer = EpochEndOffset::default().with_partition(index.0);
+        match end {
+            Ok((epoch, offset)) => answer.with_leader_epoch(epoch).with_end_offset(offset),
+            Err(code) => {
+                answer.with_error_code(code as i16).with_leader_epoch(-1).with_end_offset(-1)
+            }
         }
-        topics.push(
-            OffsetForLeaderTopicResult::default()
-                .with_topic(topic.topic)
-                .with_partitions(partitions),
-        );
-    }
-    OffsetForLeaderEpochResponse::default().with_topics(topics)
+    });
+    let topics = topics.await.into_iter().map(|(name, partitions)| {
+        OffsetForLeaderTopicResult::default().with_topic(name).with_partitions(partitions)
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }
 
 /// The epoch found and its end.

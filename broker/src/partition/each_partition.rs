@@ -3,12 +3,16 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
+use futures_util::{StreamExt, stream};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 
 use super::outcome::place_error;
 use super::{Partition, Place};
 use crate::core::Core;
+
+/// The partitions of one request that are served at once.
+const CONCURRENT_MAX: usize = 32;
 
 /// What runs on the owner.
 pub type OnPartition<A, R> =
@@ -77,6 +81,22 @@ pub(crate) async fn on_replica_in<A: Send + 'static, R: Send + 'static>(
             run(Rc::clone(core), partition, argument).await
         }
     }
+}
+
+/// Calls `run` for the partitions of a request's topics, several at a time, so that their cores and
+/// the object store work concurrently. The results keep the order of the request.
+pub(crate) async fn map_partitions<T, P, R>(
+    topics: impl IntoIterator<Item = (T, Vec<P>)>,
+    run: impl AsyncFn(&T, P) -> R,
+) -> Vec<(T, Vec<R>)> {
+    let (topics, partitions): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
+    let counts: Vec<_> = partitions.iter().map(Vec::len).collect();
+    let all =
+        topics.iter().zip(partitions).flat_map(|(topic, it)| std::iter::repeat(topic).zip(it));
+    let running = stream::iter(all).map(|(topic, it)| run(topic, it)).buffered(CONCURRENT_MAX);
+    let mut results = running.collect::<Vec<_>>().await.into_iter();
+    let results = counts.into_iter().map(|count| results.by_ref().take(count).collect());
+    topics.into_iter().zip(results).collect()
 }
 
 /// Checks the epoch that a client believes in (KIP-320).
