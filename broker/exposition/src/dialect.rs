@@ -75,7 +75,7 @@ impl Dialects {
     pub fn write_columns<T>(self, text: &mut Text, columns: &[Column<T>], rows: &[(Labels, &T)]) {
         if self.jmx || self.confluent || self.strimzi || self.reporter {
             for (name, help, value) in columns {
-                text.each(name, help, rows, |row| value(row));
+                text.integers(name, help, rows, |row| Some(value(row)));
             }
         }
         if !self.msk {

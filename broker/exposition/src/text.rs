@@ -66,7 +66,8 @@ impl Labels {
     /// These labels.
     #[must_use]
     pub fn new(pairs: &[(&str, &str)]) -> Self {
-        let mut text = String::new();
+        let bytes: usize = pairs.iter().map(|(name, value)| name.len() + value.len() + 5).sum();
+        let mut text = String::with_capacity(bytes);
         for (name, value) in pairs {
             text.push(if text.is_empty() { '{' } else { ',' });
             text.push_str(name);
@@ -147,6 +148,24 @@ impl Text {
         }
     }
 
+    /// As [`Self::each`], and faster. A row without a value has no sample.
+    pub fn integers<T>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: &[(Labels, T)],
+        value: impl Fn(&T) -> Option<i64>,
+    ) {
+        let (mut family, mut digits) = (self.family(name, Kind::Gauge, help), itoa::Buffer::new());
+        for (labels, value) in rows.iter().filter_map(|(labels, row)| Some((labels, value(row)?))) {
+            family.write_sample(|page| {
+                page.push_str(&labels.0);
+                page.push(' ');
+                page.push_str(digits.format(value));
+            });
+        }
+    }
+
     /// Changes what was written.
     #[must_use]
     pub fn map(self, change: impl FnOnce(String) -> String) -> Self {
@@ -180,6 +199,13 @@ impl Family<'_> {
     /// One sample, given by what follows the family's name. Copying `parts` is faster than
     /// formatting them.
     pub(crate) fn line(&mut self, parts: &[&str], rest: fmt::Arguments<'_>) {
+        self.write_sample(|page| {
+            page.extend(parts.iter().copied().filter(|part| !part.is_empty()));
+            let _ = page.write_fmt(rest);
+        });
+    }
+
+    fn write_sample(&mut self, push_after_name: impl FnOnce(&mut String)) {
         let name = self.name;
         if let Some((kind, help)) = self.head.take() {
             let head = ["# HELP ", name, " ", help, "\n# TYPE ", name, " ", kind, "\n"];
@@ -187,8 +213,7 @@ impl Family<'_> {
         }
         self.text.write(|page| {
             page.push_str(name);
-            page.extend(parts.iter().copied().filter(|part| !part.is_empty()));
-            let _ = page.write_fmt(rest);
+            push_after_name(page);
             page.push('\n');
         });
     }

@@ -8,7 +8,7 @@ use kelda_exposition::text::{Kind, Labels, Text};
 use protocol_compat::ids::{Offset, PartitionIndex};
 
 use super::group_lags::GroupLags;
-use super::view::{GroupView, LedView, Row, Scrape};
+use super::view::{GroupView, LedView, PartitionView, Row, Scrape};
 use crate::core::shared::Shared;
 use crate::fetch::remote_offsets::Position;
 
@@ -60,17 +60,14 @@ fn cluster(text: &mut Text, shared: &Shared, scrape: &Scrape) {
 
 fn partitions(text: &mut Text, shared: &Shared, rows: &[Row<'_>]) {
     let node = shared.node_id();
-    text.each("kafka_topic_partition_current_offset", "High watermark.", rows, |p| {
-        p.high_watermark.0
-    });
-    text.each("kafka_topic_partition_oldest_offset", "Log start offset.", rows, |p| p.log_start.0);
-    text.each("kafka_topic_partition_leader", "Broker that leads the partition.", rows, |_p| node);
+    let mut column = |suffix: &str, help: &str, value: &dyn Fn(&PartitionView) -> Option<i64>| {
+        text.integers(&format!("kafka_topic_partition_{suffix}"), help, rows, |row| value(row));
+    };
+    column("current_offset", "High watermark.", &|it| Some(it.high_watermark.0));
+    column("oldest_offset", "Log start offset.", &|it| Some(it.log_start.0));
+    column("leader", "Broker that leads the partition.", &|_| Some(node.0.into()));
     let mut each = |suffix: &str, help: &str, value: fn(LedView) -> usize| {
-        let name = format!("kafka_topic_partition_{suffix}");
-        let mut family = text.family(&name, Kind::Gauge, help);
-        for (labels, led) in rows.iter().filter_map(|(labels, it)| Some((labels, it.led?))) {
-            family.sample(labels, value(led));
-        }
+        column(suffix, help, &|it| value(it.led?).try_into().ok());
     };
     each("leader_is_preferred", "Whether the preferred replica is the leader.", |led| {
         usize::from(led.is_preferred)

@@ -158,19 +158,20 @@ impl Outlet {
 
 /// The body of a response; `None` if the page fails before any of it must be sent.
 async fn body(mut chunks: mpsc::Receiver<Chunk>) -> Option<Body> {
-    let mut start = String::new();
-    while start.len() < WHOLE_BYTES_MAX {
+    let (mut start, mut bytes) = (Vec::new(), 0);
+    while bytes < WHOLE_BYTES_MAX {
         let chunk = chunks.recv().await?;
-        start.push_str(&chunk.text);
+        bytes += chunk.text.len();
+        start.push(chunk.text);
         if chunk.is_last {
-            return Some(start.into());
+            return Some(start.concat().into());
         }
     }
-    Some(Body::new(Streamed { start: Some(start), chunks, has_ended: false }))
+    Some(Body::new(Streamed { start: start.into_iter(), chunks, has_ended: false }))
 }
 
 struct Streamed {
-    start: Option<String>,
+    start: std::vec::IntoIter<String>,
     chunks: mpsc::Receiver<Chunk>,
     has_ended: bool,
 }
@@ -183,7 +184,7 @@ impl hyper::body::Body for Streamed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if let Some(start) = self.start.take() {
+        if let Some(start) = self.start.next() {
             return Poll::Ready(Some(Ok(Frame::data(start.into()))));
         }
         if self.has_ended {
