@@ -1,5 +1,6 @@
 //! Metadata (3), v0 to v13. KIP-4 (auto-creation), KIP-430 (operations), KIP-516 (topic ids).
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::rc::Rc;
 
@@ -58,13 +59,12 @@ pub(super) async fn respond_to(
         }
         _ => HashSet::new(),
     };
-    replaced(core, |name| {
-        let mut asked = request.topics.iter().flatten();
-        all || asked.any(|topic| {
-            !topic.topic_id.is_nil() || topic.name.as_deref().is_some_and(|it| **it == *name)
-        })
-    })
-    .await;
+    let requested = request.topics.as_deref().unwrap_or_default();
+    let may_be_any = all || requested.iter().any(|topic| !topic.topic_id.is_nil());
+    let names = LazyCell::new(|| -> HashSet<&str> {
+        requested.iter().filter_map(|topic| Some(topic.name.as_ref()?.as_str())).collect()
+    });
+    replaced(core, move |name| may_be_any || names.contains(name)).await;
     let image = core.image();
     let topic_operations = if version >= 8 && request.include_topic_authorized_operations {
         TOPIC_OPERATIONS

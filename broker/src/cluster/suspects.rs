@@ -56,11 +56,15 @@ impl Suspects {
         }
     }
 
-    fn has(&self, image: &MetadataImage, id: BrokerId) -> bool {
-        let list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
-        image.broker(id).zip(list.get(&id)).is_some_and(|(broker, (epoch, since))| {
-            broker.epoch.0 == *epoch && since.elapsed() < SUSPECTED_FOR
-        })
+    /// Forgets the suspects that have expired, and returns those that `image` still registers.
+    fn current(&self, image: &MetadataImage) -> Vec<BrokerId> {
+        let mut ids = Vec::new();
+        self.change(|list| {
+            list.retain(|_, (_, since)| since.elapsed() < SUSPECTED_FOR);
+            let is_registered = |id, epoch| image.broker(id).is_some_and(|it| it.epoch.0 == epoch);
+            ids.extend(list.iter().filter(|(id, it)| is_registered(**id, it.0)).map(|(id, _)| *id));
+        });
+        ids
     }
 }
 
@@ -77,10 +81,11 @@ pub async fn replaced(core: &Rc<Core>, asked: impl Fn(&str) -> bool) {
     let mut applied = core.shared.applied[core.id.index()].subscribe();
     loop {
         let image = core.image();
-        let is_led_by_suspect =
-            image.topics().iter().filter(|topic| asked(topic.name())).any(|topic| {
+        let suspects = suspects.current(&image);
+        let is_led_by_suspect = !suspects.is_empty()
+            && image.topics().iter().filter(|topic| asked(topic.name())).any(|topic| {
                 let mut leaders = topic.partitions().filter_map(|(_, partition)| partition.leader);
-                leaders.any(|leader| suspects.has(&image, leader))
+                leaders.any(|leader| suspects.contains(&leader))
             });
         if !is_led_by_suspect {
             return;

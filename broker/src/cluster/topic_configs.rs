@@ -68,10 +68,15 @@ impl<'a> TopicConfigs<'a> {
         self.set_validation(topic);
         let config = self.of(&topic.name);
         let tiered = self.tiered(&topic.name, &config);
-        if topic.tiered.replace(tiered) == tiered && config == topic.config() {
+        let before = topic.config();
+        topic.set_config(Rc::clone(&config));
+        // Replicas keep copies of only these configs.
+        if topic.tiered.replace(tiered) == tiered
+            && config.log == before.log
+            && config.min_insync_replicas == before.min_insync_replicas
+        {
             return;
         }
-        topic.set_config(Rc::clone(&config));
         for partition in topic.here() {
             {
                 let mut replica = partition.replica.borrow_mut();

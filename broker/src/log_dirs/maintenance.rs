@@ -17,6 +17,8 @@ use crate::runtime::stats::counters::Flow;
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
 /// A write lists every changed log, so each of these many logs adds one interval.
 const LOGS_PER_INTERVAL: usize = 500;
+/// Up to this many logs with unscanned bytes are visited every second.
+const VISITED_LOGS_MAX: usize = 1000;
 
 /// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
 pub async fn checkpoint_regularly(core: Rc<Core>) {
@@ -29,7 +31,8 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         .min(config.log_flush_offset_checkpoint_interval_ms)
         .min(config.log_flush_start_offset_checkpoint_interval_ms)
         .max(1000);
-    let (mut since_write, mut loads) = (0, vec![Load::default(); core.shared.placement.count()]);
+    let (mut since_write, mut loads) =
+        (0, vec![Unscanned::default(); core.shared.placement.count()]);
     for call in 1_u32.. {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if core.shared.is_stopping() {
@@ -39,8 +42,11 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         let _ = core.shared.pool.call(move || directories.refresh_space(mark)).await;
         for (owner, load) in core.shared.placement.cores().zip(&mut loads) {
             let before = *load;
-            let noted = core.on_core(owner, move |core| note_positions(core, call, before)).await;
-            *load = noted.unwrap_or(before);
+            let noted = core.on_core(owner, move |core| {
+                note_positions(core);
+                request_checkpoints(core, call, before)
+            });
+            *load = noted.await.unwrap_or(before);
         }
         since_write += 1000;
         if since_write >= every {
@@ -54,21 +60,39 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
     }
 }
 
-fn note_positions(core: &Rc<Core>, call: u32, load: Load) -> Load {
+/// What a core knows about its logs' unscanned bytes between two visits of them.
+#[derive(Clone, Copy, Default)]
+struct Unscanned {
+    load: Load,
+    /// No checkpoint is urgent before the core has appended this many bytes in total.
+    next_visit_bytes: u64,
+}
+
+/// Requests the checkpoints that are due. Many small logs are not visited every second.
+fn request_checkpoints(core: &Rc<Core>, call: u32, before: Unscanned) -> Unscanned {
     let produced = core.counters.traffic.view()[Flow::BytesIn as usize];
-    let load = load.next(produced + core.counters.replication.bytes_in.get());
+    let appended = produced + core.counters.replication.bytes_in.get();
+    let (pace, load) = (Pace::default(), before.load.next(appended));
+    if core.partitions.track_unscanned() > VISITED_LOGS_MAX
+        && appended < before.next_visit_bytes
+        && !call.is_multiple_of(pace.idle_calls)
+    {
+        return Unscanned { load, ..before };
+    }
     let unscanned = core.partitions.unscanned();
     let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
-    Pace::default().request_under_load(
-        call,
-        load,
-        replicas.iter_mut().map(|replica| replica.log_mut()),
-    );
+    pace.request_under_load(call, load, replicas.iter_mut().map(|replica| replica.log_mut()));
+    let mut room = pace.total_bytes;
     for (partition, replica) in unscanned.iter().zip(replicas) {
+        room = room.saturating_sub(replica.log().unscanned_bytes());
         if !replica.log().is_idle() {
             core.partitions.mark_dirty(core, partition);
         }
     }
+    Unscanned { load, next_visit_bytes: appended + room.min(pace.log_bytes_min) }
+}
+
+fn note_positions(core: &Core) {
     for partition in core.partitions.active() {
         let positions = partition.replica.borrow().log().positions();
         if partition.noted.replace(Some(positions)) == Some(positions) {
@@ -82,7 +106,6 @@ fn note_positions(core: &Rc<Core>, call: u32, load: Load) -> Load {
             directory.log_dir.checkpoints().note(name, positions);
         }
     }
-    load
 }
 
 /// Lets recovery recognise the loss of records that are newer than the checkpoints.

@@ -85,9 +85,15 @@ impl Partitions {
         }
     }
 
-    /// The partitions that have records above their recovery point.
+    /// Adds the active partitions to those that [`Self::unscanned`] visits. Returns their number.
+    pub(crate) fn track_unscanned(&self) -> usize {
+        let mut unscanned = self.active.unscanned.borrow_mut();
+        unscanned.extend(self.active.slots.borrow().iter());
+        unscanned.len()
+    }
+
+    /// The tracked partitions that have records above their recovery point.
     pub(crate) fn unscanned(&self) -> Vec<Rc<Partition>> {
-        self.active.unscanned.borrow_mut().extend(self.active.slots.borrow().iter());
         self.resolve(&self.active.unscanned, |it| it.replica.borrow().log().unscanned_bytes() > 0)
     }
 

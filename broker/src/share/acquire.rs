@@ -20,7 +20,6 @@ use super::queue::{Ahead, Ticket};
 use super::state::{Held, open, open_for};
 use super::wake;
 use crate::core::Core;
-use crate::core::alarms::Alarm;
 use crate::fetch::read::{Read, ReadRules, read};
 use crate::fetch::session::Planned;
 use crate::partition::outcome::place_error;
@@ -118,7 +117,7 @@ pub(super) async fn try_take(
 ) -> Result<(Taken, bool), ErrorCode> {
     let nothing = Taken::nothing(ErrorCode::None);
     let waits_for_state = is_first && may_load;
-    if !waits_for_state && !core.shares.held.borrow().contains_key(&take.key) {
+    if !waits_for_state && core.shares.held.borrow().get(&take.key).is_none() {
         // A response that has records, or many partitions, does not wait for the share coordinator.
         load_in_background(core, &take.key)?;
         return Ok((nothing, false));
@@ -261,7 +260,7 @@ fn acquire(
         wake(core, &take.key);
     }
     let (first, last) = (acquired.first()?, acquired.last()?);
-    core.alarms.set(Alarm::ShareLocks, Some(now + limits.lock));
+    core.shares.expire_locks_at(core, take.key.clone(), now + limits.lock);
     // The response omits the batches before and after the acquired ranges.
     let begun = |offset| read.all.partition_point(|batch| batch.first <= offset);
     let size_of = |count: usize| count.checked_sub(1).and_then(|at| read.ends.get(at)).copied();

@@ -25,10 +25,13 @@ pub use kelda_coordinator::share_partition as partition;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
 
 use kelda_coordinator::share::ShareKey;
 use kelda_coordinator::share_partition::{AckBatch, Acknowledge};
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::{PartitionIndex, TopicId};
 
 use crate::core::Core;
 use crate::core::alarms::Alarm;
@@ -42,11 +45,33 @@ pub struct Shares {
     /// Sessions of consumers whose connections are here.
     pub sessions: RefCell<Sessions>,
     /// Share partitions whose partitions are here.
-    held: RefCell<BTreeMap<ShareKey, Rc<Held>>>,
+    held: RefCell<HeldPartitions>,
+    /// Those of them that may have acquired records.
+    locked: RefCell<BTreeSet<ShareKey>>,
     /// Share partitions that load in the background.
     loading: RefCell<BTreeSet<ShareKey>>,
     /// Records by what consumers said of them.
     acknowledged: Cell<[u64; ACKNOWLEDGEMENTS.len()]>,
+}
+
+/// Share partitions by partition, and then by group.
+#[derive(Debug, Default)]
+struct HeldPartitions(BTreeMap<(TopicId, PartitionIndex), ByGroup>);
+
+type ByGroup = BTreeMap<Arc<str>, Rc<Held>>;
+
+impl HeldPartitions {
+    fn get(&self, key: &ShareKey) -> Option<&Rc<Held>> {
+        self.0.get(&(key.topic, key.partition))?.get(&key.group)
+    }
+
+    fn insert(&mut self, key: ShareKey, held: Rc<Held>) {
+        self.0.entry((key.topic, key.partition)).or_default().insert(key.group, held);
+    }
+
+    fn remove(&mut self, key: &ShareKey) -> Option<Rc<Held>> {
+        self.0.get_mut(&(key.topic, key.partition))?.remove(&key.group)
+    }
 }
 
 /// What consumers may say of a record, and Kafka's name for it in metrics.
@@ -114,8 +139,8 @@ impl Shares {
         if !core.alarms.take_due(Alarm::ShareLocks, now) {
             return;
         }
-        let all: Vec<_> = self.held.borrow().values().map(Rc::clone).collect();
-        for held in all {
+        for key in self.locked.take() {
+            let Some(held) = self.held.borrow().get(&key).cloned() else { continue };
             let limits = held.limits(core);
             let expired = held.machine.borrow_mut().expire(now, &limits);
             if expired {
@@ -123,19 +148,23 @@ impl Shares {
                 held.write(core);
                 wake(core, &held.key);
             }
-            core.alarms.set(Alarm::ShareLocks, held.machine.borrow().next_deadline());
+            if let Some(deadline) = held.machine.borrow().next_deadline() {
+                self.expire_locks_at(core, key, deadline);
+            }
         }
+    }
+
+    fn expire_locks_at(&self, core: &Core, key: ShareKey, deadline: Instant) {
+        self.locked.borrow_mut().insert(key);
+        core.alarms.set(Alarm::ShareLocks, Some(deadline));
     }
 
     /// A partition is led here no longer: its state is loaded anew where it is led.
     pub fn partition_lost(&self, partition: &Partition) {
-        self.held.borrow_mut().retain(|key, held| {
-            let is_lost = key.topic == partition.topic.id && key.partition == partition.index;
-            if is_lost {
-                held.fail(ErrorCode::NotLeaderOrFollower);
-            }
-            !is_lost
-        });
+        let lost = self.held.borrow_mut().0.remove(&(partition.topic.id, partition.index));
+        lost.iter()
+            .flat_map(ByGroup::values)
+            .for_each(|it| it.fail(ErrorCode::NotLeaderOrFollower));
     }
 
     /// The state of a share partition was changed by others, or is gone.
