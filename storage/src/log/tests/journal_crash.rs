@@ -514,6 +514,19 @@ fn deferred_appends_return_with_their_missing_segment() {
 }
 
 #[test]
+fn a_log_start_within_deferred_appends_does_not_move_their_epoch() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = deferred(&mut world);
+    process.logs[0].advance_high_watermark(Offset(5));
+    process.logs[0].advance_log_start(Offset(5));
+    process.commit(1);
+    process.read_back(0, 0).expect("no damage in memory");
+    process.logs[0].release_journal();
+    process.finish_work().expect("written");
+    process.read_back(0, 1).expect("no damage on the disk");
+}
+
+#[test]
 fn the_last_sync_outlasts_a_lack_of_descriptors() {
     for after in 0..4 {
         let mut world = World::new(1, 1 << 20);

@@ -133,7 +133,10 @@ impl Writer {
                 size as usize + APPEND_OVERHEAD_BYTES + epochs.as_deref().map_or(0, size_of_val);
             deferred.total.0.fetch_add(bytes, Ordering::Relaxed);
             deferred.charged += bytes;
-            deferred.epochs = epochs.or_else(|| deferred.epochs.take());
+            // The log moves an epoch's start up to the log start. The manifest needs the true one.
+            for entry in epochs.into_iter().flatten() {
+                entry.add_to(deferred.epochs.get_or_insert_default());
+            }
         }
         Some((end, size))
     }
