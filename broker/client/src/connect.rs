@@ -333,7 +333,9 @@ impl Leaders {
                 Ok(())
             }
             (Some(ErrorCode::None), _) => {
-                Err(Failure::Passing(format!("topic {topic}: a partition has no leader")))
+                let index =
+                    partitions.iter().position(|it| address(it.leader_id).is_none()).unwrap_or(0);
+                Err(Failure::Passing(format!("topic {topic}: partition {index} has no leader")))
             }
             (Some(ErrorCode::UnknownTopicOrPartition), _) if !creates => {
                 Err(not_found(client, &topic).into())

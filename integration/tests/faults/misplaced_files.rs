@@ -121,6 +121,12 @@ fn the_journal_follows_a_partition_that_is_moved_linked_or_late() -> Result<()> 
             assert!(cluster.node(1).has_logged("put the missing files back"));
             cluster.node(1).stop();
             fs::rename(&to, &home)?;
+            for (command, path) in
+                [("verify", &*home), ("set-aside", home.parent().expect("a log directory"))]
+            {
+                let (_, report) = kelda_log(&[command], path)?;
+                assert!(report.contains("They are not lost"), "{report}");
+            }
         } else if slip.ends_with("linked") {
             symlink(&to, &home)?;
         }

@@ -141,7 +141,7 @@ const SYMPTOMS: [Symptom; 24] = [
     degraded(
         Area::Disks,
         &["set-aside data"],
-        "`kelda log set-aside DIR` lists it; add --purge --apply once you no longer need it",
+        "`kelda log set-aside DIR` lists it; it may be the only copy, so purge it only once all partitions are online",
     ),
     degraded(
         Area::Disks,

@@ -73,8 +73,8 @@ enum Command {
     SetAside(set_aside::SetAside),
 }
 
-const REPLAY_ADVICE: &str = "acknowledged records may exist only in the journal: start and stop \
-                             the broker, or run `kelda log repair --apply`";
+const REPLAY_ADVICE: &str = "acknowledged records may exist only in the journal: stop the broker \
+                             with SIGTERM. After a crash, start it first, or run `kelda log repair --apply`";
 
 fn failed(error: impl Display) -> CliError {
     CliError::Failed(error.to_string())
@@ -130,14 +130,18 @@ impl Target {
             }
             partitions = vec![dir.to_owned()];
         }
-        let needed_replay = log_dir.needs_replay().map_err(failed)?;
+        let mut needed_replay = log_dir.needs_replay().map_err(failed)?;
+        let mut unreplayed = set_aside::unreplayed(root);
         if locks {
             owner::switch_to(root)?;
             log_dir = OfflineDir::lock(Arc::new(PlainFs), root).map_err(|error| match error {
                 DirError::Locked { .. } => failed(format!("{error}: stop the broker first")),
                 error => failed(error),
             })?;
+            let before = std::mem::replace(&mut unreplayed, set_aside::unreplayed(root));
+            needed_replay |= unreplayed.len() < before.len();
         }
+        set_aside::warn_of_unreplayed(&unreplayed);
         Ok(Self { log_dir, partitions, is_log_dir, needed_replay })
     }
 

@@ -1,13 +1,14 @@
 //! `kelda log set-aside`: lists and purges the data that a broker or a repair has set aside.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanDuration};
 use kelda_client::error::CliError;
+use kelda_client::escape;
 use protocol_compat::ids::Timestamp;
 use storage::disk::plain::PlainFs;
-use storage::set_aside::{self, Entry};
+use storage::set_aside::{self, Entry, Reason};
 
 use super::{failed, is_log_dir};
 use crate::group::print::table;
@@ -49,6 +50,9 @@ impl SetAside {
         let now = Timestamp(jiff::Timestamp::now().as_millisecond());
         let rows: Vec<_> = entries.iter().map(|entry| row(entry, now)).collect();
         table(&["NAME", "SIZE", "OFFSETS", "AGE", "REASON"], &rows);
+        if !self.apply {
+            warn_of_unreplayed(&entries);
+        }
         if self.purge && !self.apply {
             say!("dry run, nothing was deleted: add --apply");
         }
@@ -60,6 +64,22 @@ impl SetAside {
             }
         }
         if errors.is_empty() { Ok(()) } else { Err(failed(errors.join("\n"))) }
+    }
+}
+
+/// The entries with acknowledged records that return to their logs once the missing files do.
+pub(super) fn unreplayed(log_dir: &Path) -> Vec<Entry> {
+    let entries = set_aside::list(&PlainFs, log_dir).unwrap_or_default();
+    entries.into_iter().filter(|entry| entry.reason == Reason::Unreplayed).collect()
+}
+
+pub(super) fn warn_of_unreplayed(entries: &[Entry]) {
+    for entry in entries.iter().filter(|entry| entry.reason == Reason::Unreplayed) {
+        eprintln!(
+            "warning: {} holds acknowledged records that their log lacks. They are not lost: put \
+             the missing files back, and start the broker before you repair or purge anything",
+            escape::line(&entry.name)
+        );
     }
 }
 
