@@ -61,7 +61,7 @@ pub(crate) fn router(nodes: &[Broker]) -> Result<Router> {
 /// Kills the nodes and deletes their partitions, for which one thread would need many minutes.
 pub(crate) fn remove(mut cluster: Cluster) {
     const THREADS: usize = 32;
-    cluster.nodes.iter_mut().for_each(Broker::end_anyhow);
+    cluster.nodes.iter_mut().filter(|node| node.pid().is_some()).for_each(Broker::end_anyhow);
     let entries = cluster.nodes.iter().flat_map(|node| fs::read_dir(node.data())).flatten();
     let paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     thread::scope(|scope| {

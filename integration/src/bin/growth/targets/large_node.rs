@@ -43,6 +43,20 @@ fn read_each(node: &Broker, all: &Partitions) -> Result<()> {
     Ok(())
 }
 
+/// The node is not idle until it has written its deferred appends.
+fn await_segments(node: &Broker, all: &Partitions) -> Result<()> {
+    for (topic, indexes) in all {
+        for index in indexes {
+            let segment = node.data().join(format!("{topic}-{index}/{:020}.log", 0));
+            partitions::retry(|| {
+                ensure!(segment.metadata()?.len() > 0, "{} is empty", segment.display());
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
 fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, String)> {
     let start = Instant::now();
     Ok((work()?, figure(start.elapsed().as_secs_f64())))
@@ -59,6 +73,7 @@ pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
     let write = |topic| partitions::write(&router, [topic].into(), -1);
     let ((), written) = timed(|| all.clone().into_iter().try_for_each(write))?;
     println!("  wrote to each in {written} s");
+    let ((), drained) = timed(|| await_segments(&cluster.nodes[0], &all))?;
     let ((), read) = timed(|| read_each(&cluster.nodes[0], &all))?;
     sleep(REST);
     settle(&meter)?;
@@ -76,6 +91,12 @@ pub(super) fn run(options: &Options) -> Result<Vec<Measured>> {
     rig::remove(cluster);
     Ok(vec![
         Measured { value: resident, detail },
-        Measured { value: idle, detail: format!("the mean of {} s", IDLE.as_secs()) },
+        Measured {
+            value: idle,
+            detail: format!(
+                "the mean of {} s, after {drained} s of writing deferred appends",
+                IDLE.as_secs()
+            ),
+        },
     ])
 }
