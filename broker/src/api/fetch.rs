@@ -111,6 +111,10 @@ pub async fn handle(
         }
         Err(code) => (empty(code), Vec::new()),
     };
+    if claims_replica && request.session_epoch == 0 {
+        // A follower that the authorizer denies reconnects too, and must leave no session either.
+        core.sessions.borrow_mut().bind_follower(response.session_id, connection.number);
+    }
     if access.is_some() && response.session_id != 0 {
         guard_session(core, connection, is_follower, &mut response);
     }
@@ -292,11 +296,7 @@ fn answer(
         Context::Sessionless => 0,
         Context::Full => {
             let mut sessions = core.sessions.borrow_mut();
-            let id = sessions.begin(version, planned, &partitions, is_follower, core.now());
-            if is_follower {
-                sessions.bind_follower(id, connection.number);
-            }
-            id
+            sessions.begin(version, planned, &partitions, is_follower, core.now())
         }
         Context::Incremental { id } => {
             let selected = core.sessions.borrow_mut().select(id, &partitions);
