@@ -21,6 +21,8 @@ const SYNC: u16 = 257;
 const IN_ROUND: u16 = 512;
 /// The wait after a job has lacked a descriptor.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// How long such jobs may delay a shutdown.
+const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Carries out what the log asks for.
 pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
@@ -150,6 +152,14 @@ impl Partitions {
             return;
         };
         if let Some(job) = done.take_retry() {
+            if self.has_shutdown_waited(core) {
+                // The journal stays, and the next start replays it.
+                partition.in_flight.update(|count| count - 1);
+                if let Err(error) = done.into_result() {
+                    core.shared.take_directory_offline(partition.directory, &error);
+                }
+                return partition.stepped.notify_waiters();
+            }
             let core = Rc::clone(core);
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(RETRY_BACKOFF).await;
@@ -165,6 +175,12 @@ impl Partitions {
             core.following.touch((partition.topic.id, partition.index));
         }
         self.after(core, &partition, outcome);
+    }
+
+    fn has_shutdown_waited(&self, core: &Core) -> bool {
+        core.shared.is_stopping()
+            && core.now()
+                >= *self.retry_deadline.get_or_init(|| core.now() + SHUTDOWN_RETRY_TIMEOUT)
     }
 
     fn after(

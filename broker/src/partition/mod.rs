@@ -333,6 +333,8 @@ pub struct Partitions {
     active: active::Active,
     /// The unfinished pool jobs that appends wait for.
     blocking_jobs: Cell<usize>,
+    /// When a shutdown stops retrying the jobs that lack descriptors.
+    retry_deadline: OnceCell<Instant>,
     /// Offline partitions that still have a slot.
     failed: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<Partition>>>,
     pub(crate) attempts: reopen::Attempts,
