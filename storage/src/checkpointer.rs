@@ -383,7 +383,9 @@ impl Pace {
         load: Load,
         logs: impl Iterator<Item = &'a mut Log>,
     ) -> usize {
-        let logs = logs.map(|log| (log.unscanned_bytes(), log));
+        // The journal decides when deferred appends are written.
+        let logs =
+            logs.filter(|log| !log.has_deferred_appends()).map(|log| (log.unscanned_bytes(), log));
         let mut dirty: Vec<(u64, &mut Log)> = logs.filter(|(bytes, _)| *bytes > 0).collect();
         let share = self.total_bytes / (dirty.len().max(1) as u64);
         let threshold = share.max(self.log_bytes_min);

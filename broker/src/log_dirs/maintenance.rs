@@ -79,7 +79,9 @@ fn request_checkpoints(core: &Rc<Core>, call: u32, before: Unscanned) -> Unscann
     {
         return Unscanned { load, ..before };
     }
-    let unscanned = core.partitions.unscanned();
+    let mut unscanned = core.partitions.unscanned();
+    // The files of many checkpoints could take the last free blocks.
+    unscanned.retain(|partition| !partition.space.is_low());
     let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
     pace.request_under_load(call, load, replicas.iter_mut().map(|replica| replica.log_mut()));
     let mut room = pace.total_bytes;

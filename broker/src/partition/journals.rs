@@ -129,8 +129,10 @@ impl Journals {
     pub(crate) fn tick(&self, core: &Core) {
         for hosted in &self.0 {
             core.shared.metrics.journal.add(hosted.journal.borrow_mut().tick());
-            if !core.shared.directories.space(hosted.directory).has_room_for_write_buffers() {
-                hosted.journal.borrow_mut().hasten_deferred();
+            let space = core.shared.directories.space(hosted.directory);
+            if !space.has_room_for_write_buffers() {
+                let share = space.usable_bytes() / core.shared.placement.count() as u64;
+                hosted.journal.borrow_mut().note_low_space(share);
             }
             core.turn.wake();
         }

@@ -32,13 +32,13 @@ pub(super) struct Backlog<O> {
     syncing: Vec<Pinned>,
     waiting: VecDeque<(Pinned, O)>,
     ticks: u64,
-    /// All logs should sync as soon as possible.
-    pub(super) is_urgent: bool,
+    /// Replaces the usual number of concurrent syncs until the next tick.
+    forced_syncs: Option<u64>,
 }
 
 impl<O> Default for Backlog<O> {
     fn default() -> Self {
-        Self { syncing: Vec::new(), waiting: VecDeque::new(), ticks: 0, is_urgent: false }
+        Self { syncing: Vec::new(), waiting: VecDeque::new(), ticks: 0, forced_syncs: None }
     }
 }
 
@@ -72,18 +72,22 @@ impl<O> Backlog<O> {
         let logs = self.len() as u64;
         let target = (logs * BYTES_PER_SYNC).max(LAG_BYTES_MIN).min(capacity / 2).max(1);
         let allowed = match (consumed_bytes - oldest.consumed_bytes).checked_sub(target) {
-            _ if self.is_urgent => SYNCS_MAX,
             Some(excess) => (1 + SYNCS_MAX * excess / target).min(SYNCS_MAX),
             None => u64::from(is_idle || self.ticks - oldest.tick >= AGE_TICKS_MAX),
         };
-        let is_due = (self.syncing.len() as u64) < allowed;
+        let is_due = (self.syncing.len() as u64) < self.forced_syncs.unwrap_or(allowed);
         let (pinned, owner) = self.waiting.pop_front_if(|_| is_due)?;
         self.syncing.push(pinned);
         Some(owner)
     }
 
+    /// Makes all logs sync as soon as possible, or none, until the next tick.
+    pub(super) fn force(&mut self, may_sync: bool) {
+        self.forced_syncs = Some(if may_sync { SYNCS_MAX } else { 0 });
+    }
+
     pub(super) fn tick(&mut self) {
-        (self.ticks, self.is_urgent) = (self.ticks + 1, false);
+        (self.ticks, self.forced_syncs) = (self.ticks + 1, None);
         self.waiting.retain(|(pinned, _)| !pinned.is_released());
     }
 }

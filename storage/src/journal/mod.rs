@@ -10,6 +10,7 @@ pub(crate) mod list;
 mod regions;
 pub(crate) mod replay;
 mod restore;
+mod waiting;
 
 use std::collections::VecDeque;
 use std::io;
@@ -176,9 +177,12 @@ impl<O> Journal<O> {
         is_deferred
     }
 
-    /// Writes deferred appends as fast as possible until the next tick, because the disk fills up.
-    pub fn hasten_deferred(&mut self) {
-        self.backlog.is_urgent = self.deferred_bytes.get() > 0;
+    /// Call after each tick while the disk is nearly full. Deferred appends are written at once if
+    /// they fit well into `free_bytes`, and otherwise stay in the journal until they do.
+    pub fn note_low_space(&mut self, free_bytes: u64) {
+        if let deferred @ 1.. = self.deferred_bytes.get() as u64 {
+            self.backlog.force(deferred < free_bytes / 2);
+        }
     }
 
     /// Takes the write that [`Log::write_done`] has just completed. If the write is large or the

@@ -9,6 +9,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::list;
 use super::restore::{self, Target, read};
+use super::waiting::Waiting;
 use crate::checkpointer::Checkpoints;
 use crate::dirs::current_partitions;
 use crate::disk::{FileRef, FileSystem};
@@ -62,6 +63,7 @@ pub(crate) fn run(
     while replay.start_pass() {
         for name in &journals {
             let path = dir.join(name);
+            tracing::info!(path = %path.display(), logs_done = replay.is_found.len(), "reading the journal");
             if replay.journal(&path, name)? && damaged.insert(name) {
                 tracing::error!(
                     path = %path.display(),
@@ -70,12 +72,14 @@ pub(crate) fn run(
             }
             orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then_some(name));
         }
-        has_set_aside |= replay.logs.values().any(Target::has_set_aside);
-        if replay.logs.values().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
-            fs.write_back(dir);
-        }
-        for (key, log) in std::mem::take(&mut replay.logs) {
-            restored_bytes += log.finish(fs, key.0, checkpoints)?;
+        while replay.open_waiting()? {
+            has_set_aside |= replay.logs.values().any(Target::has_set_aside);
+            if replay.logs.values().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
+                fs.write_back(dir);
+            }
+            for (key, log) in std::mem::take(&mut replay.logs) {
+                restored_bytes += log.finish(fs, key.0, checkpoints)?;
+            }
         }
     }
     checkpoints.durable().journals_replayed();
@@ -110,12 +114,19 @@ pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkp
         if !journals.iter().all(|name| matches!(replay.journal(&dir.join(name), name), Ok(false))) {
             return false;
         }
+        loop {
+            match replay.open_waiting() {
+                Ok(true) => replay.logs.clear(),
+                Ok(false) => break,
+                Err(_) => return false,
+            }
+        }
     }
     true
 }
 
-/// How many logs one pass over the journals may keep open. Each may need two descriptors.
-fn logs_per_pass(fs: &dyn FileSystem) -> usize {
+/// How many logs replay may keep open. Each may need two descriptors.
+fn open_logs_max(fs: &dyn FileSystem) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it / 3).ok());
     let capacity = fs.open_files().map(|cache| cache.capacity() / 3 * 2);
     limit.into_iter().chain(capacity).min().unwrap_or(usize::MAX).max(1)
@@ -165,11 +176,13 @@ struct Replay<'a> {
     names: BTreeMap<&'a Path, BTreeMap<Key, TopicPartition>>,
     /// The partitions that the checkpoints name, once an entry needs them.
     recorded: Option<BTreeMap<Key, (TopicPartition, u64)>>,
-    /// The logs of this pass.
+    /// The open logs.
     logs: BTreeMap<Key, Target>,
     logs_max: usize,
+    has_checkpoint: bool,
     /// The logs of all passes so far; false for one that the broker deleted or moved.
     is_found: BTreeMap<Key, bool>,
+    waiting: Waiting<Key>,
     needs_pass: bool,
     /// A log is missing, and no checkpoint exists that could show its deletion.
     has_unknown_entries: bool,
@@ -192,16 +205,28 @@ impl<'a> Replay<'a> {
             names,
             recorded,
             logs,
-            logs_max: logs_per_pass(fs),
+            logs_max: open_logs_max(fs),
+            has_checkpoint: checkpoints.durable().run() != Run::Missing,
             is_found,
+            waiting: Waiting::default(),
             needs_pass: true,
             has_unknown_entries,
         }
     }
 
-    /// Closes the logs of the last pass. Returns whether others are left.
+    /// Visits the entries of as many waiting logs as may be open. Returns whether any log is open.
+    fn open_waiting(&mut self) -> Result<bool> {
+        while self.logs.len() < self.logs_max
+            && let Some(entries) = self.waiting.pop()
+        {
+            entries.iter().try_for_each(|(entry, batches)| self.entry(entry, batches))?;
+        }
+        Ok(!self.logs.is_empty())
+    }
+
+    /// Returns whether the journals must be read, for the first time or again.
     fn start_pass(&mut self) -> bool {
-        self.logs.clear();
+        self.waiting = Waiting::default();
         std::mem::take(&mut self.needs_pass)
     }
 
@@ -240,7 +265,8 @@ impl<'a> Replay<'a> {
         let key = (entry.topic_id, entry.partition);
         if !self.is_found.contains_key(&key) {
             if self.logs.len() >= self.logs_max {
-                self.needs_pass = true;
+                // Without a checkpoint, an unknown log must be found while its journal is read.
+                self.needs_pass |= !self.has_checkpoint || !self.waiting.push(key, *entry, batches);
                 return Ok(());
             }
             let target = self.target(key)?;

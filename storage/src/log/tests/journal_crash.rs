@@ -542,12 +542,16 @@ fn the_last_sync_outlasts_a_lack_of_descriptors() {
 }
 
 #[test]
-fn deferred_appends_are_written_when_the_disk_fills_up() {
+fn deferred_appends_are_written_to_a_nearly_full_disk_only_if_they_fit() {
     let mut world = World::new(1, 1 << 20);
     let mut process = deferred(&mut world);
-    process.journals[0].hasten_deferred();
-    process.finish_work().expect("written");
-    assert_eq!(batches_in_segment(&process), 5);
+    process.journals[0].tick();
+    for (free_bytes, written) in [(500, 3), (50_000, 5)] {
+        process.journals[0].tick();
+        process.journals[0].note_low_space(free_bytes);
+        process.finish_work().expect("no failure");
+        assert_eq!(batches_in_segment(&process), written);
+    }
 }
 
 #[test]
