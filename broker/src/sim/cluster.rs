@@ -66,18 +66,28 @@ pub(super) struct Cluster {
     pub is_tiered: bool,
     pub metadata: MetadataModel,
     settings: Vec<String>,
+    overrides: &'static [&'static str],
 }
 
 impl Cluster {
     pub(super) fn start(durability: Durability) -> Rc<Self> {
-        Self::start_with(durability, false)
+        Self::start_with(durability, false, &[])
     }
 
     pub(super) fn start_tiered(durability: Durability) -> Rc<Self> {
-        Self::start_with(durability, true)
+        Self::start_with(durability, true, &[])
     }
 
-    fn start_with(durability: Durability, is_tiered: bool) -> Rc<Self> {
+    /// A cluster under `fsync` whose `overrides` replace the random choices of those settings.
+    pub(super) fn start_configured(overrides: &'static [&'static str]) -> Rc<Self> {
+        Self::start_with(Durability::Fsync, false, overrides)
+    }
+
+    fn start_with(
+        durability: Durability,
+        is_tiered: bool,
+        overrides: &'static [&'static str],
+    ) -> Rc<Self> {
         let takes_snapshots = random::one_in(2);
         let voters = [1, 2, 3].map(|id| format!("{id}@{}", address(id, CONTROLLER_PORT)));
         let mode = if durability == Durability::Fsync { "fsync" } else { "page-cache" };
@@ -101,8 +111,15 @@ impl Cluster {
         let fixed = SETTINGS.iter().chain(SNAPSHOT_SETTINGS.iter().filter(|_| takes_snapshots));
         settings.extend(fixed.map(ToString::to_string));
         let (nodes, metadata) = ([1, 2, 3].map(Node::new), MetadataModel::default());
-        let cluster =
-            Rc::new(Self { nodes, durability, takes_snapshots, is_tiered, metadata, settings });
+        let cluster = Rc::new(Self {
+            nodes,
+            durability,
+            takes_snapshots,
+            is_tiered,
+            metadata,
+            settings,
+            overrides,
+        });
         for node in &cluster.nodes {
             spawn_local(Rc::clone(node).supervise(Rc::clone(&cluster)));
         }
@@ -128,6 +145,10 @@ impl Cluster {
             format!("kelda.cores={}", random::within(if self.is_tiered { 1..3 } else { 1..5 })),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
+        for &setting in self.overrides {
+            settings.retain(|it| it.split('=').next() != setting.split('=').next());
+            settings.push(setting.to_owned());
+        }
         let settings = Settings::load(None, [], &settings).expect("known settings");
         BrokerConfig::of(settings).expect("valid settings")
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! runner     one child process for each seed
 //! scenario   rounds of faults (faults, damage), each followed by checks
+//! exhaustion scripted runs without descriptors or disk space
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
@@ -15,6 +16,7 @@ mod client;
 mod cluster;
 mod coverage;
 mod damage;
+mod exhaustion;
 mod faults;
 mod model;
 mod node;

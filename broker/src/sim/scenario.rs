@@ -50,7 +50,10 @@ pub(super) async fn power_failure(durability: Durability) -> usize {
     finish(&cluster, &workload).await
 }
 
-async fn start_workload(cluster: &Rc<Cluster>, compacts_transactions: bool) -> Rc<Workload> {
+pub(super) async fn start_workload(
+    cluster: &Rc<Cluster>,
+    compacts_transactions: bool,
+) -> Rc<Workload> {
     await_health(cluster).await;
     let start = Instant::now();
     let workload = Workload::start(cluster, compacts_transactions).await;

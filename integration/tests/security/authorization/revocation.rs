@@ -177,3 +177,23 @@ fn a_fetch_session_serves_only_its_principal_and_keeps_few_denied_partitions() -
     assert_eq!((errors(&response).len(), &response["SessionId"]), (101, &json!(0)));
     Ok(())
 }
+
+#[test]
+fn the_fetch_session_of_a_denied_follower_ends_with_its_connection() -> Result<()> {
+    // With one core, both connections use the same session cache.
+    let mut node = Node::start(Kind::Kelda, &["alice"], &[("kelda.cores", "1")]);
+    create_topic(&mut node, "a")?;
+    create_topic(&mut node, "b")?;
+    let (mut follower, mut observer) = (node.login("alice")?, node.login("alice")?);
+    let mut request = fetch_both();
+    request["ReplicaId"] = 2.into();
+    let response = follower.call("Fetch", 12, &request)?;
+    assert_eq!(errors(&response), [TOPIC_DENIED; 2]);
+
+    // A wrong epoch shows whether the session exists, and does not change it.
+    let probe = json!({"SessionId": response["SessionId"], "SessionEpoch": 9});
+    let (session_not_found, invalid_session_epoch) = (70, 71);
+    assert_eq!(errors(&observer.call("Fetch", 12, &probe)?), [invalid_session_epoch]);
+    drop(follower);
+    observer.until("Fetch", 12, &probe, |it| errors(it) == [session_not_found]).map(drop)
+}
