@@ -1,6 +1,8 @@
 //! What one topic uses: its overrides, else the broker configs that give the default, else Kafka's default.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
+use std::rc::Rc;
 
 use controller::history::RETENTION_PAUSED;
 use controller::image::ConfigsImage;
@@ -59,12 +61,71 @@ struct Sources<'a> {
     settings: &'a Settings,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Kind {
+    Ordinary,
+    Coordinator,
+    RemoteLogMetadata,
+    Schemas,
+}
+
+impl Kind {
+    fn of(topic: &str) -> Self {
+        match topic {
+            "__remote_log_metadata" => Self::RemoteLogMetadata,
+            storage::format::loss_record::SCHEMAS_TOPIC => Self::Schemas,
+            _ if COORDINATOR_TOPICS.contains(&topic) => Self::Coordinator,
+            _ => Self::Ordinary,
+        }
+    }
+}
+
+/// Everything about a topic that its effective config depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Key<'a> {
+    kind: Kind,
+    overrides: Option<&'a ConfigMap>,
+}
+
+impl<'a> Key<'a> {
+    fn of(configs: &'a ConfigsImage, topic: &str) -> Self {
+        Self { kind: Kind::of(topic), overrides: configs.of_topic(topic) }
+    }
+}
+
+/// [`TopicConfig::effective`] for many topics. Each distinct config is parsed once, and shared.
+#[derive(Debug)]
+pub struct EffectiveConfigs<'a> {
+    broker: &'a BrokerConfig,
+    configs: &'a ConfigsImage,
+    parsed: HashMap<Key<'a>, Rc<TopicConfig>>,
+}
+
+impl<'a> EffectiveConfigs<'a> {
+    /// Parses nothing yet.
+    #[must_use]
+    pub fn new(broker: &'a BrokerConfig, configs: &'a ConfigsImage) -> Self {
+        Self { broker, configs, parsed: HashMap::new() }
+    }
+
+    /// The config that `topic` uses on this broker.
+    pub fn of(&mut self, topic: &str) -> Rc<TopicConfig> {
+        let key = Key::of(self.configs, topic);
+        let parse = || Rc::new(TopicConfig::of_key(self.broker, self.configs, key));
+        Rc::clone(self.parsed.entry(key).or_insert_with(parse))
+    }
+}
+
 impl TopicConfig {
     /// What `topic` uses on this broker.
     #[must_use]
     pub fn effective(broker: &BrokerConfig, configs: &ConfigsImage, topic: &str) -> Self {
+        Self::of_key(broker, configs, Key::of(configs, topic))
+    }
+
+    fn of_key(broker: &BrokerConfig, configs: &ConfigsImage, key: Key<'_>) -> Self {
         let sources = Sources {
-            topic: configs.of_topic(topic),
+            topic: key.overrides,
             broker: configs.of(&ConfigResource::broker(broker.node_id)),
             broker_default: configs.of(&ConfigResource::broker_default()),
             settings: &broker.settings,
@@ -74,16 +135,16 @@ impl TopicConfig {
             sources.topic.is_none() && sources.broker.is_none() && sources.broker_default.is_none();
         let mut config = if is_default { broker.topic_defaults.clone() } else { sources.read() };
         // The coordinators' topics have fixed configs, and their logs must stay short.
-        if is_retention_paused(broker, configs) && !COORDINATOR_TOPICS.contains(&topic) {
+        if is_retention_paused(broker, configs) && key.kind != Kind::Coordinator {
             (config.log.retention_ms, config.log.retention_bytes) = (None, None);
             config.log.min_compaction_lag_ms = i64::MAX;
         }
         // Replicas delete their synced segments because of these records.
-        if topic == "__remote_log_metadata" {
+        if key.kind == Kind::RemoteLogMetadata {
             config.log.durability = Durability::Fsync;
         }
         // The records of other topics are unreadable without these.
-        if topic == storage::format::loss_record::SCHEMAS_TOPIC {
+        if key.kind == Kind::Schemas {
             config.log.durability = Durability::Fsync;
             config.log.cleanup_policy.delete &= broker.schema_registry_listener().is_none();
         }
@@ -104,7 +165,7 @@ impl TopicConfig {
         let settings = &broker.settings;
         let sources =
             Sources { topic: Some(overrides), broker: own, broker_default: all, settings };
-        let is_internal = COORDINATOR_TOPICS.contains(&topic) || topic == "__remote_log_metadata";
+        let is_internal = matches!(Kind::of(topic), Kind::Coordinator | Kind::RemoteLogMetadata);
         let tiered = sources.tiered(&self.log);
         let is_enabled = tiered.is_enabled && !is_internal && !self.log.cleanup_policy.compact;
         let is_paused = is_retention_paused(broker, configs);
@@ -320,6 +381,21 @@ mod tests {
         let of = |topic| TopicConfig::effective(&broker, &ConfigsImage::default(), topic).log;
         assert_eq!(of("other").durability, Durability::PageCache);
         assert_eq!(of("__remote_log_metadata").durability, Durability::Fsync);
+    }
+
+    #[test]
+    fn a_topic_does_not_get_the_config_of_another_kind_with_the_same_overrides() {
+        let broker = BrokerConfig::of(settings(&["kelda.durability=page-cache"])).expect("valid");
+        let image = ConfigsImage::default();
+        let topics = ["a", "_schemas", "__remote_log_metadata", "__consumer_offsets"];
+        for first in topics {
+            let mut configs = EffectiveConfigs::new(&broker, &image);
+            for topic in [first].into_iter().chain(topics) {
+                let expected = TopicConfig::effective(&broker, &image, topic);
+                assert_eq!(*configs.of(topic), expected, "{topic} after {first}");
+            }
+            assert!(Rc::ptr_eq(&configs.of("a"), &configs.of("b")));
+        }
     }
 
     #[test]

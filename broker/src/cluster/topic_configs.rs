@@ -1,36 +1,29 @@
 //! Applies changed configs to a core's topics.
 
-use std::collections::HashMap;
 use std::rc::Rc;
 
 use controller::MetadataImage;
-use controller::image::configs::{ConfigMap, ConfigResource, ConfigResourceKind};
+use controller::image::configs::{ConfigResource, ConfigResourceKind};
 use kelda_config::tiered::TieredTopic;
-use kelda_config::topic::{TopicConfig, is_topic_default};
-use kelda_coordinator::topics::is_internal;
+use kelda_config::topic::{EffectiveConfigs, TopicConfig, is_topic_default};
 
 use crate::core::Core;
 use crate::partition::{self, Topic};
 
-/// The configs of one image. Topics with the same overrides share one config.
+/// The configs of one image.
 pub(super) struct TopicConfigs<'a> {
     core: &'a Rc<Core>,
     image: &'a MetadataImage,
-    by_overrides: HashMap<Option<&'a ConfigMap>, Rc<TopicConfig>>,
+    effective: EffectiveConfigs<'a>,
 }
 
 impl<'a> TopicConfigs<'a> {
     pub(super) fn new(core: &'a Rc<Core>, image: &'a MetadataImage) -> Self {
-        Self { core, image, by_overrides: HashMap::new() }
+        Self { core, image, effective: EffectiveConfigs::new(core.config(), image.configs()) }
     }
 
     pub(super) fn of(&mut self, topic: &str) -> Rc<TopicConfig> {
-        let (broker, configs) = (self.core.config(), self.image.configs());
-        let read = || Rc::new(TopicConfig::effective(broker, configs, topic));
-        if is_internal(topic) {
-            return read();
-        }
-        Rc::clone(self.by_overrides.entry(configs.of_topic(topic)).or_insert_with(read))
+        self.effective.of(topic)
     }
 
     pub(super) fn tiered(&self, topic: &str, config: &TopicConfig) -> TieredTopic {

@@ -6,7 +6,7 @@ use controller::image::TopicImage;
 use controller::image::configs::ConfigResourceKind;
 use controller::{MetadataDelta, MetadataImage};
 use kelda_config::BrokerConfig;
-use kelda_config::topic::TopicConfig;
+use kelda_config::topic::EffectiveConfigs;
 use protocol_compat::ids::TopicId;
 use storage::log::Durability;
 
@@ -18,11 +18,9 @@ pub(super) fn among<'a>(
     image: &MetadataImage,
     topics: impl Iterator<Item = &'a Arc<TopicImage>>,
 ) -> Vec<TopicId> {
-    let is_unsynced = |topic: &&Arc<TopicImage>| {
-        let topic = TopicConfig::effective(config, image.configs(), topic.name());
-        topic.log.durability != Durability::Fsync
-    };
-    topics.filter(is_unsynced).map(|topic| topic.id()).collect()
+    let mut configs = EffectiveConfigs::new(config, image.configs());
+    let unsynced = topics.filter(|it| configs.of(it.name()).log.durability != Durability::Fsync);
+    unsynced.map(|topic| topic.id()).collect()
 }
 
 /// Records the topics that a metadata change creates or configures. After a failure, only the
