@@ -60,28 +60,28 @@ pub(crate) fn run(
         fs.write_back(dir);
     }
     let mut has_set_aside = false;
-    while replay.start_pass() {
-        for name in &journals {
-            let path = dir.join(name);
-            tracing::info!(path = %path.display(), logs_done = replay.is_found.len(), "reading the journal");
-            if replay.journal(&path, name)? && damaged.insert(name) {
-                tracing::error!(
-                    path = %path.display(),
-                    "the journal is damaged: this replica may lack its last records"
-                );
-            }
-            orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then_some(name));
+    let read = |replay: &mut Replay<'_>, name: &str| {
+        let path = dir.join(name);
+        tracing::info!(path = %path.display(), logs_done = replay.is_found.len(), "reading the journal");
+        if replay.journal(&path, name)? && damaged.insert(name.to_owned()) {
+            tracing::error!(
+                path = %path.display(),
+                "the journal is damaged: this replica may lack its last records"
+            );
         }
-        while replay.open_waiting()? {
-            has_set_aside |= replay.logs.values().any(Target::has_set_aside);
-            if replay.logs.values().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
-                fs.write_back(dir);
-            }
-            for (key, log) in std::mem::take(&mut replay.logs) {
-                restored_bytes += log.finish(fs, key.0, checkpoints)?;
-            }
+        orphans.extend(std::mem::take(&mut replay.has_unknown_entries).then(|| name.to_owned()));
+        Ok(())
+    };
+    replay.run(&journals, read, |logs| {
+        has_set_aside |= logs.values().any(Target::has_set_aside);
+        if logs.values().filter(|log| log.needs_sync).count() >= WRITE_BACK_FROM_LOGS {
+            fs.write_back(dir);
         }
-    }
+        for (key, log) in logs {
+            restored_bytes += log.finish(fs, key.0, checkpoints)?;
+        }
+        Ok(())
+    })?;
     checkpoints.durable().journals_replayed();
     if !damaged.is_empty() || has_set_aside {
         // Only these offsets will show which logs have lost records.
@@ -89,7 +89,7 @@ pub(crate) fn run(
     }
     list::remove(fs, dir)?;
     for name in orphans {
-        let from = dir.join(name);
+        let from = dir.join(&name);
         let to = dir.join(format!("{}{JOURNAL_SUFFIX}", name.trim_start_matches('.')));
         let renamed = fs.rename(&from, &to).and_then(|()| fs.sync_dir(dir));
         renamed.map_err(|cause| failed("renaming of", &from, cause))?;
@@ -110,19 +110,12 @@ pub(crate) fn run(
 pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> bool {
     let mut replay = Replay::new(fs, dir, checkpoints, Target::compare);
     let Ok(journals) = find(fs, dir) else { return false };
-    while replay.start_pass() {
-        if !journals.iter().all(|name| matches!(replay.journal(&dir.join(name), name), Ok(false))) {
-            return false;
-        }
-        loop {
-            match replay.open_waiting() {
-                Ok(true) => replay.logs.clear(),
-                Ok(false) => break,
-                Err(_) => return false,
-            }
-        }
-    }
-    true
+    let mut is_damaged = false;
+    let read = |replay: &mut Replay<'_>, name: &str| {
+        is_damaged |= replay.journal(&dir.join(name), name)?;
+        Ok(())
+    };
+    replay.run(&journals, read, |_| Ok(())).is_ok() && !is_damaged
 }
 
 /// How many logs replay may keep open. Each may need two descriptors.
@@ -224,10 +217,22 @@ impl<'a> Replay<'a> {
         Ok(!self.logs.is_empty())
     }
 
-    /// Returns whether the journals must be read, for the first time or again.
-    fn start_pass(&mut self) -> bool {
-        self.waiting = Waiting::default();
-        std::mem::take(&mut self.needs_pass)
+    /// Reads the journals until every log has been visited. `close` gets the logs whose entries
+    /// have all been visited.
+    fn run(
+        &mut self,
+        journals: &[String],
+        mut read: impl FnMut(&mut Self, &str) -> Result<()>,
+        mut close: impl FnMut(BTreeMap<Key, Target>) -> Result<()>,
+    ) -> Result<()> {
+        while std::mem::take(&mut self.needs_pass) {
+            self.waiting = Waiting::default();
+            journals.iter().try_for_each(|name| read(self, name))?;
+            while self.open_waiting()? {
+                close(std::mem::take(&mut self.logs))?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether frames are missing that were durable and needed.
@@ -275,7 +280,7 @@ impl<'a> Replay<'a> {
         }
         let Some(log) = self.logs.get_mut(&key) else {
             self.has_unknown_entries |= !self.is_found[&key]
-                && self.checkpoints.durable().run() == Run::Missing
+                && !self.has_checkpoint
                 && !Protection::ProofOfDeletion.is_disabled();
             return Ok(());
         };
@@ -292,7 +297,7 @@ impl<'a> Replay<'a> {
             return target(dir, name);
         }
         let durable = checkpoints.durable();
-        if durable.run() == Run::Missing || Protection::ProofOfDeletion.is_disabled() {
+        if !self.has_checkpoint || Protection::ProofOfDeletion.is_disabled() {
             return Ok(None);
         }
         let recorded = self.recorded.get_or_insert_with(|| {
