@@ -40,6 +40,11 @@ impl LogPositions {
         }
     }
 
+    /// The offset for each of [`FILES`].
+    fn by_file(&self) -> [Option<Offset>; FILES.len()] {
+        [self.log_start, Some(self.recovery_point), Some(self.high_watermark), self.first_dirty]
+    }
+
     fn raise(&mut self, other: Self) {
         self.recovery_point = self.recovery_point.max(other.recovery_point);
         self.high_watermark = self.high_watermark.max(other.high_watermark);
@@ -283,22 +288,11 @@ impl Checkpoints {
     }
 
     fn replace_files(&self, files: &mut [Option<Vec<u8>>]) -> Result<(), DirectoryFailed> {
-        let mut wanted = FILES.map(|_| OffsetCheckpoint::new());
         let all = self.begin_write();
         self.durable.write_synced()?;
-        for (partition, positions) in &all {
-            let offsets = [
-                positions.log_start,
-                Some(positions.recovery_point),
-                Some(positions.high_watermark),
-                positions.first_dirty,
-            ];
-            for (file, offset) in wanted.iter_mut().zip(offsets) {
-                file.extend(offset.map(|offset| (partition.clone(), offset)));
-            }
-        }
         for (at, name) in FILES.into_iter().enumerate() {
-            let bytes = offset_checkpoint::encode(&wanted[at]).into_bytes();
+            let entries = all.iter().filter_map(|(name, it)| Some((name, it.by_file()[at]?)));
+            let bytes = offset_checkpoint::encode_sorted(entries).into_bytes();
             if files[at].as_ref() == Some(&bytes) {
                 continue;
             }
@@ -337,6 +331,8 @@ pub struct Pace {
 const SMALL_LOGS_MAX: usize = 128;
 /// How many logs below the threshold are checkpointed at a time while the total is exceeded.
 const EXCESS_LOGS_MAX: usize = 1024;
+/// Up to this many logs with unscanned bytes are visited at every call.
+const VISITED_LOGS_MAX: usize = 1000;
 
 /// How fast a core's logs grow. A checkpoint costs as much CPU time as scanning a megabyte, so a
 /// load that is spread over many logs must not checkpoint each of them every second.
@@ -344,6 +340,8 @@ const EXCESS_LOGS_MAX: usize = 1024;
 pub struct Load {
     appended_bytes: u64,
     allowed_bytes: u64,
+    /// No checkpoint is urgent before `appended_bytes` reaches this.
+    next_visit_bytes: u64,
 }
 
 impl Load {
@@ -359,6 +357,7 @@ impl Load {
         Self {
             appended_bytes,
             allowed_bytes: recent.clamp(self.allowed_bytes / 4, Self::BYTES_MAX),
+            ..self
         }
     }
 }
@@ -374,6 +373,21 @@ impl Pace {
     /// calls.
     pub fn request<'a>(&self, call: u32, logs: impl Iterator<Item = &'a mut Log>) -> usize {
         self.request_under_load(call, Load::default(), logs)
+    }
+
+    /// Whether this call must visit a core's logs, of which `logs` may have unscanned bytes.
+    #[must_use]
+    pub fn is_visit_due(&self, call: u32, load: Load, logs: usize) -> bool {
+        logs <= VISITED_LOGS_MAX
+            || load.appended_bytes >= load.next_visit_bytes
+            || call.is_multiple_of(self.idle_calls)
+    }
+
+    /// The load after a visit that found `unscanned_bytes` in all logs.
+    #[must_use]
+    pub fn visited(&self, load: Load, unscanned_bytes: u64) -> Load {
+        let room = self.total_bytes.saturating_sub(unscanned_bytes).min(self.log_bytes_min);
+        Load { next_visit_bytes: load.appended_bytes.saturating_add(room), ..load }
     }
 
     /// As [`Pace::request`], but small logs may together leave as much unscanned as the load allows.
@@ -447,6 +461,17 @@ mod tests {
         assert_eq!(again.get(&partition(0)), Some(positions(3)));
         assert_eq!(again.get(&partition(1)), Some(positions(9)));
         assert_eq!(again.get(&partition(2)), None);
+    }
+
+    #[test]
+    fn many_logs_are_visited_only_when_one_can_be_due() {
+        let (pace, many) = (Pace::default(), VISITED_LOGS_MAX + 1);
+        let load = pace.visited(Load::default(), 0);
+        assert!(!pace.is_visit_due(1, load.next(pace.log_bytes_min - 1), many));
+        assert!(pace.is_visit_due(1, load.next(pace.log_bytes_min), many));
+        assert!(pace.is_visit_due(1, load, VISITED_LOGS_MAX));
+        assert!(pace.is_visit_due(pace.idle_calls, load, many));
+        assert!(pace.is_visit_due(1, pace.visited(load, pace.total_bytes), many));
     }
 
     #[test]

@@ -17,8 +17,6 @@ use crate::runtime::stats::counters::Flow;
 const DURABLE_OFFSETS_INTERVAL: Duration = Duration::from_millis(100);
 /// A write lists every changed log, so each of these many logs adds one interval.
 const LOGS_PER_INTERVAL: usize = 500;
-/// Up to this many logs with unscanned bytes are visited every second.
-const VISITED_LOGS_MAX: usize = 1000;
 
 /// Advances the recovery points in the background and writes the checkpoint files. Runs on the first core.
 pub async fn checkpoint_regularly(core: Rc<Core>) {
@@ -31,8 +29,7 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
         .min(config.log_flush_offset_checkpoint_interval_ms)
         .min(config.log_flush_start_offset_checkpoint_interval_ms)
         .max(1000);
-    let (mut since_write, mut loads) =
-        (0, vec![Unscanned::default(); core.shared.placement.count()]);
+    let (mut since_write, mut loads) = (0, vec![Load::default(); core.shared.placement.count()]);
     for call in 1_u32.. {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if core.shared.is_stopping() {
@@ -60,38 +57,26 @@ pub async fn checkpoint_regularly(core: Rc<Core>) {
     }
 }
 
-/// What a core knows about its logs' unscanned bytes between two visits of them.
-#[derive(Clone, Copy, Default)]
-struct Unscanned {
-    load: Load,
-    /// No checkpoint is urgent before the core has appended this many bytes in total.
-    next_visit_bytes: u64,
-}
-
 /// Requests the checkpoints that are due. Many small logs are not visited every second.
-fn request_checkpoints(core: &Rc<Core>, call: u32, before: Unscanned) -> Unscanned {
+fn request_checkpoints(core: &Rc<Core>, call: u32, before: Load) -> Load {
     let produced = core.counters.traffic.view()[Flow::BytesIn as usize];
     let appended = produced + core.counters.replication.bytes_in.get();
-    let (pace, load) = (Pace::default(), before.load.next(appended));
-    if core.partitions.track_unscanned() > VISITED_LOGS_MAX
-        && appended < before.next_visit_bytes
-        && !call.is_multiple_of(pace.idle_calls)
-    {
-        return Unscanned { load, ..before };
+    let (pace, load) = (Pace::default(), before.next(appended));
+    if !pace.is_visit_due(call, load, core.partitions.track_unscanned()) {
+        return load;
     }
     let mut unscanned = core.partitions.unscanned();
     // The files of many checkpoints could take the last free blocks.
     unscanned.retain(|partition| !partition.space.is_low());
     let mut replicas: Vec<_> = unscanned.iter().map(|it| it.replica.borrow_mut()).collect();
     pace.request_under_load(call, load, replicas.iter_mut().map(|replica| replica.log_mut()));
-    let mut room = pace.total_bytes;
+    let unscanned_bytes = replicas.iter().map(|it| it.log().unscanned_bytes()).sum();
     for (partition, replica) in unscanned.iter().zip(replicas) {
-        room = room.saturating_sub(replica.log().unscanned_bytes());
         if !replica.log().is_idle() {
             core.partitions.mark_dirty(core, partition);
         }
     }
-    Unscanned { load, next_visit_bytes: appended + room.min(pace.log_bytes_min) }
+    pace.visited(load, unscanned_bytes)
 }
 
 fn note_positions(core: &Core) {

@@ -1,6 +1,7 @@
 //! The offset checkpoints of a log directory: `topic partition offset` a line.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use protocol_compat::ids::{Offset, PartitionIndex, TopicPartition};
 
@@ -12,9 +13,16 @@ pub type OffsetCheckpoint = BTreeMap<TopicPartition, Offset>;
 /// The file of these offsets.
 #[must_use]
 pub fn encode(entries: &OffsetCheckpoint) -> String {
-    let mut out = format!("0\n{}\n", entries.len());
+    encode_sorted(entries.iter().map(|(partition, offset)| (partition, *offset)))
+}
+
+/// As [`encode`], for entries in the order of their partitions.
+pub(crate) fn encode_sorted<'a>(
+    entries: impl Iterator<Item = (&'a TopicPartition, Offset)> + Clone,
+) -> String {
+    let mut out = format!("0\n{}\n", entries.clone().count());
     for (partition, offset) in entries {
-        out.push_str(&format!("{} {} {offset}\n", partition.topic, partition.partition));
+        let _ = writeln!(out, "{} {} {offset}", partition.topic, partition.partition);
     }
     out
 }
