@@ -69,6 +69,9 @@ fn confirmed(cell: &Cell, rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts
     let mut cost = measure(&cell.operation, rig, sampler)?;
     let grows = |small| Count::ALL.iter().any(|count| count.grows(small, &cost));
     if cell.costs[0].as_ref().is_some_and(grows) {
+        if cell.operation == IDLE {
+            *sampler = Sampler::new(rig.meter().with_perf_counters(), Effort::CELL)?;
+        }
         for (count, again) in measure(&cell.operation, rig, sampler)? {
             // A second measurement reuses the memory of the first.
             if count != Count::MemoryKib {

@@ -24,6 +24,8 @@ const TOPIC: &str = "busy";
 const IDLE_PARTITIONS: i32 = 10_000;
 /// The interval of each of the three producers.
 const INTERVAL: Duration = Duration::from_millis(10);
+/// The same for a load that Kafka can serve on two CPUs.
+const SLOW_INTERVAL: Duration = Duration::from_millis(250);
 const WINDOW: Duration = Duration::from_secs(2);
 const WINDOWS: usize = 5;
 const COMPILER_SHARE_MAX: f64 = 0.05;
@@ -47,25 +49,26 @@ impl Window {
     }
 }
 
-fn produce_for_a_window(router: &Router, partition: i32) -> Result<u32> {
+fn produce_for_a_window(router: &Router, partition: i32, interval: Duration) -> Result<u32> {
     let mut client = router.leader(TOPIC, partition)?;
     // The producers take turns, so that no request carries two writes.
-    sleep(INTERVAL * partition.cast_unsigned() / 3);
+    sleep(interval * partition.cast_unsigned() / 3);
     let (start, mut writes) = (Instant::now(), 0);
     while start.elapsed() < WINDOW {
         let batch = Batch::of(vec![Record::value(&"v".repeat(100)).at(now_ms())]).bytes();
         success("Produce", client.try_produce(9, TOPIC, partition, -1, batch)?.error_code)?;
         writes += 1;
-        sleep((INTERVAL * writes).saturating_sub(start.elapsed()));
+        sleep((interval * writes).saturating_sub(start.elapsed()));
     }
     Ok(writes)
 }
 
-fn window(router: &Router, meter: &Meter) -> Result<Window> {
+fn window(router: &Router, meter: &Meter, interval: Duration) -> Result<Window> {
     let compiled = || meter.pids().iter().map(|pid| compiler_cpu_seconds(*pid)).sum::<f64>();
     let (compiled_before, cpu_before, start) = (compiled(), meter.cpu()?, Instant::now());
     let writes = thread::scope(|scope| {
-        let producers = [0, 1, 2].map(|it| scope.spawn(move || produce_for_a_window(router, it)));
+        let producers =
+            [0, 1, 2].map(|it| scope.spawn(move || produce_for_a_window(router, it, interval)));
         let counts = producers.map(|it| it.join().expect("a producer does not panic"));
         counts.into_iter().sum::<Result<u32>>().map(f64::from)
     })?;
@@ -78,11 +81,11 @@ fn window(router: &Router, meter: &Meter) -> Result<Window> {
 }
 
 /// The median of the first windows in which a JIT compiler is nearly idle.
-fn steady(router: &Router, meter: &Meter) -> Result<Window> {
+fn steady(router: &Router, meter: &Meter, interval: Duration) -> Result<Window> {
     settle(meter)?;
     let (start, mut windows) = (Instant::now(), Vec::new());
     loop {
-        windows.push(window(router, meter)?);
+        windows.push(window(router, meter, interval)?);
         let Some(last) = windows.last_chunk_mut::<WINDOWS>() else { continue };
         let share = last.iter().map(|it| it.compiler_share).sum::<f64>() / WINDOWS as f64;
         if share < COMPILER_SHARE_MAX {
@@ -101,30 +104,31 @@ fn prepare(nodes: &[Broker]) -> Result<(Router, Meter)> {
     Ok((router, Meter::of(nodes)))
 }
 
-fn beside_idle(options: &Options, router: &Router, meter: &Meter) -> Result<Window> {
+/// The cost of the full load and of the slow load.
+fn beside_idle(options: &Options, router: &Router, meter: &Meter) -> Result<[Window; 2]> {
     partitions::create(router, options.size(IDLE_PARTITIONS), TOPIC_MAX, SPREAD)?;
     retry(|| router.all_in_sync())?;
-    let window = steady(router, meter)?;
+    let windows = [steady(router, meter, INTERVAL)?, steady(router, meter, SLOW_INTERVAL)?];
     // A write to fewer replicas would be cheaper.
     router.all_in_sync()?;
-    Ok(window)
+    Ok(windows)
 }
 
 /// Kelda's cost without and with the idle partitions, which a run measures once.
-fn kelda(options: &Options) -> Result<[Window; 2]> {
-    static MEASURED: OnceLock<[Window; 2]> = OnceLock::new();
+fn kelda(options: &Options) -> Result<(Window, [Window; 2])> {
+    static MEASURED: OnceLock<(Window, [Window; 2])> = OnceLock::new();
     if let Some(windows) = MEASURED.get() {
         return Ok(*windows);
     }
     let mut cluster = rig::configure(3, &[&PATIENT]);
     cluster.start_all();
     let (router, meter) = prepare(&cluster.nodes)?;
-    let windows = [steady(&router, &meter)?, beside_idle(options, &router, &meter)?];
+    let windows = (steady(&router, &meter, INTERVAL)?, beside_idle(options, &router, &meter)?);
     Ok(*MEASURED.get_or_init(|| windows))
 }
 
 pub(super) fn beside_idle_partitions(options: &Options) -> Result<Vec<Measured>> {
-    let [alone, beside] = kelda(options)?;
+    let (alone, [beside, _]) = kelda(options)?;
     let words = format!("beside {}", figure(options.size(IDLE_PARTITIONS).into()));
     Ok(vec![Measured::ratio(
         (beside.cpu_us_per_write, &beside.words(&words)),
@@ -133,7 +137,7 @@ pub(super) fn beside_idle_partitions(options: &Options) -> Result<Vec<Measured>>
 }
 
 pub(super) fn against_kafka(options: &Options) -> Result<Vec<Measured>> {
-    let [_, kelda] = kelda(options)?;
+    let (_, kelda) = kelda(options)?;
     let mut nodes = kafka_nodes("", Controllers::Combined, &[DEFAULTS, PATIENT].concat());
     for node in &mut nodes {
         // Kafka's own JVM options instead of those for tests. A compiler thread that exits would
@@ -149,8 +153,11 @@ pub(super) fn against_kafka(options: &Options) -> Result<Vec<Measured>> {
     // A saturated Kafka gets fewer writes, so the ratio per write would overstate its cost.
     let words =
         |it: Window, of| format!("percent of a CPU at {}/s {of}", figure(it.writes_per_second));
-    Ok(vec![Measured::ratio(
-        (kafka.cpu_percent(), &words(kafka, "for Apache Kafka 4.4.0")),
-        (kelda.cpu_percent(), &words(kelda, "for Kelda")),
-    )?])
+    let ratio = |(kafka, kelda): (Window, Window)| {
+        Measured::ratio(
+            (kafka.cpu_percent(), &words(kafka, "for Apache Kafka 4.4.0")),
+            (kelda.cpu_percent(), &words(kelda, "for Kelda")),
+        )
+    };
+    kafka.into_iter().zip(kelda).map(ratio).collect()
 }
