@@ -9,8 +9,9 @@ use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
 use kelda_tiered::record::TOPIC as REMOTE_METADATA;
 use protocol_compat::ErrorCode;
+use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
-use protocol_compat::batch::produce::{ProduceRules, check_framing};
+use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
 use protocol_compat::ids::PartitionIndex;
 use storage::log::Appended;
 
@@ -101,7 +102,7 @@ pub(crate) fn append_at(
 fn append_part(
     core: &Rc<Core>,
     partition: &Rc<Partition>,
-    Sent { records, transactional_id, acks, .. }: Sent<'_>,
+    Sent { records, transactional_id, is_brought, acks }: Sent<'_>,
     rules: &ProduceRules,
     target: AppendTarget,
 ) {
@@ -119,7 +120,7 @@ fn append_part(
         refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());
         return;
     }
-    let (size, version) = (records.len(), rules.api_version);
+    let version = rules.api_version;
     if is_message_set(&records, version) {
         return take(core, partition, Incoming::Messages { records, rules: *rules }, acks, target);
     }
@@ -127,7 +128,28 @@ fn append_part(
         Ok(records) => records,
         Err(code) => return target.finish(core, Err(code.into())),
     };
-    let checked = topic.schema_ids.check(core, records.clone(), rules);
+    match topic.schema_ids.check(core, records.clone(), rules) {
+        Ok(batch) if !batch.header.attributes.is_transactional() => {
+            take(core, partition, Incoming::Batch(batch), acks, target);
+        }
+        checked => {
+            let sent = Sent { records, transactional_id, is_brought, acks };
+            verify_transaction(core, partition, sent, checked, version, target);
+        }
+    }
+}
+
+/// Appends or rejects a batch once its transaction, if it has one, includes the partition.
+#[inline(never)]
+fn verify_transaction(
+    core: &Rc<Core>,
+    partition: &Rc<Partition>,
+    Sent { records, transactional_id, acks, .. }: Sent<'_>,
+    checked: Result<CheckedBatch, BatchError>,
+    version: i16,
+    target: AppendTarget,
+) {
+    let (topic, size) = (&partition.topic, records.len());
     let header = match &checked {
         Ok(batch) => batch.header,
         Err(_) => match check_framing(&records, version) {

@@ -48,6 +48,7 @@ pub(super) fn read_header(frame: Bytes) -> Result<(RequestHeader, Bytes), CloseR
 }
 
 /// Checks that the listener serves a request, and builds its context.
+#[inline(always)]
 pub(super) fn admit<'a>(
     listener: ListenerKind,
     peer: &'a Peer,

@@ -341,7 +341,11 @@ impl Connection {
                     }
                 }
                 // Only Produce requests outlive the read buffer's charge.
-                if is_produce(&frame) && !self.memory.has_admitted() {
+                if is_produce(&frame)
+                    && !self.memory.has_admitted()
+                    && !(self.kind.get() == PeerKind::Client
+                        && self.memory.may_skip_admission(frame.len()))
+                {
                     self.memory.admit(frame.len(), true, false).await;
                 }
                 if let Err(reason) = core.handle_request(self, frame).await {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use controller::MetadataImage;
+use foldhash::fast::FixedState;
 use protocol_compat::api_table::{self, Api, ApiSpec, ListenerKind};
 use protocol_compat::guard;
 
@@ -34,7 +35,7 @@ pub(crate) struct Cost {
 
 /// Recent response sizes of the APIs whose responses grow with the cluster, not with the request.
 #[derive(Debug)]
-pub(crate) struct Costs(HashMap<i16, AtomicUsize>);
+pub(crate) struct Costs(HashMap<i16, AtomicUsize, FixedState>);
 
 impl Default for Costs {
     fn default() -> Self {

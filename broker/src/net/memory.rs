@@ -169,6 +169,12 @@ impl ConnectionMemory {
         self.request.borrow().frame.is_some()
     }
 
+    /// Whether a complete Produce request may skip [`Self::admit`]. A small request of an
+    /// identified client reaches [`Self::take_request`], which charges it, without waiting.
+    pub(super) fn may_skip_admission(&self, size: usize) -> bool {
+        size <= FREE_BYTES && self.budget().has_room(Kind::Request, size)
+    }
+
     /// Waits until the connection may hold a request of this size.
     pub(super) async fn admit(&self, size: usize, is_produce: bool, is_broker: bool) {
         let budget = self.budget();
@@ -246,13 +252,15 @@ impl ConnectionMemory {
     /// Hands the charges of a Produce request to its deferred response.
     pub(crate) fn take_request(&self, held_bytes: usize) -> RequestCharges {
         let mut charges = self.request.take();
-        let frame = charges.frame.get_or_insert_with(|| self.account.force(Kind::Request, 0));
-        frame.resize(held_bytes);
+        match &mut charges.frame {
+            Some(frame) => frame.resize(held_bytes),
+            none => *none = Some(self.account.force(Kind::Request, held_bytes)),
+        }
         charges
     }
 
     pub(super) fn end_request(&self) {
-        self.request.take();
+        *self.request.borrow_mut() = RequestCharges::default();
     }
 
     /// Charges the memory of responses that wait to be sent.
@@ -406,6 +414,17 @@ mod tests {
         assert!(is_ready(waiter));
         other.clear();
         assert_eq!(other.budget().used(Kind::Request), 0);
+    }
+
+    #[test]
+    fn a_small_produce_request_skips_admission_only_while_there_is_room() {
+        let [holder, other] = connections();
+        assert!(other.may_skip_admission(FREE_BYTES));
+        assert!(!other.may_skip_admission(FREE_BYTES + 1));
+        let charges = holder.take_request(SIZE);
+        assert!(!other.may_skip_admission(1));
+        drop(charges);
+        assert!(other.may_skip_admission(1));
     }
 
     #[test]

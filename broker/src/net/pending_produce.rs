@@ -111,7 +111,7 @@ impl PendingProduce {
         self.remaining.set(remaining);
         if remaining == 0 {
             core.in_flight.remove(self.held_bytes);
-            self.charges.take();
+            *self.charges.borrow_mut() = RequestCharges::default();
             self.answer(core);
         }
     }

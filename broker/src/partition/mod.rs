@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
+use foldhash::fast::{FixedState, RandomState};
 use kelda_coordinator::group::lost::Removed;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::message_set::upgrade;
@@ -324,7 +324,7 @@ impl Partition {
 pub struct Partitions {
     /// Of the conditional appends to `_schemas`.
     turns: Cell<kelda_schema::Turns>,
-    by_name: RefCell<HashMap<Arc<str>, Rc<Topic>>>,
+    by_name: RefCell<HashMap<Arc<str>, Rc<Topic>, RandomState>>,
     by_id: RefCell<HashMap<TopicId, Rc<Topic>, FixedState>>,
     /// By the numbers in the tickets of the disk engine. A slot is given back when its log is closed.
     slots: RefCell<Vec<Option<Rc<Partition>>>>,

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use foldhash::fast::FixedState;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchError;
 use protocol_compat::ids::Offset;
@@ -85,7 +86,7 @@ pub struct Outcome {
 #[derive(Debug, Default)]
 pub struct RemoteProduces {
     next: Cell<u64>,
-    waiting: RefCell<HashMap<u64, (Rc<PendingProduce>, u32)>>,
+    waiting: RefCell<HashMap<u64, (Rc<PendingProduce>, u32), FixedState>>,
     outcomes: RefCell<Vec<(CoreId, Vec<Outcome>)>>,
 }
 

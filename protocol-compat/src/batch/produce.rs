@@ -146,9 +146,11 @@ fn check_batch(
     let mut header = header;
     let mut is_unfinished = rules.target_compression.is_some_and(|target| target.codec != codec);
     if codec == Codec::None || !is_unfinished {
-        let body = bytes.slice(BATCH_OVERHEAD_BYTES..);
-        match unpacker.unpack(codec, &body, in_place_max(codec)) {
-            Ok(body) => (header, bytes) = walked(header, bytes, check_records(&header, body)?)?,
+        match unpacker.unpack(codec, &bytes[BATCH_OVERHEAD_BYTES..], in_place_max(codec)) {
+            Ok(body) => {
+                let max_timestamp = check_records(&header, body)?;
+                correct_max_timestamp(&mut header, &mut bytes, max_timestamp)?;
+            }
             Err(CompressionError::TooLarge { .. }) => is_unfinished = true,
             Err(error) => return Err(error.into()),
         }
@@ -215,7 +217,8 @@ pub fn finish_inspecting(
     let body =
         decompress(codec, &bytes.slice(BATCH_OVERHEAD_BYTES..), rules.max_decompressed_bytes)?;
     if codec != Codec::None {
-        (header, bytes) = walked(header, bytes, check_records(&header, &body, &rules)?)?;
+        let max_timestamp = check_records(&header, &body, &rules)?;
+        correct_max_timestamp(&mut header, &mut bytes, max_timestamp)?;
     }
     inspect(&body)?;
     if let Some(target) = rules.target_compression.filter(|target| target.codec != codec) {
@@ -228,19 +231,19 @@ pub fn finish_inspecting(
     Ok(CheckedBatch { bytes, header, unfinished: None })
 }
 
-/// The batch after a look at each of its records, with the largest timestamp that they have: the producer's own account of it
-/// is not taken, as searches by time rely on it.
-fn walked(
-    header: BatchHeader,
-    batch: Bytes,
+/// Replaces a wrong largest timestamp in the producer's header, because lookups by time rely on it.
+#[inline]
+fn correct_max_timestamp(
+    header: &mut BatchHeader,
+    batch: &mut Bytes,
     max_timestamp: Timestamp,
-) -> Result<(BatchHeader, Bytes), BatchError> {
+) -> Result<(), BatchError> {
     let is_stamped = header.attributes.timestamp_type() == TimestampType::LogAppendTime;
-    if is_stamped || max_timestamp == header.max_timestamp {
-        return Ok((header, batch));
+    if !is_stamped && max_timestamp != header.max_timestamp {
+        *batch = restamped(header, batch, max_timestamp, header.attributes);
+        *header = BatchHeader::parse(batch)?;
     }
-    let batch = restamped(&header, &batch, max_timestamp, header.attributes);
-    Ok((BatchHeader::parse(&batch)?, batch))
+    Ok(())
 }
 
 pub(super) fn too_large(size_bytes: usize, rules: &ProduceRules) -> BatchError {

@@ -58,6 +58,7 @@ impl Unpacker {
     }
 
     /// RFC 8878: frames up to the end of the data.
+    #[inline(never)]
     fn unpack_zstd(&mut self, data: &[u8]) -> Result<(), CompressionError> {
         let failed = failed(Codec::Zstd);
         let decoder = match &mut self.zstd {
@@ -92,6 +93,9 @@ impl Unpacker {
 }
 
 /// RFC 1952: members up to the end of the data, or to what is none.
+///
+/// The decoder has a large stack frame, which the other codecs must not pay for.
+#[inline(never)]
 fn gzip(data: &[u8], out: &mut Output) -> Result<(), CompressionError> {
     let failed = failed(Codec::Gzip);
     let mut member = GzDecoder::new(data);

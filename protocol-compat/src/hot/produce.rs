@@ -64,7 +64,7 @@ impl ProduceRequestView {
         let timeout_ms = reader.i32("timeout_ms")?;
         let topic_count = reader.count("topic_data", 3)?;
         let mut topics = Vec::with_capacity(topic_count);
-        let mut partitions = Vec::new();
+        let mut partitions = Vec::with_capacity(topic_count);
         for _ in 0..topic_count {
             let topic = if version >= TOPIC_IDS_SINCE {
                 TopicRef::Id(TopicId(reader.uuid("topic_id")?))

@@ -128,6 +128,17 @@ impl<'a> Reader<'a> {
     /// Reads an unsigned varint of at most 32 bits.
     #[inline]
     pub fn uvarint(&mut self, field: &'static str) -> Decoded<u32> {
+        match self.bytes.get(self.at) {
+            Some(&byte @ ..0x80) => {
+                self.at += 1;
+                Ok(byte.into())
+            }
+            _ => self.long_uvarint(field),
+        }
+    }
+
+    #[inline(never)]
+    fn long_uvarint(&mut self, field: &'static str) -> Decoded<u32> {
         let mut value = 0_u32;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.array(field)?;
@@ -143,7 +154,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A length or count; `None` is null. Non-flexible versions use 32 bits if `wide`, else 16.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn size(&mut self, field: &'static str, wide: bool) -> Decoded<Option<usize>> {
         let size = if self.flexible {
             i64::from(self.uvarint(field)?) - 1
@@ -179,6 +190,7 @@ impl<'a> Reader<'a> {
         non_null(field, self.nullable_str(field)?)
     }
 
+    #[inline]
     pub(crate) fn nullable_string(&mut self, field: &'static str) -> Decoded<Option<StrBytes>> {
         let Some(size) = self.string_size(field)? else { return Ok(None) };
         self.take_string(field, size).map(Some)
@@ -195,6 +207,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The length of an array whose elements take at least `element_bytes` each.
+    #[inline]
     pub(crate) fn count(&mut self, field: &'static str, element_bytes: usize) -> Decoded<usize> {
         non_null(field, self.nullable_count(field, element_bytes)?)
     }

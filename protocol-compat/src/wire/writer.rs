@@ -57,7 +57,17 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes an unsigned varint.
-    pub fn uvarint(&mut self, mut value: u32) {
+    #[inline]
+    pub fn uvarint(&mut self, value: u32) {
+        if value < 0x80 {
+            self.out.extend_from_slice(&[value as u8])
+        } else {
+            self.long_uvarint(value)
+        }
+    }
+
+    #[inline(never)]
+    fn long_uvarint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.out.put_u8((value & 0x7f) as u8 | 0x80);
             value >>= 7;
@@ -104,6 +114,7 @@ impl<'a> Writer<'a> {
     }
 
     /// The number of tagged fields that follow.
+    #[inline]
     pub fn tag_count(&mut self, count: u32) {
         if self.flexible {
             self.uvarint(count);

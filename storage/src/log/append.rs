@@ -200,7 +200,7 @@ impl Log {
             }
         }
         let end = header.next_offset();
-        self.writer.staging.push(base, position, head, batch.bytes.slice(head.len()..), end);
+        self.writer.staging.push(base, position, head, &batch.bytes, end);
         self.staged = end;
         self.staged_total += batch.bytes.len() as u64;
         if self.boundaries.len() == BOUNDARIES_MAX {

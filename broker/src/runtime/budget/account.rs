@@ -99,6 +99,7 @@ impl Account {
         }
     }
 
+    #[inline(never)]
     fn report(&self, kind: Kind, bytes: usize) {
         let before = self.balances[kind as usize].reported.replace(bytes);
         if bytes > before {

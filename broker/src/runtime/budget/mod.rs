@@ -159,6 +159,11 @@ impl Budget {
         self.share(kind).used()
     }
 
+    /// Whether [`Self::try_charge`] would succeed.
+    pub(crate) fn has_room(&self, kind: Kind, bytes: usize) -> bool {
+        self.share(kind).has_room(bytes)
+    }
+
     /// Whether a task waits for the kind, or its share is overdrawn.
     pub(crate) fn is_exhausted(&self, kind: Kind) -> bool {
         self.share(kind).is_exhausted()

@@ -171,19 +171,23 @@ impl Counters {
 
     fn api(&self, key: i16, now: Instant) -> Rc<Api> {
         let at = usize::try_from(key).unwrap_or_default();
+        let known = self.apis.borrow().get(at).cloned().flatten();
+        known.unwrap_or_else(|| self.add_api(at, now))
+    }
+
+    #[cold]
+    fn add_api(&self, at: usize, now: Instant) -> Rc<Api> {
         let mut apis = self.apis.borrow_mut();
         if apis.len() <= at {
             apis.resize(at + 1, None);
         }
-        let api = apis[at].get_or_insert_with(|| {
-            Rc::new(Api {
-                versions: RefCell::default(),
-                errors: RefCell::default(),
-                total: Latency::new(now),
-                local: Latency::new(now),
-                remote: Latency::new(now),
-            })
-        });
+        let api = apis[at].insert(Rc::new(Api {
+            versions: RefCell::default(),
+            errors: RefCell::default(),
+            total: Latency::new(now),
+            local: Latency::new(now),
+            remote: Latency::new(now),
+        }));
         Rc::clone(api)
     }
 

@@ -25,6 +25,8 @@ const BUCKETS: usize = (STEPS * 31) as usize;
 const HALF_LIFE: Duration = Duration::from_secs(60);
 /// Weights begin anew when a sample would count for 2^this.
 const EXPONENT_MAX: f64 = 64.0;
+/// Samples within this time share one weight, which is then wrong by at most 0.12 %.
+const WEIGHT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One kind of waiting. Owned by one core.
 #[derive(Debug)]
@@ -32,6 +34,8 @@ pub struct Latency {
     /// Samples by size; a later one weighs more, so that nothing needs to be taken away (forward decay).
     weights: RefCell<Box<[f64]>>,
     landmark: Cell<Instant>,
+    /// The weight of a new sample, and when it expires.
+    weight: Cell<(f64, Instant)>,
     counts: [Cell<u64>; BOUNDS_US.len() + 1],
     sum_us: Cell<u64>,
 }
@@ -53,6 +57,7 @@ impl Latency {
         Self {
             weights: RefCell::new(vec![0.0; BUCKETS].into()),
             landmark: Cell::new(now),
+            weight: Cell::new((1.0, now)),
             counts: Default::default(),
             sum_us: Cell::new(0),
         }
@@ -61,18 +66,26 @@ impl Latency {
     /// Adds a sample.
     pub fn record(&self, now: Instant, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let mut weights = self.weights.borrow_mut();
+        let (weight, expiry) = self.weight.get();
+        let weight = if now < expiry { weight } else { self.renew_weight(now) };
+        self.weights.borrow_mut()[bucket(us)] += weight;
+        let at = BOUNDS_US.iter().take_while(|bound| **bound < us).count();
+        self.counts[at].set(self.counts[at].get() + 1);
+        self.sum_us.set(self.sum_us.get().saturating_add(us));
+    }
+
+    #[cold]
+    fn renew_weight(&self, now: Instant) -> f64 {
         let mut exponent = self.exponent(now);
         if exponent > EXPONENT_MAX {
             let factor = (-exponent).exp2();
-            weights.iter_mut().for_each(|weight| *weight *= factor);
+            self.weights.borrow_mut().iter_mut().for_each(|weight| *weight *= factor);
             self.landmark.set(now);
             exponent = 0.0;
         }
-        weights[bucket(us)] += exponent.exp2();
-        let at = BOUNDS_US.partition_point(|bound| *bound < us);
-        self.counts[at].set(self.counts[at].get() + 1);
-        self.sum_us.set(self.sum_us.get().saturating_add(us));
+        let weight = exponent.exp2();
+        self.weight.set((weight, now + WEIGHT_INTERVAL));
+        weight
     }
 
     fn exponent(&self, now: Instant) -> f64 {

@@ -41,6 +41,8 @@ pub(in crate::log) struct Staging {
     /// The end of the last unit: copied bytes not yet a piece of it. The write takes the buffer, so an
     /// idle log holds none and the next log reuses memory that is in the CPU cache.
     copied: Vec<u8>,
+    /// The size of the last copied piece. The next one is likely as large.
+    last_copied_bytes: usize,
     bytes: usize,
 }
 
@@ -73,16 +75,16 @@ impl Staging {
         self.units.front().map(|unit| unit.segment)
     }
 
-    /// Adds a batch: `head`, then `rest`.
+    /// Adds a batch, whose first bytes `head` replaces.
     pub(in crate::log) fn push(
         &mut self,
         segment: Offset,
         position: u32,
         head: &[u8],
-        rest: Bytes,
+        batch: &Bytes,
         end: Offset,
     ) {
-        let size = head.len() + rest.len();
+        let size = batch.len();
         let joins = self.units.back().is_some_and(|unit| {
             unit.segment == segment
                 && unit.bytes + size <= WRITE_BYTES_MAX
@@ -98,13 +100,14 @@ impl Staging {
         unit.end = end;
         self.bytes += size;
         let copy = size < COPY_BELOW_BYTES;
-        self.copied.reserve(if copy { size } else { head.len() });
+        let expected = self.last_copied_bytes.saturating_sub(self.copied.len()).min(8 * size);
+        self.copied.reserve(if copy { size.max(expected) } else { head.len() });
         self.copied.extend_from_slice(head);
         if copy {
-            self.copied.extend_from_slice(&rest);
+            self.copied.extend_from_slice(&batch[head.len()..]);
         } else {
-            unit.chunks.push(std::mem::take(&mut self.copied).into());
-            unit.chunks.push(rest);
+            unit.chunks.push(take_piece(&mut self.copied));
+            unit.chunks.push(batch.slice(head.len()..));
         }
     }
 
@@ -128,9 +131,18 @@ impl Staging {
         if !self.copied.is_empty()
             && let Some(unit) = self.units.back_mut()
         {
-            unit.chunks.push(std::mem::take(&mut self.copied).into());
+            self.last_copied_bytes = self.copied.len().min(COPY_BELOW_BYTES);
+            unit.chunks.push(take_piece(&mut self.copied));
         }
     }
+}
+
+/// Limits the spare capacity, because the holder of a piece charges only its length.
+fn take_piece(copied: &mut Vec<u8>) -> Bytes {
+    if copied.capacity() > 2 * copied.len() {
+        copied.shrink_to_fit();
+    }
+    std::mem::take(copied).into()
 }
 
 #[cfg(test)]
@@ -139,7 +151,7 @@ mod tests {
 
     fn push(staging: &mut Staging, segment: i64, at: &mut u32, size: usize) {
         let batch = Bytes::from(vec![u8::try_from(*at % 251).expect("a byte"); size]);
-        staging.push(Offset(segment), *at, &batch[..16], batch.slice(16..), Offset(1));
+        staging.push(Offset(segment), *at, &batch[..16], &batch, Offset(1));
         *at += u32::try_from(size).expect("small");
     }
 
