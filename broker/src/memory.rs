@@ -1,54 +1,8 @@
 //! The process's memory.
 #![allow(
     unsafe_code,
-    reason = "an allocator is unsafe to implement, and prctl must run before it starts"
+    reason = "prctl has no safe door, and it has to be called before the allocator starts"
 )]
-
-use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::c_void;
-
-use mimalloc::MiMalloc;
-
-// SAFETY: mimalloc is linked as the global allocator. It declares these functions with these
-// signatures, and any thread may call them.
-unsafe extern "C" {
-    safe fn mi_malloc(size: usize) -> *mut c_void;
-    safe fn mi_collect(force: bool);
-}
-
-/// [`MiMalloc`], which skips its slower aligned path for the alignment that every block has.
-pub(crate) struct Allocator;
-
-// SAFETY: every block of `mi_malloc` is aligned to a word, and mimalloc frees and resizes a block
-// regardless of the function that allocated it.
-unsafe impl GlobalAlloc for Allocator {
-    #[inline]
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.align() <= align_of::<usize>() {
-            return mi_malloc(layout.size()).cast();
-        }
-        // SAFETY: the caller keeps the same contract.
-        unsafe { MiMalloc.alloc(layout) }
-    }
-
-    #[inline]
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller keeps the same contract.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
-    }
-
-    #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the same contract.
-        unsafe { MiMalloc.dealloc(block, layout) }
-    }
-
-    #[inline]
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller keeps the same contract.
-        unsafe { MiMalloc.realloc(block, layout, size) }
-    }
-}
 
 /// The C library runs it before every other code of the program: the allocator takes its arena before `main`.
 #[used]
@@ -69,5 +23,10 @@ extern "C" fn without_huge_pages() {
 
 /// Returns the allocator's free memory to the operating system.
 pub(crate) fn purge() {
+    // SAFETY: mimalloc is linked as the global allocator. It declares this function with this
+    // signature, and any thread may call it.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
     mi_collect(true);
 }
