@@ -18,7 +18,7 @@ use protocol_compat::mentions::distinct;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-use self::partitions::{Key, Partitions};
+use self::partitions::{Key, Partitions, SLOT_BYTES};
 use crate::net::principal::Principal;
 use crate::replica::waiters::FollowerSession;
 use crate::runtime::budget::{Budget, Charge, Kind};
@@ -33,8 +33,8 @@ const TOPIC_IDS_VERSION: i16 = 13;
 /// `min.incremental.fetch.session.eviction.ms` of Kafka: a session that was used since is not evicted.
 const EVICTION: Duration = Duration::from_secs(120);
 
-/// Partitions in all sessions of a core; clients with more go on without sessions.
-const PARTITIONS_MAX: usize = 500_000;
+/// The limit of a core's sessions until [`Sessions::account`] takes one from the memory budget.
+const INITIAL_BYTES_MAX: usize = 500_000 * SLOT_BYTES;
 
 /// One partition to be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -126,8 +126,6 @@ pub struct Sessions {
     follower_slots: usize,
     random: SplitMix64,
     evicted: u64,
-    /// The capacity of all sessions, in partitions.
-    capacity: usize,
     size_bytes: usize,
     /// What `size_bytes` may grow to for a consumer, and for a follower.
     max_bytes: [usize; 2],
@@ -148,9 +146,8 @@ impl Sessions {
             follower_slots: 0,
             random: SplitMix64::seed_from_u64(seed),
             evicted: 0,
-            capacity: 0,
             size_bytes: 0,
-            max_bytes: [usize::MAX; 2],
+            max_bytes: [INITIAL_BYTES_MAX; 2],
             charge: None,
             dropped: Vec::new(),
         }
@@ -183,16 +180,15 @@ impl Sessions {
         let id = request.session_id;
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
         session.check(version, request)?;
-        let before = (session.partitions.capacity(), session.partitions.size_bytes());
+        let before = session.partitions.size_bytes();
         let partitions = session.partitions.update(request);
-        self.capacity += session.partitions.capacity() - before.0;
-        self.size_bytes += session.partitions.size_bytes() - before.1;
+        self.size_bytes += session.partitions.size_bytes() - before;
         if let Some(poll) = session.poll.filter(|_| !partitions.is_empty()) {
             self.dropped.push(Dropped { poll, partitions, is_closed: false });
         }
-        let has_outgrown = session.partitions.size_bytes() > before.1
+        let has_outgrown = session.partitions.size_bytes() > before
             && self.size_bytes > self.max_bytes[usize::from(session.is_follower)];
-        if has_outgrown || self.capacity > PARTITIONS_MAX {
+        if has_outgrown {
             self.close(id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
@@ -237,10 +233,7 @@ impl Sessions {
         now: Instant,
     ) -> i32 {
         let size_bytes = Partitions::size_bytes_of(planned);
-        if planned.is_empty()
-            || self.capacity + planned.len() > PARTITIONS_MAX
-            || !self.make_room(size_bytes, is_follower, now)
-        {
+        if planned.is_empty() || !self.make_room(size_bytes, is_follower, now) {
             return 0;
         }
         let session = Session {
@@ -255,7 +248,6 @@ impl Sessions {
             poll: None,
             follower: None,
         };
-        self.capacity += session.partitions.capacity();
         self.size_bytes += session.partitions.size_bytes();
         let id = self.new_id();
         self.sessions.insert(id, session);
@@ -311,7 +303,6 @@ impl Sessions {
         if let Some(connection) = connection {
             self.followers.remove(&connection);
         }
-        self.capacity -= partitions.capacity();
         self.size_bytes -= partitions.size_bytes();
         if let Some(poll) = poll {
             self.dropped.push(Dropped {

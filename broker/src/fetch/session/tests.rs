@@ -225,3 +225,16 @@ fn sessions_hold_a_bounded_number_of_partitions() {
     assert_eq!(grown.expect_err("too many"), ErrorCode::FetchSessionIdNotFound);
     assert!(sessions.is_empty());
 }
+
+#[test]
+fn a_cache_that_is_full_of_partitions_evicts_for_followers_and_new_consumers() {
+    let now = crate::runtime::clock::monotonic();
+    let mut sessions = Sessions::new(CoreId(0), 100);
+    let indexes: Vec<_> = (0..10_000).collect();
+    let planned = plan(&request(0, 0, &indexes));
+    let responses: Vec<_> = indexes.iter().map(|index| answer(*index, 0, 0)).collect();
+    while sessions.begin(12, &planned, &responses, false, now) != 0 {}
+    assert!(sessions.len() < 100, "slots are left");
+    assert_ne!(sessions.begin(12, &planned, &responses, true, now), 0);
+    assert_ne!(sessions.begin(12, &planned, &responses, false, now + 2 * EVICTION), 0);
+}
