@@ -160,6 +160,11 @@ impl Isr {
                     Some(known) if self.members.contains(&id) && !isr.contains(&id) => {
                         Follower { end: None, asked: None, advanced: None, ..known }
                     }
+                    // A replica joins at the high watermark, which can be far below the log end
+                    // offset. It gets the whole lag time to catch up.
+                    Some(known) if !self.members.contains(&id) && isr.contains(&id) => {
+                        Follower { caught_up: now.max(known.caught_up), ..known }
+                    }
                     known => known.unwrap_or(unknown),
                 }
             })
@@ -493,6 +498,21 @@ mod tests {
         assert_eq!(retry.members, [(BrokerId(1), None), (BrokerId(2), Some(BrokerEpoch(5)))]);
         bed.isr.settle(Outcome::Refused, bed.at(2));
         assert_eq!((bed.advance(), bed.propose()), (10, None));
+    }
+
+    #[test]
+    fn a_follower_that_joins_below_the_log_end_stays_for_the_lag_time() {
+        // The high watermark stays at 0, as it does below `min.insync.replicas`.
+        let mut bed = Bed::new(&[1]);
+        bed.own = 1_000;
+        assert!(bed.isr.fetched(BrokerId(2), None, Offset(0), Offset(1_000), bed.at(100)));
+        bed.isr.judge(|_, _| true);
+        assert_eq!(bed.propose(), Some(vec![1, 2]));
+        bed.isr.settle(Outcome::Taken(assignment(&[1, 2], 1)), bed.at(100));
+        bed.fetch(2, 10, 130);
+        assert_eq!(bed.propose(), None);
+        bed.fetch(2, 20, 131);
+        assert_eq!(bed.propose(), Some(vec![1]));
     }
 
     #[test]
