@@ -341,11 +341,7 @@ impl Connection {
                     }
                 }
                 // Only Produce requests outlive the read buffer's charge.
-                if is_produce(&frame)
-                    && !self.memory.has_admitted()
-                    && !(self.kind.get() == PeerKind::Client
-                        && self.memory.may_skip_admission(frame.len()))
-                {
+                if is_produce(&frame) && self.memory.needs_admission(frame.len(), self.kind.get()) {
                     self.memory.admit(frame.len(), true, false).await;
                 }
                 if let Err(reason) = core.handle_request(self, frame).await {

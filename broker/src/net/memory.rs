@@ -11,6 +11,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::connection::PeerKind;
 use super::cost::Cost;
 use super::transport::Reader;
 use crate::runtime::budget::{Account, Budget, Kind, LocalCharge};
@@ -165,14 +166,15 @@ impl ConnectionMemory {
     }
 
     /// Whether the current request has been admitted.
-    pub(super) fn has_admitted(&self) -> bool {
+    fn has_admitted(&self) -> bool {
         self.request.borrow().frame.is_some()
     }
 
-    /// Whether a complete Produce request may skip [`Self::admit`]. A small request of an
+    /// Whether a complete Produce request must pass [`Self::admit`]. A small request of an
     /// identified client reaches [`Self::take_request`], which charges it, without waiting.
-    pub(super) fn may_skip_admission(&self, size: usize) -> bool {
-        size <= FREE_BYTES && self.budget().has_room(Kind::Request, size)
+    pub(super) fn needs_admission(&self, size: usize, peer: PeerKind) -> bool {
+        let is_charged_at_once = peer == PeerKind::Client && size <= FREE_BYTES;
+        !(self.has_admitted() || is_charged_at_once && self.budget().has_room(Kind::Request, size))
     }
 
     /// Waits until the connection may hold a request of this size.
@@ -419,12 +421,13 @@ mod tests {
     #[test]
     fn a_small_produce_request_skips_admission_only_while_there_is_room() {
         let [holder, other] = connections();
-        assert!(other.may_skip_admission(FREE_BYTES));
-        assert!(!other.may_skip_admission(FREE_BYTES + 1));
+        assert!(!other.needs_admission(FREE_BYTES, PeerKind::Client));
+        assert!(other.needs_admission(FREE_BYTES + 1, PeerKind::Client));
+        assert!(other.needs_admission(1, PeerKind::Unknown));
         let charges = holder.take_request(SIZE);
-        assert!(!other.may_skip_admission(1));
+        assert!(other.needs_admission(1, PeerKind::Client));
         drop(charges);
-        assert!(other.may_skip_admission(1));
+        assert!(!other.needs_admission(1, PeerKind::Client));
     }
 
     #[test]
