@@ -110,12 +110,14 @@ pub(crate) fn run(
 pub(crate) fn is_redundant(fs: &dyn FileSystem, dir: &Path, checkpoints: &Checkpoints) -> bool {
     let mut replay = Replay::new(fs, dir, checkpoints, Target::compare);
     let Ok(journals) = find(fs, dir) else { return false };
-    let mut is_damaged = false;
     let read = |replay: &mut Replay<'_>, name: &str| {
-        is_damaged |= replay.journal(&dir.join(name), name)?;
+        let path = dir.join(name);
+        if replay.journal(&path, name)? {
+            return Err(failed("reading of", &path, io::ErrorKind::InvalidData.into()));
+        }
         Ok(())
     };
-    replay.run(&journals, read, |_| Ok(())).is_ok() && !is_damaged
+    replay.run(&journals, read, |_| Ok(())).is_ok()
 }
 
 /// How many logs replay may keep open. Each may need two descriptors.
