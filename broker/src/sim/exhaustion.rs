@@ -1,22 +1,70 @@
-//! A scripted run in which a node runs short of disk space.
+//! Scripted runs in which nodes run short of file descriptors or disk space.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use storage::checkpointer::Pace;
+use storage::disk::sim::{Call, Fault};
+use storage::disk::{FileSystem, OpenMode};
+use tokio::time::sleep;
 
-use super::checks::eventually;
+use super::checks::{self, eventually};
 use super::client::{Outcome, ensure};
 use super::cluster::Cluster;
 use super::model::LogModel;
-use super::node::{DiskFault, Node};
+use super::node::{DiskFault, Node, Stop};
 use super::scenario::{await_health, start_workload};
-use super::workload::{BULK, Workload};
+use super::workload::{BULK, QUIET, Workload};
+
+/// Stops all nodes while they cannot open the files that their deferred appends need.
+pub(super) async fn shutdown_without_descriptors() -> usize {
+    // Nodes with an even number of cores defer every append that they can.
+    let (workload, log) = start(
+        QUIET,
+        &["kelda.cores=2", "kelda.journal.bytes=524288", "kelda.direct.io.min.bytes=0"],
+    )
+    .await;
+    let (cluster, nodes) = (&workload.cluster, &workload.cluster.nodes);
+    // A new leader epoch needs a descriptor even if the segment is open.
+    drop(leader(cluster, &log).stop(Stop::Terminate).await);
+    await_health(cluster).await;
+    // Only idle logs defer their appends.
+    sleep(Duration::from_secs(5)).await;
+    let node = leader(cluster, &log);
+    let size_bytes = segment_bytes(node, &log);
+    workload.produce(&log, 1).await;
+    assert_eq!(segment_bytes(node, &log), size_bytes, "the append was not deferred");
+
+    let stop = async |node: &Node| {
+        let process = node.process().expect("a running node");
+        let (path_part, errno) = (log.to_string(), libc::EMFILE);
+        process.disk.inject(Fault {
+            call: Call::Open,
+            path_part,
+            after: 0,
+            times: u32::MAX,
+            errno,
+        });
+        // The shutdown ends by failing the log directory.
+        process.exposure.io_errors.set(true);
+        node.machine.had_disk_errors.set(true);
+        node.stop(Stop::Terminate).await
+    };
+    let down = tokio::join!(stop(&nodes[0]), stop(&nodes[1]), stop(&nodes[2]));
+    node.disk().heal();
+    assert_eq!(segment_bytes(node, &log), size_bytes, "the append needed no descriptor");
+    drop(down);
+
+    await_health(cluster).await;
+    workload.share(Rc::clone(&log));
+    eventually("replicas are wrong", async || checks::replicas_are_equal(&workload).await).await;
+    log.committed_count()
+}
 
 /// Keeps a leader below its low space mark for two checkpoint intervals.
 pub(super) async fn checkpoints_with_low_space() -> usize {
     let (workload, log) =
-        start(&["kelda.low.space.bytes=1073741824", "kelda.journal.bytes=0"]).await;
+        start(BULK, &["kelda.low.space.bytes=1073741824", "kelda.journal.bytes=0"]).await;
     let node = leader(&workload.cluster, &log);
     // After this checkpoint, the next is a whole interval away.
     eventually("no checkpoint at first", async || is_checkpointed(node, &log)).await;
@@ -29,10 +77,10 @@ pub(super) async fn checkpoints_with_low_space() -> usize {
 }
 
 /// An idle cluster, and a partition with records in a segment that does not roll.
-async fn start(overrides: &'static [&'static str]) -> (Rc<Workload>, Rc<LogModel>) {
+async fn start(topic: &str, overrides: &'static [&'static str]) -> (Rc<Workload>, Rc<LogModel>) {
     let workload = start_workload(&Cluster::start_configured(overrides), false).await;
     eventually("clients do not finish", async || workload.stop()).await;
-    let log = workload.create_private_topic(BULK).await;
+    let log = workload.create_private_topic(topic).await;
     workload.produce(&log, 1).await;
     await_health(&workload.cluster).await;
     (workload, log)
@@ -42,6 +90,13 @@ fn leader<'a>(cluster: &'a Cluster, log: &LogModel) -> &'a Node {
     let image = cluster.metadata.image();
     let id = image.topics().partition(log.topic_id, log.index).and_then(|it| it.leader);
     cluster.node(id.expect("a leader"))
+}
+
+fn segment_bytes(node: &Node, log: &LogModel) -> u64 {
+    let (disk, name) = (node.disk(), format!("{log}/00000000000000000000.log"));
+    let file =
+        node.log_dirs.iter().find_map(|dir| disk.open(&dir.join(&name), OpenMode::Read).ok());
+    file.expect("a segment").size().expect("a size")
 }
 
 fn is_checkpointed(node: &Node, log: &LogModel) -> Outcome {

@@ -3,7 +3,7 @@
 //! ```text
 //! runner     one child process for each seed
 //! scenario   rounds of faults (faults, damage), each followed by checks
-//! exhaustion a scripted run with low disk space
+//! exhaustion scripted runs without descriptors or disk space
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model

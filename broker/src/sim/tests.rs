@@ -4,7 +4,7 @@ use kelda_coordinator::group::testkit::seeds;
 
 use super::cluster::Durability;
 use super::coverage::Case;
-use super::exhaustion::checkpoints_with_low_space;
+use super::exhaustion::{checkpoints_with_low_space, shutdown_without_descriptors};
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
 use super::tiered::faulty_store;
@@ -158,6 +158,11 @@ fn a_power_failure_of_all_is_noticed_where_records_are_in_the_page_cache() {
     let runner = Runner::new(|| power_failure(Durability::PageCache));
     let mut violations = (0..10).filter_map(|seed| runner.run(seed, None).err());
     assert!(violations.any(|violation| violation.contains("a committed record is lost")));
+}
+
+#[test]
+fn a_shutdown_without_descriptors_ends_and_keeps_deferred_appends() {
+    Runner::new(shutdown_without_descriptors).run(0, None).expect("no violation");
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub(super) const TIERED_SEGMENT_BYTES: usize = 600;
 /// Larger than all other topics together.
 pub(super) const BULK: &str = "bulk";
 const BULK_RECORDS: usize = 40;
+/// Small records in a segment that does not roll.
+pub(super) const QUIET: &str = "quiet";
 /// Topics that only the operator uses.
 pub(super) const EXPIRING: &str = "expiring";
 pub(super) const PROBE: &str = "probe";

@@ -11,8 +11,8 @@ use protocol_compat::ids::TopicId;
 
 use super::records::Producer;
 use super::{
-    Actor, BULK, CHURN, COMPACTED, EXPIRING, EXPIRING_RETENTION, RETAINED, TIERED_SEGMENT_BYTES,
-    TRANSACTIONAL, UNCLEAN, Workload,
+    Actor, BULK, CHURN, COMPACTED, EXPIRING, EXPIRING_RETENTION, QUIET, RETAINED,
+    TIERED_SEGMENT_BYTES, TRANSACTIONAL, UNCLEAN, Workload,
 };
 use crate::sim::client::{Client, Outcome, TIMEOUT_MS, check};
 use crate::sim::model::{LogModel, Retention};
@@ -26,7 +26,8 @@ pub(super) async fn create(
     partitions: i32,
 ) -> Outcome {
     let is_compacted = name == COMPACTED || name == TRANSACTIONAL && workload.compacts_transactions;
-    let sizes: &[_] = if name == BULK { &["1048576"] } else { &["1024", "2048", "8192"] };
+    let sizes: &[_] =
+        if matches!(name, BULK | QUIET) { &["1048576"] } else { &["1024", "2048", "8192"] };
     let retention_ms = if name == EXPIRING { EXPIRING_RETENTION.as_millis() } else { 604_800_000 };
     let retention_ms = retention_ms.to_string();
     let configs = [
@@ -40,7 +41,7 @@ pub(super) async fn create(
             match name {
                 TRANSACTIONAL if is_compacted => "1000",
                 COMPACTED => random::pick(&["1500", "8000"]),
-                BULK => "3600000",
+                BULK | QUIET => "3600000",
                 _ => "8000",
             },
         ),
