@@ -420,6 +420,20 @@ fn requests_are_decided_one_by_one() {
 }
 
 #[test]
+fn a_topic_name_collides_only_while_the_other_topic_exists() {
+    let bed = Bed::new();
+    let handle = bed.start();
+    bed.join(&handle, -1);
+    let try_create =
+        |name| bed.run(create_topics(&handle, create(vec![topic(name, 1, &[])]))).topics.remove(0);
+    let first = try_create("a.b_c");
+    assert_eq!(["a_b.c", "a_b", "a_b.d"].map(|name| try_create(name).error_code), [17, 0, 0]);
+    let by_id = DeleteTopicState::default().with_name(None).with_topic_id(first.topic_id);
+    bed.run(handle.ask(DeleteTopicsRequest::default().with_topics(vec![by_id])));
+    assert_eq!(try_create("a_b.c").error_code, 0);
+}
+
+#[test]
 fn deletion_is_by_name_or_id() {
     let bed = Bed::new();
     let handle = bed.start();

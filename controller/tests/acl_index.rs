@@ -155,6 +155,12 @@ fn requester<'a>(principal: &'a str, client: &str) -> Requester<'a> {
 
 fn check(acls: &AclImage, stored: &BTreeMap<u128, AccessControlEntry>) {
     assert_eq!(acls.len(), stored.len());
+    for resource_name in NAMES.iter().copied().map(Some).chain([None]) {
+        for principal in PRINCIPALS.iter().copied().map(Some).chain([None]) {
+            let filter = AclFilter { resource_name, principal, ..AclFilter::ANY };
+            assert!(acls.matching(&filter).eq(acls.iter().filter(|(_, it)| filter.matches(it))));
+        }
+    }
     for &resource_type in TYPES {
         let of_type = stored.values().filter(|entry| entry.resource_type == resource_type.code());
         let entries: &[_] = &of_type.collect::<Vec<_>>();

@@ -11,8 +11,8 @@ use protocol_compat::ids::Uuid;
 
 use super::host::HostPattern;
 use super::{
-    AccessControlEntry, AclOperation, Decision, PatternType, Permission, Requester, ResourceType,
-    WILDCARD, WILDCARD_PRINCIPAL,
+    AccessControlEntry, AclFilter, AclOperation, Decision, PatternType, Permission, Requester,
+    ResourceType, WILDCARD, WILDCARD_PRINCIPAL,
 };
 
 /// An entry with its host parsed.
@@ -86,6 +86,13 @@ struct TypeIndex {
 }
 
 impl TypeIndex {
+    /// The rules of the patterns that match a resource name, most specific first.
+    fn applying_to<'a>(&'a self, name: &[u8]) -> impl Iterator<Item = &'a Rules> {
+        (self.literal.get(name).into_iter())
+            .chain(prefixes(&self.prefixed, name))
+            .chain(self.literal.get(WILDCARD.as_bytes()))
+    }
+
     fn patterns_mut(&mut self, entry: &AccessControlEntry) -> &mut Patterns {
         if is_literal(entry) { &mut self.literal } else { &mut self.prefixed }
     }
@@ -142,6 +149,26 @@ impl AclIndex {
         })
     }
 
+    /// The entries that a filter may select, or `None` if it names neither a resource nor a
+    /// principal.
+    pub(crate) fn candidates(
+        &self,
+        filter: &AclFilter<'_>,
+    ) -> Option<BTreeMap<Uuid, &AccessControlEntry>> {
+        let mut found = Vec::new();
+        for index in self.0.iter() {
+            let Some(name) = filter.resource_name.map(str::as_bytes) else {
+                let owned = index.by_principal.get(filter.principal?);
+                found.extend(owned.into_iter().flat_map(OrdMap::values));
+                continue;
+            };
+            for rules in index.applying_to(name) {
+                found.extend(filter.principal.map_or(&rules[..], |it| of_principal(rules, it)));
+            }
+        }
+        Some(found.into_iter().map(|rule| (rule.id, &*rule.entry)).collect())
+    }
+
     pub(crate) fn decide(
         &self,
         requester: Requester<'_>,
@@ -149,12 +176,8 @@ impl AclIndex {
         resource_type: ResourceType,
         name: &str,
     ) -> Decision<'_> {
-        let index = self.of(resource_type);
-        let patterns = (index.literal.get(name.as_bytes()).into_iter())
-            .chain(prefixes(&index.prefixed, name.as_bytes()))
-            .chain(index.literal.get(WILDCARD.as_bytes()));
         let (mut allowed, mut otherwise) = (None, Decision::NoAcls);
-        for rules in patterns {
+        for rules in self.of(resource_type).applying_to(name.as_bytes()) {
             otherwise = Decision::NoMatch;
             let own = of_principal(rules, requester.principal);
             for rule in own.iter().chain(of_principal(rules, WILDCARD_PRINCIPAL)) {

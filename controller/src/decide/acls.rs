@@ -14,7 +14,6 @@ use kafka_protocol::messages::{
     DescribeAclsRequest, DescribeAclsResponse,
 };
 use protocol_compat::ErrorCode;
-use protocol_compat::ids::Uuid;
 
 use super::{Context, Decision, text};
 use crate::acl::host::HostPattern;
@@ -194,8 +193,6 @@ fn validate(creation: &AclCreation, allows_cidr: bool) -> Result<AccessControlEn
     })
 }
 
-type Stored<'a> = (Uuid, &'a AccessControlEntry);
-
 /// Deletes the ACLs that the filters select. Every filter sees the ACLs from before the request.
 pub(crate) fn delete(
     context: &Context<'_>,
@@ -205,8 +202,6 @@ pub(crate) fn delete(
     if !context.settings.has_authorizer() {
         return fail(ErrorCode::SecurityDisabled, NO_AUTHORIZER);
     }
-    let mut stored: Vec<Stored<'_>> = context.image.acls().iter().collect();
-    stored.sort_by_key(|&(_, entry)| entry.resource_name.as_str());
     let (mut removed, mut rows) = (BTreeMap::new(), 0);
     let mut results = Vec::new();
     for filter in request.filters.iter().map(filter_of) {
@@ -216,10 +211,9 @@ pub(crate) fn delete(
             results.push(result.with_error_message(Some(text(message))));
             continue;
         }
-        for &(id, entry) in candidates(&stored, &filter) {
-            if !filter.matches(entry) {
-                continue;
-            }
+        let mut matching: Vec<_> = context.image.acls().matching(&filter).collect();
+        matching.sort_by_key(|&(_, entry)| entry.resource_name.as_str());
+        for (id, entry) in matching {
             if removed.len() >= CHANGES_MAX || rows >= MATCHES_MAX {
                 let message = "Cannot remove more than 10000 acls in a single delete operation.";
                 return fail(ErrorCode::InvalidRequest, message);
@@ -270,14 +264,6 @@ fn unknown_part(filter: &AclFilter<'_>) -> Option<&'static str> {
     }
     (filter.operation == AclOperation::Unknown || filter.permission == Permission::Unknown)
         .then_some("Unknown entryFilter.")
-}
-
-/// The part of the ACLs, sorted by name, that a filter can select. Tools send a filter for each ACL.
-fn candidates<'a, 'b>(stored: &'a [Stored<'b>], filter: &AclFilter<'_>) -> &'a [Stored<'b>] {
-    let exact = filter.resource_name.filter(|_| filter.pattern_type != PatternType::Match);
-    let Some(name) = exact else { return stored };
-    let rest = &stored[stored.partition_point(|(_, entry)| entry.resource_name.as_str() < name)..];
-    &rest[..rest.partition_point(|(_, entry)| entry.resource_name == name)]
 }
 
 fn deleted(entry: &AccessControlEntry) -> DeleteAclsMatchingAcl {

@@ -174,9 +174,9 @@ pub fn list(
     request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let ongoing: Vec<_> = match &request.topics {
-        None => topics
-            .iter()
-            .filter_map(|topic| ongoing(topic, topic.partitions().map(|(index, _)| index)))
+        None => Vec::from_iter(topics.reassigning())
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter_map(|all| ongoing(topics.by_name(&all[0].0)?, all.iter().map(|it| it.1)))
             .collect(),
         Some(asked) => asked
             .iter()

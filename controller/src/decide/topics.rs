@@ -53,7 +53,6 @@ pub(crate) fn create(
         })
         .collect();
     let too_many = partitions_wanted(context, &wanted) > PARTITIONS_MAX;
-    let collisions = collisions(context, &wanted);
     for topic in wanted {
         let decided = if too_many {
             Err(RequestError::new(
@@ -61,7 +60,7 @@ pub(crate) fn create(
                 "Excessively large number of partitions per request.",
             ))
         } else {
-            create_one(context, topic, &collisions)
+            create_one(context, topic)
         };
         response.topics.push(match decided {
             Ok((result, mut new)) => {
@@ -124,24 +123,9 @@ fn partitions_wanted(context: &Context<'_>, topics: &[&CreatableTopic]) -> usize
     })
 }
 
-/// Existing topics by the name that metrics show, for the names asked for.
-fn collisions(context: &Context<'_>, topics: &[&CreatableTopic]) -> BTreeMap<String, String> {
-    let keys: BTreeSet<_> =
-        topics.iter().filter_map(|topic| names::collision_key(topic.name.as_str())).collect();
-    if keys.is_empty() {
-        return BTreeMap::new();
-    }
-    let existing = context.image.topics().iter().filter_map(|topic| {
-        let key = names::collision_key(topic.name())?;
-        keys.contains(&key).then(|| (key, topic.name().to_string()))
-    });
-    existing.collect()
-}
-
 fn create_one(
     context: &mut Context<'_>,
     topic: &CreatableTopic,
-    collisions: &BTreeMap<String, String>,
 ) -> Result<(CreatableTopicResult, Vec<MetadataRecord>), RequestError> {
     let name = topic.name.as_str();
     let refuse = |code, message: String| Err(RequestError::new(code, message));
@@ -151,7 +135,7 @@ fn create_one(
     if let Err(message) = names::validate(name) {
         return refuse(ErrorCode::InvalidTopicException, message);
     }
-    if let Some(other) = names::collision_key(name).and_then(|key| collisions.get(&key)) {
+    if let Some(other) = context.image.topics().colliding(name) {
         return refuse(
             ErrorCode::InvalidTopicException,
             format!("Topic '{name}' collides with existing topic: {other}"),

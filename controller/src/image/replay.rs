@@ -352,6 +352,7 @@ impl Replay {
         let name: Arc<str> = record.name.as_str().into();
         let topic = Arc::new(TopicImage { name: Arc::clone(&name), id, partitions: OrdMap::new() });
         topics.by_name.insert(name, Arc::clone(&topic));
+        topics.index_name(&topic.name);
         topics.by_id.insert(id, topic);
         self.delta.created_topics.insert(id);
         Ok(())
@@ -361,6 +362,7 @@ impl Replay {
         let topics = &mut self.image.topics;
         let topic = topics.by_id.remove(&id).ok_or_else(|| format!("no topic {id} to remove"))?;
         topics.by_name.remove(&topic.name);
+        topics.index_name(&topic.name);
         topics.deleted.push(id);
         topics.partition_count -= topic.partitions.len();
         for index in topic.partitions.keys() {

@@ -155,6 +155,9 @@ proptest! {
         prop_assert_eq!(topics.displaced_count(), displaced.len());
         prop_assert_eq!(Vec::from_iter(topics.leaderless()), leaderless);
         prop_assert_eq!(Vec::from_iter(topics.displaced()), displaced);
+        let reassigning = walk().filter(|(.., it)| it.is_reassigning());
+        let reassigning = reassigning.map(|(topic, index, _)| (topic.name().to_owned(), index));
+        prop_assert!(topics.reassigning().cloned().eq(reassigning));
 
         // The delta names everything that differs.
         for (id, topic) in &image.topics().by_id {

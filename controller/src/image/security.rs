@@ -68,7 +68,10 @@ impl AclImage {
         &'a self,
         filter: &AclFilter<'_>,
     ) -> impl Iterator<Item = (Uuid, &'a AccessControlEntry)> {
-        self.iter().filter(|(_, entry)| filter.matches(entry))
+        let candidates = self.index.candidates(filter);
+        let all = candidates.is_none().then(|| self.iter());
+        let entries = candidates.into_iter().flatten().chain(all.into_iter().flatten());
+        entries.filter(|(_, entry)| filter.matches(entry))
     }
 
     /// The number of entries.

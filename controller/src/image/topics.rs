@@ -5,6 +5,8 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId, Uuid};
 
+use crate::decide::names::collision_key;
+
 /// A replica of a broker that registered without log directories, or of before directories were known (Kafka's
 /// `DirectoryId.MIGRATING`).
 pub const DIRECTORY_MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(0));
@@ -137,6 +139,9 @@ pub struct TopicsImage {
     leaderless: PartitionSet,
     /// The partitions that their first replica does not lead.
     displaced: PartitionSet,
+    reassigning: PartitionSet,
+    /// The topics that have a [`collision_key`], after that key.
+    collision_keys: OrdSet<(Arc<str>, Arc<str>)>,
 }
 
 type PartitionSet = OrdSet<(Arc<str>, PartitionIndex)>;
@@ -172,9 +177,12 @@ impl TopicsImage {
     ) {
         let is_leaderless = partition.is_some_and(|it| it.leader.is_none());
         let is_displaced = partition.is_some_and(|it| it.leader.as_ref() != it.replicas.first());
-        for (set, belongs) in
-            [(&mut self.leaderless, is_leaderless), (&mut self.displaced, is_displaced)]
-        {
+        let is_reassigning = partition.is_some_and(PartitionImage::is_reassigning);
+        for (set, belongs) in [
+            (&mut self.leaderless, is_leaderless),
+            (&mut self.displaced, is_displaced),
+            (&mut self.reassigning, is_reassigning),
+        ] {
             // A change copies nodes that older images share, even if it has no effect.
             match (set.contains(key), belongs) {
                 (false, true) => drop(set.insert(key.clone())),
@@ -218,6 +226,29 @@ impl TopicsImage {
     #[must_use]
     pub fn displaced_count(&self) -> usize {
         self.displaced.len()
+    }
+
+    /// The topic names and indexes of the partitions with a reassignment, in order.
+    pub(crate) fn reassigning(&self) -> impl Iterator<Item = &(Arc<str>, PartitionIndex)> {
+        self.reassigning.iter()
+    }
+
+    /// Updates the collision keys after a topic was created or deleted.
+    pub(super) fn index_name(&mut self, name: &Arc<str>) {
+        let Some(key) = collision_key(name) else { return };
+        let entry = (key.into(), Arc::clone(name));
+        if self.by_name.contains_key(name) {
+            self.collision_keys.insert(entry);
+        } else {
+            self.collision_keys.remove(&entry);
+        }
+    }
+
+    /// A topic whose name is the same as `name` in metrics.
+    pub(crate) fn colliding(&self, name: &str) -> Option<&str> {
+        let probe = (Arc::from(collision_key(name)?), Arc::from(""));
+        let (key, topic) = self.collision_keys.get_next(&probe)?;
+        (*key == probe.0).then_some(&**topic)
     }
 
     /// Topics that this process saw deleted. A topic that is merely unknown is not among them.
