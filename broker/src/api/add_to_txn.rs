@@ -3,7 +3,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
 use kafka_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
@@ -21,6 +23,7 @@ use super::end_txn::code_for;
 use crate::coordination::host::shard_of;
 use crate::coordination::transactions;
 use crate::core::Core;
+use crate::runtime::concurrent;
 
 /// The first version that brokers send for several producers.
 const MANY_SINCE: i16 = 4;
@@ -58,8 +61,7 @@ pub async fn handle(
         let results = add(core, version, asked).await;
         return AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results);
     }
-    let mut results = Vec::with_capacity(request.transactions.len());
-    for asked in request.transactions {
+    let add_one = async |asked: AddPartitionsToTxnTransaction| {
         let transactional_id = asked.transactional_id;
         let asked = Asked {
             id: (&**transactional_id).into(),
@@ -68,12 +70,13 @@ pub async fn handle(
             topics: asked.topics,
         };
         let topics = add(core, version, asked).await;
-        results.push(
-            AddPartitionsToTxnResult::default()
-                .with_transactional_id(transactional_id)
-                .with_topic_results(topics),
-        );
-    }
+        AddPartitionsToTxnResult::default()
+            .with_transactional_id(transactional_id)
+            .with_topic_results(topics)
+    };
+    let results =
+        concurrent::map_writes(request.transactions, |it| it.transactional_id.clone(), add_one)
+            .await;
     AddPartitionsToTxnResponse::default().with_results_by_transaction(results)
 }
 

@@ -1,17 +1,14 @@
 //! The APIs of consumer groups (KIP-848): ConsumerGroupHeartbeat (68), ConsumerGroupDescribe (69).
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use kafka_protocol::messages as m;
-use kafka_protocol::messages::GroupId;
 use kelda_coordinator::group::consumer::TopicFilter;
 use kelda_coordinator::group::{GroupRequestBody, GroupResponse};
-use protocol_compat::mentions::distinct;
 
-use super::groups::request;
+use super::groups::{describe_each, request};
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
-use crate::coordination::host::{ask, ask_filtered};
+use crate::coordination::host::ask_filtered;
 use crate::core::Core;
 use crate::net::context::Context;
 
@@ -48,10 +45,9 @@ pub async fn describe(
     let operations =
         if wire.include_authorized_operations { GROUP_OPERATIONS } else { OPERATIONS_NOT_ASKED };
     let mut groups = Vec::with_capacity(wire.group_ids.len());
-    for id in distinct(wire.group_ids, GroupId::clone) {
-        let body = GroupRequestBody::ConsumerGroupDescribe(vec![Arc::from(id.as_str())]);
-        let answer = ask(core, &id, request(context, body)).await;
-        let GroupResponse::ConsumerGroupDescribe(list) = answer else { continue };
+    let body = GroupRequestBody::ConsumerGroupDescribe;
+    for (_, response) in describe_each(core, context, wire.group_ids, body).await {
+        let GroupResponse::ConsumerGroupDescribe(list) = response else { continue };
         groups.extend(list.into_iter().map(|mut group| {
             if group.error_code == 0 {
                 group.authorized_operations = operations;

@@ -1,18 +1,20 @@
 //! DescribeLogDirs (35), v0 to v5. KIP-113, KIP-827 (sizes of the disk).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName};
 use kelda_client::admin::Sizes;
 use kelda_client::client::text;
-use protocol_compat::ids::DirectoryId;
+use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use protocol_compat::{ErrorCode, codec};
 
 use crate::core::Core;
+use crate::partition::{Partition, Place};
 use crate::runtime::disks::DiskSpace;
 use crate::runtime::host::disk_space;
 
@@ -34,34 +36,19 @@ pub async fn handle(
     request: DescribeLogDirsRequest,
 ) -> codec::DescribeLogDirsResponse {
     let wants_remote = request.unknown_tagged_fields.contains_key(&Sizes::REMOTE_TAG);
-    let wanted = request.topics.map(|topics| {
-        let mut wanted: HashMap<String, HashSet<i32>> = HashMap::new();
-        for topic in topics {
-            wanted.entry(topic.topic.to_string()).or_default().extend(topic.partitions);
-        }
-        wanted
-    });
     let mut sizes: BTreeMap<DirectoryId, BTreeMap<String, Vec<DescribeLogDirsPartition>>> =
         BTreeMap::new();
-    for owner in core.shared.placement.cores() {
-        let Ok(list) = core.on_core(owner, sizes_here).await else { continue };
-        for size in list {
-            let asked = wanted.as_ref().is_none_or(|topics| {
-                topics.get(&size.topic).is_some_and(|asked| asked.contains(&size.partition))
-            });
-            if asked {
-                let remote = size.remote_bytes.filter(|_| wants_remote);
-                let remote = remote.map(|it| (Sizes::REMOTE_TAG, it.to_be_bytes().to_vec().into()));
-                sizes.entry(size.directory).or_default().entry(size.topic).or_default().push(
-                    DescribeLogDirsPartition::default()
-                        .with_partition_index(size.partition)
-                        .with_partition_size(i64::try_from(size.bytes).unwrap_or(i64::MAX))
-                        .with_offset_lag(size.lag.unwrap_or(0))
-                        .with_is_future_key(size.lag.is_some())
-                        .with_unknown_tagged_fields(remote.into_iter().collect()),
-                );
-            }
-        }
+    for size in sizes_of(core, request.topics).await.into_iter().flatten() {
+        let remote = size.remote_bytes.filter(|_| wants_remote);
+        let remote = remote.map(|it| (Sizes::REMOTE_TAG, it.to_be_bytes().to_vec().into()));
+        sizes.entry(size.directory).or_default().entry(size.topic).or_default().push(
+            DescribeLogDirsPartition::default()
+                .with_partition_index(size.partition)
+                .with_partition_size(i64::try_from(size.bytes).unwrap_or(i64::MAX))
+                .with_offset_lag(size.lag.unwrap_or(0))
+                .with_is_future_key(size.lag.is_some())
+                .with_unknown_tagged_fields(remote.into_iter().collect()),
+        );
     }
     let mut results = Vec::new();
     for directory in core.shared.directories.all() {
@@ -109,9 +96,28 @@ pub async fn handle(
     codec::DescribeLogDirsResponse { response, cordoned: cordoned.collect() }
 }
 
-fn sizes_here(core: &Rc<Core>) -> Vec<Size> {
+/// The sizes of the requested partitions, or of all. Visits no other partition.
+async fn sizes_of(core: &Rc<Core>, topics: Option<Vec<DescribableLogDirTopic>>) -> Vec<Vec<Size>> {
+    let Some(topics) = topics else {
+        let cores = core.shared.placement.cores().map(|owner| (owner, ()));
+        return core.on_owners(cores, |core, ()| sizes_here(core.partitions.all())).await;
+    };
+    let mut wanted = BTreeSet::new();
+    for requested in topics {
+        let Some(topic) = core.partitions.topic_by_name(&requested.topic) else { continue };
+        let indexes = requested.partitions.into_iter().map(PartitionIndex);
+        let known = indexes.filter(|index| !matches!(topic.place(*index), Place::Absent));
+        wanted.extend(known.map(|index| (core.owner_of(topic.id, index), (topic.id, index))));
+    }
+    core.on_owners(wanted, |core, (id, index)| {
+        sizes_here(core.partitions.topic_by_id(id).and_then(|it| it.place(index).here().cloned()))
+    })
+    .await
+}
+
+fn sizes_here(partitions: impl IntoIterator<Item = Rc<Partition>>) -> Vec<Size> {
     let mut sizes = Vec::new();
-    for partition in core.partitions.all() {
+    for partition in partitions {
         let replica = partition.replica.borrow();
         let size = |directory, bytes, lag| Size {
             directory,

@@ -1,5 +1,6 @@
 //! DescribeTopicPartitions (75), v0. KIP-966: Metadata in pages.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use controller::MetadataImage;
@@ -34,36 +35,25 @@ pub fn handle(
     let limit = usize::try_from(request.response_partition_limit)
         .unwrap_or(0)
         .clamp(1, core.config().max_request_partition_size_limit.max(1));
-    let from = request.cursor.as_ref().map(|cursor| {
-        (cursor.topic_name.to_string(), usize::try_from(cursor.partition_index).unwrap_or(0))
+    let (first, first_index) = request.cursor.as_ref().map_or(("", 0), |cursor| {
+        (cursor.topic_name.as_str(), usize::try_from(cursor.partition_index).unwrap_or(0))
     });
-    let mut names: Vec<String> = if request.topics.is_empty() {
-        image.topics().iter().map(|topic| topic.name().to_string()).collect()
-    } else {
-        request.topics.iter().map(|topic| topic.name.to_string()).collect()
-    };
-    names.sort_unstable();
-    names.dedup();
-    if let Some((first, _)) = &from {
-        names.retain(|name| name >= first);
-    }
+    let requested: BTreeSet<_> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let all = requested.is_empty().then(|| image.topics().iter_from(first).map(|it| &**it.name()));
     let mut page = Page { left: limit, topics: Vec::new(), next: None };
-    for name in names {
-        let skip = match &from {
-            Some((first, partition)) if *first == name => *partition,
-            _ => 0,
-        };
-        match image.topics().by_name(&name) {
-            _ if page.left == 0 => page.cursor(&name, skip),
+    for name in requested.range(first..).copied().chain(all.into_iter().flatten()) {
+        let skip = if name == first { first_index } else { 0 };
+        match image.topics().by_name(name) {
+            _ if page.left == 0 => page.cursor(name, skip),
             Some(topic) => page.add(core, context, &image, topic, skip),
             None => {
-                let code = if is_valid_name(&name) {
+                let code = if is_valid_name(name) {
                     ErrorCode::UnknownTopicOrPartition
                 } else {
                     ErrorCode::InvalidTopicException
                 };
                 page.topics
-                    .push(failed(&name, code).with_topic_authorized_operations(TOPIC_OPERATIONS));
+                    .push(failed(name, code).with_topic_authorized_operations(TOPIC_OPERATIONS));
             }
         }
         if page.next.is_some() {

@@ -19,6 +19,7 @@ use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, share_groups};
 use crate::coordination::host::{ask, ask_shard, shards};
 use crate::core::Core;
 use crate::net::context::Context;
+use crate::runtime::concurrent;
 
 pub(super) fn request(context: &Context, body: GroupRequestBody) -> GroupRequest {
     let context = RequestContext {
@@ -27,6 +28,21 @@ pub(super) fn request(context: &Context, body: GroupRequestBody) -> GroupRequest
         client_host: Arc::clone(&context.peer.host),
     };
     GroupRequest { context, body }
+}
+
+/// Sends a describe request for each distinct group to that group's coordinator shard.
+pub(super) async fn describe_each(
+    core: &Rc<Core>,
+    context: &Context,
+    ids: impl IntoIterator<Item = impl Into<GroupId>>,
+    body: fn(Vec<Arc<str>>) -> GroupRequestBody,
+) -> Vec<(GroupId, GroupResponse)> {
+    let describe = async |id: GroupId| {
+        let response = ask(core, &id, request(context, body(vec![id.as_str().into()]))).await;
+        (id, response)
+    };
+    let ids = ids.into_iter().map(Into::into).collect();
+    concurrent::map(distinct(ids, GroupId::clone), describe).await
 }
 
 /// The answer of the kind that was asked for; the shard gives no other.
@@ -120,9 +136,11 @@ pub async fn list_groups(
         ListGroups { states: names(&wire.states_filter), types: names(&wire.types_filter) };
     let mut groups = Vec::new();
     let mut error = ErrorCode::None;
-    for shard in shards(core) {
+    let list = async |shard| {
         let asked = request(context, GroupRequestBody::ListGroups(filter.clone()));
-        let listed = expected!(ask_shard(core, shard, asked).await, ListGroups, Ok(Vec::new()));
+        expected!(ask_shard(core, shard, asked).await, ListGroups, Ok(Vec::new()))
+    };
+    for listed in concurrent::map(shards(core), list).await {
         match listed {
             Ok(list) => groups.extend(list.into_iter().map(|group| {
                 let listed = m::list_groups_response::ListedGroup::default()
@@ -157,10 +175,9 @@ pub async fn describe_groups(
     let operations =
         if wire.include_authorized_operations { GROUP_OPERATIONS } else { OPERATIONS_NOT_ASKED };
     let mut groups = Vec::with_capacity(wire.groups.len());
-    for id in distinct(wire.groups, GroupId::clone) {
-        let body = GroupRequestBody::DescribeGroups(vec![id.as_str().into()]);
-        let answer = ask(core, &id, request(context, body)).await;
-        let list = expected!(answer, DescribeGroups, Vec::new());
+    let body = GroupRequestBody::DescribeGroups;
+    for (id, response) in describe_each(core, context, wire.groups, body).await {
+        let list = expected!(response, DescribeGroups, Vec::new());
         let group = list.into_iter().next().unwrap_or_else(|| {
             DescribedGroup::failed(id.as_str().into(), ErrorCode::UnknownServerError)
         });
@@ -201,8 +218,7 @@ pub async fn delete_groups(
     context: &Context,
     wire: m::DeleteGroupsRequest,
 ) -> codec::DeleteGroupsResponse {
-    let mut results = Vec::with_capacity(wire.groups_names.len());
-    for id in wire.groups_names {
+    let delete = async |id: GroupId| {
         let group: Arc<str> = id.as_str().into();
         let kept = share_groups::kept_of_deleted(core, context, &group).await;
         let body = GroupRequestBody::DeleteGroups(vec![Arc::clone(&group)]);
@@ -212,12 +228,11 @@ pub async fn delete_groups(
         if code == ErrorCode::None {
             share_groups::group_deleted(core, &group, &kept).await;
         }
-        results.push(
-            m::delete_groups_response::DeletableGroupResult::default()
-                .with_group_id(id)
-                .with_error_code(code as i16),
-        );
-    }
+        m::delete_groups_response::DeletableGroupResult::default()
+            .with_group_id(id)
+            .with_error_code(code as i16)
+    };
+    let results = concurrent::map_writes(wire.groups_names, GroupId::clone, delete).await;
     let response = m::DeleteGroupsResponse::default().with_results(results);
     // Kafka has a message for no code that classic groups give.
     codec::DeleteGroupsResponse { response, messages: Vec::new() }

@@ -21,6 +21,7 @@ use super::groups::{expected, request};
 use crate::coordination::host::ask;
 use crate::core::Core;
 use crate::net::context::Context;
+use crate::runtime::concurrent;
 
 /// OffsetCommit v0 to v10. KIP-848 (topics by id).
 ///
@@ -150,10 +151,8 @@ pub async fn fetch(
     } else {
         distinct(wire.groups, |group| group.group_id.clone())
     };
-    let mut answers = Vec::with_capacity(groups.len());
-    for group in groups {
-        answers.push(fetch_group(core, context, group, wire.require_stable).await);
-    }
+    let fetch = async |group| fetch_group(core, context, group, wire.require_stable).await;
+    let mut answers = concurrent::map(groups, fetch).await;
     if !is_one {
         return o::OffsetFetchResponse { groups: answers, ..Default::default() };
     }

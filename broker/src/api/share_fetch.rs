@@ -304,11 +304,11 @@ async fn acknowledge(core: &Rc<Core>, reader: &Reader, acks: Acks) -> Acked {
 /// Gives back what a consumer has, on all cores.
 async fn release(core: &Rc<Core>, reader: &Reader, places: Places) {
     long_poll::release_watches(core);
-    for place in places {
-        let (key, member) = (key(&reader.group, place.0, place.1.0), Arc::clone(&reader.member));
-        let owner = core.owner_of(place.0, place.1);
-        let _ = core.on_core(owner, move |core| acquire::release(core, &key, &member)).await;
-    }
+    let keys = places
+        .into_iter()
+        .map(|(topic, index)| (core.owner_of(topic, index), key(&reader.group, topic, index.0)));
+    let member = Arc::clone(&reader.member);
+    core.on_owners(keys, move |core, key| acquire::release(core, &key, &member)).await;
 }
 
 /// A connection has ended, and with it the sessions of its consumers.

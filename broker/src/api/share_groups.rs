@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kafka_protocol::messages as m;
-use kafka_protocol::messages::GroupId;
+use kafka_protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestPartition;
 use kafka_protocol::protocol::StrBytes;
 use kelda_client::client::text;
 use kelda_coordinator::group::records::share::KeptPartitions;
@@ -19,13 +19,14 @@ use protocol_compat::codec::share_offsets as o;
 use protocol_compat::ids::{PartitionIndex, TopicId};
 use protocol_compat::mentions::distinct;
 
-use super::groups::request;
+use super::groups::{describe_each, request};
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED};
 use crate::coordination::host::ask;
 use crate::core::Core;
 use crate::fetch::remote_offsets;
 use crate::kraft::auto_create::create_own;
 use crate::net::context::Context;
+use crate::runtime::concurrent;
 use crate::share::state::{self, delete, initialize, key};
 
 /// Kafka's text for a partition that there is not.
@@ -90,10 +91,9 @@ pub async fn describe(
     let operations =
         if wire.include_authorized_operations { GROUP_OPERATIONS } else { OPERATIONS_NOT_ASKED };
     let mut groups = Vec::with_capacity(wire.group_ids.len());
-    for id in distinct(wire.group_ids, GroupId::clone) {
-        let body = GroupRequestBody::ShareGroupDescribe(vec![Arc::from(id.as_str())]);
-        let answer = ask(core, &id, request(context, body)).await;
-        let GroupResponse::ShareGroupDescribe(list) = answer else { continue };
+    let body = GroupRequestBody::ShareGroupDescribe;
+    for (_, response) in describe_each(core, context, wire.group_ids, body).await {
+        let GroupResponse::ShareGroupDescribe(list) = response else { continue };
         groups.extend(list.into_iter().map(|group| {
             let is_there = group.error_code == 0;
             group.with_authorized_operations(if is_there {
@@ -169,10 +169,8 @@ pub async fn describe_offsets(
                 .collect(),
         };
         for (topic_name, id, indexes) in wanted {
-            let mut partitions = Vec::with_capacity(indexes.len());
-            for index in indexes {
-                partitions.push(offsets_of(core, &group, id, index).await);
-            }
+            let describe = async |index| offsets_of(core, &group, id, index).await;
+            let partitions = concurrent::map(indexes, describe).await;
             let topic_id = id.map(|id| id.0).unwrap_or_default();
             answer.topics.push(o::TopicOffsets { topic_name, topic_id, partitions });
         }
@@ -250,8 +248,7 @@ pub async fn alter_offsets(
     let mut responses = Vec::with_capacity(wire.topics.len());
     for topic in wire.topics {
         let there = image.topics().by_name(&topic.topic_name);
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for asked in topic.partitions {
+        let alter = async |asked: AlterShareGroupOffsetsRequestPartition| {
             let index = asked.partition_index;
             let known = there.filter(|topic| topic.partition(PartitionIndex(index)).is_some());
             let done = match known {
@@ -263,13 +260,15 @@ pub async fn alter_offsets(
             };
             let answer =
                 r::AlterShareGroupOffsetsResponsePartition::default().with_partition_index(index);
-            partitions.push(match done {
+            match done {
                 Ok(()) => answer,
                 Err((code, message)) => {
                     answer.with_error_code(code as i16).with_error_message(message.map(text))
                 }
-            });
-        }
+            }
+        };
+        let partitions =
+            concurrent::map_writes(topic.partitions, |it| it.partition_index, alter).await;
         responses.push(
             r::AlterShareGroupOffsetsResponseTopic::default()
                 .with_topic_name(topic.topic_name)
@@ -326,15 +325,10 @@ async fn delete_state(
     kept: &KeptPartitions,
     which: impl Fn(&TopicId) -> bool,
 ) -> ErrorCode {
-    let mut code = ErrorCode::None;
-    for (id, (_, partitions)) in kept.topics.iter().filter(|(id, _)| which(id)) {
-        for partition in partitions {
-            if let Err(failed) = delete(core, key(group, *id, partition.0)).await {
-                code = failed;
-            }
-        }
-    }
-    code
+    let topics = kept.topics.iter().filter(|(id, _)| which(id));
+    let keys = topics.flat_map(|(id, (_, indexes))| indexes.iter().map(|it| key(group, *id, it.0)));
+    let results = concurrent::map(keys, async |key| delete(core, key).await).await;
+    results.into_iter().rev().find_map(Result::err).unwrap_or(ErrorCode::None)
 }
 
 /// A group is to be deleted: what is kept for it, if it is a share group.

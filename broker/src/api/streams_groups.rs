@@ -2,7 +2,6 @@
 //! StreamsGroupTopologyDescriptionUpdate (93).
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -19,7 +18,7 @@ use protocol_compat::codec::streams::{
 };
 use protocol_compat::mentions::distinct;
 
-use super::groups::request;
+use super::groups::{describe_each, request};
 use super::metadata::is_valid_name;
 use super::{GROUP_OPERATIONS, OPERATIONS_NOT_ASKED, topics};
 use crate::authorization::rules::streams::{check_topology, uncreatable};
@@ -161,10 +160,9 @@ pub async fn describe(
     // Without a plug-in that stores descriptions there are none: status 1 says so.
     let description_status = i8::from(wire.include_topology_description);
     let mut groups = Vec::with_capacity(wire.group_ids.len());
-    for id in distinct(wire.group_ids, Clone::clone) {
-        let body = GroupRequestBody::StreamsGroupDescribe(vec![Arc::from(id.as_str())]);
-        let answer = ask(core, &id, request(context, body)).await;
-        let GroupResponse::StreamsGroupDescribe(list) = answer else { continue };
+    let body = GroupRequestBody::StreamsGroupDescribe;
+    for (_, response) in describe_each(core, context, wire.group_ids, body).await {
+        let GroupResponse::StreamsGroupDescribe(list) = response else { continue };
         groups.extend(list.into_iter().map(|mut group| {
             if group.error_code == 0 {
                 group.authorized_operations = operations;

@@ -14,7 +14,7 @@ pub mod shared;
 pub use crate::runtime::{placement, pool};
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use controller::MetadataImage;
 use controller::image::AclImage;
+use futures_util::future::join_all;
 use kelda_client::clock::wall_clock;
 use kelda_config::BrokerConfig;
 use kelda_coordinator::{ShareShard, TxnShard};
@@ -366,6 +367,26 @@ impl Core {
             let _ = sender.send(run(core));
         })?;
         receiver.await.map_err(|_| Unreachable)
+    }
+
+    /// Runs `run` for each item on the item's core, with one message for each core. The cores work
+    /// concurrently. The items of an unreachable core have no result.
+    pub(crate) async fn on_owners<T: Send + 'static, R: Send + 'static>(
+        self: &Rc<Self>,
+        items: impl IntoIterator<Item = (CoreId, T)>,
+        run: impl Fn(&Rc<Core>, T) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let mut by_core = BTreeMap::<_, Vec<_>>::new();
+        for (owner, item) in items {
+            by_core.entry(owner).or_default().push(item);
+        }
+        let calls = by_core.into_iter().map(|(owner, items)| {
+            let run = run.clone();
+            self.on_core(owner, move |core| {
+                items.into_iter().map(|it| run(core, it)).collect::<Vec<_>>()
+            })
+        });
+        join_all(calls).await.into_iter().flatten().flatten().collect()
     }
 
     /// As [`Core::on_core`] for what must wait on the other core.

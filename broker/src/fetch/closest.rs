@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_request::FetchPartition;
-use protocol_compat::ids::{BrokerId, TopicId};
+use protocol_compat::ids::BrokerId;
 
 use super::long_poll::read_enough;
 use super::read::{Read, ReadRules};
@@ -18,7 +18,6 @@ use crate::net::addresses;
 use crate::net::connection::Peer;
 use crate::partition::each_partition::check_epoch;
 use crate::partition::{Partition, Place};
-use crate::runtime::placement::CoreId;
 use crate::runtime::stats::counters::Flow;
 
 /// Brokers in a client's rack that it can reach; none where this one is among them.
@@ -46,45 +45,24 @@ fn sent_away(partition: &Partition, asked: &FetchPartition, near: &[BrokerId]) -
     Some(Read { preferred: Some(to), ..Read::nothing_of(replica.log()) })
 }
 
-/// A partition of another core, with its number in the request.
-type Part = (usize, TopicId, FetchPartition);
-
-/// Asks the leaders on all cores where the planned partitions had better be read; `None` is here.
-async fn ask(core: &Rc<Core>, planned: &[Planned], near: Vec<BrokerId>) -> Vec<Option<Read>> {
-    let mut found = vec![None; planned.len()];
-    let mut remote: Vec<(CoreId, Vec<Part>)> = Vec::new();
-    for (at, planned) in planned.iter().enumerate() {
-        let Some(topic) = core.partitions.topic(&planned.topic) else { continue };
-        let asked = planned.partition;
-        match topic.place(asked.partition) {
-            Place::Online(partition) => found[at] = sent_away(&partition, &asked, &near),
-            Place::Remote(owner) => {
-                let part = (at, topic.id, asked);
-                match remote.iter_mut().find(|(core, _)| *core == owner) {
-                    Some((_, list)) => list.push(part),
-                    None => remote.push((owner, vec![part])),
-                }
-            }
-            _ => {}
-        }
-    }
+/// The redirect of each planned partition, or `None` if this broker serves it.
+async fn redirects(core: &Rc<Core>, planned: &[Planned], near: Vec<BrokerId>) -> Vec<Option<Read>> {
+    let parts = planned.iter().enumerate().filter_map(|(at, planned)| {
+        let topic = core.partitions.topic(&planned.topic)?.id;
+        let request = planned.partition;
+        Some((core.owner_of(topic, request.partition), (at, topic, request)))
+    });
     let near: Arc<[BrokerId]> = near.into();
-    for (owner, parts) in remote {
-        let near = Arc::clone(&near);
-        let told = core.on_core(owner, move |core| {
-            let told = parts.into_iter().map(|(at, topic, asked)| {
-                let topic = core.partitions.topic_by_id(topic);
-                let place = topic.map(|topic| topic.place(asked.partition));
-                let Some(Place::Online(partition)) = place else { return (at, None) };
-                (at, sent_away(&partition, &asked, &near))
-            });
-            told.collect::<Vec<_>>()
-        });
-        for (at, read) in told.await.unwrap_or_default() {
-            found[at] = read;
-        }
+    let found = core.on_owners(parts, move |core, (at, topic, request)| {
+        let place = core.partitions.topic_by_id(topic)?.place(request.partition);
+        let Place::Online(partition) = place else { return None };
+        Some((at, sent_away(&partition, &request, &near)?))
+    });
+    let mut redirects = vec![None; planned.len()];
+    for (at, read) in found.await.into_iter().flatten() {
+        redirects[at] = Some(read);
     }
-    found
+    redirects
 }
 
 /// Answers at once where a replica in the consumer's rack had better be read: those partitions have nothing but its id. `None` where all
@@ -100,7 +78,7 @@ pub async fn send_away(
     if near.is_empty() {
         return None;
     }
-    let found = ask(core, planned, near).await;
+    let found = redirects(core, planned, near).await;
     if found.iter().all(Option::is_none) {
         return None;
     }

@@ -3,16 +3,13 @@
 use std::pin::Pin;
 use std::rc::Rc;
 
-use futures_util::{StreamExt, stream};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 
 use super::outcome::place_error;
 use super::{Partition, Place};
 use crate::core::Core;
-
-/// The partitions of one request that are served at once.
-const CONCURRENT_MAX: usize = 32;
+use crate::runtime::concurrent;
 
 /// What runs on the owner.
 pub type OnPartition<A, R> =
@@ -93,8 +90,8 @@ pub(crate) async fn map_partitions<T, P, R>(
     let counts: Vec<_> = partitions.iter().map(Vec::len).collect();
     let all =
         topics.iter().zip(partitions).flat_map(|(topic, it)| std::iter::repeat(topic).zip(it));
-    let running = stream::iter(all).map(|(topic, it)| run(topic, it)).buffered(CONCURRENT_MAX);
-    let mut results = running.collect::<Vec<_>>().await.into_iter();
+    let mut results =
+        concurrent::map(all, async |(topic, it)| run(topic, it).await).await.into_iter();
     let results = counts.into_iter().map(|count| results.by_ref().take(count).collect());
     topics.into_iter().zip(results).collect()
 }

@@ -5,6 +5,7 @@ pub(crate) mod bind;
 pub(crate) mod budget;
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
+pub(crate) mod concurrent;
 pub(crate) mod disks;
 pub(crate) mod host;
 pub mod log_limiter;

@@ -163,12 +163,13 @@ pub(super) async fn write_markers(
     let answer: Option<WriteTxnMarkersResponse> =
         nodes::ask(&core, to, WRITE_MARKERS, &request).await;
     let answer = answer.unwrap_or_default();
+    let mut codes = BTreeMap::new();
+    for topic in answer.markers.iter().flat_map(|marker| &marker.topics) {
+        let partitions = topic.partitions.iter();
+        codes.extend(partitions.map(|it| ((&*topic.name, it.partition_index), it.error_code)));
+    }
     let code = |(topic, index): &Place| {
-        let topics = answer.markers.iter().flat_map(|marker| &marker.topics);
-        let mut partitions =
-            topics.filter(|it| *it.name == **topic).flat_map(|topic| &topic.partitions);
-        let partition = partitions.find(|partition| partition.partition_index == index.0);
-        match partition.map(|partition| ErrorCode::from_code(partition.error_code)) {
+        match codes.get(&(&**topic, index.0)).copied().map(ErrorCode::from_code) {
             // Nobody knows: a marker may be written twice.
             None => ErrorCode::NetworkException,
             // The leader may not have loaded the partition yet. Only this broker's own metadata

@@ -148,15 +148,17 @@ pub fn enter(
     let key = (who.producer_id, who.epoch);
     let mut all = core.entrances.waiting.borrow_mut();
     let entrance = all.get_mut(&key);
-    let is_first = entrance.as_ref().is_none_or(|entrance| {
-        !entrance.waiting.iter().any(|waiting| Rc::ptr_eq(&waiting.partition, partition))
-    });
+    let is_first = || {
+        entrance.as_ref().is_none_or(|entrance| {
+            !entrance.waiting.iter().any(|waiting| Rc::ptr_eq(&waiting.partition, partition))
+        })
+    };
     let is_trusted = || {
         entry == Entry::Verify
             && !kelda_config::dynamic::verifies_transactions(core.config(), core.image().configs())
     };
     let is_open = || partition.is_in_transaction(who.producer_id, who.epoch);
-    if is_first && is_open() || is_trusted() {
+    if is_open() && is_first() || is_trusted() {
         drop(all);
         then(core, Ok(Admission::OPEN));
         return;
