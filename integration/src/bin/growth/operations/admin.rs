@@ -5,9 +5,13 @@ use integration::harness::http;
 use integration::wire::requests::text;
 use integration::wire::router::{create_request, delete_request, success};
 use integration::wire::{await_leaders, set_topic_config, unique};
-use kafka_protocol::messages::IncrementalAlterConfigsRequest;
+use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
+};
+use kafka_protocol::messages::{
+    DescribeLogDirsRequest, DescribeTopicPartitionsRequest, IncrementalAlterConfigsRequest,
+    ListPartitionReassignmentsRequest, TopicName,
 };
 
 use crate::counts::Counts;
@@ -19,6 +23,33 @@ const BROKER_RESOURCE: i8 = 4;
 pub(super) fn metadata(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
     let mut client = rig.connect()?;
     sampler.measure(|| success("Metadata", client.try_metadata(12, &[TOPIC])?.topics[0].error_code))
+}
+
+pub(super) fn describe_page(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
+    let mut client = rig.connect()?;
+    let request = DescribeTopicPartitionsRequest::default().with_response_partition_limit(1);
+    sampler.measure(|| {
+        success("DescribeTopicPartitions", client.try_call(0, &request)?.topics[0].error_code)
+    })
+}
+
+pub(super) fn log_dirs(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
+    let mut client = rig.connect()?;
+    let topic = DescribableLogDirTopic::default().with_topic(TopicName(text(TOPIC)));
+    let request =
+        DescribeLogDirsRequest::default().with_topics(Some(vec![topic.with_partitions(vec![0])]));
+    sampler.measure(|| {
+        let response = client.try_call(4, &request)?;
+        ensure!(response.results[0].topics.len() == 1, "DescribeLogDirs returned {response:?}");
+        Ok(())
+    })
+}
+
+pub(super) fn reassignments(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
+    let mut client = rig.connect()?;
+    let request = ListPartitionReassignmentsRequest::default().with_topics(None);
+    sampler
+        .measure(|| success("ListPartitionReassignments", client.try_call(0, &request)?.error_code))
 }
 
 pub(super) fn connect(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
@@ -39,7 +70,7 @@ pub(super) fn readyz(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
 pub(super) fn create_and_delete(rig: &mut Rig, sampler: &mut Sampler) -> Result<Counts> {
     let mut client = rig.connect()?;
     sampler.measure(|| {
-        let name = unique("brief");
+        let name = unique("brief.topic");
         let created = client.try_call(7, &create_request(&name, &[&[1]], &[]))?;
         success("CreateTopics", created.topics[0].error_code)?;
         await_leaders(&mut client, &name, 1);

@@ -44,6 +44,13 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     row("consumer-heartbeat", "ConsumerGroupHeartbeat", coordinated::consumer_heartbeat),
     row("consumer-join", "a member joins and leaves a consumer group", coordinated::consumer_churn),
     row("metadata", "Metadata for one topic", admin::metadata),
+    row(
+        "describe-page",
+        "one page of DescribeTopicPartitions for all topics",
+        admin::describe_page,
+    ),
+    row("log-dirs", "DescribeLogDirs for one partition", admin::log_dirs),
+    row("reassignments", "ListPartitionReassignments without a filter", admin::reassignments),
     row("connect", "a connection with ApiVersions and Metadata", admin::connect),
     row("readyz", "`GET /readyz`", admin::readyz),
     row("create-delete", "a topic is created and deleted", admin::create_and_delete),

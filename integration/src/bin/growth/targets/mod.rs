@@ -128,7 +128,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
                 "CPU for the writes of `replication` beside 10,000 idle partitions, Kafka to Kelda",
                 AtLeast(10.0),
             ),
-            target("kafka-slow", "the same for about 12 writes a second", AtLeast(10.0)),
+            target("kafka-slow", "the same for about 11 writes a second", AtLeast(10.0)),
         ],
         run: replication::against_kafka,
     },
