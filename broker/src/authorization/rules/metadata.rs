@@ -102,13 +102,15 @@ impl Rule for m::DescribeTopicPartitionsRequest {
             return Verdict::Deny(Self::Response::default().with_topics(topics.collect()));
         }
         let mut denied = Vec::new();
+        let first = self.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
         if self.topics.is_empty() {
             // Hidden topics must neither fill a page nor appear in its cursor.
-            let names = caller.image().topics().iter().map(|topic| topic.name());
-            let names = names.filter(|name| caller.may(Describe, Topic, name));
+            let names = caller.image().topics().iter_from(first).map(|topic| topic.name());
+            // The first topic may have no partition left, and the next cursor needs one more.
+            let count = usize::try_from(self.response_partition_limit).unwrap_or(0).max(1) + 2;
+            let names = names.filter(|name| caller.may(Describe, Topic, name)).take(count);
             self.topics.extend(names.map(|it| TopicRequest::default().with_name(text(it).into())));
         } else {
-            let first = self.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
             self.topics.retain(|topic| topic.name.as_str() >= first);
             let topics = caller.remove_denied(Describe, Topic, &mut self.topics, |it| &it.name);
             let topics = distinct(topics, |topic| topic.name.clone());
