@@ -209,7 +209,9 @@ async fn configure_broker(core: &Rc<Core>, image: &Arc<MetadataImage>) {
         shared.remote_storage.iter().for_each(|storage| storage.configure(&settings));
         shared.directories.cordon(&settings);
         shared.throttles.configure(&settings, monotonic());
-        shared.connections.configure(LimitConfig::of(&settings, room_for_connections()));
+        shared
+            .connections
+            .configure(LimitConfig::of(&settings, room_for_connections(shared.placement)));
     };
     if let Err(error) = core.shared.pool.call(read).await {
         tracing::debug!(%error, "failed to update connection limits");

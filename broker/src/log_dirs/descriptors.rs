@@ -5,36 +5,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{IntCounter, IntGauge};
-use rustix::process::{Resource, getrlimit};
 use storage::disk::{FileSystem, OpenFiles};
 
 use crate::core::Core;
+use crate::runtime::file_limit::FileLimit;
 use crate::runtime::stats::registry::Metrics;
 
 /// The share of the descriptors that segment files get.
 pub(crate) struct Descriptors {
     cache: Arc<OpenFiles>,
     /// The limit of the process when it started.
-    limit: usize,
+    limit: FileLimit,
     open: IntGauge,
     capacity: IntGauge,
     misses: IntCounter,
     evictions: IntCounter,
 }
 
-/// Half of what the connections leave. The rest is for new connections, for files that a job opens
-/// briefly, and for files that responses hold beyond the capacity.
-fn capacity(limit: usize, connections: usize) -> usize {
-    (limit.saturating_sub(connections) / 2).max(limit / 16)
-}
-
 impl Descriptors {
     /// Bounds the cache of a file system that has one. Call before any log is opened.
-    pub(crate) fn new(fs: &dyn FileSystem, metrics: &Metrics) -> prometheus::Result<Option<Self>> {
+    pub(crate) fn new(
+        fs: &dyn FileSystem,
+        limit: FileLimit,
+        metrics: &Metrics,
+    ) -> prometheus::Result<Option<Self>> {
         let Some(cache) = fs.open_files().cloned() else { return Ok(None) };
-        let limit = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it).ok());
-        let limit = limit.unwrap_or(usize::MAX);
-        cache.set_capacity(capacity(limit, 0));
+        cache.set_capacity(limit.cache_capacity(0, 0));
         let gauge = |name: &str, help: &str| {
             let gauge = IntGauge::new(name, help)?;
             metrics.register(gauge.clone()).map(|()| gauge)
@@ -58,7 +54,8 @@ impl Descriptors {
         let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         while !core.shared.is_stopping() {
             let cache = Arc::clone(&self.cache);
-            cache.set_capacity(capacity(self.limit, core.shared.connections.open()));
+            let others = core.image().brokers().count().saturating_sub(1);
+            cache.set_capacity(self.limit.cache_capacity(core.shared.connections.open(), others));
             self.open.set(signed(cache.open()));
             self.capacity.set(signed(cache.capacity()));
             self.misses.inc_by(cache.misses() - self.misses.get());
@@ -68,15 +65,5 @@ impl Descriptors {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_cache_shrinks_as_connections_take_descriptors() {
-        assert_eq!([0, 3072, 5000].map(|it| capacity(4096, it)), [2048, 512, 256]);
     }
 }

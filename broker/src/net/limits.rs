@@ -19,6 +19,8 @@ use tokio::sync::{Notify, oneshot};
 
 use self::reserve::Reserve;
 use crate::runtime::clock::monotonic;
+use crate::runtime::file_limit::FileLimit;
+use crate::runtime::placement::Placement;
 
 const OPEN: &str = "max.connections";
 const RATE: &str = "max.connection.creation.rate";
@@ -28,11 +30,9 @@ const BURST: Duration = Duration::from_secs(1);
 /// The most provisional connections.
 const RESERVE_MAX: usize = 128;
 
-/// Three quarters of the open files. Logs, the quorum and other brokers need the rest.
-pub(crate) fn room_for_connections() -> usize {
-    use rustix::process::{Resource, getrlimit};
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(files / 4 * 3).unwrap_or(usize::MAX)
+/// The connections that the limit on open files allows.
+pub(crate) fn room_for_connections(placement: Placement) -> usize {
+    FileLimit::current(placement.count()).connections_max()
 }
 
 /// How many, and how many a second; `None` is no limit.

@@ -50,7 +50,8 @@ pub(crate) fn open(core: &Rc<Core>, listener: Listener, socket: BoundListener) {
     let name: Arc<str> = listener.name.as_str().into();
     if is_inter_broker(core.config(), &name) {
         let has_others = core.config().advertised_listeners.len() > 1;
-        core.shared.connections.protect(has_others.then_some(&name), room_for_connections());
+        let room = room_for_connections(core.shared.placement);
+        core.shared.connections.protect(has_others.then_some(&name), room);
     }
     let task = tokio::task::spawn_local(accept(Rc::clone(core), socket, name));
     core.accepting.borrow_mut().retain(|task| !task.is_finished());

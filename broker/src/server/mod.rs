@@ -9,6 +9,7 @@ pub mod http;
 mod http_security;
 pub mod member;
 pub(crate) mod preflight;
+mod resources;
 mod schema_registry;
 pub mod timers;
 
@@ -44,6 +45,7 @@ use crate::remote_log::{self, RemoteStorage};
 use crate::replication::handover;
 use crate::runtime::bind::{self, SocketOptions};
 use crate::runtime::clock::monotonic;
+use crate::runtime::file_limit::FileLimit;
 use crate::runtime::host::{self, BoundListener};
 use crate::runtime::placement::CoreId;
 use crate::runtime::pool::PoolThreads;
@@ -212,13 +214,15 @@ impl Server {
         let waiting = admin.as_ref().map(wait).transpose()?;
         let identity = bootstrap::prepare(&bootstrap_config(&config), &*fs)?;
         introduce(&config, &identity);
+        let cores = core_count(&config);
+        let files = FileLimit::current(cores.into());
+        resources::log(&config, cores, files);
         let mut directories = Directories::open(&fs, &identity)?;
         directories.refresh_space(config.low_space_bytes);
-        let (mailboxes, inboxes): (Vec<_>, Vec<_>) =
-            (0..core_count(&config)).map(|_| mailbox()).unzip();
+        let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..cores).map(|_| mailbox()).unzip();
         let metrics =
             Metrics::new(&identity.cluster_id, config.node_id.0).map_err(io::Error::other)?;
-        let descriptors = Descriptors::new(&*fs, &metrics).map_err(io::Error::other)?;
+        let descriptors = Descriptors::new(&*fs, files, &metrics).map_err(io::Error::other)?;
         let controller = controller_config(&config, &identity, metrics.quorum.observer());
         let publisher = apply::publisher(mailboxes.clone());
         let member = member::join_with(

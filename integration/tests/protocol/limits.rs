@@ -125,6 +125,49 @@ fn a_crash_loses_nothing_with_more_busy_partitions_than_descriptors() {
 }
 
 #[test]
+fn idle_connections_leave_descriptors_for_many_cores_and_partitions() {
+    const PARTITIONS: i32 = 200;
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let settings =
+        [("kelda.cores", "24"), ("kelda.journal.bytes", "16777216"), ("log.retention.ms", "-1")];
+    let mut broker = Broker::configured(Kind::Kelda, &settings);
+    broker.set_descriptor_limit(512);
+    broker.start_again();
+    let mut client = broker.connect();
+    assert!(client.metadata_has_brokers());
+    let _idle: Vec<_> = (0..380).map(|_| broker.connect()).collect();
+    let topic = create_topic(&mut client, "crowded", PARTITIONS);
+    let all_serve = wait_for(LIMIT, || {
+        produce_to_all(&mut client, &topic, PARTITIONS).iter().all(|code| *code == 0).then_some(())
+    });
+    assert!(all_serve.is_some(), "{}", broker.log_tail());
+}
+
+#[test]
+fn limits_that_cannot_work_are_logged_at_startup() {
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let warnings =
+        ["open file limit is too low", "less than message.max.bytes", "exceeds the memory"];
+    for (files, budget, expected) in
+        [(200, "33554432", [true, true, false]), (1024, "999999999999999", [false, false, true])]
+    {
+        let settings = [
+            ("kelda.cores", "1"),
+            ("kelda.memory.bytes", budget),
+            ("message.max.bytes", "20000000"),
+        ];
+        let mut broker = Broker::configured(Kind::Kelda, &settings);
+        broker.set_descriptor_limit(files);
+        broker.start_again();
+        assert_eq!(warnings.map(|it| broker.has_logged(it)), expected, "{}", broker.log());
+    }
+}
+
+#[test]
 fn requests_that_never_end_hold_large_ones_up_for_a_while_and_small_ones_not_at_all() {
     // Apache Kafka's pool would be held for as long as they like.
     if Kind::selected() == Kind::Kafka {

@@ -12,7 +12,8 @@ use protocol_compat::ids::{Offset, PartitionIndex};
 use super::Planned;
 
 /// The memory that a session and its watch need for a partition, besides the topic's name.
-pub(super) const SLOT_BYTES: usize = 2 * (size_of::<Option<Cached>>() + size_of::<(Key, u32)>()) + 64;
+pub(super) const SLOT_BYTES: usize =
+    2 * (size_of::<Option<Cached>>() + size_of::<(Key, u32)>()) + 64;
 
 pub(in crate::fetch) type Key = (TopicRef, PartitionIndex);
 
