@@ -119,6 +119,8 @@ pub struct Core {
     pub closed_lines: Quiet,
     /// Lines of the log about topics that were created, altered or deleted.
     pub change_lines: Quiet,
+    /// Log lines about reads that failed for lack of file descriptors.
+    pub(crate) shortage_lines: Quiet,
     /// Memory for looks into compressed batches.
     pub unpacker: RefCell<Unpacker>,
     /// Bytes of Produce requests that are not written.
@@ -194,6 +196,7 @@ impl Core {
             programs: Programs::default(),
             partials: Partials::default(),
             closed_lines: Quiet::new(5, Duration::from_secs(1)),
+            shortage_lines: Quiet::new(1, Duration::from_secs(1)),
             change_lines: Quiet::new(100, Duration::from_secs(1)),
             unpacker: RefCell::default(),
             in_flight: InFlight::default(),

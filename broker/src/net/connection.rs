@@ -695,14 +695,20 @@ impl Connection {
     }
 }
 
-/// Reports the core's charges, and closes the connections that keep others from their memory.
-/// Call about once a second.
+/// Reports the core's charges, and closes the connections that keep others from their memory or
+/// their files. Call about once a second.
 pub(crate) fn reclaim_memory(core: &Core) {
     core.memory.flush();
-    if memory::is_any_needed(&core.shared.memory) {
+    let needs_files = core.shared.fs.open_files().is_some_and(|cache| cache.are_permits_scarce());
+    if needs_files || memory::is_any_needed(&core.shared.memory) {
         for connection in core.connections.borrow().values() {
             if let Some(reason) = connection.memory.eviction(core.now()) {
                 connection.evict(core, reason);
+            } else if needs_files
+                && connection.memory.has_stopped_reading(core.now())
+                && connection.sending.borrow().out.holds_file()
+            {
+                connection.evict(core, Eviction::UnreadFiles);
             }
         }
     }

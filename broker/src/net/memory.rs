@@ -33,7 +33,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a request or a response may hold memory that is needed.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(5);
 
-/// Why a connection is closed to free its memory.
+/// Why a connection is closed to free its memory or its files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Eviction {
     #[error("incomplete request timed out while request memory was exhausted")]
@@ -42,6 +42,8 @@ pub(crate) enum Eviction {
     WaitingRequest,
     #[error("the client did not read its responses while response memory was exhausted")]
     UnreadResponse,
+    #[error("the client did not read its responses while the file cache was exhausted")]
+    UnreadFiles,
 }
 
 /// When a transfer began, and when it last advanced.
@@ -283,6 +285,11 @@ impl ConnectionMemory {
         let mut transfer = self.sending.get().unwrap_or_else(|| Transfer::new(now));
         transfer.advance(now);
         self.sending.set(is_full.then_some(transfer));
+    }
+
+    /// Whether the socket is full and the peer has read nothing for [`SILENCE_MAX`].
+    pub(super) fn has_stopped_reading(&self, now: Instant) -> bool {
+        self.sending.get().is_some_and(|transfer| transfer.is_silent(now))
     }
 
     /// Whether the connection must send its responses before it handles another request.

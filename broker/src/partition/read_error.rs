@@ -51,7 +51,9 @@ pub(crate) fn report(core: &Rc<Core>, partition: &Rc<Partition>, error: &ReadErr
     let is_offline = partition.replica.borrow().is_offline();
     match error {
         ReadError::Directory(failure) if failure.is_shortage() => {
-            tracing::warn!(partition = %partition.name(), %error, "a read failed: no file descriptor is available");
+            if let Some(held_back) = core.shortage_lines.line(core.now()) {
+                tracing::warn!(partition = %partition.name(), %error, held_back, "a read failed: no file descriptor is available");
+            }
         }
         ReadError::Directory(failure) => {
             if !is_offline && failure.cause.kind() != std::io::ErrorKind::NotFound {

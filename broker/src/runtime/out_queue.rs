@@ -142,6 +142,11 @@ impl OutQueue {
         self.peak.max(self.len() - self.in_files + self.pieces.len() * size_of::<Piece>())
     }
 
+    /// Whether the queue keeps a file open.
+    pub(crate) fn holds_file(&self) -> bool {
+        self.pieces.iter().any(|piece| matches!(piece, Piece::File { .. }))
+    }
+
     pub(crate) fn set_frugal(&mut self, is_frugal: bool) {
         self.is_frugal = is_frugal;
     }

@@ -146,6 +146,38 @@ fn idle_connections_leave_descriptors_for_many_cores_and_partitions() {
 }
 
 #[test]
+fn consumers_that_stop_reading_give_up_their_files() {
+    const PARTITIONS: i32 = 8;
+    if Kind::selected() == Kind::Kafka {
+        return skip("does not apply to Apache Kafka");
+    }
+    let settings =
+        [("kelda.cores", "1"), ("kelda.durability", "page-cache"), ("log.retention.ms", "-1")];
+    let mut broker = Broker::configured(Kind::Kelda, &settings);
+    broker.set_descriptor_limit(300);
+    broker.start_again();
+    let mut client = broker.connect();
+    let topic = create_topic(&mut client, "pinned", PARTITIONS);
+    let batch = Batch::value(&"x".repeat(900_000)).bytes();
+    for at in 0..PARTITIONS {
+        assert_eq!(client.produce(&topic, at, batch.clone()).error_code, 0);
+    }
+    let mut request = fetch_request(&topic, 0, 0);
+    let first = request.topics[0].partitions[0].clone();
+    request.topics[0].partitions =
+        (0..PARTITIONS).map(|at| first.clone().with_partition(at)).collect();
+    let mut silent: Vec<_> = (0..70).map(|_| broker.connect()).collect();
+    for consumer in &mut silent {
+        for _ in 0..32 {
+            consumer.send(12, &request).expect("sends");
+        }
+    }
+    let closed = wait_for(LIMIT, || broker.has_logged("file cache was exhausted").then_some(()));
+    assert!(closed.is_some(), "{}", broker.log_tail());
+    assert_eq!(client.call(12, &request).responses[0].partitions[0].error_code, 0);
+}
+
+#[test]
 fn limits_that_cannot_work_are_logged_at_startup() {
     if Kind::selected() == Kind::Kafka {
         return skip("does not apply to Apache Kafka");

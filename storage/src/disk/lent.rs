@@ -29,6 +29,12 @@ impl OpenFiles {
         });
         FilePermits { cache: Arc::clone(self), count }
     }
+
+    /// Whether responses hold so many files that [`Self::reserve`] grants only a few.
+    #[must_use]
+    pub fn are_permits_scarce(&self) -> bool {
+        self.lent.load(Relaxed) > self.capacity() / 2 - self.capacity() / 16
+    }
 }
 
 impl FilePermits {
