@@ -1,5 +1,7 @@
 //! Names of topics.
 
+pub use crate::image::topics::collision_key;
+
 /// Longest name: `name-2147483647.<uuid>-delete` must fit into a file name.
 const NAME_LENGTH_MAX: usize = 249;
 
@@ -27,13 +29,6 @@ pub fn validate(name: &str) -> Result<(), String> {
         _ => return Ok(()),
     };
     Err(format!("Topic name is invalid: {problem}"))
-}
-
-/// The name as metrics show it: `.` and `_` are one there, so two topics must not differ in them only.
-/// `None` when the name has neither.
-#[must_use]
-pub fn collision_key(name: &str) -> Option<String> {
-    name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 
 #[cfg(test)]

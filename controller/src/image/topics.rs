@@ -5,8 +5,6 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use protocol_compat::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId, Uuid};
 
-use crate::decide::names::collision_key;
-
 /// A replica of a broker that registered without log directories, or of before directories were known (Kafka's
 /// `DirectoryId.MIGRATING`).
 pub const DIRECTORY_MIGRATING: DirectoryId = DirectoryId(Uuid::from_u128(0));
@@ -25,6 +23,13 @@ const RESERVED: u128 = 100;
 #[must_use]
 pub fn is_directory(id: DirectoryId) -> bool {
     id.0.as_u128() >= RESERVED
+}
+
+/// The name as metrics show it: `.` and `_` are one there, so two topics must not differ in them only.
+/// `None` when the name has neither.
+#[must_use]
+pub fn collision_key(name: &str) -> Option<String> {
+    name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 
 /// Whether a new leader must recover the log before it serves (KIP-704).
