@@ -335,7 +335,8 @@ fn o44_retention_moves_the_start_and_a_reader_from_the_start_never_stalls() {
     }
     let start = integration::harness::wait_for(Duration::from_secs(60), || {
         let start = client.list_offset(7, &topic, 0, -2).offset;
-        (start > 0).then_some(start)
+        // Retention has finished once only the last segment, with five batches, is left.
+        (start >= 25).then_some(start)
     });
     let start = start.expect("old segments go");
     let answer = client.fetch(&topic, 0, start - 1);
