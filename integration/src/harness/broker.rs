@@ -389,9 +389,17 @@ impl Broker {
             if !self.is_running() {
                 return Some(false);
             }
-            Client::connect(&address).ok()?.metadata_has_brokers().then_some(true)
+            let serves = Client::connect(&address).ok()?.metadata_has_brokers();
+            (serves && !self.is_starting()).then_some(true)
         });
         assert!(served == Some(true), "{:?} does not serve:\n{}", self.kind, self.log_tail());
+    }
+
+    /// Kelda opens its listeners shortly before it reports readiness. The log shows the end of
+    /// startup even if the admin listener is disabled or needs TLS.
+    fn is_starting(&self) -> bool {
+        let log = self.log();
+        log.rfind("Kelda starting") > log.rfind("Kelda started")
     }
 
     /// Another `kelda` runs from the next start on; `None` is that of this tree.
