@@ -221,7 +221,12 @@ impl Log {
         if let Some((at, reader)) = self.buffer_reader().filter(|(_, it)| offset >= it.extent.end) {
             return Ok(reader.find(offset)?.map(|found| (at, reader, found)));
         }
-        if let Some(hint) = self.hints.get(offset)
+        // The first follower moves the hint, and the others ask for an uncommitted batch.
+        let uncommitted = || {
+            let at = self.boundaries.binary_search_by_key(&offset, |it| it.offset).ok()?;
+            self.boundaries.get(at).copied()
+        };
+        if let Some(hint) = self.hints.get(offset).or_else(uncommitted)
             && let Some(at) = self.segment_index(hint.segment)
             && hint.position < self.segments[at].written
         {
