@@ -66,8 +66,8 @@ impl Log {
         }
     }
 
-    /// The job that writes the deferred buffer. Readers use the buffer until the job has ended.
-    pub(super) fn deferred_write(&mut self) -> Option<LogIo> {
+    /// The job that opens the segment and writes the buffer, which readers use until the job ends.
+    pub(super) fn buffer_write_job(&mut self) -> Option<LogIo> {
         let (unwritten, files) =
             (self.writer.copy_unwritten(self.writing.0)?, Arc::clone(&self.writing.1));
         let write = move || unwritten.write(&files);
@@ -105,8 +105,7 @@ impl Unwritten {
     /// Writes the batches after their epochs. Blocks, and can be repeated.
     pub(super) fn write(&self, files: &SegmentFiles) -> Result<(), DirectoryFailed> {
         let failure = |cause| failed("write to", &files.path(LOG_SUFFIX), cause);
-        let open = || files.open_log().map_err(|cause| failure(files.explain(cause)));
-        let file = self.file.clone().map_or_else(open, Ok)?;
+        let file = files.open_log().map_err(|cause| failure(files.explain(cause)))?;
         if let Some((tracker, epochs)) = files.tracker.as_ref().zip(self.epochs.as_ref()) {
             tracker.lock()?.record_epochs(epochs)?;
         }

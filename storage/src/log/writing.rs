@@ -175,19 +175,20 @@ impl Log {
     pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
         let is_allowed = self.strategy(limit) == Strategy::Buffer
             && self.may_buffer()
-            && self.can_write_staged();
-        let files = &self.writing.1;
-        let open = || files.lease().and_then(|lease| Some((files.log_for_write()?, lease)));
-        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written, open)).flatten();
+            && self.can_write_staged()
+            && (self.writer.has_buffer() || self.writing.1.log().is_some());
+        let buffered = is_allowed.then(|| self.writer.buffer_staged(self.written)).flatten();
         buffered.map(|appended| self.advance_written(appended)).is_some()
     }
 
     /// The write that empties the buffer. No other write may be in flight.
     pub(super) fn buffer_write(&mut self) -> Option<LogIo> {
-        if self.writer.is_deferred() {
-            return self.deferred_write();
+        if !self.writer.has_buffer() {
+            return None;
         }
-        let (file, pos, chunks) = self.writer.start_buffer_write(self.writing.0, self.written)?;
+        let file = if self.writer.is_deferred() { None } else { self.writing.1.log_for_write() };
+        let Some(file) = file else { return self.buffer_write_job() };
+        let (pos, chunks) = self.writer.start_buffer_write(self.writing.0, self.written)?;
         Some(LogIo::Write { file, pos, chunks })
     }
 

@@ -692,6 +692,31 @@ fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
 }
 
 #[test]
+fn a_write_buffer_holds_no_file() {
+    for has_early_response in [false, true] {
+        let mut world = World::new(1, 1 << 20);
+        let mut process = busy(&mut world);
+        let cache = Arc::clone(process.world.disk.open_files().expect("a cache"));
+        cache.set_capacity(4);
+        let _only_lease = cache.lease().expect("a lease");
+        process.commit(1);
+        cache.shrink_to(0);
+        process.commit(1);
+        assert_eq!((cache.open(), batches_in_segment(&process)), (0, 3));
+        process.append(0, 100);
+        if has_early_response {
+            process.logs[0].skip_write_buffer();
+        }
+        process.finish_work().expect("durable");
+        process.logs[0].release_journal();
+        process.finish_work().expect("synced");
+        assert_eq!(process.logs[0].flushed(), Offset(6));
+        process.world.disk = process.world.disk.power_loss(PowerLoss::DropUnsynced);
+        assert_eq!(batches_in_segment(&process), 6);
+    }
+}
+
+#[test]
 fn a_new_leader_epoch_needs_no_sync_and_survives_any_crash() {
     for is_power_lost in [false, true] {
         let mut world = World::new(1, 1 << 20);

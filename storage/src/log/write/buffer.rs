@@ -7,8 +7,6 @@ use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
 use super::{Front, Mark, Writer};
-use crate::disk::FileRef;
-use crate::disk::open_files::Lease;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::log::pieces::Pieces;
 
@@ -42,20 +40,12 @@ impl Drop for Deferred {
     }
 }
 
-#[derive(Debug)]
-enum Destination {
-    /// The segment of a busy log that nobody reads. It stays open.
-    Open {
-        file: FileRef,
-        _lease: Lease,
-    },
-    Deferred(Box<Deferred>),
-}
-
-/// The batches themselves are at the end of the writer's tail.
+/// The batches themselves are at the end of the writer's tail. A buffer holds no file, so the file
+/// cache does not limit how many logs have one.
 #[derive(Debug)]
 pub(super) struct Buffer {
-    destination: Destination,
+    /// `None` for a busy log that nobody reads.
+    deferred: Option<Box<Deferred>>,
     pub(super) start: Mark,
     appends: usize,
     bytes: usize,
@@ -64,7 +54,6 @@ pub(super) struct Buffer {
 /// Batches that the file of the active segment may lack.
 #[derive(Debug)]
 pub(in crate::log) struct Unwritten {
-    pub(in crate::log) file: Option<FileRef>,
     pub(in crate::log) epochs: Option<Vec<EpochEntry>>,
     pub(in crate::log) position: u64,
     pub(in crate::log) chunks: Vec<Bytes>,
@@ -76,15 +65,12 @@ impl Writer {
     }
 
     pub(in crate::log) fn is_deferred(&self) -> bool {
-        matches!(self.buffer, Some(Buffer { destination: Destination::Deferred(_), .. }))
+        matches!(self.buffer, Some(Buffer { deferred: Some(_), .. }))
     }
 
     /// The log's leader epochs, if the manifest lacks those of the buffered batches.
     pub(in crate::log) fn deferred_epochs(&self) -> Option<&Vec<EpochEntry>> {
-        match &self.buffer.as_ref()?.destination {
-            Destination::Open { .. } => None,
-            Destination::Deferred(deferred) => deferred.epochs.as_ref(),
-        }
+        self.buffer.as_ref()?.deferred.as_ref()?.epochs.as_ref()
     }
 
     /// Whether the buffer should be written although it has room.
@@ -105,19 +91,12 @@ impl Writer {
             && self.staging.next_bytes() < self.buffer_room(limit)
     }
 
-    /// Moves the staged batches to the buffer. `open` gives the segment's file, unless too many
-    /// logs hold theirs. Returns the offset after the batches, and their size.
-    pub(in crate::log) fn buffer_staged(
-        &mut self,
-        offset: Offset,
-        open: impl FnOnce() -> Option<(FileRef, Lease)>,
-    ) -> Option<(Offset, u32)> {
-        self.add_to_buffer(offset, || {
-            open().map(|(file, _lease)| Destination::Open { file, _lease })
-        })
+    /// Moves the staged batches to the buffer. Returns the offset after them, and their size.
+    pub(in crate::log) fn buffer_staged(&mut self, offset: Offset) -> Option<(Offset, u32)> {
+        self.add_to_buffer(offset, || None)
     }
 
-    /// As [`Self::buffer_staged`], without a file. `epochs` are the log's, if they have changed.
+    /// As [`Self::buffer_staged`], for a deferred buffer. `epochs` are the log's, if they changed.
     pub(in crate::log) fn defer_staged(
         &mut self,
         offset: Offset,
@@ -126,9 +105,9 @@ impl Writer {
     ) -> Option<(Offset, u32)> {
         let (end, size) = self.add_to_buffer(offset, || {
             let total = DeferredBytes(Arc::clone(&total.0));
-            Some(Destination::Deferred(Box::new(Deferred { epochs: None, total, charged: 0 })))
+            Some(Box::new(Deferred { epochs: None, total, charged: 0 }))
         })?;
-        if let Destination::Deferred(deferred) = &mut self.buffer.as_mut()?.destination {
+        if let Some(deferred) = &mut self.buffer.as_mut()?.deferred {
             let bytes =
                 size as usize + APPEND_OVERHEAD_BYTES + epochs.as_deref().map_or(0, size_of_val);
             deferred.total.0.fetch_add(bytes, Ordering::Relaxed);
@@ -144,11 +123,11 @@ impl Writer {
     fn add_to_buffer(
         &mut self,
         offset: Offset,
-        destination: impl FnOnce() -> Option<Destination>,
+        deferred: impl FnOnce() -> Option<Box<Deferred>>,
     ) -> Option<(Offset, u32)> {
         if self.buffer.is_none() {
             let start = Mark { offset, position: self.staging.next()?.position };
-            self.buffer = Some(Buffer { destination: destination()?, start, appends: 0, bytes: 0 });
+            self.buffer = Some(Buffer { deferred: deferred(), start, appends: 0, bytes: 0 });
         }
         let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
         self.journaled.keep(offset, &unit, false);
@@ -162,9 +141,8 @@ impl Writer {
         &mut self,
         segment: Offset,
         end: Offset,
-    ) -> Option<(FileRef, u64, Vec<Bytes>)> {
-        let Unwritten { file, position, chunks, .. } = self.copy_unwritten(segment)?;
-        let write = (file?, position, chunks);
+    ) -> Option<(u64, Vec<Bytes>)> {
+        let write = self.unwritten_chunks(segment)?;
         self.front = Front::Write { end, segment, bytes: 0 };
         Some(write)
     }
@@ -178,11 +156,7 @@ impl Writer {
 
     pub(in crate::log) fn copy_unwritten(&self, segment: Offset) -> Option<Unwritten> {
         let (position, chunks) = self.unwritten_chunks(segment)?;
-        let file = self.buffer.as_ref().and_then(|buffer| match &buffer.destination {
-            Destination::Open { file, .. } => Some(Arc::clone(file)),
-            Destination::Deferred(_) => None,
-        });
-        Some(Unwritten { file, epochs: self.deferred_epochs().cloned(), position, chunks })
+        Some(Unwritten { epochs: self.deferred_epochs().cloned(), position, chunks })
     }
 
     /// As [`Self::copy_unwritten`], and forgets the batches.
