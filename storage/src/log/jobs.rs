@@ -44,7 +44,7 @@ pub(super) enum Outcome {
     Saved(SavedUpTo),
     /// What must be durable before the next append is.
     Settled,
-    /// The deferred write buffer is in the page cache.
+    /// The write buffer is in the page cache.
     BufferWritten,
     /// The active segment could not be reopened for lack of a descriptor.
     NoDescriptor,

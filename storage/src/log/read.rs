@@ -1,7 +1,7 @@
 //! The read side of [`Log`]: from offsets to slices of segments, never blocking.
 //!
 //! A reader that follows the log asks for the offset at which its last slice ended: its position is
-//! remembered. The [`SegmentReader`] finds any other offset.
+//! remembered, as are those of uncommitted batches. The [`SegmentReader`] finds any other offset.
 
 use std::any::Any;
 use std::io;
@@ -179,9 +179,9 @@ impl Log {
         Ok(self.reader_with(at, file))
     }
 
-    /// The reader of the deferred write buffer, which needs no file, and the number of its segment.
+    /// The reader of the write buffer, which needs no file, and the number of its segment.
     fn buffer_reader(&self) -> Option<(usize, SegmentReader<'_>)> {
-        let at = self.writer.is_deferred().then(|| self.segment_index(self.writing.0))??;
+        let at = self.writer.has_buffer().then(|| self.segment_index(self.writing.0))??;
         Some((at, self.reader_with(at, Arc::new(EmptyFile))))
     }
 

@@ -172,6 +172,7 @@ impl Log {
     }
 
     /// Moves what is staged to the write buffer, if the buffer then holds less than `limit` bytes.
+    /// A new buffer needs an open segment: the appends to a closed one can be deferred instead.
     pub(crate) fn buffer_staged(&mut self, limit: usize) -> bool {
         let is_allowed = self.strategy(limit) == Strategy::Buffer
             && self.may_buffer()

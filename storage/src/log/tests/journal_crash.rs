@@ -693,7 +693,7 @@ fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
 
 #[test]
 fn a_write_buffer_holds_no_file() {
-    for has_early_response in [false, true] {
+    for (has_next_append, batches) in [(false, 5), (true, 6)] {
         let mut world = World::new(1, 1 << 20);
         let mut process = busy(&mut world);
         let cache = Arc::clone(process.world.disk.open_files().expect("a cache"));
@@ -703,16 +703,16 @@ fn a_write_buffer_holds_no_file() {
         cache.shrink_to(0);
         process.commit(1);
         assert_eq!((cache.open(), batches_in_segment(&process)), (0, 3));
-        process.append(0, 100);
-        if has_early_response {
-            process.logs[0].skip_write_buffer();
+        let slice = process.logs[0].read(Offset(3), u32::MAX, Offset(5), true).expect("in memory");
+        assert_eq!(process.logs[0].offset_after(&slice).expect("in memory"), Offset(5));
+        if has_next_append {
+            process.append(0, 100);
         }
         process.finish_work().expect("durable");
         process.logs[0].release_journal();
         process.finish_work().expect("synced");
-        assert_eq!(process.logs[0].flushed(), Offset(6));
         process.world.disk = process.world.disk.power_loss(PowerLoss::DropUnsynced);
-        assert_eq!(batches_in_segment(&process), 6);
+        assert_eq!(batches_in_segment(&process), batches);
     }
 }
 
