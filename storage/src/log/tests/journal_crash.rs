@@ -5,6 +5,8 @@
 //!
 //! `KELDA_SEEDS=10000 cargo test -p storage journal_crash` runs more seeds; `KELDA_SEED=17` one.
 
+mod write_buffer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -645,75 +647,9 @@ fn a_lost_journal_matters_only_if_the_page_cache_is_lost_too() {
     }
 }
 
-/// The first log has a busy journal, and three batches in its segment.
-fn busy(world: &mut World) -> Process<'_> {
-    let mut process = world.start(1, 1 << 20).expect("started");
-    process.commit(3);
-    process.journals[0].tick();
-    process
-}
-
 fn batches_in_segment(process: &Process<'_>) -> usize {
     let segments = files_in(&process.world.disk, DIR.as_ref(), LOG_SUFFIX);
     segments.values().flat_map(|bytes| BatchIter::new(bytes)).count()
-}
-
-#[test]
-fn buffered_batches_are_replayed_after_a_process_crash() {
-    for (buffered, needs_replay) in [(0, false), (5, true)] {
-        let mut world = World::new(1, 1 << 20);
-        let mut process = busy(&mut world);
-        process.commit(buffered);
-        assert_eq!(batches_in_segment(&process), 3);
-        world.disk = world.disk.kill();
-        let tool = OfflineDir::read(Arc::new(world.disk.clone()), ROOT.as_ref()).expect("opened");
-        assert_eq!(tool.needs_replay().expect("read"), needs_replay);
-        assert_eq!(batches_in_segment(&world.start(1, 0).expect("started")), 3 + buffered);
-    }
-}
-
-#[test]
-fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
-    let mut world = World::new(1, 1 << 20);
-    let mut process = busy(&mut world);
-    process.append(0, 100);
-    assert!(process.journals[0].buffer(&mut process.logs[0], || 0));
-    assert_eq!((process.logs[0].written(), process.logs[0].crash_safe()), (Offset(4), Offset(3)));
-    process.append(0, 100);
-    process.logs[0].skip_write_buffer();
-    process.finish_work().expect("written");
-    assert_eq!(batches_in_segment(&process), 5);
-    process.commit(1);
-    for expected in [5, 6] {
-        process.logs[0].tick(NOW);
-        process.finish_work().expect("written");
-        assert_eq!(batches_in_segment(&process), expected);
-    }
-}
-
-#[test]
-fn a_write_buffer_holds_no_file() {
-    for (has_next_append, batches) in [(false, 5), (true, 6)] {
-        let mut world = World::new(1, 1 << 20);
-        let mut process = busy(&mut world);
-        let cache = Arc::clone(process.world.disk.open_files().expect("a cache"));
-        cache.set_capacity(4);
-        let _only_lease = cache.lease().expect("a lease");
-        process.commit(1);
-        cache.shrink_to(0);
-        process.commit(1);
-        assert_eq!((cache.open(), batches_in_segment(&process)), (0, 3));
-        let slice = process.logs[0].read(Offset(3), u32::MAX, Offset(5), true).expect("in memory");
-        assert_eq!(process.logs[0].offset_after(&slice).expect("in memory"), Offset(5));
-        if has_next_append {
-            process.append(0, 100);
-        }
-        process.finish_work().expect("durable");
-        process.logs[0].release_journal();
-        process.finish_work().expect("synced");
-        process.world.disk = process.world.disk.power_loss(PowerLoss::DropUnsynced);
-        assert_eq!(batches_in_segment(&process), batches);
-    }
 }
 
 #[test]
