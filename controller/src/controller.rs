@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, DirectoryId};
@@ -224,6 +224,7 @@ impl Controller {
         let (leads, leadership) = watch::channel(Leadership::default());
         let image: SharedImage = Arc::default();
         let loaded = Arc::new(AtomicBool::new(false));
+        let failure = Arc::default();
         let shared = Arc::new(Shared {
             sender: sender.clone(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
@@ -231,6 +232,7 @@ impl Controller {
             image: Arc::clone(&image),
             leadership,
             loaded: Arc::clone(&loaded),
+            failure: Arc::clone(&failure),
         });
         let open = move || {
             let core = Core::open(config, fs, open_log, Monotonic::start())?;
@@ -242,6 +244,7 @@ impl Controller {
                 image,
                 leads,
                 loaded,
+                failure,
                 publisher,
                 last_tick_ms: 0,
                 spawn: None,
@@ -320,6 +323,7 @@ struct Shared {
     image: SharedImage,
     leadership: watch::Receiver<Leadership>,
     loaded: Arc<AtomicBool>,
+    failure: Arc<OnceLock<String>>,
 }
 
 impl Drop for Shared {
@@ -429,6 +433,12 @@ impl ControllerHandle {
     pub async fn stopped(&self) {
         let mut leadership = self.leadership();
         while leadership.changed().await.is_ok() {}
+    }
+
+    /// The error that stopped the controller, if any. It is set before [`Self::stopped`] returns.
+    #[must_use]
+    pub fn failure(&self) -> Option<&str> {
+        self.shared.failure.get().map(String::as_str)
     }
 
     /// Stops the quorum thread after the requests before it, closes the metadata log as a clean stop of Kafka

@@ -278,11 +278,13 @@ fn what_was_not_flushed_was_not_answered() {
     let handle = bed.start();
     bed.join(&handle, -1);
     let published = bed.published.lock().expect("not poisoned").len();
+    assert_eq!(handle.failure(), None);
     bed.log.fail_flushes(true);
     let response = bed.run(create_topics(&handle, create(vec![topic("a", 1, &[])])));
     assert_eq!(response.topics[0].error_code, ErrorCode::NotController.code());
     assert_eq!(bed.published.lock().expect("not poisoned").len(), published);
     bed.run(handle.stopped());
+    assert!(handle.failure().is_some());
     drop(handle);
     bed.log.fail_flushes(false);
     bed.log.crash();

@@ -2,9 +2,10 @@
 //!
 //! Nothing leaves before its records are committed: answers wait for the turn that they are of.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SendError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, LeaderEpoch};
@@ -117,6 +118,8 @@ pub(crate) struct Driver {
     pub(crate) leads: watch::Sender<Leadership>,
     /// Set once a published image has been current.
     pub(crate) loaded: Arc<AtomicBool>,
+    /// Set before the driver is dropped, because the process may exit as soon as `leads` closes.
+    pub(crate) failure: Arc<OnceLock<String>>,
     pub(crate) publisher: Publisher,
     /// When the log's own timed work ran last.
     pub(crate) last_tick_ms: u64,
@@ -150,8 +153,8 @@ impl Driver {
             let timeout = self.timeout();
             let first = self.commands.recv_timeout(timeout).ok();
             match self.step(first) {
-                Ok(Some(driver)) => self = driver,
-                Ok(None) => return,
+                Ok(Continue(())) => {}
+                Ok(Break(())) => return,
                 Err(error) => {
                     return tracing::error!(%error, "metadata log failed: stopping the controller");
                 }
@@ -182,15 +185,26 @@ impl Driver {
     }
 
     /// Runs one turn without waiting. Returns `None` after a clean stop.
-    pub(crate) fn next_turn(self) -> Result<Option<Self>, ControllerError> {
+    pub(crate) fn next_turn(mut self) -> Result<Option<Self>, ControllerError> {
         let first = self.commands.try_recv().ok();
-        self.step(first)
+        Ok(self.step(first)?.is_continue().then_some(self))
     }
 
-    fn step(mut self, mut first: Option<Command>) -> Result<Option<Self>, ControllerError> {
+    fn step(&mut self, first: Option<Command>) -> Result<ControlFlow<()>, ControllerError> {
+        self.serve_or_close(first).inspect_err(|error| {
+            self.failure.get_or_init(|| error.to_string());
+        })
+    }
+
+    fn serve_or_close(
+        &mut self,
+        mut first: Option<Command>,
+    ) -> Result<ControlFlow<()>, ControllerError> {
         if self.stopping.is_empty() {
-            let Some(stopped) = self.turn(first.take())? else { return Ok(Some(self)) };
-            self.stopping.push(stopped);
+            self.turn(first.take())?;
+            if self.stopping.is_empty() {
+                return Ok(Continue(()));
+            }
             self.core.close()?;
         }
         // Dropping a request makes its caller respond with NOT_CONTROLLER.
@@ -200,19 +214,15 @@ impl Driver {
             }
         }
         match self.core.is_closed() {
-            Ok(false) => return Ok(Some(self)),
+            Ok(false) => return Ok(Continue(())),
             Ok(true) => tracing::info!("controller stopped"),
             Err(error) => tracing::error!(%error, "the metadata log was not closed cleanly"),
         }
-        Ok(None)
+        Ok(Break(()))
     }
 
-    /// One turn: all that waits, one flush, what is committed by now. Gives who asked for the stop.
-    fn turn(
-        &mut self,
-        first: Option<Command>,
-    ) -> Result<Option<oneshot::Sender<()>>, ControllerError> {
-        let mut stop = None;
+    /// One turn: all that waits, one flush, what is committed by now.
+    fn turn(&mut self, first: Option<Command>) -> Result<(), ControllerError> {
         let (mut next, mut count) = (first, 0);
         while let Some(command) = next.take() {
             match command {
@@ -224,7 +234,7 @@ impl Driver {
                 Command::SnapshotDone(result) => self.core.end_snapshot(result),
                 Command::JobDone => {}
                 Command::Shutdown(sender) => {
-                    stop = Some(sender);
+                    self.stopping.push(sender);
                     break;
                 }
             }
@@ -238,7 +248,7 @@ impl Driver {
         self.core.feed(Event::Tick)?;
         self.core.end_turn()?;
         self.publish();
-        if stop.is_none() {
+        if self.stopping.is_empty() {
             self.core.idle_record()?;
             let now = self.core.now_ms();
             if now >= self.last_tick_ms + TICK_MS {
@@ -247,7 +257,7 @@ impl Driver {
                 self.start_snapshot()?;
             }
         }
-        Ok(stop)
+        Ok(())
     }
 
     fn start_snapshot(&mut self) -> Result<(), ControllerError> {

@@ -60,7 +60,7 @@ async fn join(config: BrokerConfig) -> Outcome<Member> {
 
 async fn delete(member: &Member, node: BrokerId, names: &[String]) -> Outcome<()> {
     if !member.is_current(std::future::pending()).await {
-        return Err(QUORUM_STOPPED.into());
+        member.check_joined()?;
     }
     let response = member.active.ask(request(&member.active.image(), node, names)?).await;
     match response.responses.iter().find(|it| it.error_code != 0) {

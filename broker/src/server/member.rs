@@ -223,9 +223,17 @@ impl Member {
         }
     }
 
+    /// The error with which the node exits after the quorum thread has ended.
+    pub(crate) fn stop_reason(&self) -> String {
+        match self.active.own().failure() {
+            Some(cause) => format!("{QUORUM_STOPPED}: {cause}"),
+            None => QUORUM_STOPPED.to_owned(),
+        }
+    }
+
     /// Fails if the quorum thread has ended, so that the process exits with an error.
     pub(crate) fn check_running(&self) -> Result<(), ServerError> {
-        let stopped = |_| ServerError::Refused(QUORUM_STOPPED.to_owned());
+        let stopped = |_| ServerError::Refused(self.stop_reason());
         self.active.leadership().has_changed().map(drop).map_err(stopped)
     }
 

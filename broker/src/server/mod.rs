@@ -30,7 +30,7 @@ use tokio::task::AbortHandle;
 use self::http::Admin;
 use self::http::listener::HttpListener;
 use self::http_security::Protection;
-use self::member::{Member, QUORUM_STOPPED};
+use self::member::Member;
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
 use crate::core::Core;
@@ -155,8 +155,9 @@ pub(crate) async fn run_until(
         () = &mut stop => {}
         () = server.shared.controller.own().stopped() => {
             // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
+            let reason = server.member.stop_reason();
             server.stop().await;
-            return Err(ServerError::Refused(QUORUM_STOPPED.to_owned()));
+            return Err(ServerError::Refused(reason));
         }
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
@@ -292,7 +293,7 @@ impl Server {
         };
         let served = tokio::select! {
             served = server.serve(sockets, controller, descriptors) => Some(served),
-            () = server.shared.controller.own().stopped() => Some(Err(QUORUM_STOPPED.to_owned())),
+            () = server.shared.controller.own().stopped() => Some(Err(server.member.stop_reason())),
             () = &mut stop => None,
         };
         match served {

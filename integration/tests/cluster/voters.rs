@@ -76,7 +76,9 @@ fn a_stopped_voter_becomes_a_broker_only_after_its_removal() -> anyhow::Result<(
     drop_controller_role(cluster.node(3));
     cluster.node(3).spawn();
     assert!(!cluster.node(3).wait().success());
-    assert!(cluster.node(3).has_logged("node 3 is a voter, but not a controller"));
+    assert!(
+        cluster.node(3).has_logged("quorum has stopped: node 3 is a voter, but not a controller")
+    );
     let remove = ["remove-controller", "-i", "3", "-d", &to_base64(voters[&3])];
     // The previous change of the voters may not be committed yet.
     eventually(|| metadata_quorum(&cluster.node(1).address(), &remove))?;
