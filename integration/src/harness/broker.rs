@@ -519,6 +519,16 @@ impl Broker {
         self.log().contains(text)
     }
 
+    /// Waits for a text in the log. A client can observe an event before the broker logs it.
+    ///
+    /// # Panics
+    /// On timeout.
+    #[track_caller]
+    pub fn await_logged(&self, text: &str) {
+        let logged = wait_for(LIMIT, || self.has_logged(text).then_some(()));
+        assert!(logged.is_some(), "{text:?} was not logged:\n{}", self.log_tail());
+    }
+
     /// Discards what the broker has logged so far.
     pub fn clear_log(&self) {
         fs::write(self.folder.join("broker.log"), "").expect("the log is writable");

@@ -42,7 +42,7 @@ fn two_histories() -> Result<Cluster> {
         ensure!(ready.status == 503 && ready.body.contains(OTHER_HISTORY), "{}", ready.body);
         Ok(())
     })?;
-    assert!(cluster.node(3).has_logged(OTHER_HISTORY));
+    cluster.node(3).await_logged(OTHER_HISTORY);
     Ok(cluster)
 }
 

@@ -183,7 +183,7 @@ fn an_explicit_replication_factor_waits_for_brokers_that_can_join() -> Result<()
     alone.set("listeners", &format!("PLAINTEXT://{}", alone.address()));
     alone.start_again();
     assert_eq!(eventually(|| replicas(&alone).context("no topic"))?, 1);
-    assert!(alone.has_logged("no other broker can join"));
+    alone.await_logged("no other broker can join");
     Ok(())
 }
 

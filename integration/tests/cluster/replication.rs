@@ -240,12 +240,7 @@ fn a_second_broker_with_an_id_that_is_there_is_turned_away() {
     // It need not be turned away to stop.
     let patience = ("initial.broker.registration.timeout.ms", "600000");
     let mut twin = cluster.twin("1", &[("controller.quorum.voters", &voters), patience]);
-    assert!(
-        wait_for(LIMIT, || twin
-            .has_logged("duplicate broker registration for node.id 1")
-            .then_some(()))
-        .is_some()
-    );
+    twin.await_logged("duplicate broker registration for node.id 1");
     twin.stop();
 }
 

@@ -140,7 +140,7 @@ fn an_expired_certificate_replaces_no_valid_one_and_the_failed_reload_is_reporte
     fs::rename(beside(&node, "new.pem"), beside(&node, "key.pem"))?;
     let cluster = format!("doctor --json --wait 60 -b {}", node.address());
     eventually(|| finding(&kelda(&cluster)?, "brokers", "failed to reload"))?;
-    assert!(node.has_logged("in the new key store has expired"));
+    node.await_logged("in the new key store has expired");
     Ok(())
 }
 

@@ -60,7 +60,8 @@ fn a_damaged_partition_is_offline_until_kelda_log_repairs_it() -> Result<()> {
     let segment = corrupt(&directory, "record-15")?;
     until("the scrubber finds the damage", || Ok(cluster.status(1, "/healthz")? == 503))?;
     let node = cluster.node(1);
-    assert!(node.has_logged(name(&segment)) && node.has_logged("kelda log repair"));
+    node.await_logged(name(&segment));
+    node.await_logged("kelda log repair");
     assert_ne!(node.connect().fetch("t", 0, 15).error_code, 0);
     assert_eq!(write(&router, "t", 1, "other", 2)?, values(&router, "t", 1)?);
     assert!(!kelda_log(&["repair", "--apply"], &directory)?.0, "the broker holds the lock");

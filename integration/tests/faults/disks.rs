@@ -139,7 +139,7 @@ impl TwoDisks {
             KAFKA_STORAGE_ERROR
         );
         assert_eq!(self.produce(&mut client, self.good, "good"), 0);
-        assert!(self.broker.has_logged("a log directory failed"), "{}", self.broker.log_tail());
+        self.broker.await_logged("a log directory failed");
         // O109: a topic that is made anew meanwhile does without this disk, and has nothing of the old one.
         let request =
             DeleteTopicsRequest::default().with_topic_names(vec![topic_name(&self.other)]);

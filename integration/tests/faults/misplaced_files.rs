@@ -118,7 +118,7 @@ fn the_journal_follows_a_partition_that_is_moved_linked_or_late() -> Result<()> 
         fs::rename(&home, &to)?;
         if slip == "late" {
             cluster.node(1).start_again();
-            assert!(cluster.node(1).has_logged("put the missing files back"));
+            cluster.node(1).await_logged("put the missing files back");
             cluster.node(1).stop();
             fs::rename(&to, &home)?;
             for (command, path) in
@@ -277,7 +277,7 @@ fn an_old_copy_of_a_log_directory_serves_no_sole_replica_until_it_is_accepted() 
     };
     swap(&mut cluster, &current, &old)?;
     cluster.node(1).start_again();
-    assert!(cluster.node(1).has_logged("is a copy from before this broker's last start"));
+    cluster.node(1).await_logged("is a copy from before this broker's last start");
     until("the replica is offline", || Ok(cluster.node(1).has_logged("replica went offline")))?;
 
     // The current directory has missed a start as well, and the same command accepts it.

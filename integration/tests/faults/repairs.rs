@@ -155,7 +155,7 @@ fn a_follower_that_missed_a_removed_tombstone_does_not_keep_the_key() -> Result<
 
     let served = values(&lead(&mut cluster, 3)?, "t", 0)?;
     assert_eq!(served[0], "kept");
-    assert!(cluster.node(3).has_logged("replicating from the start"));
+    cluster.node(3).await_logged("replicating from the start");
     assert_eq!(stray_count(&cluster.node(3).data())?, 0);
     assert_eq!(cluster.metric(3, "kelda_committed_truncations_total")?, 0.0);
     Ok(())

@@ -227,7 +227,7 @@ fn requests_that_never_end_hold_large_ones_up_for_a_while_and_small_ones_not_at_
     assert_eq!(small.produce(&topic, 0, Batch::value("small").bytes()).error_code, 0);
     let large = Batch::value(&"x".repeat(900_000)).bytes();
     assert_eq!(client.produce(&topic, 0, large).error_code, 0, "{}", broker.log_tail());
-    assert!(broker.has_logged("incomplete request timed out"), "{}", broker.log_tail());
+    broker.await_logged("incomplete request timed out");
     drop(slow);
 }
 
@@ -371,7 +371,7 @@ fn producers_are_refused_while_little_space_is_left_and_all_else_goes_on() {
         assert!(told.is_some(), "{due}:\n{}", broker.log_tail());
     };
     until(56);
-    assert!(broker.has_logged("low disk space"), "{}", broker.log_tail());
+    broker.await_logged("low disk space");
     let mut other = broker.connect();
     assert_eq!(other.fetch(&topic, 0, 0).error_code, 0);
     let made = create_topic(&mut other, "space-made", 1);

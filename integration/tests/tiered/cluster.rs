@@ -104,7 +104,7 @@ fn each_new_leader_continues_the_uploads_and_serves_both_tiers() -> Result<()> {
         expect(&mut client, TOPIC, 0..end)?;
         nodes.cluster.node(former).start_again();
         eventually(|| nodes.router.all_in_sync())?;
-        assert!(nodes.cluster.node(former).has_logged("after its remote segments"));
+        nodes.cluster.node(former).await_logged("after its remote segments");
     }
     for id in 1..=3 {
         nodes.await_first_segment(id, end - 40)?;
@@ -288,7 +288,8 @@ fn an_unclean_leader_ignores_the_remote_records_that_it_never_had() -> Result<()
     assert_eq!(offset(&mut client, TOPIC, 5_000)?, -1);
 
     let mut client = nodes.move_to(3)?;
-    assert!(nodes.cluster.node(3).has_logged("local_log_start=40"), "it copies offsets 40 to 43");
+    // The new replica copies offsets 40 to 43.
+    nodes.cluster.node(3).await_logged("local_log_start=40");
     fill(&mut client, TOPIC, 100)?;
     await_local_start(&mut client, TOPIC, 80)?;
     expect(&mut client, TOPIC, 0..100)

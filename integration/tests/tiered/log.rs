@@ -407,7 +407,7 @@ fn a_missing_or_damaged_object_is_an_error_that_names_it() -> Result<()> {
             fs::remove_file(object)?;
         }
         node.await_fetch_error(offset, code)?;
-        assert!(node.broker.has_logged(&name(object)), "{}", node.broker.log());
+        node.broker.await_logged(&name(object));
         fs::write(object, intact)?;
     }
     node.await_metric("remotefetcherrors_total", |it| it >= 3.0)?;

@@ -78,7 +78,7 @@ fn a_group_hears_of_records_that_were_removed_before_it_read_them() {
     let timeline = get(&observed.admin, "/groups/slow/timeline").expect("an answer");
     assert!(timeline.body.contains("lost 5 records in 1 partition"), "{}", timeline.body);
     assert!(timeline.body.contains("lost 2 records in 1 partition"), "{}", timeline.body);
-    assert!(observed.broker.has_logged("records were deleted before the group committed"));
+    observed.broker.await_logged("records were deleted before the group committed");
     assert_eq!(get(&observed.admin, "/groups/none/timeline").expect("an answer").status, 404);
 }
 

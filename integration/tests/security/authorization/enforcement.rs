@@ -296,7 +296,7 @@ fn a_cluster_serves_only_super_users_until_it_has_acls_and_forwards_the_principa
         Ok(())
     })?;
     assert_eq!(vote("user2")?, CLOSED);
-    ensure!(cluster.node(1).has_logged("the ACLs are not loaded yet"));
+    cluster.node(1).await_logged("the ACLs are not loaded yet");
     cluster.node(2).spawn();
     cluster.node(3).spawn();
     (1..=3).for_each(|id| cluster.node(id).wait_until_served());
@@ -395,7 +395,8 @@ fn denials_and_changes_are_logged_without_secrets() -> Result<()> {
     assert_eq!([&denied["principal"], &denied["operation"]], ["User:alice", "WRITE"]);
     assert_eq!(denied["resource_name"], "a\nforged");
     let line = "Principal = User:alice is Denied operation = WRITE from host = 127.0.0.1";
-    ensure!(node.broker.has_logged(line) && !node.broker.has_logged("\nforged"));
+    node.broker.await_logged(line);
+    ensure!(!node.broker.has_logged("\nforged"));
 
     // The logger's level shows the allowed operations too, even those that a connection has cached.
     let mut admin = node.login(ADMIN)?;
@@ -423,7 +424,7 @@ fn stored_acls_without_an_authorizer_cause_a_warning() -> Result<()> {
     node.broker.stop();
     node.broker.set("authorizer.class.name", "");
     node.broker.start_again();
-    ensure!(node.broker.has_logged("ACLS ARE NOT ENFORCED"), "{}", node.broker.log_tail());
+    node.broker.await_logged("ACLS ARE NOT ENFORCED");
     Ok(())
 }
 

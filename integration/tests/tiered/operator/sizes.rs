@@ -129,7 +129,7 @@ fn rebalancing_and_decommissioning_copy_only_the_local_bytes() -> Result<()> {
     for topic in topics {
         let moved = cluster.partition(topic, 0, |it| it.leader_id.0 > 1).context("no leader")?;
         let node = cluster.node(moved.leader_id.0);
-        assert!(node.has_logged("local_log_start=80"));
+        node.await_logged("local_log_start=80");
         assert!(local_segments(&node.data(), topic)[0] >= 80);
         expect(&mut node.connect(), topic, 0..100)?;
     }
