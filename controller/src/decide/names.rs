@@ -1,9 +1,13 @@
 //! Names of topics.
 
-pub use crate::image::topics::collision_key;
-
 /// Longest name: `name-2147483647.<uuid>-delete` must fit into a file name.
 const NAME_LENGTH_MAX: usize = 249;
+
+/// The key that two topic names share if they differ only in `.` and `_`. `None` for a name with neither.
+#[must_use]
+pub fn collision_key(name: &str) -> Option<String> {
+    crate::image::topics::collision_key(name)
+}
 
 /// Checks a topic name.
 ///

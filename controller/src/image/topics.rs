@@ -27,8 +27,7 @@ pub fn is_directory(id: DirectoryId) -> bool {
 
 /// The name as metrics show it: `.` and `_` are one there, so two topics must not differ in them only.
 /// `None` when the name has neither.
-#[must_use]
-pub fn collision_key(name: &str) -> Option<String> {
+pub(crate) fn collision_key(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 
