@@ -10,12 +10,11 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
-use super::io::Slot;
-use super::jobs::{Outcome, failed};
+use super::jobs::failed;
 use super::tracker::Home;
+use super::write::Strategy;
 use super::write::buffer::{DeferredBytes, Unwritten};
-use super::write::{Front, Strategy};
-use super::{DirectoryFailed, Log, LogIo, LogJob};
+use super::{DirectoryFailed, Log};
 use crate::format::journal::Entry;
 use crate::format::manifest::Offsets;
 use crate::format::names::LOG_SUFFIX;
@@ -64,16 +63,6 @@ impl Log {
             // Replay only adds epochs, so the manifest must drop this one before the next append.
             self.manifest_dirty |= self.tracker.is_some() && self.recorded_epoch_start >= Some(end);
         }
-    }
-
-    /// The job that opens the segment and writes the buffer, which readers use until the job ends.
-    pub(super) fn buffer_write_job(&mut self) -> Option<LogIo> {
-        let (unwritten, files) =
-            (self.writer.copy_unwritten(self.writing.0)?, Arc::clone(&self.writing.1));
-        let write = move || unwritten.write(&files);
-        self.writer.front = Front::Job;
-        let job = LogJob::retrying("write", Slot::Front, write, || Ok(Outcome::BufferWritten));
-        Some(LogIo::Job(job))
     }
 
     /// The last write and the sync of a log that went offline. They can be repeated. If the segment

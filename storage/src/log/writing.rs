@@ -193,6 +193,16 @@ impl Log {
         Some(LogIo::Write { file, pos, chunks })
     }
 
+    /// The job that opens the segment and writes the buffer, which readers use until the job ends.
+    fn buffer_write_job(&mut self) -> Option<LogIo> {
+        let (unwritten, files) =
+            (self.writer.copy_unwritten(self.writing.0)?, Arc::clone(&self.writing.1));
+        let write = move || unwritten.write(&files);
+        self.writer.front = Front::Job;
+        let job = LogJob::retrying("write", Slot::Front, write, || Ok(Outcome::BufferWritten));
+        Some(LogIo::Job(job))
+    }
+
     /// Reserves space when the active segment comes near the end of what it has.
     pub(super) fn next_reservation(&mut self) -> Option<LogIo> {
         if self.writer.reservation.is_busy {

@@ -12,6 +12,8 @@ use crate::log::pieces::Pieces;
 
 /// The most appends that a buffer takes.
 const APPENDS_MAX: usize = 128;
+/// The memory that holds the batches of one append in the tail.
+const PIECE_OVERHEAD_BYTES: usize = 96;
 /// The memory of a deferred append beside its batches.
 const APPEND_OVERHEAD_BYTES: usize = 256;
 
@@ -83,7 +85,7 @@ impl Writer {
     pub(super) fn buffer_room(&self, limit: usize) -> usize {
         let (appends, bytes) = self.buffer.as_ref().map_or((0, 0), |it| (it.appends, it.bytes));
         let fits = appends < APPENDS_MAX && self.staging.is_one_copy();
-        if fits { limit.saturating_sub(bytes) } else { 0 }
+        if fits { limit.saturating_sub(bytes + appends * PIECE_OVERHEAD_BYTES) } else { 0 }
     }
 
     pub(in crate::log) fn may_defer(&self, limit: usize) -> bool {
@@ -93,7 +95,15 @@ impl Writer {
 
     /// Moves the staged batches to the buffer. Returns the offset after them, and their size.
     pub(in crate::log) fn buffer_staged(&mut self, offset: Offset) -> Option<(Offset, u32)> {
-        self.add_to_buffer(offset, || None)
+        if self.buffer.is_none() {
+            let start = Mark { offset, position: self.staging.next()?.position };
+            self.buffer = Some(Buffer { deferred: None, start, appends: 0, bytes: 0 });
+        }
+        let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
+        self.journaled.keep(offset, &unit, false);
+        (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
+        self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
+        Some((unit.end, unit.size()))
     }
 
     /// As [`Self::buffer_staged`], for a deferred buffer. `epochs` are the log's, if they changed.
@@ -103,37 +113,21 @@ impl Writer {
         epochs: Option<Vec<EpochEntry>>,
         total: &DeferredBytes,
     ) -> Option<(Offset, u32)> {
-        let (end, size) = self.add_to_buffer(offset, || {
+        debug_assert!(self.is_deferred() || !self.has_buffer());
+        let (end, size) = self.buffer_staged(offset)?;
+        let deferred = self.buffer.as_mut()?.deferred.get_or_insert_with(|| {
             let total = DeferredBytes(Arc::clone(&total.0));
-            Some(Box::new(Deferred { epochs: None, total, charged: 0 }))
-        })?;
-        if let Some(deferred) = &mut self.buffer.as_mut()?.deferred {
-            let bytes =
-                size as usize + APPEND_OVERHEAD_BYTES + epochs.as_deref().map_or(0, size_of_val);
-            deferred.total.0.fetch_add(bytes, Ordering::Relaxed);
-            deferred.charged += bytes;
-            // The log moves an epoch's start up to the log start. The manifest needs the true one.
-            for entry in epochs.into_iter().flatten() {
-                entry.add_to(deferred.epochs.get_or_insert_default());
-            }
+            Box::new(Deferred { epochs: None, total, charged: 0 })
+        });
+        let bytes =
+            size as usize + APPEND_OVERHEAD_BYTES + epochs.as_deref().map_or(0, size_of_val);
+        deferred.total.0.fetch_add(bytes, Ordering::Relaxed);
+        deferred.charged += bytes;
+        // The log moves an epoch's start up to the log start. The manifest needs the true one.
+        for entry in epochs.into_iter().flatten() {
+            entry.add_to(deferred.epochs.get_or_insert_default());
         }
         Some((end, size))
-    }
-
-    fn add_to_buffer(
-        &mut self,
-        offset: Offset,
-        deferred: impl FnOnce() -> Option<Box<Deferred>>,
-    ) -> Option<(Offset, u32)> {
-        if self.buffer.is_none() {
-            let start = Mark { offset, position: self.staging.next()?.position };
-            self.buffer = Some(Buffer { deferred: deferred(), start, appends: 0, bytes: 0 });
-        }
-        let (mut unit, buffer) = (self.take_staged()?, self.buffer.as_mut()?);
-        self.journaled.keep(offset, &unit, false);
-        (buffer.appends, buffer.bytes) = (buffer.appends + 1, buffer.bytes + unit.bytes);
-        self.tail.push((unit.segment, unit.position.into()), unit.chunks.pop()?);
-        Some((unit.end, unit.size()))
     }
 
     /// The write of a buffer whose file is open, in a log that is written up to `end`.

@@ -44,6 +44,18 @@ fn an_idle_log_and_an_early_response_empty_the_write_buffer() {
 }
 
 #[test]
+fn the_overhead_of_small_appends_counts_against_the_memory_limit() {
+    let mut world = World::new(1, 1 << 20);
+    let mut process = busy(&mut world);
+    // Write buffers get half, which the batches of 20 appends alone do not fill.
+    process.journals[0].limit_memory(8192);
+    process.commit(10);
+    assert_eq!(batches_in_segment(&process), 3);
+    process.commit(10);
+    assert!(batches_in_segment(&process) > 13);
+}
+
+#[test]
 fn a_write_buffer_holds_no_file() {
     for (has_next_append, batches) in [(false, 5), (true, 6)] {
         let mut world = World::new(1, 1 << 20);
