@@ -30,7 +30,7 @@ const INITIAL_EPOCH: i32 = 0;
 const FINAL_EPOCH: i32 = -1;
 /// The first version that names topics by id.
 const TOPIC_IDS_VERSION: i16 = 13;
-/// `min.incremental.fetch.session.eviction.ms` of Kafka: a session that was used since is not evicted.
+/// `min.incremental.fetch.session.eviction.ms` of Kafka: see [`Sessions::make_room`].
 const EVICTION: Duration = Duration::from_secs(120);
 
 /// The limit of a core's sessions until [`Sessions::account`] takes one from the memory budget.
@@ -61,6 +61,7 @@ pub(super) struct Session {
     pub(super) epoch: i32,
     uses_topic_ids: bool,
     pub(super) partitions: Partitions,
+    created: Instant,
     last_used: Instant,
     is_follower: bool,
     /// See [`Sessions::bind_follower`].
@@ -232,14 +233,14 @@ impl Sessions {
         is_follower: bool,
         now: Instant,
     ) -> i32 {
-        let size_bytes = Partitions::size_bytes_of(planned);
-        if planned.is_empty() || !self.make_room(size_bytes, is_follower, now) {
+        if planned.is_empty() || !self.make_room(planned, is_follower, now) {
             return 0;
         }
         let session = Session {
             epoch: 1,
             uses_topic_ids: version >= TOPIC_IDS_VERSION,
             partitions: Partitions::of(planned, answered),
+            created: now,
             last_used: now,
             is_follower,
             connection: None,
@@ -343,21 +344,34 @@ impl Sessions {
         self.evicted
     }
 
-    /// Followers need their sessions more than consumers do.
-    fn make_room(&mut self, size_bytes: usize, for_follower: bool, now: Instant) -> bool {
-        let max_bytes = self.max_bytes[usize::from(for_follower)];
-        let may_go = |session: &Session| {
-            now.duration_since(session.last_used) > EVICTION || for_follower && !session.is_follower
-        };
+    /// Evicts the least recently used sessions, but only if the new one then fits. As in KIP-227, an
+    /// unused session yields to any other. A consumer's session also yields to a follower's, and to
+    /// a larger one once it is older than [`EVICTION`].
+    fn make_room(&mut self, planned: &[Planned], for_follower: bool, now: Instant) -> bool {
         let needs_slot = !for_follower || self.followers.len() >= self.follower_slots;
-        while (needs_slot && self.sessions.len() - self.followers.len() >= self.slots)
-            || self.size_bytes + size_bytes > max_bytes
-        {
-            let going = self.sessions.iter().filter(|(_, session)| may_go(session));
-            let oldest = going.min_by_key(|(_, session)| session.last_used).map(|(id, _)| *id);
-            let Some(oldest) = oldest.filter(|_| size_bytes <= max_bytes) else { return false };
+        let mut lacks_slot = needs_slot && self.sessions.len() - self.followers.len() >= self.slots;
+        let mut missing_bytes = (self.size_bytes + Partitions::size_bytes_of(planned))
+            .saturating_sub(self.max_bytes[usize::from(for_follower)]);
+        if !lacks_slot && missing_bytes == 0 {
+            return true;
+        }
+        let is_old = |time: Instant| now.duration_since(time) > EVICTION;
+        let is_evictable = |it: &Session| {
+            let is_outgrown = is_old(it.created) && it.partitions.len() < planned.len();
+            is_old(it.last_used) || !it.is_follower && (for_follower || is_outgrown)
+        };
+        let mut candidates: Vec<_> =
+            self.sessions.iter().filter(|(_, it)| is_evictable(it)).collect();
+        candidates.sort_unstable_by_key(|(_, it)| it.last_used);
+        let last = candidates.iter().position(|(_, it)| {
+            lacks_slot &= it.connection.is_some();
+            missing_bytes = missing_bytes.saturating_sub(it.partitions.size_bytes());
+            !lacks_slot && missing_bytes == 0
+        });
+        let Some(last) = last else { return false };
+        for id in candidates[..=last].iter().map(|(id, _)| **id).collect::<Vec<_>>() {
             self.evicted += 1;
-            self.close(oldest);
+            self.close(id);
         }
         true
     }

@@ -230,11 +230,41 @@ fn sessions_hold_a_bounded_number_of_partitions() {
 fn a_cache_that_is_full_of_partitions_evicts_for_followers_and_new_consumers() {
     let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 100);
-    let indexes: Vec<_> = (0..10_000).collect();
-    let planned = plan(&request(0, 0, &indexes));
-    let responses: Vec<_> = indexes.iter().map(|index| answer(*index, 0, 0)).collect();
-    while sessions.begin(12, &planned, &responses, false, now) != 0 {}
+    while begin_with(&mut sessions, 10_000, false, now) != 0 {}
     assert!(sessions.len() < 100, "slots are left");
-    assert_ne!(sessions.begin(12, &planned, &responses, true, now), 0);
-    assert_ne!(sessions.begin(12, &planned, &responses, false, now + 2 * EVICTION), 0);
+    assert_ne!(begin_with(&mut sessions, 10_000, true, now), 0);
+    assert_ne!(begin_with(&mut sessions, 10_000, false, now + 2 * EVICTION), 0);
+}
+
+fn begin_with(sessions: &mut Sessions, partitions: i32, is_follower: bool, now: Instant) -> i32 {
+    let indexes: Vec<_> = (0..partitions).collect();
+    let responses: Vec<_> = indexes.iter().map(|index| answer(*index, 0, 0)).collect();
+    sessions.begin(12, &plan(&request(0, 0, &indexes)), &responses, is_follower, now)
+}
+
+#[test]
+fn an_old_session_of_a_consumer_yields_to_a_larger_one() {
+    for is_follower in [false, true] {
+        let now = crate::runtime::clock::monotonic();
+        let mut sessions = Sessions::new(CoreId(0), 1);
+        let small = begin_with(&mut sessions, 2, is_follower, now);
+        assert_eq!(begin_with(&mut sessions, 3, false, now), 0);
+        let later = now + 2 * EVICTION;
+        sessions.open(12, &request(small, 1, &[]), later).expect("known");
+        assert_eq!(begin_with(&mut sessions, 2, false, later), 0);
+        assert_eq!(begin_with(&mut sessions, 3, false, later) == 0, is_follower);
+        assert_eq!(sessions.len(), 1);
+    }
+}
+
+#[test]
+fn a_session_that_cannot_fit_evicts_nothing() {
+    let now = crate::runtime::clock::monotonic();
+    let mut sessions = Sessions::new(CoreId(0), 10);
+    begin_with(&mut sessions, 100, true, now);
+    begin_with(&mut sessions, 10, false, now);
+    sessions.max_bytes = [sessions.size_bytes; 2];
+    assert_eq!((begin_with(&mut sessions, 50, true, now), sessions.evicted()), (0, 0));
+    assert_ne!(begin_with(&mut sessions, 5, true, now), 0);
+    assert_eq!(sessions.evicted(), 1);
 }
