@@ -14,6 +14,7 @@ use protocol_compat::ErrorCode;
 use protocol_compat::ids::{TopicId, Uuid};
 use storage::mutation::Safeguard;
 
+use crate::core::reactor::vital;
 use crate::core::shared::Shared;
 use crate::health::watchdog;
 use crate::kraft::assignments;
@@ -227,7 +228,7 @@ impl Heartbeats {
     /// # Errors
     /// The system gives no thread.
     pub fn start(shared: Arc<Shared>) -> io::Result<Self> {
-        let run = move || async move { keep_alive(&shared).await };
+        let run = move || async move { vital(keep_alive(&shared)).await };
         Ok(Self { thread: EventLoop::new()?.start("heartbeats", run)? })
     }
 

@@ -54,14 +54,15 @@ impl CoreThread {
         let (stop, stopped) = oneshot::channel();
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
         let thread = EventLoop::new()?.start(&format!("core-{}", id.0), move || {
-            let (engine, started) = match make_engine() {
+            let engine = make_engine().and_then(|it| Ok((register_completions(&*it)?, it)));
+            let (engine, started) = match engine {
                 Ok(engine) => (Some(engine), Ok(())),
                 Err(error) => (None, Err(error)),
             };
             let _ = ready.send(started);
             async move {
-                if let Some(engine) = engine {
-                    run(id, shared, inbox, engine, stopped).await;
+                if let Some((completions, engine)) = engine {
+                    run(id, shared, inbox, engine, completions, stopped).await;
                 }
             }
         })?;
@@ -88,23 +89,16 @@ async fn run(
     shared: Arc<Shared>,
     inbox: Inbox,
     engine: Box<dyn Engine>,
+    completions: Option<AsyncFd<OwnedFd>>,
     stopped: oneshot::Receiver<()>,
 ) {
-    let readiness = engine.readiness().map(|fd| fd.try_clone_to_owned());
     let core = Core::new(id, shared, engine);
     #[cfg(test)]
     crate::runtime::host::core_started(&core);
     spawn_local(vital(take_messages(Rc::clone(&core), inbox)));
     spawn_local(vital(take_turns(Rc::clone(&core))));
-    match readiness {
-        Some(Ok(fd)) => {
-            spawn_local(vital(reap_when_ready(Rc::clone(&core), fd)));
-        }
-        Some(Err(error)) => {
-            tracing::error!(%error, "failed to poll disk engine completions");
-            return;
-        }
-        None => {}
+    if let Some(completions) = completions {
+        spawn_local(vital(reap_when_ready(Rc::clone(&core), completions)));
     }
     spawn_local(vital(crate::server::timers::run(Rc::clone(&core))));
     spawn_local(vital(crate::cluster::apply::run(Rc::clone(&core))));
@@ -112,14 +106,14 @@ async fn run(
     let _ = stopped.await;
 }
 
-/// A task without which the core is not one: when it panics, an invariant is broken, and the process ends at once rather
-/// than serve on. The next start recovers what was acknowledged.
-async fn vital(task: impl Future<Output = ()>) {
+/// Runs a task that the broker cannot serve without, and aborts the process if the task panics.
+/// The next start recovers what was acknowledged.
+pub(crate) async fn vital(task: impl Future<Output = ()>) {
     struct Guard;
     impl Drop for Guard {
         fn drop(&mut self) {
             if std::thread::panicking() {
-                tracing::error!("a core task panicked: exiting");
+                tracing::error!("a vital task panicked: exiting");
                 std::process::abort();
             }
         }
@@ -181,15 +175,14 @@ impl Future for Later {
     }
 }
 
-async fn reap_when_ready(core: Rc<Core>, fd: OwnedFd) {
+/// Registers the descriptor that signals the engine's completions, if the engine has one.
+fn register_completions(engine: &dyn Engine) -> io::Result<Option<AsyncFd<OwnedFd>>> {
+    let Some(fd) = engine.readiness() else { return Ok(None) };
     #[allow(deprecated, reason = "an owned descriptor is what makes it sound")]
-    let watched = match AsyncFd::with_interest(fd, Interest::READABLE) {
-        Ok(watched) => watched,
-        Err(error) => {
-            tracing::error!(%error, "failed to poll disk engine completions");
-            return;
-        }
-    };
+    AsyncFd::with_interest(fd.try_clone_to_owned()?, Interest::READABLE).map(Some)
+}
+
+async fn reap_when_ready(core: Rc<Core>, watched: AsyncFd<OwnedFd>) {
     loop {
         match watched.readable().await {
             Ok(mut ready) => {

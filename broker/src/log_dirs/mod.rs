@@ -154,6 +154,11 @@ impl Directory {
     pub fn is_offline(&self) -> bool {
         self.log_dir.failure().is_some()
     }
+
+    fn fail_at_startup(&self, error: &DirectoryFailed) {
+        tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
+        self.log_dir.fail(error);
+    }
 }
 
 impl Directories {
@@ -276,6 +281,12 @@ impl Directories {
     /// Why a directory is offline.
     pub(crate) fn failure(&self, id: DirectoryId) -> Option<&DirectoryFailed> {
         self.get(id)?.log_dir.failure()
+    }
+
+    /// The errors of the offline directories, in one line.
+    pub(crate) fn describe_failures(&self) -> String {
+        let failures = self.list.iter().filter_map(|directory| directory.log_dir.failure());
+        failures.map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
     /// Notes that a disk failed; whether this was news.
@@ -530,8 +541,7 @@ impl Directories {
                     self.found.retain(|(at, it)| *at != id || it.path != found.path);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
-                    directory.log_dir.fail(&error);
+                    directory.fail_at_startup(&error);
                 }
             }
         }
@@ -566,8 +576,7 @@ impl Directories {
                 continue;
             }
             if let Err(error) = directory.log_dir.set_aside(&strays, reason, Uuid::new_v4) {
-                tracing::error!(%error, "a log directory failed and is offline until the broker is restarted");
-                directory.log_dir.fail(&error);
+                directory.fail_at_startup(&error);
                 continue;
             }
             tracing::warn!(

@@ -118,7 +118,7 @@ impl Directories {
     fn find_old_copies(&mut self, image: &MetadataImage, node: BrokerId) {
         let last = image.broker(node).filter(|it| controller::log_report::sends_reports(it));
         let Some(last) = last.filter(|_| !Protection::FileProvenance.is_disabled()) else { return };
-        for Directory { log_dir, .. } in &self.list {
+        for directory @ Directory { log_dir, .. } in &self.list {
             let epoch = log_dir.previous_broker_epoch().filter(|epoch| *epoch < last.epoch.0);
             if epoch.is_none() || !last.log_dirs.contains(&log_dir.id()) {
                 continue;
@@ -143,7 +143,7 @@ impl Directories {
                  replicas stay offline; see \"A log directory is an old copy\" in docs/runbook.md"
             );
             if let Err(error) = sole.iter().try_for_each(|name| log_dir.mark_outdated(name)) {
-                log_dir.fail(&error);
+                directory.fail_at_startup(&error);
             }
         }
     }
@@ -261,7 +261,7 @@ impl Directories {
         self.delete_found(|found| empty.contains(&found.path));
         for directory in self.all().filter(|_| !empty.is_empty()) {
             if let Err(error) = directory.finish_deletions() {
-                directory.log_dir.fail(&error);
+                directory.fail_at_startup(&error);
             }
         }
     }

@@ -161,8 +161,9 @@ pub(crate) async fn run_until(
         }
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
+            let causes = server.shared.directories.describe_failures();
             server.stop().await;
-            return Err(ServerError::Refused("every log directory has failed".to_owned()));
+            return Err(ServerError::Refused(format!("every log directory has failed: {causes}")));
         }
     }
     server.stop().await;

@@ -240,6 +240,8 @@ fn a_broker_without_a_log_directory_ends_with_an_error_and_its_next_start_has_wh
     let answer = client.try_produce(9, &topic, 0, -1, Batch::value("lost").bytes());
     assert!(answer.map_or(true, |answer| answer.error_code != 0), "acknowledged");
     assert_eq!(broker.wait().code(), Some(1), "{}", broker.log_tail());
+    let names_cause = |line: &str| line.starts_with("kelda: ") && line.contains("has failed: ");
+    assert!(broker.kind() == Kind::Kafka || broker.log().lines().any(names_cause));
     disk.restore();
     broker.start_again();
     assert_eq!(broker.connect().read_all(&topic, 0, 0).1.len(), 1);
