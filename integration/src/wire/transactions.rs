@@ -22,6 +22,7 @@ use kafka_protocol::messages::{
     TxnOffsetCommitRequest, WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::{Encodable, Request};
+use protocol_compat::ErrorCode;
 
 use super::batch::{Batch, Record, TRANSACTIONAL, now_ms};
 use super::requests::{produce_request, text, topic_name};
@@ -216,9 +217,12 @@ impl Transactional {
             }
             assert_eq!(added, 0, "{} adds {topic}", self.id);
             let answer = self.produce(client, version, topic, partition, value);
-            (answer.error_code != CONCURRENT).then_some(answer)
+            // The leader or the coordinator may not know a new topic yet.
+            let lagging = [ErrorCode::UnknownTopicOrPartition, ErrorCode::NotEnoughReplicas];
+            let is_lagging = lagging.map(ErrorCode::code).contains(&answer.error_code);
+            (answer.error_code != CONCURRENT && !is_lagging).then_some(answer)
         });
-        let answer = written.expect("the last transaction is ended in time");
+        let answer = written.expect("retriable errors end in time");
         assert_eq!(answer.error_code, 0, "{} writes to {topic}: {answer:?}", self.id);
         answer.base_offset
     }

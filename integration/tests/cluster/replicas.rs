@@ -132,7 +132,9 @@ fn what_one_in_sync_lacks_is_not_committed(cluster: &mut Cluster, topic: &str) {
         (answer.error_code, parted, client.fetch(topic, 0, 0).high_watermark)
     };
     assert_eq!(fetch(7), (0, 6, 4), "O105: who has others has none of them");
-    assert_eq!(fetch(6), (0, -1, 6));
+    // The other replicas may still be syncing.
+    let committed = wait_for(LIMIT, || Some(fetch(6)).filter(|it| *it != (0, -1, 4)));
+    assert_eq!(committed, Some((0, -1, 6)));
     assert_eq!(produce(&mut client), (0, 4));
 }
 
@@ -230,7 +232,9 @@ fn metrics_tell_which_replicas_are_in_sync() {
     let value = |id: i32, name: &str| {
         cluster.scrape(id).value(&format!("kafka_server_{name}")).expect("it is told")
     };
-    assert!(value(leader, "replicamanager_isrexpands_total") >= 1.0);
+    // The AlterPartition response can arrive after the metadata.
+    let has_expanded = || value(leader, "replicamanager_isrexpands_total") >= 1.0;
+    assert!(wait_for(LIMIT, || has_expanded().then_some(())).is_some());
     assert!(value(leader, "brokertopicmetrics_replicationbytesout_total") > 0.0);
     assert!(value(follower, "brokertopicmetrics_replicationbytesin_total") > 0.0);
     assert!(value(follower, "replicafetchermanager_maxlag{clientId=\"Replica\"}") < 1.0);

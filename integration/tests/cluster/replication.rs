@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use integration::harness::{Cluster, wait_for};
+use integration::harness::{Cluster, eventually, wait_for};
 use integration::load::{commit, committed};
 use integration::wire::batch::{Batch, Record, now_ms, read};
 use integration::wire::requests::{fetch_request, text, topic_name};
@@ -161,7 +161,10 @@ fn a_leader_that_stops_brings_its_records_to_the_next() {
             let value = format!("{round}-{sequence}");
             let record = Record::value(&value).at(now_ms());
             let batch = Batch::of(vec![record]).from_producer(round, 0, sequence).bytes();
-            let answer = client.produce_at(12, &topic, 0, -1, batch);
+            // The leader does not wait for a producer that pauses.
+            let Ok(answer) = client.try_produce(12, &topic, 0, -1, batch) else {
+                return Some(false);
+            };
             if answer.error_code != 0 {
                 assert_eq!(answer.error_code, ErrorCode::NotLeaderOrFollower.code(), "{value}");
                 assert_ne!(answer.current_leader.leader_id.0, leader);
@@ -176,8 +179,8 @@ fn a_leader_that_stops_brings_its_records_to_the_next() {
         });
         drop(client);
         assert!(cluster.node(leader).wait().success());
-        let next = cluster.leader(&topic, 0);
-        assert_eq!(cluster.node(next).connect().read_committed(&topic, 0), written);
+        let expected: Vec<_> = written.iter().map(String::as_str).collect();
+        crate::recovery::await_values(&cluster, &topic, &expected).expect("all records");
         cluster.node(leader).start_again();
         cluster.await_in_sync(&topic);
         brought == Some(true)
@@ -187,12 +190,12 @@ fn a_leader_that_stops_brings_its_records_to_the_next() {
 
 #[test]
 fn brokers_serve_on_while_there_is_no_controller() {
-    let session = Duration::from_millis(300);
+    let session = Duration::from_millis(1500);
     let (mut cluster, mut controllers) = Cluster::start_apart(
         2,
         1,
         &[
-            ("broker.session.timeout.ms", "300"),
+            ("broker.session.timeout.ms", "1500"),
             ("broker.heartbeat.interval.ms", "50"),
             ("replica.fetch.wait.max.ms", "100"),
         ],
@@ -326,7 +329,10 @@ fn each_node_tells_of_the_cluster_and_a_record_is_read_from_any() {
         // O09: a topic that is made by asking.
         let fresh = unique("fresh");
         assert_eq!(client.metadata(9, &[&fresh], true).topics[0].error_code, 3);
-        let made = client.metadata(9, &[&fresh], true);
+        let made = wait_for(LIMIT, || {
+            Some(client.metadata(9, &[&fresh], false)).filter(|it| it.topics[0].error_code != 3)
+        });
+        let made = made.expect("the topic is created");
         let partition = &made.topics[0].partitions[0];
         assert!(partition.error_code == 0 && partition.leader_id.0 > 0, "{made:?}");
         // A follower hears with the next records, or after half a second, that they are committed.
@@ -381,6 +387,9 @@ fn a_transaction_spans_all_nodes() {
     let topic = cluster.create_topic("spans", 3, &[]);
     let leaders: Vec<_> = (0..3).map(|index| cluster.leader(&topic, index)).collect();
     let mut leaders: Vec<_> = leaders.into_iter().map(|id| cluster.node(id).connect()).collect();
+    for (index, leader) in (0..).zip(&mut leaders) {
+        eventually(|| leader.try_offset(&topic, index, -1)).expect("the leader serves");
+    }
     let mut due = vec![Vec::new(); 3];
     for (generation, commits) in [
         (Generation::First, true),

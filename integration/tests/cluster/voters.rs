@@ -3,9 +3,10 @@
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::ensure;
-use integration::harness::{Broker, Cluster, build_kelda, eventually, free_port_pair};
+use integration::harness::{Broker, Cluster, build_kelda, eventually, free_port_pair, wait_for};
 use integration::wire::router::create_request;
 use protocol_compat::ids::to_base64;
 
@@ -230,5 +231,7 @@ fn a_formatted_broker_skips_a_bootstrap_server_of_another_cluster() {
         &format!("{},{controller}", other.controller()),
     );
     broker.start_again();
-    assert_eq!(broker.connect().metadata(12, &[], false).brokers.len(), 2);
+    // The broker's own metadata can lag behind its unfencing.
+    let lists_both = || broker.connect().metadata(12, &[], false).brokers.len() == 2;
+    assert!(wait_for(Duration::from_secs(30), || lists_both().then_some(())).is_some());
 }

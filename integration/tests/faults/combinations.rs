@@ -35,7 +35,7 @@ fn prepare_commit(cluster: &mut Cluster, router: &Router) -> Result<Transactiona
     await_leader(router, STATE, 1, 2)?;
     let mut coordinator = cluster.node(1).connect();
     let mut producer = Transactional::new(&mut coordinator, "writer", Generation::Second);
-    producer.write(&mut router.leader("t", 0)?, "t", 0, "record");
+    producer.write(&mut cluster.node(3).connect(), "t", 0, "record");
     cluster.node(2).stop();
     await_leader(router, STATE, 1, 1)?;
     assert_ne!(producer.end_at(&mut coordinator, 5, true).0, 0);

@@ -67,8 +67,10 @@ pub(crate) fn populate(cluster: &mut Cluster) -> Result<()> {
     let small = ("internal.segment.bytes", "1024");
     let id = router.create(EVENTS, &[replicas], &[small])?;
     router.create(COMPACTED, &[replicas], &[small, ("cleanup.policy", "compact")])?;
+    // Node 1 must know the internal topics before it can be asked to lead them.
+    let first = Router::new(vec![cluster.node(1).address()]);
     for key_type in 0..3 {
-        eventually(|| router.coordinator(key_type, &share_key(0, id)))?;
+        eventually(|| first.coordinator(key_type, &share_key(0, id)))?;
     }
     let mut router = lead(cluster, 1)?;
     for topic in INTERNAL {

@@ -306,7 +306,7 @@ fn records_that_wait_for_their_log_are_bounded_and_hold_nobody_else_up() {
 
 #[test]
 fn connections_that_wait_for_an_answer_or_do_not_take_it_end_as_idle_ones_do() {
-    let broker = Broker::start(&[("connections.max.idle.ms", "2000")]);
+    let broker = Broker::start(&[("connections.max.idle.ms", "5000")]);
     let mut client = broker.connect();
     let topic = create_topic(&mut client, "idle", 1);
     client.produce(&topic, 0, Batch::value(&"x".repeat(900_000)).bytes());

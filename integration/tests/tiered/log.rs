@@ -123,9 +123,15 @@ impl Node {
 }
 
 #[test]
-fn every_offset_and_timestamp_is_found_in_both_tiers() -> Result<()> {
+fn an_empty_partition_has_no_tiered_offsets() -> Result<()> {
     let mut node = Node::start(&[], &[]);
     assert_eq!((node.offset(LATEST_TIERED)?, node.earliest_pending_upload()?), (-1, -1));
+    Ok(())
+}
+
+#[test]
+fn every_offset_and_timestamp_is_found_in_both_tiers() -> Result<()> {
+    let mut node = Node::start(&[], &[]);
     fill(&mut node.client, TOPIC, 100)?;
     let local_start = await_local_start(&mut node.client, TOPIC, 70)?;
     expect(&mut node.client, TOPIC, 0..100)?;

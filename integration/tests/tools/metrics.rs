@@ -11,7 +11,7 @@ use integration::load::{self, commit};
 use integration::scrape::Scrape;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{fetch_request, text, topic_name};
-use integration::wire::{Client, create_topic, create_topic_with};
+use integration::wire::{Client, await_leaders, create_topic, create_topic_with};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
@@ -105,6 +105,7 @@ fn partitions_above_the_limit_are_counted_and_stay_in_the_sums() {
     let topic = create_topic(&mut client, "limited", 3);
     client.produce(&topic, 2, Batch::value("unread").bytes());
     ["a", "b"].into_iter().for_each(|group| commit_all(&mut client, group, &topic, 3));
+    await_leaders(&mut client, "__consumer_offsets", 5);
     let scrape = observed.scrape();
     for family in ["kafka_log_log_size", "kafka_topic_partition_leader", "kafka_consumergroup_lag"]
     {

@@ -136,13 +136,14 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
     cluster.await_in_sync("balances");
     let identity = || {
         let metadata = router.any()?.try_metadata(12, &TOPICS)?;
+        metadata.topics.iter().try_for_each(|it| success("Metadata", it.error_code))?;
         anyhow::Ok((
             metadata.cluster_id,
             BTreeSet::from_iter(metadata.topics.iter().map(|it| it.topic_id)),
         ))
     };
     let (mut current, mut served) = (producer(&router)?, TOPICS.map(|_| Vec::new()));
-    let original = identity()?;
+    let original = eventually(identity)?;
 
     for life in 0..2 {
         let epoch = router.partition("orders", 0)?.leader_epoch;
@@ -165,7 +166,7 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
         eventually(|| router.all_in_sync())?;
         assert_has(&eventually(|| kelda(cluster.node(1), "cluster status"))?, "healthy");
 
-        assert_eq!(identity()?, original);
+        assert_eq!(eventually(identity)?, original);
         assert_has(&kelda(cluster.node(2), "topic describe orders")?, "765432");
         assert!(router.partition("orders", 0)?.leader_epoch > epoch + 64);
         assert_eq!(eventually(|| router.committed("readers"))?, Some(committed));
