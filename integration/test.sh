@@ -24,7 +24,8 @@ busy+='|tools/(kafka_tools|cli)$|faults/hostile_load$)'
 # No busy job runs beside them.
 sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'
 # These jobs start first, so that the run does not end with one long job.
-long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|migration/rolling|cluster/chaos)$'
+long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|migration/rolling|cluster/chaos'
+long+='|tiered/restore)$'
 # These tests run a second time, on brokers with three cores.
 three_cores='^(protocol/|faults/kill_loop::|tools/metrics::'
 three_cores+='|clients/compat::(java_4_4|confluent_kafka|franz_go)$)'

@@ -63,6 +63,8 @@ deb() {
   # Minimal systems exclude manual pages.
   install_package() { inside dpkg --path-include='*' --install /run/kelda.deb; }
   rm -rf root/var/lib/kelda
+  # Otherwise dpkg would index every manual page of the system.
+  rm -f root/var/lib/man-db/auto-update
 
   install_package
   has_files "$(realpath root/usr)"
