@@ -233,7 +233,10 @@ impl Sessions {
         is_follower: bool,
         now: Instant,
     ) -> i32 {
-        if planned.is_empty() || !self.make_room(planned, is_follower, now) {
+        let size_bytes = Partitions::size_bytes_of(planned);
+        // Denied or unknown partitions must not let a client evict other sessions.
+        let served = answered.iter().filter(|it| it.error_code == ErrorCode::None).count();
+        if planned.is_empty() || !self.make_room(size_bytes, served, is_follower, now) {
             return 0;
         }
         let session = Session {
@@ -344,25 +347,35 @@ impl Sessions {
         self.evicted
     }
 
-    /// Evicts the least recently used sessions, but only if the new one then fits. As in KIP-227, an
-    /// unused session yields to any other. A consumer's session also yields to a follower's, and to
-    /// a larger one once it is older than [`EVICTION`].
-    fn make_room(&mut self, planned: &[Planned], for_follower: bool, now: Instant) -> bool {
+    /// Evicts sessions, but only if the new one then fits. As in KIP-227, an unused session yields
+    /// to any other, and a consumer's yields to a follower's. A consumer can also evict the smallest
+    /// consumer session that is older than [`EVICTION`] and has fewer `partitions`.
+    fn make_room(
+        &mut self,
+        size_bytes: usize,
+        partitions: usize,
+        for_follower: bool,
+        now: Instant,
+    ) -> bool {
         let needs_slot = !for_follower || self.followers.len() >= self.follower_slots;
         let mut lacks_slot = needs_slot && self.sessions.len() - self.followers.len() >= self.slots;
-        let mut missing_bytes = (self.size_bytes + Partitions::size_bytes_of(planned))
+        let mut missing_bytes = (self.size_bytes + size_bytes)
             .saturating_sub(self.max_bytes[usize::from(for_follower)]);
         if !lacks_slot && missing_bytes == 0 {
             return true;
         }
         let is_old = |time: Instant| now.duration_since(time) > EVICTION;
-        let is_evictable = |it: &Session| {
-            let is_outgrown = is_old(it.created) && it.partitions.len() < planned.len();
-            is_old(it.last_used) || !it.is_follower && (for_follower || is_outgrown)
-        };
+        let is_evictable = |it: &Session| is_old(it.last_used) || for_follower && !it.is_follower;
         let mut candidates: Vec<_> =
             self.sessions.iter().filter(|(_, it)| is_evictable(it)).collect();
         candidates.sort_unstable_by_key(|(_, it)| it.last_used);
+        let smaller = self.sessions.iter().filter(|(_, it)| {
+            it.partitions.len() < partitions
+                && !it.is_follower
+                && is_old(it.created)
+                && !is_evictable(it)
+        });
+        candidates.extend(smaller.min_by_key(|(_, it)| it.partitions.len()));
         let last = candidates.iter().position(|(_, it)| {
             lacks_slot &= it.connection.is_some();
             missing_bytes = missing_bytes.saturating_sub(it.partitions.size_bytes());

@@ -258,6 +258,24 @@ fn an_old_session_of_a_consumer_yields_to_a_larger_one() {
 }
 
 #[test]
+fn a_consumer_evicts_only_the_smallest_session_and_not_for_denied_partitions() {
+    let now = crate::runtime::clock::monotonic();
+    let mut sessions = Sessions::new(CoreId(0), 3);
+    let ids = [9, 1, 5].map(|partitions| begin_with(&mut sessions, partitions, false, now));
+    let later = now + 2 * EVICTION;
+    for id in ids {
+        sessions.open(12, &request(id, 1, &[]), later).expect("known");
+    }
+    let error_code = ErrorCode::TopicAuthorizationFailed;
+    let denied = [0, 1].map(|index| FetchPartitionResponse { error_code, ..answer(index, 0, 0) });
+    assert_eq!(sessions.begin(12, &plan(&request(0, 0, &[0, 1])), &denied, false, later), 0);
+    assert_ne!(begin_with(&mut sessions, 10, false, later), 0);
+    assert_eq!(ids.map(|id| sessions.get(id).is_some()), [true, false, true]);
+    sessions.max_bytes = [sessions.size_bytes; 2];
+    assert_eq!(begin_with(&mut sessions, 12, false, later), 0);
+}
+
+#[test]
 fn a_session_that_cannot_fit_evicts_nothing() {
     let now = crate::runtime::clock::monotonic();
     let mut sessions = Sessions::new(CoreId(0), 10);
