@@ -248,7 +248,7 @@ impl Controller {
                 publisher,
                 last_tick_ms: 0,
                 spawn: None,
-                stopping: Vec::new(),
+                is_stopping: false,
             };
             driver.publish();
             Ok(driver)
@@ -328,8 +328,7 @@ struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        let (stopped, _) = oneshot::channel();
-        self.sender.send(Command::Shutdown(stopped));
+        self.sender.send(Command::Shutdown);
     }
 }
 
@@ -444,10 +443,8 @@ impl ControllerHandle {
     /// Stops the quorum thread after the requests before it, closes the metadata log as a clean stop of Kafka
     /// does, and returns when all is durable. Later requests answer NOT_CONTROLLER.
     pub async fn shutdown(&self) {
-        let (stopped, wait) = oneshot::channel();
-        self.shared.sender.send(Command::Shutdown(stopped));
-        // The sender is dropped, without a word, when all is done.
-        let _ = wait.await;
+        self.shared.sender.send(Command::Shutdown);
+        self.stopped().await;
     }
 }
 

@@ -292,6 +292,42 @@ fn what_was_not_flushed_was_not_answered() {
     assert!(handle.image().topics().is_empty());
 }
 
+/// Makes a controller fail while one of its disk jobs is blocked in a flush.
+fn fail_during_a_flush(bed: &Bed) -> ControllerHandle {
+    let handle = bed.start();
+    bed.join(&handle, -1);
+    bed.log.slow_flushes();
+    std::thread::scope(|scope| {
+        let request = create(vec![topic("a", 1, &[])]);
+        let created = scope.spawn(|| bed.run(create_topics(&handle, request)));
+        bed.log.await_flush();
+        bed.run(handle.run::<()>(|_| Err(ControllerError::Refused("injected".to_owned()))));
+        let response = created.join().expect("a response");
+        assert_eq!(response.topics[0].error_code, ErrorCode::NotController.code());
+    });
+    handle
+}
+
+#[test]
+fn a_controller_reports_its_stop_after_its_last_disk_job() {
+    let bed = Bed::new();
+    let handle = fail_during_a_flush(&bed);
+    let flushes = bed.log.flushes();
+    assert!(handle.leadership().has_changed().is_ok(), "the controller has not stopped yet");
+    bed.log.end_flushes();
+    bed.run(handle.shutdown());
+    assert_eq!(bed.log.flushes(), flushes + 1);
+}
+
+#[test]
+fn a_failed_controller_stops_despite_a_hung_disk_job() {
+    let bed = Bed::new();
+    let handle = fail_during_a_flush(&bed);
+    bed.run(handle.stopped());
+    assert_eq!(handle.failure(), Some("injected"));
+    bed.log.end_flushes();
+}
+
 /// Passes on what is answered to other nodes.
 #[derive(Debug)]
 struct Answers(Mutex<Sender<peers::Answer>>);

@@ -2,14 +2,15 @@
 //!
 //! Nothing leaves before its records are committed: answers wait for the turn that they are of.
 
+use std::convert::Infallible;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SendError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol_compat::ids::{BrokerId, LeaderEpoch};
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
 use crate::clock;
 use crate::core::{Answer, Core};
@@ -25,6 +26,8 @@ const TURN_COMMANDS: usize = 256;
 const TICK_MS: u64 = 1_000;
 /// The log, `quorum-state` and snapshots each have at most one job in flight.
 const DISK_THREADS: usize = 3;
+/// How long the last disk jobs may delay a stop. A node with a hung disk must still exit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is called with each new image.
 pub(crate) type Publisher = Box<dyn FnMut(Arc<MetadataImage>, Arc<MetadataDelta>) + Send>;
@@ -37,7 +40,7 @@ pub(crate) enum Command {
     Decide(Job),
     /// With leave to have it waiting.
     Hear(Heard, OwnedSemaphorePermit),
-    Shutdown(oneshot::Sender<()>),
+    Shutdown,
     /// A disk job has finished.
     JobDone,
     SnapshotDone(Result<SnapshotId, ControllerError>),
@@ -74,22 +77,28 @@ impl Mailbox {
 }
 
 /// Starts the threads that run disk jobs. If none starts, jobs run on the caller's thread.
-fn disk_threads() -> Spawn {
+/// The threads end once the `Spawn` is dropped and its jobs have run; the channel then closes.
+fn disk_threads() -> (Spawn, Receiver<Infallible>) {
+    let (running, ended) = channel();
     let (sender, jobs) = channel::<DiskJob>();
     let jobs = Arc::new(Mutex::new(jobs));
     for _ in 0..DISK_THREADS {
-        let jobs = Arc::clone(&jobs);
+        let (jobs, running) = (Arc::clone(&jobs), running.clone());
         let next = move || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
-        let run = move || std::iter::from_fn(next).for_each(|job| job());
+        let run = move || {
+            std::iter::from_fn(next).for_each(|job| job());
+            drop(running);
+        };
         if let Err(error) = std::thread::Builder::new().name("quorum-disk".to_owned()).spawn(run) {
             tracing::warn!(%error, "cannot start a thread for the metadata log");
         }
     }
-    Arc::new(move |job| {
+    let spawn = move |job| {
         if let Err(SendError(job)) = sender.send(job) {
             job();
         }
-    })
+    };
+    (Arc::new(spawn), ended)
 }
 
 /// Who leads the metadata quorum, as a node knows it.
@@ -123,8 +132,8 @@ pub(crate) struct Driver {
     pub(crate) publisher: Publisher,
     /// When the log's own timed work ran last.
     pub(crate) last_tick_ms: u64,
-    /// The callers that wait for the clean stop in progress.
-    pub(crate) stopping: Vec<oneshot::Sender<()>>,
+    /// Whether a clean stop is in progress.
+    pub(crate) is_stopping: bool,
 }
 
 impl Driver {
@@ -148,7 +157,17 @@ impl Driver {
 
     /// Serves until it is told to stop, everybody is gone, or the disk fails.
     pub(crate) fn run(mut self) {
-        self.spawn_jobs_with(disk_threads());
+        let (spawn, threads_ended) = disk_threads();
+        self.spawn_jobs_with(spawn);
+        // Closing this channel reports the stop, after which the directory may be opened again.
+        let _leads = self.leads.clone();
+        self.serve();
+        if threads_ended.recv_timeout(DRAIN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!("a metadata disk job is still running after the controller stopped");
+        }
+    }
+
+    fn serve(mut self) {
         loop {
             let timeout = self.timeout();
             let first = self.commands.recv_timeout(timeout).ok();
@@ -176,7 +195,7 @@ impl Driver {
 
     /// The time until the next turn is due.
     pub(crate) fn timeout(&mut self) -> Duration {
-        if !self.stopping.is_empty() {
+        if self.is_stopping {
             return Duration::from_millis(clock::STEP_MS_MAX);
         }
         let wait = self.core.next_deadline_ms().saturating_sub(self.core.now_ms());
@@ -198,21 +217,17 @@ impl Driver {
 
     fn serve_or_close(
         &mut self,
-        mut first: Option<Command>,
+        first: Option<Command>,
     ) -> Result<ControlFlow<()>, ControllerError> {
-        if self.stopping.is_empty() {
-            self.turn(first.take())?;
-            if self.stopping.is_empty() {
+        if !self.is_stopping {
+            self.turn(first)?;
+            if !self.is_stopping {
                 return Ok(Continue(()));
             }
             self.core.close()?;
         }
         // Dropping a request makes its caller respond with NOT_CONTROLLER.
-        for command in first.into_iter().chain(self.commands.try_iter()) {
-            if let Command::Shutdown(stopped) = command {
-                self.stopping.push(stopped);
-            }
-        }
+        self.commands.try_iter().for_each(drop);
         match self.core.is_closed() {
             Ok(false) => return Ok(Continue(())),
             Ok(true) => tracing::info!("controller stopped"),
@@ -233,8 +248,8 @@ impl Driver {
                 Command::Hear(heard, _permit) => self.core.feed(Event::Heard(heard))?,
                 Command::SnapshotDone(result) => self.core.end_snapshot(result),
                 Command::JobDone => {}
-                Command::Shutdown(sender) => {
-                    self.stopping.push(sender);
+                Command::Shutdown => {
+                    self.is_stopping = true;
                     break;
                 }
             }
@@ -248,7 +263,7 @@ impl Driver {
         self.core.feed(Event::Tick)?;
         self.core.end_turn()?;
         self.publish();
-        if self.stopping.is_empty() {
+        if !self.is_stopping {
             self.core.idle_record()?;
             let now = self.core.now_ms();
             if now >= self.last_tick_ms + TICK_MS {

@@ -22,6 +22,7 @@ struct State {
     fail: bool,
     /// Flushes take until [`MemoryLog::end_flushes`].
     is_slow: bool,
+    is_flushing: bool,
     flushes: usize,
 }
 
@@ -29,7 +30,7 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemoryLog {
     state: Arc<Mutex<State>>,
-    resumed: Arc<Condvar>,
+    changed: Arc<Condvar>,
 }
 
 impl MemoryLog {
@@ -56,10 +57,16 @@ impl MemoryLog {
         self.with(|state| state.is_slow = true);
     }
 
+    /// Blocks until a slow flush has begun.
+    pub(crate) fn await_flush(&self) {
+        let state = self.state.lock().expect("tests do not poison it");
+        drop(self.changed.wait_while(state, |state| !state.is_flushing));
+    }
+
     /// All flushes end.
     pub(crate) fn end_flushes(&self) {
         self.with(|state| state.is_slow = false);
-        self.resumed.notify_all();
+        self.changed.notify_all();
     }
 
     pub(crate) fn start(&self) -> Offset {
@@ -109,9 +116,12 @@ impl LogPort for MemoryLog {
     }
 
     fn flush(&mut self, _end: LogEnd) -> Result<(), ControllerError> {
-        let state = self.state.lock().expect("tests do not poison it");
-        drop(self.resumed.wait_while(state, |state| state.is_slow));
+        let mut state = self.state.lock().expect("tests do not poison it");
+        state.is_flushing = true;
+        self.changed.notify_all();
+        drop(self.changed.wait_while(state, |state| state.is_slow));
         self.with(|state| {
+            state.is_flushing = false;
             if state.fail {
                 return Err(ControllerError::Io {
                     attempt: "flush".to_owned(),
