@@ -6,6 +6,7 @@
 #   test.sh ARGUMENTS...    `cargo test ARGUMENTS...`, one binary at a time
 #
 # KELDA_TEST_JOBS is a regular expression that selects jobs by name, such as '^protocol/'.
+# KELDA_TEST_REPEAT is a number of seconds for which each job then repeats its short tests.
 # Ends with the line "N passed, N failed, N skipped", and fails if a test failed or none ran.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -89,6 +90,18 @@ run_job() (
     "$4" -Zunstable-options --report-time --exact "${@:5}" < /dev/null
 )
 
+# Repeats the tests that passed within half a second, and prints the first round that fails.
+# repeat_job CLAIM NAME CORES MANIFEST BINARY
+repeat_job() {
+  local end=$((SECONDS + ${KELDA_TEST_REPEAT:-0})) rounds short
+  mapfile -t short < <(sed -n 's/^test \([^ ]*\) .* ok <0\.[0-4][0-9]*s>$/\1/p' "$1.log")
+  for ((rounds = 0; ${#short[@]} > 0 && SECONDS < end; rounds++)); do
+    run_job "${@:2}" --shuffle --test-threads 8 "${short[@]}" > "$1/round" 2>&1 \
+      || { cat "$1/round"; return 1; }
+  done
+  ((rounds == 0)) || echo "    Repeated ${#short[@]} tests $rounds times"
+}
+
 # Runs the jobs that no other worker has claimed: worker QUEUE...
 worker() {
   local queue job name claim
@@ -98,7 +111,9 @@ worker() {
       mkdir "$claim" 2> /dev/null || continue
       echo "     Running $name"
       TIMEFORMAT="    Finished $name in %0R s, %P%% CPU"
-      { time { run_job "${job[@]:1}" || echo "$name" >> "$work/failed"; }; } > "$claim.log" 2>&1
+      {
+        time { run_job "${job[@]:1}" && repeat_job "$claim" "${job[@]:1:4}"; }
+      } > "$claim.log" 2>&1 || echo "$name" >> "$work/failed"
       flock "$work" cat "$claim.log"
     done < <(sort "$work/$queue")
   done >&3
@@ -169,6 +184,10 @@ if [ -n "${CI:-}" ]; then
   sed -n -e '/^SKIPPED /p' -e 's/^test \(.*\) \.\.\. ignored.*/SKIPPED \1: ignored/p' "$work"/*.log \
     | grep -vEf <(grep '^[^#]' .ci/allowed-skips) \
     | sed 's|^SKIPPED|skip not in .ci/allowed-skips:|' >> "$work/failed" || true
+fi
+# A CI server may keep only the end of the output.
+if [ -s "$work/failed" ]; then
+  grep -ahE -m 3 -A 4 "^(thread '.* panicked at |Error: )" "$work"/*.log | cut -c -400 || true
 fi
 sed 's/^/FAILED /' "$work/failed"
 [ ! -s "$work/failed" ] || echo "The logs are in $work"
