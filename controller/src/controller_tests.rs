@@ -314,9 +314,11 @@ fn a_controller_reports_its_stop_after_its_last_disk_job() {
     let handle = fail_during_a_flush(&bed);
     let flushes = bed.log.flushes();
     assert!(handle.leadership().has_changed().is_ok(), "the controller has not stopped yet");
+    assert_eq!(Arc::strong_count(&bed.published), 2, "the publisher is alive");
     bed.log.end_flushes();
     bed.run(handle.shutdown());
     assert_eq!(bed.log.flushes(), flushes + 1);
+    assert_eq!(Arc::strong_count(&bed.published), 1);
 }
 
 #[test]

@@ -26,7 +26,7 @@ const TURN_COMMANDS: usize = 256;
 const TICK_MS: u64 = 1_000;
 /// The log, `quorum-state` and snapshots each have at most one job in flight.
 const DISK_THREADS: usize = 3;
-/// How long the last disk jobs may delay a stop. A node with a hung disk must still exit.
+/// How long the remaining disk jobs may delay the stop once the log has failed or is closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is called with each new image.
@@ -161,21 +161,23 @@ impl Driver {
         self.spawn_jobs_with(spawn);
         // Closing this channel reports the stop, after which the directory may be opened again.
         let _leads = self.leads.clone();
-        self.serve();
+        // The publisher may own the lock of the directory.
+        let _publisher = self.serve();
         if threads_ended.recv_timeout(DRAIN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!("a metadata disk job is still running after the controller stopped");
         }
     }
 
-    fn serve(mut self) {
+    fn serve(mut self) -> Publisher {
         loop {
             let timeout = self.timeout();
             let first = self.commands.recv_timeout(timeout).ok();
             match self.step(first) {
                 Ok(Continue(())) => {}
-                Ok(Break(())) => return,
+                Ok(Break(())) => return self.publisher,
                 Err(error) => {
-                    return tracing::error!(%error, "metadata log failed: stopping the controller");
+                    tracing::error!(%error, "metadata log failed: stopping the controller");
+                    return self.publisher;
                 }
             }
         }

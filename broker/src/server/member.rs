@@ -231,10 +231,13 @@ impl Member {
         }
     }
 
-    /// Fails if the quorum thread has ended, so that the process exits with an error.
+    /// Fails if the quorum thread has failed or ended, so that the process exits with an error.
     pub(crate) fn check_running(&self) -> Result<(), ServerError> {
-        let stopped = |_| ServerError::Refused(self.stop_reason());
-        self.active.leadership().has_changed().map(drop).map_err(stopped)
+        if self.active.own().failure().is_some() || self.active.leadership().has_changed().is_err()
+        {
+            return Err(ServerError::Refused(self.stop_reason()));
+        }
+        Ok(())
     }
 
     /// The reason why the node did not become current, unless it was told to stop.

@@ -153,12 +153,7 @@ pub(crate) async fn run_until(
     tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
     tokio::select! {
         () = &mut stop => {}
-        () = server.shared.controller.own().stopped() => {
-            // Nothing that changes metadata can be answered any more; what was acknowledged is safe.
-            let reason = server.member.stop_reason();
-            server.stop().await;
-            return Err(ServerError::Refused(reason));
-        }
+        () = server.shared.controller.own().stopped() => {}
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
             let causes = server.shared.directories.describe_failures();
@@ -166,7 +161,9 @@ pub(crate) async fn run_until(
             return Err(ServerError::Refused(format!("every log directory has failed: {causes}")));
         }
     }
+    let running = server.member.check_running();
     server.stop().await;
+    running?;
     tracing::info!("Kelda stopped");
     Ok(())
 }
@@ -305,8 +302,9 @@ impl Server {
             }
             // Logs may take long to recover, and a broker with this id may live.
             None => {
+                let running = server.member.check_running();
                 server.stop().await;
-                return Ok(None);
+                return running.map(|()| None);
             }
         }
         server.heartbeats = Some(Heartbeats::start(Arc::clone(&server.shared))?);
