@@ -32,6 +32,9 @@ three_cores='^(protocol/|faults/kill_loop::|tools/metrics::'
 three_cores+='|clients/compat::(java_4_4|confluent_kafka|franz_go)$)'
 only_three_cores='^faults/kill_loop::kafkas_own_clients'
 
+# Property tests draw new cases only on request, so that one commit has one result.
+[ -n "${KELDA_TEST_REPEAT:-}" ] || export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+
 work=$(mktemp -d -t kelda-tests.XXXXXX)
 mkdir "$work/tmp"
 # Some tests run commands as another user.
@@ -186,9 +189,8 @@ if [ -n "${CI:-}" ]; then
     | sed 's|^SKIPPED|skip not in .ci/allowed-skips:|' >> "$work/failed" || true
 fi
 # A CI server may keep only the end of the output.
-if [ -s "$work/failed" ]; then
-  grep -ahE -m 3 -A 4 "^(thread '.* panicked at |Error: )" "$work"/*.log | cut -c -400 || true
-fi
+grep -alZ '^test result: FAILED' "$work"/*.log \
+  | xargs -0r grep -ahE -m 3 -A 4 "^(thread '.* panicked at |Error: )" | cut -c -400 || true
 sed 's/^/FAILED /' "$work/failed"
 [ ! -s "$work/failed" ] || echo "The logs are in $work"
 awk -v broken="$(wc -l < "$work/failed")" '

@@ -190,6 +190,8 @@ mod tests {
         let missing = Resolver::new(|_| Err(ErrorKind::NotFound.into()));
         assert_eq!(port(&missing, &broker, address).await, Port::Open);
         drop(socket);
-        assert_eq!(port(&answering(2), &broker, address).await, Port::Closed);
+        // A child process of another test holds a copy of the socket until it calls exec.
+        let closed = async { while port(&answering(2), &broker, address).await != Port::Closed {} };
+        tokio::time::timeout(Duration::from_secs(60), closed).await.expect("a closed port");
     }
 }

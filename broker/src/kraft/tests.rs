@@ -105,6 +105,10 @@ async fn fail_over() {
     let mut nodes: Vec<_> =
         nodes.map(|((id, _), listener)| start(*id, &voters, listener, publisher.clone())).collect();
     let mut leader = nodes.remove(change(&nodes, "1000", &mut published).await);
+    // A voter that missed the first election abstains until it has caught up.
+    for node in &nodes {
+        node.handle.leadership().wait_for(|it| it.is_current).await.expect("a running controller");
+    }
     // As if its machine were gone.
     leader.links.take().expect("there").stop();
     let alone = leader.handle.ask(change_to("3000"));

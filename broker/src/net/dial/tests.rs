@@ -7,7 +7,7 @@ use kafka_protocol::messages::api_versions_response::ApiVersion;
 use protocol_compat::api_table::API_VERSIONS;
 use protocol_compat::codec;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::*;
 use crate::net::identity;
@@ -54,17 +54,24 @@ struct Rig {
     to: Destination,
     addresses: Vec<SocketAddr>,
     listed: Arc<Mutex<Vec<SocketAddr>>>,
+    /// Bound sockets that refuse connections and keep other tests off their addresses.
+    _reserved: Vec<TcpSocket>,
 }
 
 impl Rig {
     async fn new(peers: &[Peer]) -> Self {
-        let (mut addresses, mut port) = (Vec::new(), 0);
+        let (mut addresses, mut reserved, mut port) = (Vec::new(), Vec::new(), 0);
         for (last, &peer) in (1..).zip(peers) {
             let address = SocketAddr::from(([127, 0, 9, last], port));
-            let listener = TcpListener::bind(address).await.expect("a port");
-            addresses.push(listener.local_addr().expect("bound"));
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.set_reuseaddr(true).expect("a socket option");
+            socket.bind(address).expect("a port");
+            addresses.push(socket.local_addr().expect("bound"));
             port = addresses[0].port();
-            if !matches!(peer, Peer::Nothing) {
+            if matches!(peer, Peer::Nothing) {
+                reserved.push(socket);
+            } else {
+                let listener = socket.listen(128).expect("a listener");
                 tokio::spawn(async move {
                     while let Ok((stream, _)) = listener.accept().await {
                         tokio::spawn(serve(peer, stream));
@@ -76,7 +83,7 @@ impl Rig {
         let (mut dialer, records) = (Dialer::plaintext(), Arc::clone(&listed));
         dialer.resolver = Resolver::new(move |_| Ok(records.lock().unwrap().clone()));
         let to = Destination::controller("a", BrokerId(1), "node", port);
-        Self { dialer: Arc::new(dialer), to, addresses, listed }
+        Self { dialer: Arc::new(dialer), to, addresses, listed, _reserved: reserved }
     }
 
     /// Changes the name, and waits until the resolver has seen the change.
