@@ -224,7 +224,7 @@ impl Controller {
         let (leads, leadership) = watch::channel(Leadership::default());
         let image: SharedImage = Arc::default();
         let loaded = Arc::new(AtomicBool::new(false));
-        let failure = Arc::default();
+        let (retrying, failure) = (Arc::default(), Arc::default());
         let shared = Arc::new(Shared {
             sender: sender.clone(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),
@@ -232,6 +232,7 @@ impl Controller {
             image: Arc::clone(&image),
             leadership,
             loaded: Arc::clone(&loaded),
+            retrying: Arc::clone(&retrying),
             failure: Arc::clone(&failure),
         });
         let open = move || {
@@ -244,6 +245,7 @@ impl Controller {
                 image,
                 leads,
                 loaded,
+                retrying,
                 failure,
                 publisher,
                 last_tick_ms: 0,
@@ -323,6 +325,7 @@ struct Shared {
     image: SharedImage,
     leadership: watch::Receiver<Leadership>,
     loaded: Arc<AtomicBool>,
+    retrying: Arc<AtomicBool>,
     failure: Arc<OnceLock<String>>,
 }
 
@@ -419,6 +422,12 @@ impl ControllerHandle {
     #[must_use]
     pub fn is_loaded(&self) -> bool {
         self.shared.loaded.load(Ordering::Acquire)
+    }
+
+    /// Whether a write to the metadata directory waits for disk space or file descriptors.
+    #[must_use]
+    pub fn is_retrying_writes(&self) -> bool {
+        self.shared.retrying.load(Ordering::Relaxed)
     }
 
     /// Who leads the quorum, as far as this node knows. The channel ends with the quorum thread.

@@ -605,6 +605,10 @@ impl Core {
         self.node.spawn_jobs_with(spawn);
     }
 
+    pub(crate) fn is_retrying_writes(&self) -> bool {
+        self.node.is_retrying_writes()
+    }
+
     fn tell_flushed(&mut self) {
         let flushed = self.node.flushed();
         while let Some((end, unflushed)) = self.flushing.pop_front_if(|(end, _)| *end <= flushed) {

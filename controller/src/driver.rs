@@ -127,6 +127,7 @@ pub(crate) struct Driver {
     pub(crate) leads: watch::Sender<Leadership>,
     /// Set once a published image has been current.
     pub(crate) loaded: Arc<AtomicBool>,
+    pub(crate) retrying: Arc<AtomicBool>,
     /// Set before the driver is dropped, because the process may exit as soon as `leads` closes.
     pub(crate) failure: Arc<OnceLock<String>>,
     pub(crate) publisher: Publisher,
@@ -264,6 +265,7 @@ impl Driver {
         }
         self.core.feed(Event::Tick)?;
         self.core.end_turn()?;
+        self.retrying.store(self.core.is_retrying_writes(), Ordering::Relaxed);
         self.publish();
         if !self.is_stopping {
             self.core.idle_record()?;

@@ -209,8 +209,11 @@ async fn heartbeat(shared: &Shared, offset: i64, want_shut_down: bool) -> Broker
     // The session that it renews begins with its arrival there, which is later.
     let sent = monotonic();
     let answer = shared.controller.ask_within(request, Asked::default(), patience).await;
-    if answer.error_code == 0 && !answer.is_fenced {
-        shared.renew_session(sent);
+    if answer.error_code == 0 {
+        shared.progress.heartbeats.complete();
+        if !answer.is_fenced {
+            shared.renew_session(sent);
+        }
     }
     answer
 }

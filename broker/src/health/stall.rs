@@ -54,6 +54,30 @@ impl Wait {
     }
 }
 
+/// Measures how long the quorum has moved on while this node could not write its metadata log.
+///
+/// Only a heartbeat response extends that time. Without a quorum the metadata does not become
+/// stale and nobody can take over, so the broker must keep serving.
+#[derive(Debug, Default)]
+pub(super) struct MetadataLag {
+    blocked: Wait,
+    silent: Wait,
+}
+
+impl MetadataLag {
+    /// The quorum counts as lost after `silence_max` without a further heartbeat response.
+    pub(super) fn sample(
+        &mut self,
+        is_blocked: bool,
+        heartbeats: u64,
+        silence_max: Duration,
+    ) -> Duration {
+        let (blocked, silent) =
+            (self.blocked.sample(is_blocked, 0), self.silent.sample(true, heartbeats));
+        if silent > silence_max { Duration::ZERO } else { blocked.saturating_sub(silent) }
+    }
+}
+
 /// Prolongs a stall, so that a failing disk does not make the broker flap.
 #[derive(Debug)]
 pub(super) struct Hold {
@@ -86,6 +110,15 @@ impl Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blocked_metadata_log_lags_only_while_a_controller_responds() {
+        let mut lag = MetadataLag::default();
+        let mut sample = |is_blocked, heartbeats| lag.sample(is_blocked, heartbeats, 2 * STEP);
+        let lags = [0, 0, 1, 2, 2, 2, 2, 3].map(|heartbeats| sample(true, heartbeats));
+        assert_eq!(lags, [0, 0, 3, 4, 4, 4, 0, 8].map(|steps| steps * STEP));
+        assert_eq!(sample(false, 4), Duration::ZERO);
+    }
 
     #[test]
     fn a_slow_disk_waits_no_longer_than_one_operation() {

@@ -11,7 +11,7 @@ use protocol_compat::ids::DirectoryId;
 use storage::disk::{FileSystem, OpenMode};
 use storage::mutation::Safeguard;
 
-use super::stall::{Activity, Hold, STEP, Wait};
+use super::stall::{Activity, Hold, MetadataLag, STEP, Wait};
 use crate::core::shared::Shared;
 use crate::log_dirs::Directories;
 use crate::runtime::placement::CoreId;
@@ -38,6 +38,8 @@ pub(crate) struct DiskActivity {
 #[derive(Debug)]
 pub(crate) struct Progress {
     ticks: Vec<Activity>,
+    /// The heartbeats that an active controller has accepted.
+    pub(crate) heartbeats: Activity,
     disks: BTreeMap<DirectoryId, Vec<Arc<DiskActivity>>>,
     stall: Mutex<Option<String>>,
 }
@@ -48,6 +50,7 @@ impl Progress {
         Self {
             ticks: (0..cores).map(|_| Activity::default()).collect(),
             disks: directories.all().map(|directory| (directory.id(), of_cores())).collect(),
+            heartbeats: Activity::default(),
             stall: Mutex::default(),
         }
     }
@@ -179,10 +182,16 @@ pub(crate) async fn run(shared: &Shared) {
         return std::future::pending().await;
     }
     let (mut disks, mut cores, mut hold) = (Disk::all(shared), Vec::new(), Hold::default());
+    let mut lag = MetadataLag::default();
+    let silence_max = shared.config.broker_heartbeat_interval + timeout;
     loop {
         tokio::time::sleep(STEP).await;
         let core = shared.progress.sample_cores(&mut cores, timeout);
         let mut stuck = core.map(|core| format!("core {core}"));
+        let is_blocked = !shared.config.is_alone && shared.controller.own().is_retrying_writes();
+        if lag.sample(is_blocked, shared.progress.heartbeats.completed(), silence_max) >= timeout {
+            stuck = Some("the metadata log".to_owned());
+        }
         for disk in &mut disks {
             if disk.sample(shared) >= timeout {
                 stuck = Some(format!("log directory {}", disk.path.display()));

@@ -256,6 +256,10 @@ impl Disk {
         self.log.next_deadline().min(self.state.next_deadline())
     }
 
+    pub(super) fn is_retrying(&self) -> bool {
+        self.log.is_retrying() || self.state.is_retrying()
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.log.is_idle() && self.state.is_idle()
     }

@@ -56,6 +56,10 @@ impl<W: Worker> Lane<W> {
         self.worker.is_some() && self.queue.is_empty()
     }
 
+    pub(super) fn is_retrying(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
     /// When [`Lane::start`] has work to do.
     pub(super) fn next_deadline(&self) -> u64 {
         if self.worker.is_none() || self.queue.is_empty() {

@@ -446,6 +446,10 @@ impl Node {
         self.quorum.is_current() && self.quorum.status() == Status::Voting && self.barrier.is_none()
     }
 
+    pub(crate) fn is_retrying_writes(&self) -> bool {
+        self.disk.is_retrying()
+    }
+
     /// Whether this node leads.
     pub(crate) fn is_leader(&self) -> bool {
         self.quorum.is_leader()

@@ -1,6 +1,8 @@
 //! Nodes that run short of file descriptors or disk space.
 
 use anyhow::Result;
+use integration::harness::{FileSystem, LoopDisk};
+use integration::wire::router::Router;
 use integration::wire::set_topic_config;
 
 use crate::support::{ALL, find, lead, metadata_files, start, unstarted, until, values, write};
@@ -41,6 +43,31 @@ fn a_follower_below_its_low_space_mark_stops_replicating() -> Result<()> {
     cluster.node(3).stop();
     cluster.node(3).set("kelda.low.space.bytes", "0");
     cluster.start_nodes(&[3]);
+    assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
+    Ok(())
+}
+
+#[test]
+fn a_broker_with_a_full_metadata_disk_gives_up_leadership_until_it_has_space() -> Result<()> {
+    let Some(disk) = LoopDisk::of(FileSystem::Tmpfs, 16) else { return Ok(()) };
+    // Idle records use up the last page of the segment.
+    let mut cluster = unstarted(3, &[("metadata.max.idle.interval.ms", "20")]);
+    cluster.node(3).set("metadata.log.dir", &disk.path().join("metadata").to_string_lossy());
+    cluster.start_all();
+    cluster.router().create("t", &[&[3, 1, 2]], &[])?;
+    let mut written = write(&lead(&mut cluster, 3)?, "t", 0, "before", 2)?;
+
+    disk.fill();
+    cluster.node(3).await_logged("broker stalled: the metadata log made no progress");
+    let router = Router::new(vec![cluster.node(1).address()]);
+    until("another broker leads", || {
+        let metadata = router.any()?.try_metadata(12, &["t"])?;
+        Ok(metadata.topics[0].partitions.iter().any(|it| [1, 2].contains(&it.leader_id.0)))
+    })?;
+    written.extend(write(&router, "t", 0, "during", 2)?);
+
+    disk.make_room();
+    cluster.node(3).await_logged("broker recovered from a stall");
     assert_eq!(values(&lead(&mut cluster, 3)?, "t", 0)?, written);
     Ok(())
 }
