@@ -40,7 +40,7 @@ migration-test: setup-clients ## Replace each Kafka release under load, and roll
 
 # The old binary is KELDA_BEFORE, or else each commit in RELEASE, which is built once.
 # `--test tidy` shares the build with `make test`.
-RELEASE ?= fb66e2a 26cfba5
+RELEASE ?= fb66e2a 26cfba5 504feda
 BEFORE = $(or $(KELDA_BEFORE),$(RELEASE:%=$(BUILD_DIR)/released/%/kelda))
 upgrade-test: ROUNDS = 1
 upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release under load, and go back [RELEASE]

@@ -35,6 +35,8 @@ const PUBLIC_MODULES: &[(&str, &str)] = &[
     ("clap_builder::", "clap"),
     ("imbl::", "imbl"),
     ("regex::", "regex"),
+    ("serde_core::ser::", "serde::ser"),
+    ("serde_core::de::", "serde::de"),
     ("rustls::", "rustls"),
     ("rustls_pki_types::", "rustls::pki_types"),
     ("prometheus::", "prometheus"),
@@ -177,7 +179,9 @@ impl Source<'_> {
             ("impl_trait", bounds) => format!("(impl {})", self.bounds(bounds)),
             ("function_pointer", it) => format!("fn{}", self.callable(&it["sig"], |it| &it[1])),
             ("dyn_trait", it) => {
-                format!("(dyn {})", join(&it["traits"], " + ", |it| self.path(&it["trait"])))
+                let traits = join(&it["traits"], " + ", |it| self.path(&it["trait"]));
+                let lifetime = it["lifetime"].as_str().map(|name| format!(" + {name}"));
+                format!("(dyn {traits}{})", lifetime.unwrap_or_default())
             }
             ("borrowed_ref", it) => {
                 let mutable = if it["is_mutable"] == true { "mut " } else { "" };
@@ -212,8 +216,13 @@ impl Source<'_> {
         parameters.sort_by_key(|declaration| !declaration.starts_with('\''));
         let predicates = generics.iter().flat_map(|generics| list(&generics["where_predicates"]));
         let predicates: Vec<_> = predicates
-            .map(|predicate| &predicate["bound_predicate"])
-            .map(|it| format!("{}: {}", self.ty(&it["type"]), self.bounds(&it["bounds"])))
+            .map(|predicate| match variant(predicate) {
+                ("lifetime_predicate", it) => {
+                    let outlived = join(&it["outlives"], " + ", |name| text(name).to_owned());
+                    format!("{}: {outlived}", text(&it["lifetime"]))
+                }
+                (_, it) => format!("{}: {}", self.ty(&it["type"]), self.bounds(&it["bounds"])),
+            })
             .collect();
         let (parameters, predicates) = (parameters.join(", "), predicates.join(", "));
         let line =

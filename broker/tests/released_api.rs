@@ -1,6 +1,7 @@
 //! The public Rust items of each release keep their paths and signatures.
 //!
-//! The compiler is the test: this file stops compiling when one of them changes.
+//! The compiler is the test: this file stops compiling when one of them changes. The file of
+//! each release has the checks that those of earlier releases lack.
 
 #[rustfmt::skip]
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
@@ -11,3 +12,8 @@ mod generated;
 #[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
 #[path = "generated/released_api_26cfba5.rs"]
 mod generated_26cfba5;
+
+#[rustfmt::skip]
+#[allow(warnings, unused_qualifications, clippy::all, reason = "generated, and never called")]
+#[path = "generated/released_api_504feda.rs"]
+mod generated_504feda;

@@ -16,6 +16,7 @@ mod ports;
 mod program;
 mod recovery;
 pub mod registry;
+pub mod release;
 pub mod s3;
 pub mod s3_proxy;
 mod skip;

@@ -80,7 +80,8 @@ impl Registry {
         Ok(registry)
     }
 
-    fn unstarted(size: usize) -> Result<Self> {
+    /// Configures `size` nodes without starting them.
+    pub fn unstarted(size: usize) -> Result<Self> {
         let cluster = Cluster::unstarted(size, &[]);
         let addresses: Vec<_> = (0..size).map(|_| free_address()).collect();
         let factor = size.min(3).to_string();

@@ -4,11 +4,11 @@
 //! `KELDA_RECORD_RELEASE=COMMIT KELDA_BIN=<released kelda>` writes the archives of one release.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result};
-use integration::harness::{Broker, build_kelda, repository};
+use anyhow::Result;
+use integration::harness::build_kelda;
+use integration::harness::release::Release;
 
 use crate::state::{State, observe};
 use crate::support::{execute, unstarted, values, write};
@@ -20,36 +20,29 @@ fn lasting(mut state: State) -> State {
     state
 }
 
-fn tar(node: &Broker, mode: &str, archive: &Path) -> Result<String> {
-    let mut command = Command::new("tar");
-    command.current_dir(node.data().parent().context("the node's folder")?);
-    execute(command.arg(mode).arg(archive).args(["data", "state.json"]))
-}
-
-fn record(stop: Stop, archive: &Path) -> Result<()> {
+fn record(release: Release, stop: Stop, archive: &str) -> Result<()> {
     let mut cluster = unstarted(1, SETTINGS);
     populate(&mut cluster)?;
     let state = serde_json::to_vec_pretty(&lasting(observe(&cluster.router())?))?;
     stop.apply(&mut cluster);
     fs::write(cluster.node(1).data().with_file_name("state.json"), state)?;
-    tar(cluster.node(1), "-cSzf", archive).map(drop)
+    release.pack(archive, &cluster.node(1).data(), &["state.json"])
 }
 
-fn opens_whole(release: &str, stop: Stop) -> Result<()> {
-    let name = match stop {
+fn opens_whole(release: Release, stop: Stop) -> Result<()> {
+    let archive = match stop {
         Stop::Clean => "clean-stop.tar.gz",
         Stop::Crash => "crash.tar.gz",
     };
-    let archive = repository().join("integration/tests/data/released").join(release).join(name);
-    if std::env::var_os("KELDA_RECORD_RELEASE").is_some_and(|recorded| recorded == release) {
-        return record(stop, &archive);
+    if release.is_recording() {
+        record(release, stop, archive)?;
     }
     let mut cluster = unstarted(1, SETTINGS);
     let (router, data) = (cluster.router(), cluster.node(1).data());
-    tar(cluster.node(1), "-xzf", &archive)?;
+    release.unpack(archive, &data)?;
     let expected: State = serde_json::from_slice(&fs::read(data.with_file_name("state.json"))?)?;
     let verify = || execute(Command::new(build_kelda()).args(["log", "verify"]).arg(&data));
-    match (release, stop) {
+    match (release.0, stop) {
         ("fb66e2a", _) | (_, Stop::Clean) => drop(verify()?),
         (_, Stop::Crash) => {
             let error = verify().expect_err("a journal awaits replay").to_string();
@@ -72,20 +65,30 @@ fn opens_whole(release: &str, stop: Stop) -> Result<()> {
 
 #[test]
 fn a_directory_of_fb66e2a_opens_after_a_clean_stop() -> Result<()> {
-    opens_whole("fb66e2a", Stop::Clean)
+    opens_whole(Release("fb66e2a"), Stop::Clean)
 }
 
 #[test]
 fn a_directory_of_fb66e2a_opens_after_a_crash() -> Result<()> {
-    opens_whole("fb66e2a", Stop::Crash)
+    opens_whole(Release("fb66e2a"), Stop::Crash)
 }
 
 #[test]
 fn a_directory_of_26cfba5_opens_after_a_clean_stop() -> Result<()> {
-    opens_whole("26cfba5", Stop::Clean)
+    opens_whole(Release("26cfba5"), Stop::Clean)
 }
 
 #[test]
 fn a_directory_of_26cfba5_opens_after_a_crash() -> Result<()> {
-    opens_whole("26cfba5", Stop::Crash)
+    opens_whole(Release("26cfba5"), Stop::Crash)
+}
+
+#[test]
+fn a_directory_of_504feda_opens_after_a_clean_stop() -> Result<()> {
+    opens_whole(Release("504feda"), Stop::Clean)
+}
+
+#[test]
+fn a_directory_of_504feda_opens_after_a_crash() -> Result<()> {
+    opens_whole(Release("504feda"), Stop::Crash)
 }

@@ -8,4 +8,5 @@ mod commands;
 mod karapace;
 mod leader_kills;
 mod recovery;
+mod released;
 mod validation;

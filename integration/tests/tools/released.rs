@@ -24,6 +24,12 @@ const PROGRAMS: &str = "kelda cub kafka-broker-api-versions kafka-cluster kafka-
     kafka-delete-records kafka-dump-log kafka-features kafka-leader-election kafka-log-dirs \
     kafka-reassign-partitions";
 
+/// The routes of the admin listener, for the topic `t` and the group `g`.
+const ROUTES: &str = "/ /metrics /livez /readyz /readyz/news /healthz /groups/g/timeline /console \
+    /console/brokers/1 /console/topics /console/topics/t /console/topics/t/configs \
+    /console/topics/t/records /console/groups /console/groups/detail?id=g /console/transactions \
+    /console/reassignments /console/acls";
+
 fn includes_released(list: &str, current: impl IntoIterator<Item = String>) -> Result<()> {
     let current: BTreeSet<_> = current.into_iter().collect();
     let (releases, file) =
@@ -140,9 +146,7 @@ fn settings_loggers_routes_and_metrics() -> Result<()> {
         includes_released(list, configs.iter().map(|config| config.name.to_string()))?;
     }
     cluster.await_healthy()?;
-    for route in
-        ["/", "/metrics", "/livez", "/readyz", "/readyz/news", "/healthz", "/groups/g/timeline"]
-    {
+    for route in ROUTES.split(' ') {
         assert_eq!(cluster.status(1, route)?, 200, "{route}");
     }
     // Some series appear only after the broker's first periodic measurement.

@@ -2,6 +2,7 @@
 
 mod connections;
 mod records;
+mod released;
 mod replication;
 mod schemas;
 

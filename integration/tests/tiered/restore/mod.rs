@@ -4,6 +4,7 @@ mod damage;
 mod disaster;
 mod node;
 mod owner;
+mod released;
 mod schemas;
 
 use std::path::PathBuf;
@@ -112,11 +113,16 @@ fn one_node(settings: &[(&str, &str)]) -> Cluster {
 }
 
 impl Single {
-    fn start(settings: &[(&str, &str)]) -> Self {
+    fn unstarted(settings: &[(&str, &str)]) -> Self {
         let bucket = Bucket::new();
-        let mut cluster = one_node(&bucket.settings(settings));
-        cluster.start_all();
+        let cluster = one_node(&bucket.settings(settings));
         Self { router: router(&cluster), cluster, bucket }
+    }
+
+    fn start(settings: &[(&str, &str)]) -> Self {
+        let mut single = Self::unstarted(settings);
+        single.cluster.start_all();
+        single
     }
 
     fn node(&mut self) -> &mut Broker {

@@ -1,0 +1,114 @@
+//! The bucket of each release opens whole: beside its node's log directory, and through a restore.
+
+use std::fs;
+
+use anyhow::Result;
+use integration::harness::registry::Http;
+use integration::harness::release::Release;
+use integration::harness::{eventually, free_port_pair};
+use integration::wire::batch::Record;
+use integration::wire::transactions::{self, Generation, Transactional};
+use serde_json::{Value, json};
+
+use super::{COMPACTED, Single, assert_has, await_backup, await_uploads, kelda, put, values};
+use crate::tiers::{EARLIEST, TIERED, await_local_start, expect, fill, offset};
+
+const BUCKET: &str = "bucket.tar.gz";
+const NODE: &str = "bucket-node.tar.gz";
+
+/// A node whose data never expires, and a client of its registry.
+fn unstarted() -> (Single, Http) {
+    let address = format!("127.0.0.1:{}", free_port_pair());
+    let node = Single::unstarted(&[
+        ("log.retention.ms", "-1"),
+        ("offsets.retention.minutes", "2147483647"),
+        ("kelda.schema.registry.listener", &address),
+        ("kelda.backup.include.security", "true"),
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("super.users", "User:ANONYMOUS"),
+    ]);
+    (node, Http::new(&address))
+}
+
+fn schema() -> Value {
+    json!({"schema": "\"long\""})
+}
+
+fn record(release: Release) -> Result<()> {
+    let (mut it, mut http) = unstarted();
+    it.cluster.start_all();
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 104)?;
+    it.create("payments", &TIERED)?;
+    let mut producer = Transactional::named(&mut client, "pay", Generation::Second, 600_000);
+    for number in 0..20 {
+        let mut batch = producer.batch("payments", 0, "");
+        batch.records = vec![Record::value(&format!("{number:0200}"))];
+        let response = transactions::produce(&mut client, 12, Some("pay"), "payments", 0, &batch);
+        assert_eq!(response.error_code, 0);
+        producer.end(&mut client, number % 2 == 0);
+    }
+    await_uploads(&mut client, "payments", 20)?;
+    await_uploads(&mut client, "events", 100)?;
+    await_local_start(&mut client, "events", 50)?;
+    assert_eq!(client.delete_records("events", 0, 24), (0, 24));
+    it.create("table", &COMPACTED)?;
+    // Each backup adds an object to the copy.
+    for key in ["a", "b"] {
+        put(&mut client, "table", key, Some(key))?;
+        await_backup(&it.cluster)?;
+    }
+    eventually(|| it.router.commit("readers", "events", 42))?;
+    assert_eq!(http.register("events-value", &schema())?, 1);
+    let password = it.node().settings().with_file_name("password");
+    fs::write(&password, "secret")?;
+    kelda(it.node(), &format!("user create alice --password-file {}", password.display()))?;
+    kelda(it.node(), "acl allow alice -o read -t events")?;
+    await_backup(&it.cluster)?;
+    it.node().stop();
+    release.pack(BUCKET, &it.bucket.root(), &[])?;
+    release.pack(NODE, &it.node().data(), &[])
+}
+
+/// Checks the recorded state, where `events` ends at `end`, and that both tiers accept more.
+fn serves_everything(it: &mut Single, http: &mut Http, end: i64) -> Result<()> {
+    let mut client = it.node().connect();
+    expect(&mut client, "events", 24..end)?;
+    assert_eq!(offset(&mut client, "events", EARLIEST)?, 24);
+    let committed = Vec::from_iter((0..10).step_by(2).map(|number| format!("{number:0200}")));
+    assert_eq!(values(&it.router, "payments")?[..5], committed);
+    assert_eq!(values(&it.router, "table")?, ["a", "b"]);
+    assert_eq!(eventually(|| it.router.committed("readers"))?, Some(42));
+    assert_eq!(eventually(|| http.get("/schemas/ids/1"))?["schema"], schema()["schema"]);
+    assert_has(&kelda(it.node(), "topic describe events")?, "1500");
+    assert_has(&kelda(it.node(), "user list")?, "alice");
+    assert_has(&kelda(it.node(), "acl list")?, "alice");
+    fill(&mut client, "events", end + 104)?;
+    await_uploads(&mut client, "events", end + 90)?;
+    await_local_start(&mut client, "events", end)?;
+    expect(&mut client, "events", 24..end + 104)?;
+    await_backup(&it.cluster)?;
+    assert!(!it.node().has_logged(" ERROR "), "{}", it.node().log());
+    Ok(())
+}
+
+fn opens_whole(release: Release) -> Result<()> {
+    if release.is_recording() {
+        record(release)?;
+    }
+    let (mut upgraded, mut http) = unstarted();
+    release.unpack(BUCKET, &upgraded.bucket.root())?;
+    release.unpack(NODE, &upgraded.node().data())?;
+    upgraded.cluster.start_all();
+    serves_everything(&mut upgraded, &mut http, 104)?;
+
+    let (mut restored, mut http) = unstarted();
+    release.unpack(BUCKET, &restored.bucket.root())?;
+    assert_has(&restored.restore(&[])?, "events-0: offsets 100 to 103 (not uploaded)");
+    serves_everything(&mut restored, &mut http, 100)
+}
+
+#[test]
+fn a_bucket_of_504feda_serves_its_node_and_a_restore() -> Result<()> {
+    opens_whole(Release("504feda"))
+}
