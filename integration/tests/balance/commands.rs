@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use integration::harness::{Cluster, eventually};
 use serde_json::{Value, json};
 
-use crate::rig::{ANY_DISK, Rig, TOPIC};
+use super::rig::{ANY_DISK, Rig, TOPIC};
 
 #[test]
 fn a_throttled_rebalance_can_be_cancelled_and_resumed() -> Result<()> {

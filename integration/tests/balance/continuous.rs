@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use integration::harness::eventually;
 use kelda_client::admin::reassign_request;
 
-use crate::rig::{Rig, TOPIC};
+use super::rig::{Rig, TOPIC};
 
 const RATE: &str = "follower.replication.throttled.rate";
 

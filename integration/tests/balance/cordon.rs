@@ -15,7 +15,7 @@ use kafka_protocol::messages::alter_replica_log_dirs_request::{
 use kafka_protocol::messages::{AlterReplicaLogDirsRequest, CreateTopicsRequest};
 use kelda_client::admin::{Resource, alter_configs_request};
 
-use crate::rig::Rig;
+use super::rig::Rig;
 
 fn cordon(client: &mut Client, id: i32, value: Option<&str>) -> Option<ResponseError> {
     let request = alter_configs_request([(Resource::Broker(id), [("cordoned.log.dirs", value)])]);

@@ -9,8 +9,8 @@ use anyhow::{Result, anyhow, ensure};
 use integration::harness::{eventually, run, wait_for};
 use serde_json::{Value, json};
 
-use crate::load::Load;
-use crate::rig::{ANY_DISK, Rig};
+use super::load::Load;
+use super::rig::{ANY_DISK, Rig};
 
 const TIMEOUT: Duration = Duration::from_secs(1_200);
 

@@ -7,7 +7,7 @@ use integration::harness::{Cluster, Kind, build_kelda, eventually, spawn_bound};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::rig::{ANY_DISK, Rig, TOPIC};
+use super::rig::{ANY_DISK, Rig, TOPIC};
 
 /// With this setting and a tiny throttle, no move of a filled partition completes.
 const TINY_FETCHES: (&str, &str) = ("replica.fetch.max.bytes", "1");

@@ -12,7 +12,7 @@ use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::produce_request;
 use integration::wire::router::Router;
 
-use crate::rig::TOPIC;
+use super::rig::TOPIC;
 
 /// Each round writes one record to this many partitions.
 const PARTITIONS_PER_ROUND: usize = 20;

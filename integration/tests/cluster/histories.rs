@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
     DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
 };
 
-use crate::recovery::{
+use super::recovery::{
     METADATA, TOPIC, await_values, beside, copy, force_vote, lead, start, unstarted,
 };
 

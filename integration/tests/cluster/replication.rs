@@ -180,7 +180,7 @@ fn a_leader_that_stops_brings_its_records_to_the_next() {
         drop(client);
         assert!(cluster.node(leader).wait().success());
         let expected: Vec<_> = written.iter().map(String::as_str).collect();
-        crate::recovery::await_values(&cluster, &topic, &expected).expect("all records");
+        crate::cluster::recovery::await_values(&cluster, &topic, &expected).expect("all records");
         cluster.node(leader).start_again();
         cluster.await_in_sync(&topic);
         brought == Some(true)

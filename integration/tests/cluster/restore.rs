@@ -20,7 +20,7 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsRequest, InitProducerIdRequest, OffsetForLeaderEpochRequest,
 };
 
-use crate::recovery::{
+use super::recovery::{
     METADATA, TOPIC, await_values, beside, copy, force_vote, kelda_log, lead, leader_epoch, start,
     stop_all, unstarted,
 };

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use anyhow::Result;
 use integration::harness::http;
 
-use crate::node::{Node, Pki, assert_fails, password};
-use crate::{contains_all, log_in, page};
+use super::node::{Node, Pki, assert_fails, password};
+use super::{contains_all, log_in, page};
 
 #[test]
 fn without_authentication_only_a_local_browser_is_served() -> Result<()> {

@@ -116,7 +116,7 @@ impl Browser {
         eventually(|| {
             let text = self.evaluate("document.body.innerText")?;
             let text = text.as_str().unwrap_or_default().to_owned();
-            crate::contains_all(&text, parts).map(|()| text)
+            crate::console::contains_all(&text, parts).map(|()| text)
         })
     }
 

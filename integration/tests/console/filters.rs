@@ -4,8 +4,8 @@ use anyhow::Result;
 use integration::harness::eventually;
 use integration::wire::router::Router;
 
-use crate::node::{Node, Pki};
-use crate::{contains_all, encode, fill, offsets, page};
+use super::node::{Node, Pki};
+use super::{contains_all, encode, fill, offsets, page};
 
 #[test]
 fn fields_of_plain_json_are_compared() -> Result<()> {

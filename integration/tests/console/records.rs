@@ -8,8 +8,8 @@ use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{Client, create_named};
 use serde_json::{Value, json};
 
-use crate::node::{Node, Pki};
-use crate::{contains_all, page};
+use super::node::{Node, Pki};
+use super::{contains_all, page};
 
 #[test]
 fn records_are_found_by_offset_time_and_text() -> Result<()> {

@@ -12,9 +12,9 @@ use integration::harness::{build_kelda, eventually, free_port_pair, run};
 use integration::wire::router::Router;
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, MARKUP};
-use crate::node::{LIMIT, Node, Pki, assert_fails, password};
-use crate::{contains_all, encode, fill, log_in, offsets, page};
+use super::browser::{Browser, MARKUP};
+use super::node::{LIMIT, Node, Pki, assert_fails, password};
+use super::{contains_all, encode, fill, log_in, offsets, page};
 
 const URL: &str = "kelda.console.schema.registry.url";
 

@@ -12,9 +12,9 @@ use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{JoinGroupRequest, SyncGroupRequest};
 use kelda_client::{Client, report};
 
-use crate::browser::{Browser, MARKUP};
-use crate::node::{LIMIT, Node, Pki, password};
-use crate::{contains_all, log_in, page};
+use super::browser::{Browser, MARKUP};
+use super::node::{LIMIT, Node, Pki, password};
+use super::{contains_all, log_in, page};
 
 const ORDER: &str =
     r#"{"id":12345678901234567890,"items":[{"sku":"<b>A-7</b>","count":2}],"paid":true}"#;

@@ -7,7 +7,7 @@ use integration::harness::{Broker, Cluster, Kind, eventually, free_port_pair};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
-use crate::{Run, kelda, misadvertised};
+use super::{Run, kelda, misadvertised};
 
 /// The first finding of a check whose text contains `part`.
 pub(crate) fn finding(run: &Run, check: &str, part: &str) -> Result<Value> {

@@ -10,7 +10,7 @@ use integration::wire::transactions::{Generation, Transactional};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{FindCoordinatorRequest, GroupId, JoinGroupRequest};
 
-use crate::{kelda, misadvertised};
+use super::{kelda, misadvertised};
 
 const HOUR_MS: i64 = 3_600_000;
 

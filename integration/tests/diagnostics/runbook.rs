@@ -15,7 +15,7 @@ use integration::wire::batch::Batch;
 use integration::wire::router::Router;
 use serde_json::Value;
 
-use crate::{Run, kelda, misadvertised};
+use super::{Run, kelda, misadvertised};
 
 const METADATA: &str = "__cluster_metadata-0";
 

@@ -9,8 +9,8 @@ use anyhow::{Result, ensure};
 use integration::harness::{Broker, Cluster, Kind, eventually, free_port_pair, skip};
 use kelda_tls::ca::Authority;
 
-use crate::doctor::finding;
-use crate::{Run, kelda};
+use super::doctor::finding;
+use super::{Run, kelda};
 
 const NOBODY: u32 = 65_534;
 

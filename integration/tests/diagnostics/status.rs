@@ -5,7 +5,7 @@ use integration::harness::{Broker, Cluster, eventually, free_port_pair};
 use integration::wire::create_named;
 use serde_json::{Value, json};
 
-use crate::kelda;
+use super::kelda;
 
 /// The JSON of the status, once the command has this exit code and the status passes `test`.
 fn await_status(bootstrap: &str, code: i32, test: impl Fn(&Value) -> bool) -> Result<Value> {

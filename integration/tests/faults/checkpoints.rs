@@ -4,7 +4,7 @@ use anyhow::Result;
 use integration::harness::{Cluster, eventually};
 use integration::wire::transactions::{Generation, Transactional};
 
-use crate::support::{ALL, batch, find, lead, start, until, values, write};
+use super::support::{ALL, batch, find, lead, start, until, values, write};
 
 /// No periodic checkpoint hides a missing one.
 const RARE_CHECKPOINTS: [(&str, &str); 3] = [

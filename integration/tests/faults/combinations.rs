@@ -8,7 +8,7 @@ use integration::wire::router::{Router, success};
 use integration::wire::set_topic_config;
 use integration::wire::transactions::{Generation, Transactional};
 
-use crate::support::{find, start_move, two_directories, unstarted, until, values, write};
+use super::support::{find, start_move, two_directories, unstarted, until, values, write};
 
 const STATE: &str = "__transaction_state";
 const MIN_ISR: &str = "min.insync.replicas";
@@ -163,7 +163,7 @@ fn a_move_into_a_directory_that_fails_keeps_its_source() -> Result<()> {
     until("the target has failed", || {
         (0..2).for_each(|index| {
             let _ = router.leader("other", index).and_then(|mut leader| {
-                leader.try_produce(9, "other", index, -1, crate::support::batch("x"))
+                leader.try_produce(9, "other", index, -1, crate::faults::support::batch("x"))
             });
         });
         Ok(cluster.metric(1, "kafka_log_logmanager_offlinelogdirectorycount")? > 0.0)

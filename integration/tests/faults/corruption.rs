@@ -9,7 +9,7 @@ use anyhow::Result;
 use integration::harness::damage::files_in;
 use integration::harness::{FAST_SCRUBBER, build_kelda};
 
-use crate::support::{
+use super::support::{
     ALL, METADATA, corrupt, lead, name, start, two_directories, unstarted, until, values, write,
 };
 

@@ -6,7 +6,7 @@ use anyhow::Result;
 use integration::harness::LoopDisk;
 use integration::wire::router::Router;
 
-use crate::support::{ALL, corrupt, lead, start, unstarted, until, values, write};
+use super::support::{ALL, corrupt, lead, start, unstarted, until, values, write};
 
 fn any_two_nodes_resume_service(durability: &str) -> Result<()> {
     let (mut cluster, router) = start(3, &[("kelda.durability", durability)]);

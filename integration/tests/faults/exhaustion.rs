@@ -5,7 +5,7 @@ use integration::harness::{FileSystem, LoopDisk};
 use integration::wire::router::Router;
 use integration::wire::set_topic_config;
 
-use crate::support::{ALL, find, lead, metadata_files, start, unstarted, until, values, write};
+use super::support::{ALL, find, lead, metadata_files, start, unstarted, until, values, write};
 
 #[test]
 fn emfile_delays_a_metadata_snapshot_without_stopping_the_node() -> Result<()> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use integration::harness::damage::files_in;
 
-use crate::support::name;
+use super::support::name;
 
 /// What a single node may do about a damaged file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -9,7 +9,7 @@ use integration::harness::{FileSystem, LoopDisk};
 use integration::wire::router::Router;
 use rustix::fs::{Advice, fadvise};
 
-use crate::support::{batch, produce, unstarted, until, values};
+use super::support::{batch, produce, unstarted, until, values};
 
 const TOPIC: &str = "large";
 const KAFKA_STORAGE_ERROR: i16 = 56;

@@ -5,7 +5,7 @@ use integration::harness::eventually;
 use integration::wire::router::{Router, create_request, delete_request, success};
 use kafka_protocol::messages::DeleteTopicsRequest;
 
-use crate::support::{
+use super::support::{
     ALL, await_removal, find, lead, number, start, start_move, two_directories, unstarted, until,
     values, write,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use integration::harness::wait_for;
 
-use crate::support::{ALL, lead, start, two_directories, unstarted, values, write};
+use super::support::{ALL, lead, start, two_directories, unstarted, values, write};
 
 #[test]
 fn an_empty_voter_forms_no_majority_with_a_stale_one() -> Result<()> {

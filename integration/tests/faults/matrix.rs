@@ -18,10 +18,10 @@ use integration::harness::damage::{Damage, content_length};
 use integration::harness::{Broker, Cluster, FAST_SCRUBBER, eventually, skip};
 use integration::wire::router::Router;
 
-use crate::file_kinds::{REQUIRED, Role, classify};
-use crate::state::{State, compare, observe};
-use crate::support::{ALL, configure, execute, lead, name, number, unstarted, values, write};
-use crate::workload::{EVENTS, SETTINGS, Stop, populate};
+use super::file_kinds::{REQUIRED, Role, classify};
+use super::state::{State, compare, observe};
+use super::support::{ALL, configure, execute, lead, name, number, unstarted, values, write};
+use super::workload::{EVENTS, SETTINGS, Stop, populate};
 
 const SAMPLE: [&str; 6] = [
     "events-0/newest.log Truncated",

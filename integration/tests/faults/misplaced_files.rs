@@ -11,7 +11,7 @@ use integration::harness::{Broker, Cluster, build_kelda, eventually, skip};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
-use crate::support::{
+use super::support::{
     ALL, await_removal, corrupt, execute, find, lead, name, produce, start, two_directories,
     unstarted, until, values, write,
 };

@@ -9,7 +9,7 @@ use integration::harness::{Cluster, FAST_SCRUBBER};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
-use crate::support::{
+use super::support::{
     ALL, corrupt, find, lead, name, produce, start, start_move, two_directories, unstarted, until,
     utf8, values, write,
 };

@@ -18,8 +18,8 @@ use protocol_compat::codec::share_state::{
     ReadShareGroupStateSummaryRequest, ReadSummary, ReadSummaryPartition,
 };
 
-use crate::support::utf8;
-use crate::workload::{COMPACTED, EVENTS, ROUNDS, share_key};
+use super::support::utf8;
+use super::workload::{COMPACTED, EVENTS, ROUNDS, share_key};
 
 /// Facts by name.
 pub(crate) type State = BTreeMap<String, Vec<String>>;

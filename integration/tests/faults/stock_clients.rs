@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use integration::harness::{Broker, build_kelda, eventually, repository, spawn_bound};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{ALL, execute, start, until, values};
+use super::support::{ALL, execute, start, until, values};
 
 /// A client that prints a line for each record: a timestamp, the value and the offset.
 struct StockClient {

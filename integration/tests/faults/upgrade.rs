@@ -10,9 +10,9 @@ use anyhow::Result;
 use integration::harness::build_kelda;
 use integration::harness::release::Release;
 
-use crate::state::{State, observe};
-use crate::support::{execute, unstarted, values, write};
-use crate::workload::{EVENTS, SETTINGS, Stop, populate};
+use super::state::{State, observe};
+use super::support::{execute, unstarted, values, write};
+use super::workload::{EVENTS, SETTINGS, Stop, populate};
 
 /// Producer ids and transactional ids expire within weeks under any settings.
 fn lasting(mut state: State) -> State {

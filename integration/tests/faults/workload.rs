@@ -15,7 +15,7 @@ use kafka_protocol::messages::initialize_share_group_state_request::{
 };
 use protocol_compat::ids::{Uuid, to_base64};
 
-use crate::support::{ALL, configure, lead, metadata_files, produce, until, values, write};
+use super::support::{ALL, configure, lead, metadata_files, produce, until, values, write};
 
 pub(crate) const EVENTS: &str = "events";
 pub(crate) const COMPACTED: &str = "compacted";

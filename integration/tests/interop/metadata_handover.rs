@@ -1,7 +1,7 @@
 //! Cluster metadata changes hands between Apache Kafka and Kelda's controller, both ways, with a dynamic and with a static
 //! quorum: each sees what the other made, and Kafka's own tool reads what Kelda wrote.
 //!
-//! `cargo test -p integration --features live,kafka --test interop metadata_handover`
+//! `cargo test -p integration --features live,kafka --test live interop::metadata_handover`
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

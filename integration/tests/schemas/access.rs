@@ -12,7 +12,7 @@ use kafka_protocol::messages::CreateDelegationTokenRequest;
 use kelda_client::client::Client;
 use serde_json::{Value, json};
 
-use crate::api::{assert_fails, schema};
+use super::api::{assert_fails, schema};
 
 fn scram_login(user: &str) -> String {
     let module = "org.apache.kafka.common.security.scram.ScramLoginModule";

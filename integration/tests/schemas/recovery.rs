@@ -13,7 +13,7 @@ use integration::harness::{build_kelda, eventually, run};
 use integration::wire::batch::{Batch, Record, now_ms};
 use serde_json::json;
 
-use crate::api::{erase, schema};
+use super::api::{erase, schema};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

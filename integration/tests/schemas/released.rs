@@ -11,7 +11,7 @@ use integration::harness::registry::{Http, Registry};
 use integration::harness::release::{Release, extends};
 use serde_json::{Value, json};
 
-use crate::api::{erase, schema};
+use super::api::{erase, schema};
 
 const ARCHIVE: &str = "schemas.tar.gz";
 const ROUTES: &str = "registry-routes.jsonl";

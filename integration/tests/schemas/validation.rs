@@ -11,7 +11,7 @@ use integration::wire::batch::{Batch, Record};
 use integration::wire::set_topic_config;
 use kafka_protocol::ResponseError::{InvalidRecord, NotEnoughReplicas};
 
-use crate::api::{erase, schema};
+use super::api::{erase, schema};
 
 const VALUES: (&str, &str) = ("confluent.value.schema.validation", "true");
 

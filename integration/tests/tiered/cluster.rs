@@ -11,7 +11,7 @@ use integration::wire::router::{Router, success};
 use integration::wire::transactions::Marker;
 use integration::wire::transactions::{Generation, Transactional};
 
-use crate::tiers::{
+use super::tiers::{
     Bucket, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, TIERED, await_local_start, expect, fill,
     local_segments, offset,
 };

@@ -27,7 +27,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Encodable, Request};
 
-use crate::tiers::{
+use super::tiers::{
     Bucket, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP,
     TIERED, await_local_start, base, expect, fill, list, local_segments, name, offset,
 };

@@ -18,7 +18,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use kafka_protocol::messages::{IncrementalAlterConfigsRequest, ListOffsetsRequest};
 use kafka_protocol::protocol::{Encodable, Request};
 
-use crate::tiers::{
+use super::tiers::{
     EARLIEST_PENDING_UPLOAD, LATEST_TIERED, MAX_TIMESTAMP, await_local_start, base, fill,
     local_segments, offset,
 };

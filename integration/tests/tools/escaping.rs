@@ -11,8 +11,8 @@ use integration::wire::create_named;
 use integration::wire::transactions::{Generation, Transactional};
 use serde_json::Value;
 
-use crate::input::run;
-use crate::monitoring::{check_page, join_classic};
+use super::input::run;
+use super::monitoring::{check_page, join_classic};
 
 const NAME: &str = "x\nFORGED\r\x1b[2J\u{9b}\u{2028}\u{202e}";
 const ESCAPED: &str = r"x\nFORGED\r\u001b[2J\u009b\u2028\u202e";

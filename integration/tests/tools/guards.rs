@@ -10,7 +10,7 @@ use integration::load::commit;
 use integration::wire::create_named;
 use serde_json::{Value, json};
 
-use crate::input::run;
+use super::input::run;
 
 const OFFSETS: &str = "__consumer_offsets";
 

@@ -8,7 +8,7 @@ use anyhow::Result;
 use integration::harness::{build_kelda, eventually, free_port_pair, repository, run};
 use integration::wire::{Client, create_topic};
 
-use crate::monitoring::Server;
+use super::monitoring::Server;
 
 fn in_repository(line: &str) -> Result<String> {
     let words: Vec<_> = line.split(' ').collect();

@@ -13,14 +13,14 @@ const LINEAGE_TAG: u64 = 19_269;
 
 /// The encoding of one API version.
 #[derive(Clone, Copy)]
-pub(super) struct Format {
-    pub(super) version: i16,
-    pub(super) flexible: bool,
+pub(crate) struct Format {
+    pub(crate) version: i16,
+    pub(crate) flexible: bool,
 }
 
 impl Format {
     /// Omitted fields take their defaults, and fields of other versions are dropped.
-    pub(super) fn encode(self, fields: &[Field], value: &Value, out: &mut Vec<u8>) -> Result<()> {
+    pub(crate) fn encode(self, fields: &[Field], value: &Value, out: &mut Vec<u8>) -> Result<()> {
         for name in value.as_object().context("expected an object")?.keys() {
             ensure!(fields.iter().any(|field| field.name == *name), "unknown field {name}");
         }
@@ -89,7 +89,7 @@ impl Format {
     }
 
     /// Tagged fields that have their default value are omitted.
-    pub(super) fn decode(self, fields: &[Field], input: &mut &[u8]) -> Result<Value> {
+    pub(crate) fn decode(self, fields: &[Field], input: &mut &[u8]) -> Result<Value> {
         let present = || fields.iter().filter(|field| field.versions.contains(&self.version));
         let get = |field: &Field, input: &mut &[u8]| {
             self.get(&field.kind, field.nullable.contains(&self.version), input)
@@ -149,11 +149,11 @@ impl Format {
     }
 }
 
-pub(super) fn take<'a>(input: &mut &'a [u8], size: usize) -> Result<&'a [u8]> {
+pub(crate) fn take<'a>(input: &mut &'a [u8], size: usize) -> Result<&'a [u8]> {
     input.split_off(..size).context("truncated input")
 }
 
-pub(super) fn put_uvarint(out: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn put_uvarint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -161,16 +161,16 @@ pub(super) fn put_uvarint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-pub(super) fn get_uvarint(input: &mut &[u8]) -> Result<u64> {
+pub(crate) fn get_uvarint(input: &mut &[u8]) -> Result<u64> {
     let size = input.iter().position(|byte| *byte < 0x80).context("truncated varint")? + 1;
     Ok(take(input, size)?.iter().rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn from_hex(text: &str) -> Result<Vec<u8>> {
+pub(crate) fn from_hex(text: &str) -> Result<Vec<u8>> {
     let byte = |digits| Ok(u8::from_str_radix(str::from_utf8(digits)?, 16)?);
     text.as_bytes().chunks(2).map(byte).collect()
 }

@@ -5,16 +5,16 @@ use serde_json::Value;
 use super::normalise::key_fields;
 
 /// One field with two values. A missing field or element is null.
-pub(super) struct Difference {
+pub(crate) struct Difference {
     /// The API and the field, such as `Fetch.Responses.Partitions.ErrorCode`.
-    pub(super) path: String,
-    pub(super) kafka: String,
-    pub(super) kelda: String,
+    pub(crate) path: String,
+    pub(crate) kafka: String,
+    pub(crate) kelda: String,
 }
 
 impl Difference {
     /// Differences of one kind probably have one cause, and are reported together.
-    pub(super) fn kind(&self) -> String {
+    pub(crate) fn kind(&self) -> String {
         if self.path.ends_with("ErrorCode") {
             format!("{} {}/{}", self.path, self.kafka, self.kelda)
         } else {
@@ -23,7 +23,7 @@ impl Difference {
     }
 }
 
-pub(super) fn compare(path: &str, kafka: &Value, kelda: &Value, found: &mut Vec<Difference>) {
+pub(crate) fn compare(path: &str, kafka: &Value, kelda: &Value, found: &mut Vec<Difference>) {
     match (kafka, kelda) {
         _ if kafka == kelda => {}
         (Value::Object(left), Value::Object(right)) => {

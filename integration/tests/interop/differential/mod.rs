@@ -5,20 +5,20 @@
 //! - `KELDA_TEST_KAFKA` is the address of a running Kafka broker that has the settings of
 //!   `broker.properties`. Without it the test starts one.
 
-mod codec;
+pub(crate) mod codec;
 mod compaction;
-mod compare;
+pub(crate) mod compare;
 mod configs;
 mod endpoint;
 mod fetch;
 mod groups;
-mod normalise;
+pub(crate) mod normalise;
 mod produce;
 mod quotas;
 mod records;
 mod report;
 mod runner;
-mod schema;
+pub(crate) mod schema;
 mod sequence;
 mod topics;
 mod transactions;
@@ -31,12 +31,12 @@ use integration::harness::Kind;
 use serde_json::Value;
 
 /// The elements of an array, or none for any other value.
-fn items(value: &Value) -> &[Value] {
+pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// An integer, or -1 for any other value.
-fn int(value: &Value) -> i64 {
+pub(crate) fn int(value: &Value) -> i64 {
     value.as_i64().unwrap_or(-1)
 }
 

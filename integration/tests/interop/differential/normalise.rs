@@ -8,7 +8,7 @@ use super::schema::ZERO_UUID;
 use super::{int, items};
 
 /// The start of every name that a sequence creates.
-pub(super) const NAME_PREFIX: &str = "seq-";
+pub(crate) const NAME_PREFIX: &str = "seq-";
 
 /// Fields that identify an element of a set.
 const KEYS: [&str; 15] = [
@@ -55,14 +55,14 @@ struct Id {
 }
 
 /// The ids that one broker has generated for one sequence.
-pub(super) struct Normaliser {
+pub(crate) struct Normaliser {
     prefix: String,
     port: u16,
     ids: Vec<Id>,
 }
 
 impl Normaliser {
-    pub(super) fn new(prefix: &str, port: u16) -> Self {
+    pub(crate) fn new(prefix: &str, port: u16) -> Self {
         let absent = [
             ("topic", ZERO_UUID.into()),
             ("producer", (-1).into()),
@@ -74,7 +74,7 @@ impl Normaliser {
     }
 
     /// Replaces the aliases in a request with this broker's ids.
-    pub(super) fn resolve(&mut self, request: &mut Value) {
+    pub(crate) fn resolve(&mut self, request: &mut Value) {
         visit("", request, &mut |field, value| {
             let Some(kind) = id_kind(field) else { return };
             match self.ids.iter().find(|id| id.kind == kind && id.alias == *value) {
@@ -84,7 +84,7 @@ impl Normaliser {
         });
     }
 
-    pub(super) fn normalise(&mut self, api: &str, response: &mut Value) {
+    pub(crate) fn normalise(&mut self, api: &str, response: &mut Value) {
         if let ("Fetch", Some(Value::Array(topics))) = (api, response.get_mut("Responses")) {
             merge_topics(topics);
         }
@@ -167,7 +167,7 @@ impl Normaliser {
 }
 
 /// The fields that identify `item` in its array.
-pub(super) fn key_fields(item: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(crate) fn key_fields(item: &Value) -> impl Iterator<Item = (&String, &Value)> {
     item.as_object().into_iter().flatten().filter(|(name, _)| KEYS.contains(&name.as_str()))
 }
 
@@ -186,7 +186,7 @@ fn merge_topics(topics: &mut Vec<Value>) {
 ///
 /// Kafka lists aborted transactions beyond the returned records, depending on its offset index.
 /// Kelda may list those too, but others only if `MaxBytes` cut the records after they were read.
-pub(super) fn align_fetch(request: &Value, kafka: &mut Value, kelda: &mut Value) {
+pub(crate) fn align_fetch(request: &Value, kafka: &mut Value, kelda: &mut Value) {
     fn partitions(response: &mut Value) -> impl Iterator<Item = &mut Value> {
         let topics =
             response.get_mut("Responses").and_then(Value::as_array_mut).into_iter().flatten();
@@ -211,7 +211,7 @@ pub(super) fn align_fetch(request: &Value, kafka: &mut Value, kelda: &mut Value)
 }
 
 /// Calls `action` with every non-null scalar and the name of its field.
-pub(super) fn visit(field: &str, value: &mut Value, action: &mut dyn FnMut(&str, &mut Value)) {
+pub(crate) fn visit(field: &str, value: &mut Value, action: &mut dyn FnMut(&str, &mut Value)) {
     match value {
         Value::Null => {}
         Value::Object(fields) => fields.iter_mut().for_each(|(name, it)| visit(name, it, action)),

@@ -11,29 +11,29 @@ use anyhow::{Context, Result};
 use integration::harness::{kafka_script, run};
 use serde_json::{Value, json};
 
-pub(super) type Versions = RangeInclusive<i16>;
+pub(crate) type Versions = RangeInclusive<i16>;
 
 /// All APIs, by name.
-pub(super) type Apis = BTreeMap<String, Api>;
+pub(crate) type Apis = BTreeMap<String, Api>;
 
-pub(super) struct Api {
-    pub(super) key: i16,
-    pub(super) versions: Versions,
-    pub(super) flexible: Versions,
-    pub(super) request: Vec<Field>,
-    pub(super) response: Vec<Field>,
+pub(crate) struct Api {
+    pub(crate) key: i16,
+    pub(crate) versions: Versions,
+    pub(crate) flexible: Versions,
+    pub(crate) request: Vec<Field>,
+    pub(crate) response: Vec<Field>,
 }
 
-pub(super) struct Field {
-    pub(super) name: String,
-    pub(super) kind: Type,
-    pub(super) versions: Versions,
-    pub(super) nullable: Versions,
-    pub(super) tag: Option<u64>,
-    pub(super) default: Value,
+pub(crate) struct Field {
+    pub(crate) name: String,
+    pub(crate) kind: Type,
+    pub(crate) versions: Versions,
+    pub(crate) nullable: Versions,
+    pub(crate) tag: Option<u64>,
+    pub(crate) default: Value,
 }
 
-pub(super) enum Type {
+pub(crate) enum Type {
     Bool,
     /// A signed integer of this many bytes.
     Int(usize),
@@ -47,9 +47,9 @@ pub(super) enum Type {
     Struct(Vec<Field>),
 }
 
-pub(super) const ZERO_UUID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
+pub(crate) const ZERO_UUID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 
-pub(super) fn load() -> Result<Apis> {
+pub(crate) fn load() -> Result<Apis> {
     let limit = Duration::from_secs(900);
     let libs = run(kafka_script().arg("fetch"), limit)?;
     let jar = fs::read_dir(libs.trim())?

@@ -3,7 +3,7 @@
 mod admin;
 mod audit;
 mod cluster;
-mod node;
+pub(crate) mod node;
 mod sasl;
 mod secrets;
 mod stored;

@@ -16,7 +16,7 @@ use kelda_tiered::{Manifest, State, layout};
 use protocol_compat::ids::Uuid;
 
 use super::{BROKER_RESOURCE, Node, TOPIC, TOPIC_RESOURCE};
-use crate::tiers::{EARLIEST_LOCAL, TIERED, base, expect, fill, list, name};
+use crate::tiered::tiers::{EARLIEST_LOCAL, TIERED, base, expect, fill, list, name};
 
 const DELETES: (&str, &str) = ("remote.log.delete.on.disable", "true");
 

@@ -14,7 +14,7 @@ use integration::wire::router::success;
 use integration::wire::{Client, create_named};
 use serde_json::Value;
 
-use crate::tiers::{TIERED, await_local_start, fill};
+use crate::tiered::tiers::{TIERED, await_local_start, fill};
 
 const TOPIC: &str = "tiered";
 /// A topic whose first segment needs a multipart upload.

@@ -13,7 +13,9 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use serde_json::{Value, json};
 
 use super::{LARGE, Node, TOPIC, items, kelda};
-use crate::tiers::{EARLIEST_LOCAL, TIERED, await_local_start, expect, fill, offset, value};
+use crate::tiered::tiers::{
+    EARLIEST_LOCAL, TIERED, await_local_start, expect, fill, offset, value,
+};
 
 const SECRET_SETTING: &str = "rsm.config.storage.aws.secret.access.key";
 

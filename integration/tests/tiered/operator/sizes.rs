@@ -8,7 +8,9 @@ use kafka_protocol::messages::DescribeLogDirsRequest;
 use serde_json::Value;
 
 use super::{Node, TOPIC, items, kelda};
-use crate::tiers::{Bucket, TIERED, await_local_start, expect, fill, local_segments, value};
+use crate::tiered::tiers::{
+    Bucket, TIERED, await_local_start, expect, fill, local_segments, value,
+};
 
 /// The size of ten records of [`fill`].
 const SEGMENT_BYTES: u64 = 875;

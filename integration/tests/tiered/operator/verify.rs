@@ -14,7 +14,7 @@ use protocol_compat::ids::{BrokerId, TopicId, Uuid};
 use serde_json::json;
 
 use super::{Node, Run, TOPIC, items};
-use crate::tiers::{Bucket, expect, fill};
+use crate::tiered::tiers::{Bucket, expect, fill};
 
 fn filled() -> Result<(Bucket, Node, Client)> {
     let bucket = Bucket::new();
@@ -154,7 +154,7 @@ fn concurrent_uploads_and_retention_are_no_problem() -> Result<()> {
         let load = scope.spawn(move || {
             [400, 700, 1_000].into_iter().try_for_each(|end| {
                 fill(&mut client, TOPIC, end)?;
-                crate::tiers::await_local_start(&mut client, TOPIC, end - 20).map(drop)
+                crate::tiered::tiers::await_local_start(&mut client, TOPIC, end - 20).map(drop)
             })
         });
         loop {

@@ -13,7 +13,7 @@ use super::{
     COMPACTED, LIMIT, Single, assert_has, await_backup, await_uploads, one_node, put, refusal,
     restore, restore_command, values,
 };
-use crate::tiers::{Bucket, TIERED, base, expect, fill, list, name, value};
+use crate::tiered::tiers::{Bucket, TIERED, base, expect, fill, list, name, value};
 
 fn flip_a_bit(path: &Path) -> Result<()> {
     let mut bytes = fs::read(path)?;

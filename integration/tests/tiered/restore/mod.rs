@@ -17,7 +17,7 @@ use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::{Router, success};
 
-use crate::tiers::{Bucket, LATEST_TIERED, list, name, offset};
+use crate::tiered::tiers::{Bucket, LATEST_TIERED, list, name, offset};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const COMPACTED: [(&str, &str); 1] = [("cleanup.policy", "compact")];

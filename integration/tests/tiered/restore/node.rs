@@ -18,7 +18,7 @@ use super::{
     COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda, put,
     refusal, restore, router, values,
 };
-use crate::tiers::{Bucket, EARLIEST, LATEST_TIERED, TIERED, expect, fill, offset};
+use crate::tiered::tiers::{Bucket, EARLIEST, LATEST_TIERED, TIERED, expect, fill, offset};
 
 fn set_share_start(router: &Router, offset: i64) -> Result<()> {
     let partition = AlterShareGroupOffsetsRequestPartition::default().with_start_offset(offset);

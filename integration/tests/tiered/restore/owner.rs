@@ -10,7 +10,7 @@ use integration::harness::{Cluster, build_kelda, eventually, http, run};
 use super::{
     LIMIT, Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router,
 };
-use crate::tiers::{LATEST_TIERED, TIERED, await_local_start, expect, fill, list, offset};
+use crate::tiered::tiers::{LATEST_TIERED, TIERED, await_local_start, expect, fill, list, offset};
 
 fn with_records() -> Result<Single> {
     // The lease lasts for three intervals, which must outlast a stall of a busy machine.

@@ -11,7 +11,7 @@ use integration::wire::transactions::{self, Generation, Transactional};
 use serde_json::{Value, json};
 
 use super::{COMPACTED, Single, assert_has, await_backup, await_uploads, kelda, put, values};
-use crate::tiers::{EARLIEST, TIERED, await_local_start, expect, fill, offset};
+use crate::tiered::tiers::{EARLIEST, TIERED, await_local_start, expect, fill, offset};
 
 const BUCKET: &str = "bucket.tar.gz";
 const NODE: &str = "bucket-node.tar.gz";

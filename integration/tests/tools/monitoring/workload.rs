@@ -42,7 +42,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<Workload> {
                   request_percentage=10000,controller_mutation_rate=10000";
     let configs = format!("kafka-configs --bootstrap-server {}", cluster.nodes[0].address());
     let alter = "--alter --entity-type clients --entity-default --add-config";
-    crate::input::run(&format!("{configs} {alter} {quotas}"), b"")?;
+    crate::tools::input::run(&format!("{configs} {alter} {quotas}"), b"")?;
     // CreateTopics requires one replication factor for all partitions.
     let id = router.create(TOPIC, &REPLICAS.map(|replicas| &replicas[..1]), &[])?;
     for (partition, replicas) in (0..).zip(REPLICAS) {

@@ -1,0 +1,97 @@
+//! What the disk sustains if all bytes in flight form one durable write, with no broker involved.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use protocol_compat::batch::crc32c;
+use storage::disk::FileSystem;
+use storage::disk::plain::PlainFs;
+
+use super::bare;
+use super::limits::{pair, quantile_ms};
+
+const BLOCK: usize = 4096;
+const FILE_BYTES: usize = 64 << 20;
+const STEP_BYTES: usize = 4 << 20;
+
+pub(crate) struct Device {
+    /// Without the padding to whole blocks.
+    pub(crate) mb_per_s: f64,
+    pub(crate) p50_ms: f64,
+    /// The median latency of a loopback server that does nothing but this write for each request.
+    pub(crate) served_p50_ms: f64,
+}
+
+/// Overwrites a file with O_DIRECT and O_DSYNC for a second, `write_mb` at a time.
+pub(crate) fn measure(directory: &Path, write_mb: f64) -> anyhow::Result<Device> {
+    let size = ((write_mb * 1e6) as usize).next_multiple_of(BLOCK).clamp(BLOCK, STEP_BYTES);
+    let memory = Bytes::from(vec![0x5a; STEP_BYTES + BLOCK]);
+    let aligned = memory.slice(memory.as_ptr().align_offset(BLOCK)..);
+    let path = directory.join("device");
+    let file = PlainFs.open_synchronous(&path)?;
+    for position in (0..FILE_BYTES).step_by(STEP_BYTES) {
+        file.write_all_at(&[aligned.slice(..STEP_BYTES)], position as u64)?;
+    }
+    rustix::fs::sync();
+    let mut positions = (0..FILE_BYTES / size).cycle().map(|index| (index * size) as u64);
+    let mut write = || file.write_all_at(&[aligned.slice(..size)], positions.next().unwrap_or(0));
+    let times = repeat(&mut write)?;
+    let mb_per_s = write_mb * times.len() as f64 / times.iter().sum::<Duration>().as_secs_f64();
+    let served_p50_ms = quantile_ms(serve(write)?, 500);
+    std::fs::remove_file(path)?;
+    Ok(Device { mb_per_s, p50_ms: quantile_ms(times, 500), served_p50_ms })
+}
+
+/// The CPU cost of a loopback server that only checksums each `write_mb`, appends them to one file
+/// in the page cache, syncs the file and responds.
+pub(crate) fn appended_mb_per_cpu_s(directory: &Path, write_mb: f64) -> anyhow::Result<f64> {
+    let path = directory.join("appended");
+    let mut file = File::create(&path)?;
+    let (mut client, mut server) = pair()?;
+    let request = vec![0x5a; (write_mb * 1e6) as usize];
+    let mut buffer = request.clone();
+    let serving = std::thread::spawn(move || {
+        while server.read_exact(&mut buffer).is_ok() {
+            let checksum = crc32c(&buffer);
+            file.write_all(&buffer)?;
+            file.sync_data()?;
+            server.write_all(&checksum.to_be_bytes())?;
+        }
+        io::Result::Ok(bare::cpu())
+    });
+    let times =
+        repeat(move || client.write_all(&request).and_then(|()| client.read_exact(&mut [0; 4])))?;
+    let cpu = serving.join().map_err(|_| anyhow::anyhow!("the server panicked"))??;
+    std::fs::remove_file(path)?;
+    Ok(write_mb * times.len() as f64 / cpu.as_secs_f64())
+}
+
+/// Repeats an operation for a second, and returns its durations.
+fn repeat(mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Duration>> {
+    let (start, mut times) = (Instant::now(), Vec::new());
+    while start.elapsed() < Duration::from_secs(1) {
+        let began = Instant::now();
+        operation()?;
+        times.push(began.elapsed());
+    }
+    Ok(times)
+}
+
+/// The latencies of one-byte requests to a thread that calls `write` before each response.
+fn serve(mut write: impl FnMut() -> io::Result<()> + Send) -> io::Result<Vec<Duration>> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (mut server, _) = listener.accept()?;
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while server.read_exact(&mut [0]).is_ok() && write().is_ok() {
+                let _ = server.write_all(&[0]);
+            }
+        });
+        repeat(move || client.write_all(&[0]).and_then(|()| client.read_exact(&mut [0])))
+    })
+}

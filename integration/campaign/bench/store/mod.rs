@@ -1,0 +1,196 @@
+//! `make bench-store`: short runs of Kafka, an earlier release and this build, interleaved so that
+//! each ratio has a confidence interval. All brokers stay up, and only one has work at a time.
+
+mod bare;
+mod clients;
+mod loads;
+mod page;
+pub(crate) mod tiered;
+
+use std::collections::BTreeMap;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use integration::usage::compiler_cpu_seconds;
+use serde_json::Value;
+
+use crate::bench::Options;
+use crate::bench::broker::{Broker, Kind};
+
+const KAFKA: &str = "kafka";
+const BEFORE: &str = "before";
+const RING: &str = "io_uring";
+const PLAIN: &str = "plain";
+const BARE: &str = "bare";
+/// A JVM is steady when its compilers use less than this share of a CPU.
+const COMPILER_SHARE_MAX: f64 = 0.05;
+const WARM_UPS_MAX: usize = 200;
+
+/// The measures of one short run.
+type Measures = Vec<(&'static str, f64)>;
+/// The value of each round, by `LOAD.MEASURE` and entrant.
+type Results = BTreeMap<String, BTreeMap<String, Vec<f64>>>;
+
+/// One broker, or three that form a cluster.
+struct Entrant {
+    name: &'static str,
+    /// Those of the whole run, but with this entrant's ports and directory.
+    options: Options,
+    brokers: Vec<Broker>,
+}
+
+impl Entrant {
+    fn start(options: &Options, number: u16, name: &'static str, nodes: usize) -> Result<Self> {
+        let (port, scratch) = (options.port + 40 * number, options.scratch.join(name));
+        let own = Options { port, scratch, ..options.clone() };
+        let (kind, kelda) = match name {
+            KAFKA => (Kind::Kafka, options.kelda.clone()),
+            BEFORE => (Kind::Fsync, options.before.clone().context("--before is missing")?),
+            PLAIN => (Kind::Plain, options.kelda.clone()),
+            _ => (Kind::Fsync, options.kelda.clone()),
+        };
+        let of_brokers = Options { kelda, ..own.clone() };
+        let mut brokers = match nodes {
+            1 => vec![with_tls(Broker::new(&of_brokers, kind)?, options, port)?],
+            _ => Broker::cluster(&of_brokers, kind)?,
+        };
+        let start = Instant::now();
+        for broker in &mut brokers {
+            broker.set("kelda.admin.listener=");
+            broker.spawn()?;
+        }
+        brokers.iter_mut().try_for_each(|it| it.wait_until_it_answers(start).map(drop))?;
+        Ok(Self { name, options: own, brokers })
+    }
+
+    fn bootstrap(&self) -> String {
+        self.brokers[0].bootstrap()
+    }
+
+    /// Runs this build's command line tool against the entrant.
+    fn kelda(&self, command: &str) -> Result<String> {
+        kelda(&self.options, &self.bootstrap(), command)
+    }
+
+    fn bench(&self, seconds: f64, command: &str) -> Result<Value> {
+        let config = "--topic-config file.delete.delay.ms=0";
+        let text =
+            self.kelda(&format!("bench {command} -d {seconds} -w 0 --quiet --json {config}"))?;
+        serde_json::from_str(&text).context(text)
+    }
+
+    /// The mean over the nodes.
+    fn compiler_seconds(&self) -> f64 {
+        let all = self.brokers.iter().flat_map(Broker::pid).map(compiler_cpu_seconds);
+        all.sum::<f64>() / self.brokers.len() as f64
+    }
+}
+
+fn kelda(options: &Options, bootstrap: &str, command: &str) -> Result<String> {
+    let mut program = Command::new(&options.kelda);
+    program.args(command.split(' ')).env("KAFKA_BOOTSTRAP_SERVERS", bootstrap).stdin(Stdio::null());
+    let output = program.output()?;
+    ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Adds a TLS listener two ports above the plaintext one.
+fn with_tls(mut broker: Broker, options: &Options, port: u16) -> Result<Broker> {
+    let files = options.scratch.join("security").display().to_string();
+    let advertised = format!("PLAINTEXT://127.0.0.1:{port},SSL://127.0.0.1:{}", port + 2);
+    for setting in [
+        &format!("listeners={advertised},CONTROLLER://127.0.0.1:{}", port + 1),
+        &format!("advertised.listeners={advertised}"),
+        "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",
+        "controller.listener.names=CONTROLLER",
+        "ssl.keystore.type=PEM",
+        &format!("ssl.keystore.location={files}/node-1/keystore.pem"),
+    ] {
+        broker.set(setting);
+    }
+    broker.empty().map(|()| broker)
+}
+
+struct Contest<'a> {
+    options: &'a Options,
+    entrants: Vec<Entrant>,
+    results: Results,
+    /// Writes the page after the named load.
+    write: fn(&Options, &Results, &str) -> Result<()>,
+}
+
+impl Contest<'_> {
+    /// Runs `window` for each of `names` in every round, in rotating order. It gets no entrant for
+    /// the bare program. A first run of each entrant is not counted, nor any while a JVM compiles.
+    fn interleave(
+        &mut self,
+        load: &str,
+        (names, rounds): (&[&str], usize),
+        mut window: impl FnMut(Option<&Entrant>) -> Result<Measures>,
+    ) -> Result<()> {
+        let entrants = self.entrants.iter().filter(|it| names.contains(&it.name));
+        for entrant in entrants.clone() {
+            let mut is_steady = || {
+                let (start, before) = (Instant::now(), entrant.compiler_seconds());
+                window(Some(entrant))?;
+                let share = (entrant.compiler_seconds() - before) / start.elapsed().as_secs_f64();
+                anyhow::Ok(share < COMPILER_SHARE_MAX)
+            };
+            let steady = (0..WARM_UPS_MAX).map(|_| is_steady()).find(|it| !matches!(it, Ok(false)));
+            steady.context("the JVM is still compiling")??;
+        }
+        let mut order: Vec<_> = entrants.map(Some).collect();
+        order.extend(names.contains(&BARE).then_some(None));
+        let mut measured = Vec::new();
+        for _ in 0..rounds {
+            for entrant in &order {
+                let name = entrant.map_or(BARE, |it| it.name);
+                measured.push((name, window(*entrant)?));
+            }
+            order.rotate_left(1);
+        }
+        self.forget(load);
+        for (name, measures) in measured {
+            self.note(load, name, measures);
+        }
+        (self.write)(self.options, &self.results, load)
+    }
+
+    fn forget(&mut self, load: &str) {
+        self.results.retain(|row, _| row.split('.').next() != Some(load));
+    }
+
+    fn note(&mut self, load: &str, entrant: &str, measures: Measures) {
+        for (measure, value) in measures {
+            let row = self.results.entry(format!("{load}.{measure}")).or_default();
+            row.entry(entrant.to_owned()).or_default().push(value);
+        }
+    }
+
+    fn each(&self, command: &str) -> Result<()> {
+        self.entrants.iter().try_for_each(|entrant| entrant.kelda(command).map(drop))
+    }
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let files = options.scratch.join("security");
+    kelda(options, "localhost", &format!("security init {} --client app", files.display()))?;
+    let results = page::read(options, "store")?;
+    let mut contest = Contest { options, entrants: Vec::new(), results, write: page::write };
+    let wanted =
+        [(KAFKA, Kind::Kafka), (BEFORE, Kind::Fsync), (RING, Kind::Fsync), (PLAIN, Kind::Plain)];
+    let wanted: Vec<_> =
+        (0..).zip(wanted).filter(|(_, it)| options.brokers.contains(&it.1)).collect();
+    for load in loads::ALL.iter().filter(|load| options.wants(load.name)) {
+        let began = Instant::now();
+        if contest.entrants.first().is_none_or(|it| it.brokers.len() != load.nodes) {
+            contest.entrants.clear();
+            let start = |&(at, (name, _)): &(u16, _)| Entrant::start(options, at, name, load.nodes);
+            contest.entrants = wanted.iter().map(start).collect::<Result<_>>()?;
+        }
+        (load.run)(&mut contest, load).context(load.name)?;
+        eprintln!("{} took {:.0?}", load.name, began.elapsed());
+    }
+    Ok(())
+}

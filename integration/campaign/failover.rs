@@ -1,0 +1,60 @@
+//! `failover [ROUNDS]`: how long a stock producer waits when a leader or the active controller fails, each failure ROUNDS times.
+//! `failover ROUNDS PARTITIONS`: how long a controller that fails and a broker that restarts take with so many partitions.
+//! `failover ROUNDS PARTITIONS real`: how long it takes until others lead all that one of three nodes has led.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+
+fn line(what: &str, mut times: Vec<Duration>) {
+    times.sort_unstable();
+    let at = |index: usize| times.get(index).map_or(0, Duration::as_millis);
+    println!(
+        "{what}: median {} ms, worst {} ms of {}",
+        at(times.len() / 2),
+        at(times.len() - 1),
+        times.len()
+    );
+}
+
+pub(crate) fn main() -> ExitCode {
+    let number = |at| crate::arguments().nth(at).and_then(|text| text.parse().ok());
+    let rounds = number(0).unwrap_or(10);
+    let done = match number(1) {
+        Some(partitions) if crate::arguments().nth(2).is_some() => real(rounds, partitions),
+        Some(partitions) => many(rounds, partitions),
+        None => producer(rounds),
+    };
+    if let Err(error) = &done {
+        eprintln!("{error:#}");
+    }
+    ExitCode::from(u8::from(done.is_err()))
+}
+
+fn many(rounds: u32, partitions: u32) -> Result<()> {
+    let found = integration::many_partitions::run(i32::try_from(partitions)?, rounds)?;
+    println!("{partitions} partitions created in {} ms", found.created.as_millis());
+    line("next topic after a controller was killed", found.failovers);
+    line("start of a broker", found.starts);
+    println!("memory of that broker: {} MB", found.broker_bytes / 1_000_000);
+    Ok(())
+}
+
+fn real(rounds: u32, partitions: u32) -> Result<()> {
+    let (created, elected) =
+        integration::many_partitions::run_real(i32::try_from(partitions)?, rounds)?;
+    println!("{partitions} partitions created and in sync in {} ms", created.as_millis());
+    line("others lead all after a node was killed", elected);
+    Ok(())
+}
+
+fn producer(rounds: u32) -> Result<()> {
+    let found = integration::chaos::failover::run(rounds, &[])?;
+    println!("\n{} records acknowledged, each there once and in its order", found.acked);
+    for (failure, gaps) in found.gaps {
+        line(&format!("{failure:?}"), gaps);
+    }
+    line("next topic after KilledController", found.changes);
+    Ok(())
+}

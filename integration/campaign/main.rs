@@ -1,0 +1,38 @@
+//! The fault campaigns and benchmarks: `campaign PROGRAM [ARGUMENTS...]`.
+//!
+//! Each module documents its arguments. `integration/campaigns.mk` has a make target for each use.
+
+mod bench;
+mod compaction;
+mod console;
+mod failover;
+mod growth;
+mod killloop;
+mod schemabench;
+
+use std::env;
+use std::process::{ExitCode, Termination};
+
+const USAGE: &str =
+    "usage: campaign bench|compaction|console|failover|growth|killloop|schemabench [ARGUMENTS...]";
+
+/// The arguments after the name of the program.
+fn arguments() -> impl Iterator<Item = String> {
+    env::args().skip(2)
+}
+
+fn main() -> ExitCode {
+    match env::args().nth(1).as_deref() {
+        Some("bench") => bench::main().report(),
+        Some("compaction") => compaction::main().report(),
+        Some("console") => console::main().report(),
+        Some("failover") => failover::main(),
+        Some("growth") => growth::main().report(),
+        Some("killloop") => killloop::main(),
+        Some("schemabench") => schemabench::main().report(),
+        _ => {
+            eprintln!("{USAGE}");
+            ExitCode::from(2)
+        }
+    }
+}

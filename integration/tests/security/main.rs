@@ -1,8 +1,0 @@
-//! Encryption, authentication and authorization.
-
-mod apis;
-mod authorization;
-mod clients;
-mod listeners;
-mod providers;
-mod tls;
