@@ -221,7 +221,10 @@ impl Core {
                     let records = offset.0.saturating_sub(self.replay.image().offset().0 + 1);
                     self.node.replay(&mut self.replay, offset)?;
                     let records = usize::try_from(records).unwrap_or(0);
-                    self.tell(QuorumEvent::Followed { records, end: offset });
+                    // As an answer, the event follows the image that has these records.
+                    let observer = self.config.observer.clone();
+                    let event = QuorumEvent::Followed { records, end: offset };
+                    self.answer(Box::new(move || observer.tell(event)));
                     self.changed = true;
                 }
                 // The end of the turn looks at it.

@@ -37,11 +37,13 @@ pub(super) fn broker(text: &mut Text, shared: &Shared, scrape: &Scrape, offsets:
     replicas::write(text, &scrape.view);
     directories(text, shared);
     super::cleaner::write(text, shared);
+    // In this order, so that the image is at least as new as the committed offset.
+    let (work, image) = (shared.metrics.quorum.view(), shared.controller.image());
     let member = controller::Member {
         controller: &shared.controller,
         is_controller: shared.config.roles.controller,
-        image: &scrape.image,
-        work: shared.metrics.quorum.view(),
+        image: &image,
+        work,
     };
     controller::write(text, &member);
     controller::applied(text, &member, shared.applied_everywhere());
