@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Cluster, eventually, http};
+use integration::harness::{Cluster, eventually, http, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::produce_request;
 use integration::wire::router::{Router, success};
@@ -98,7 +98,7 @@ fn populate(partitions: i32) -> Result<Cluster> {
     let batch = Batch::of(vec![Record::keyed("key", &"x".repeat(1_000)).at(now_ms()); 16]).bytes();
     for partition in 0..100 {
         let request = produce_request("large", partition, -1, batch.clone());
-        eventually(|| {
+        retry_write(|| {
             let mut leader = router.leader("large", partition)?;
             (0..10).try_for_each(|_| {
                 let response = leader.try_call(9, &request)?;

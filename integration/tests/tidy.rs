@@ -248,6 +248,68 @@ fn no_test_is_ignored_or_sleeps() {
 }
 
 #[test]
+fn fault_campaigns_name_the_length_of_each_pause() {
+    let campaigns = repository().join("integration/src/chaos");
+    let files = tracked(&["rs"]).into_iter().filter(|path| path.starts_with(&campaigns));
+    let literal = |path: &PathBuf| read(path).contains("sleep(Duration::from_secs(");
+    assert_eq!(Vec::from_iter(files.filter(literal)), [] as [PathBuf; 0]);
+}
+
+/// The loops that retry every error.
+const LOOPS: [&str; 3] = ["eventually(", "until(", "retry("];
+/// Calls, API names and commands that change state, separated by `|`.
+const WRITES: &str = ".create(|.delete(|.commit(|.reassign(|.lead_all(|.register(|.end_at(|produce(\
+    |produce_request(|\"Produce\"|\"Alter|\"Init|\"EndTxn\"|\"OffsetCommit\"|\"CreateTopics\"\
+    |\"JoinGroup\"|\"PUT\"|\"DELETE\"|topic create|topic alter|-controller\"";
+/// The loops that still repeat a write after any error, as `FILE:COUNT`. This list may only shrink.
+const WRITES_IN_LOOPS: &str = "campaign/schemabench/produce.rs:1 tests/cluster/pipeline.rs:1 \
+    src/chaos/killcluster/operator/episode.rs:1 src/chaos/killcluster/operator/metadata.rs:1 \
+    tests/cluster/restore.rs:2 tests/cluster/settings/replication.rs:2 tests/cluster/voters.rs:2 \
+    tests/faults/combinations.rs:2 tests/faults/file_systems.rs:1 tests/security/tls/init.rs:3 \
+    tests/tools/escaping.rs:1";
+
+/// The arguments of each call of a function, whose name ends with the opening parenthesis.
+fn arguments_of<'a>(code: &'a str, function: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_part_of_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.');
+    let calls =
+        code.match_indices(function).filter(move |(at, _)| !code[..*at].ends_with(is_part_of_name));
+    calls.filter_map(|(at, function)| {
+        let (rest, mut depth) = (&code[at + function.len()..], 1);
+        let end = rest.find(|c| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            depth == 0
+        });
+        Some(&rest[..end?])
+    })
+}
+
+fn writes_in_loops(code: &str) -> usize {
+    let has_write = |body: &&str| {
+        let checked = arguments_of(body, "retry_write(");
+        let rest = checked.fold(body.to_string(), |rest, write| rest.replace(write, ""));
+        WRITES.split('|').any(|write| rest.contains(write))
+    };
+    LOOPS.iter().flat_map(|function| arguments_of(code, function)).filter(has_write).count()
+}
+
+#[test]
+fn a_write_is_not_retried_after_every_error() {
+    assert_eq!(writes_in_loops("eventually(|| f(router.commit(g)))?; router.create(t)"), 1);
+    assert_eq!(writes_in_loops("eventually(|| { retry_write(|| router.commit(g))?; f() })"), 0);
+    let root = repository().join("integration");
+    let found = tracked(&["rs"]).into_iter().filter_map(|path| {
+        let name = path.strip_prefix(&root).ok().filter(|name| !name.ends_with("tidy.rs"))?;
+        let count = writes_in_loops(&read(&path));
+        (count > 0).then(|| format!("{}:{count}", name.display()))
+    });
+    assert_eq!(
+        BTreeSet::from_iter(found),
+        BTreeSet::from_iter(WRITES_IN_LOOPS.split_whitespace().map(str::to_owned)),
+        "use retry_write, after Cluster::await_metadata if necessary"
+    );
+}
+
+#[test]
 fn every_api_served_is_spoken_to_in_a_test() {
     let spoken: String = tracked(&["rs"])
         .into_iter()

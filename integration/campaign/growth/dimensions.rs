@@ -1,6 +1,7 @@
 //! The columns of the matrix: the ways in which a cluster can be large.
 
 use anyhow::Result;
+use integration::harness::retry_write;
 use integration::wire::requests::{metadata_request, produce_request, text};
 use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
@@ -130,7 +131,7 @@ fn add_producers(rig: &mut Rig, count: i32) -> Result<()> {
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(TransactionalId(text(&unique("producer")))))
             .with_transaction_timeout_ms(60_000);
-        let producer = partitions::retry(|| {
+        let producer = retry_write(|| {
             let response = client.try_call(4, &request)?;
             success("InitProducerId", response.error_code).map(|()| response)
         })?;

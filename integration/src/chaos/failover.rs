@@ -18,6 +18,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 const LOUD: Duration = Duration::from_secs(2);
 /// For how long acknowledgements are watched after a failure.
 const WATCHED: Duration = Duration::from_secs(5);
+/// How long the producer runs undisturbed before each fault.
+const SETTLING: Duration = Duration::from_secs(1);
 
 /// What fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -144,7 +146,7 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
             cluster.reassign(&topic, &[other, other % 3 + 1, (other + 1) % 3 + 1]);
             cluster.elect_preferred(&topic);
         }
-        std::thread::sleep(Duration::from_secs(1));
+        std::thread::sleep(SETTLING);
         let (leader, controller) = (cluster.leader(&topic, 0), cluster.controller());
         let index = usize::try_from(leader - 1)?;
         let begin = now();

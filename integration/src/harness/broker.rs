@@ -63,6 +63,7 @@ pub struct Broker {
     mount_namespace: Option<u32>,
     port: u16,
     child: Option<Child>,
+    is_frozen: bool,
     /// `KAFKA_OPTS`: options of the JVM.
     jvm_options: String,
     /// `KAFKA_VERSION`: another release than 4.4.0; empty for none.
@@ -162,6 +163,7 @@ impl Broker {
             descriptor_limit: None,
             port,
             child: None,
+            is_frozen: false,
             jvm_options,
             release,
             variables: Vec::new(),
@@ -306,6 +308,11 @@ impl Broker {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
+    /// Whether the test has started the process, and has neither ended nor frozen it.
+    pub(super) fn is_awake(&self) -> bool {
+        self.child.is_some() && !self.is_frozen
+    }
+
     /// A raw connection.
     ///
     /// # Panics
@@ -377,6 +384,7 @@ impl Broker {
         command.envs(self.variables.iter().cloned());
         command.current_dir(&self.folder).env("KELDA_TEST_LOG", self.folder.join("broker.log"));
         self.child = Some(spawn_bound(&command).expect("the broker starts"));
+        self.is_frozen = false;
     }
 
     /// Waits until it serves.
@@ -452,6 +460,7 @@ impl Broker {
             all.then_some(())
         });
         assert!(frozen.is_some(), "it does not stop");
+        self.is_frozen = true;
     }
 
     /// SIGCONT: it goes on after [`Self::freeze`].
@@ -460,6 +469,7 @@ impl Broker {
     /// Without a process.
     pub fn thaw(&mut self) {
         self.signal(Signal::CONT);
+        self.is_frozen = false;
     }
 
     /// Makes every call that needs a new file descriptor fail with EMFILE.
@@ -613,7 +623,7 @@ impl Drop for Broker {
             child.kill().ok();
             child.wait().ok();
         }
-        if std::thread::panicking() || super::HAS_TIMED_OUT.get() {
+        if std::thread::panicking() || super::retry::HAS_GIVEN_UP.get() {
             eprintln!("--- end of the log of {:?}\n{}\n---", self.kind, self.log_tail());
         }
     }

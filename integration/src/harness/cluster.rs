@@ -17,11 +17,12 @@ use kafka_protocol::messages::{
 use protocol_compat::ids::Uuid;
 
 use super::broker::temporary;
-use super::{Broker, Kind, LoopDisk, Network, free_port_pair, http, wait_for};
+use super::{Broker, Kind, LoopDisk, Network, free_port_pair, http, retry_write, wait_for};
 use crate::scrape::Scrape;
 use crate::wire::batch::{Batch, Record, now_ms};
 use crate::wire::requests::{text, topic_name};
-use crate::wire::{Client, unique};
+use crate::wire::router::success;
+use crate::wire::{Client, set_topic_config, unique};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -34,10 +35,10 @@ pub struct Cluster {
     /// Each with its own folder and ports. Node N is in rack `rack-N`.
     pub nodes: Vec<Broker>,
     /// Where each tells its metrics.
-    admin: Vec<String>,
+    pub(super) admin: Vec<String>,
 }
 
-fn describe_quorum() -> DescribeQuorumRequest {
+pub(super) fn describe_quorum() -> DescribeQuorumRequest {
     let partition = describe_quorum_request::PartitionData::default();
     let topic = describe_quorum_request::TopicData::default()
         .with_topic_name(topic_name("__cluster_metadata"))
@@ -361,6 +362,16 @@ impl Cluster {
             CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
         let answer = self.connect().call(5, &request);
         assert_eq!(answer.topics[0].error_code, 0, "{answer:?}");
+        self.await_metadata().expect("every broker applies the change");
+    }
+
+    /// Sets a config of a topic.
+    ///
+    /// # Panics
+    /// When it is refused.
+    pub fn alter(&mut self, topic: &str, name: &str, value: &str) {
+        set_topic_config(&mut self.connect(), topic, name, value);
+        self.await_metadata().expect("every broker applies the change");
     }
 
     /// Deletes a topic.
@@ -371,6 +382,7 @@ impl Cluster {
         let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]);
         let answer = self.connect().call(5, &request.with_timeout_ms(30_000));
         assert_eq!(answer.responses[0].error_code, 0, "{answer:?}");
+        self.await_metadata().expect("every broker applies the change");
     }
 
     /// One more broker with the id of a node that is there.
@@ -415,11 +427,11 @@ impl Cluster {
     /// When it is not.
     pub fn write(&mut self, topic: &str, value: &str) -> i64 {
         let batch = Batch::of(vec![Record::value(value).at(now_ms())]).bytes();
-        let written = wait_for(LIMIT, || {
+        let written = retry_write(|| {
             let leader = self.leader(topic, 0);
-            let mut client = Client::connect(&self.node(leader).address()).ok()?;
-            let answer = client.try_produce(9, topic, 0, -1, batch.clone()).ok()?;
-            (answer.error_code == 0).then_some(answer.base_offset)
+            let mut client = Client::connect(&self.node(leader).address())?;
+            let response = client.try_produce(9, topic, 0, -1, batch.clone())?;
+            success("Produce", response.error_code).map(|()| response.base_offset)
         });
         written.expect("it is acknowledged")
     }
@@ -442,6 +454,7 @@ impl Cluster {
         let answer = self.connect().call(0, &request);
         assert_eq!(answer.responses[0].partitions[0].error_code, 0, "{answer:?}");
         assert!(self.partition(topic, 0, |it| it.replica_nodes == replicas).is_some(), "it moves");
+        self.await_metadata().expect("every broker applies the change");
     }
 
     /// Lets the first replica of a topic's first partition lead it.
@@ -458,6 +471,7 @@ impl Cluster {
         let elected =
             self.partition(topic, 0, |it| it.replica_nodes.first() == Some(&it.leader_id));
         assert!(elected.is_some(), "the preferred replica leads {topic}");
+        self.await_metadata().expect("every broker applies the change");
     }
 
     /// The first segment of a topic's first partition on each node.

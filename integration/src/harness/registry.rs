@@ -1,7 +1,7 @@
 //! Nodes that serve the schema registry, and an HTTP client for its REST API.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use tempfile::TempDir;
 use super::{Cluster, build_kelda, eventually, free_port_pair, run};
 use crate::wire::batch::{Batch, Record, now_ms};
 use crate::wire::router::{Router, success};
-use crate::wire::{Client, unique};
 
 /// The topic that stores the registry's state.
 pub const TOPIC: &str = "_schemas";
@@ -170,19 +169,7 @@ impl Registry {
         for grant in grants {
             self.kelda(&format!("acl allow {user} {grant}"))?;
         }
-        self.await_metadata()
-    }
-
-    /// Waits until every node has applied all metadata changes so far. Leaves a topic behind.
-    pub fn await_metadata(&self) -> Result<()> {
-        let marker = unique("marker");
-        self.router().create(&marker, &[&[1]], &[])?;
-        self.cluster.nodes.iter().try_for_each(|node| {
-            eventually(|| {
-                let metadata = Client::connect(&node.address())?.try_metadata(12, &[&marker])?;
-                success("Metadata", metadata.topics[0].error_code)
-            })
-        })
+        self.cluster.await_metadata()
     }
 
     /// Appends keys and values to `_schemas` with Produce requests, as another registry would.
@@ -227,6 +214,14 @@ impl Registry {
 
 fn free_address() -> String {
     format!("127.0.0.1:{}", free_port_pair())
+}
+
+/// A response with another status than 200.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(super) struct HttpError {
+    pub(super) status: u16,
+    pub(super) text: String,
 }
 
 /// An HTTP/1.1 client with one persistent connection. It never retries a request, and reconnects
@@ -278,7 +273,10 @@ impl Http {
     /// As [`Self::call`], but any status other than 200 is an error.
     pub fn ok(&mut self, method: &str, path: &str, body: &Value) -> Result<Value> {
         let (status, response) = self.call(method, path, body)?;
-        ensure!(status == 200, "{method} {path}: {status} {response}");
+        ensure!(
+            status == 200,
+            HttpError { status, text: format!("{method} {path}: {status} {response}") }
+        );
         Ok(response)
     }
 
@@ -307,7 +305,8 @@ impl Http {
         let is_sent = stream.write_all(request.as_bytes()).and_then(|()| stream.flush()).is_ok();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            ensure!(connection.read_line(&mut head)? > 0, "{method} {path}: connection closed");
+            let closed = || io::Error::other(format!("{method} {path}: connection closed"));
+            ensure!(connection.read_line(&mut head)? > 0, closed());
         }
         head.make_ascii_lowercase();
         let status = head.split(' ').nth(1).context("the response has no status")?.parse()?;

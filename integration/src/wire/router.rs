@@ -1,8 +1,10 @@
 //! A client that routes requests to leaders and coordinators, for clusters that are failing.
 //!
 //! Each method makes one attempt and returns an error for a broken connection or an error code.
-//! Callers retry with [`crate::harness::eventually`].
+//! Callers retry reads with [`crate::harness::eventually`], and writes with
+//! [`crate::harness::retry_write`].
 
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use kafka_protocol::messages::{
     ElectLeadersRequest, FetchRequest, FindCoordinatorRequest, GroupId, MetadataRequest,
     MetadataResponse, OffsetCommitRequest, OffsetFetchRequest,
 };
+use protocol_compat::ErrorCode;
 use protocol_compat::ids::Uuid;
 
 use super::Client;
@@ -38,9 +41,25 @@ pub struct Router {
     timeout: Duration,
 }
 
+/// An error code in a response.
+#[derive(Debug, thiserror::Error)]
+#[error("{api} returned error code {code}")]
+pub struct ResponseError {
+    api: String,
+    pub(crate) code: i16,
+}
+
+impl ResponseError {
+    /// The error for which a stock client takes a response, such as a partition without a leader.
+    #[must_use]
+    pub fn new(api: &str, code: ErrorCode) -> Self {
+        Self { api: api.to_owned(), code: code.code() }
+    }
+}
+
 /// Turns an error code into an error.
 pub fn success(api: &str, code: i16) -> Result<()> {
-    ensure!(code == 0, "{api} returned error code {code}");
+    ensure!(code == 0, ResponseError { api: api.to_owned(), code });
     Ok(())
 }
 
@@ -97,7 +116,7 @@ impl Router {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         (first..first + count)
             .find_map(|index| self.connect(&self.addresses[index % count]).ok())
-            .context("no broker accepts connections")
+            .ok_or_else(|| io::Error::other("no broker accepts connections").into())
     }
 
     /// The metadata of all topics.
@@ -129,6 +148,8 @@ impl Router {
         let metadata = self.any()?.try_metadata(12, &[topic])?;
         let leader = find_partition(&metadata, index)?.leader_id;
         let broker = metadata.brokers.iter().find(|broker| broker.node_id == leader);
+        let broker =
+            broker.ok_or_else(|| ResponseError::new("Metadata", ErrorCode::LeaderNotAvailable));
         let broker = broker.with_context(|| format!("{topic}-{index} has no leader"))?;
         self.connect(&format!("{}:{}", broker.host, broker.port))
     }
@@ -200,7 +221,8 @@ impl Router {
         if !pending.is_empty() {
             let request = ElectLeadersRequest::default().with_topic_partitions(Some(pending));
             let response = self.any()?.try_call(2, &request)?;
-            anyhow::bail!("node {node} does not lead yet: {response:?}");
+            return Err(ResponseError::new("Metadata", ErrorCode::PreferredLeaderNotAvailable))
+                .with_context(|| format!("node {node} does not lead yet: {response:?}"));
         }
         Ok(())
     }
@@ -231,7 +253,11 @@ impl Router {
 
 fn find_partition(metadata: &MetadataResponse, index: i32) -> Result<&MetadataResponsePartition> {
     let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-    partitions.find(|it| it.partition_index == index).context("unknown topic or partition")
+    let unknown = || ResponseError::new("Metadata", ErrorCode::UnknownTopicOrPartition);
+    partitions
+        .find(|it| it.partition_index == index)
+        .ok_or_else(unknown)
+        .context("unknown topic or partition")
 }
 
 impl Client {

@@ -5,12 +5,13 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use integration::harness::eventually;
+use anyhow::{Result, anyhow, ensure};
+use integration::harness::{eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::produce_request;
-use integration::wire::router::Router;
+use integration::wire::router::{ResponseError, Router, success};
+use protocol_compat::ErrorCode;
 
 use super::rig::TOPIC;
 
@@ -56,7 +57,7 @@ impl Load {
         let (leaders, clients, acknowledged) = Default::default();
         let mut producer = Producer { router, leaders, clients, serial: 0, acknowledged };
         for chunk in Vec::from_iter(0..partitions).chunks(10 * PARTITIONS_PER_ROUND) {
-            eventually(|| {
+            retry_write(|| {
                 producer.round(chunk.iter().copied()).inspect_err(|_| producer.leaders.clear())
             })?;
         }
@@ -114,7 +115,10 @@ impl Producer {
         let mut by_leader: BTreeMap<String, BTreeMap<i32, u64>> = BTreeMap::new();
         for index in partitions {
             self.serial += 1;
-            let leader = self.leaders.get(&index).context("no leader")?;
+            let leader = self
+                .leaders
+                .get(&index)
+                .ok_or_else(|| ResponseError::new("Metadata", ErrorCode::LeaderNotAvailable))?;
             by_leader.entry(leader.clone()).or_default().insert(index, self.serial);
         }
         let results: Vec<_> = by_leader.into_iter().map(|(to, all)| self.send(to, &all)).collect();
@@ -137,7 +141,6 @@ impl Producer {
             let records = self.acknowledged.entry(result.index).or_default();
             records.push((result.base_offset, serials[&result.index]));
         }
-        ensure!(results.iter().all(|result| result.error_code == 0), "a leader has changed");
-        Ok(())
+        results.iter().try_for_each(|result| success("Produce", result.error_code))
     }
 }

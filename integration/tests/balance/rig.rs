@@ -5,7 +5,9 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, Cluster, build_kelda, eventually, run, spawn_bound};
+use integration::harness::{
+    Broker, Cluster, build_kelda, eventually, retry_write, run, spawn_bound,
+};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::text;
@@ -87,7 +89,7 @@ impl Rig {
     pub(crate) fn fill(&self, partitions: i32) -> Result<()> {
         let batch = Batch::of(vec![Record::value(&"v".repeat(10_000)).at(now_ms())]).bytes();
         for index in (0..partitions).flat_map(|index| [index; 5]) {
-            eventually(|| {
+            retry_write(|| {
                 let mut leader = self.router().leader(TOPIC, index)?;
                 success(
                     "Produce",

@@ -95,12 +95,7 @@ fn records_are_taken_with_enough_replicas_and_given_up_when_told_to() {
         cluster.scrape(3).value("kafka_controller_controllerstats_uncleanleaderelections_total")
     };
     assert_eq!(unclean(&cluster), Some(0.0));
-    integration::wire::set_topic_config(
-        &mut cluster.connect(),
-        &topic,
-        "unclean.leader.election.enable",
-        "true",
-    );
+    cluster.alter(&topic, "unclean.leader.election.enable", "true");
     assert_eq!(cluster.leader(&topic, 0), 2);
     assert_eq!(unclean(&cluster), Some(1.0));
 }

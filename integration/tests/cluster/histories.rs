@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Cluster, eventually, http};
+use integration::harness::{Cluster, eventually, http, retry_write};
 use integration::wire::requests::text;
 use integration::wire::router::Router;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -34,7 +34,7 @@ fn two_histories() -> Result<Cluster> {
         fs::rename(node.data(), beside(node, "unmounted"))?;
     }
     cluster.start_nodes(&[1, 2]);
-    eventually(|| cluster.router().create("second", &[&[1, 2]], &[]))?;
+    retry_write(|| cluster.router().create("second", &[&[1, 2]], &[]))?;
     cluster.write("second", "second history");
     cluster.node(3).spawn();
     eventually(|| {

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Broker, Cluster, build_kelda, eventually, run};
+use integration::harness::{Broker, Cluster, build_kelda, eventually, retry_write, run};
 use integration::wire::Client;
 use integration::wire::router::Router;
 
@@ -45,7 +45,7 @@ pub(crate) fn stop_all(cluster: &mut Cluster) {
 pub(crate) fn lead(cluster: &mut Cluster, id: i32) -> Result<Client> {
     cluster.await_healthy()?;
     let router = Router::new(vec![cluster.node(id).address()]);
-    eventually(|| router.partition(TOPIC, 0).and_then(|_| router.lead_all(id)))?;
+    retry_write(|| router.partition(TOPIC, 0).and_then(|_| router.lead_all(id)))?;
     eventually(|| router.any()?.try_offset(TOPIC, 0, -1))?;
     router.any()
 }

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use integration::harness::{Cluster, Kind, repository, run, wait_for};
+use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, read};
 use integration::wire::requests::{fetch_request, produce_request, text};
-use integration::wire::{Client, set_topic_config};
 use kafka_protocol::messages::fetch_request::ReplicaState;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
@@ -161,7 +161,7 @@ fn a_new_replica_is_filled_no_faster_than_it_may_be_and_nobody_waits_for_it() {
         let rate = format!("{side}.replication.throttled.rate");
         set_config(&mut cluster, &rate, "1000");
         let throttled = format!("{side}.replication.throttled.replicas");
-        set_topic_config(&mut cluster.connect(), &topic, &throttled, "*");
+        cluster.alter(&topic, &throttled, "*");
         cluster.reassign(&topic, &[1, 2, 3]);
         let begun = wait_for(LIMIT, || (cluster.scrape(3).value(&end) == Some(1.0)).then_some(()));
         assert!(begun.is_some(), "the {side} lets the first batch pass");

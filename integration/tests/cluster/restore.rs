@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::flip_bit;
-use integration::harness::{Broker, Cluster, eventually};
+use integration::harness::{Broker, Cluster, eventually, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
@@ -37,7 +37,7 @@ struct Idempotent {
 impl Idempotent {
     fn new(client: &mut Client) -> Result<Self> {
         let request = InitProducerIdRequest::default().with_transactional_id(None);
-        eventually(|| {
+        retry_write(|| {
             let response = client.try_call(4, &request)?;
             success("InitProducerId", response.error_code)?;
             Ok(Self { id: response.producer_id.0, sequence: 0 })
@@ -379,7 +379,7 @@ fn a_forced_vote_raises_the_leader_epochs() -> Result<()> {
     commit(&mut lead(&mut cluster, 1)?, "id", Generation::Second, "one");
     cluster.node(3).stop();
     for leader in [2, 1, 2] {
-        eventually(|| cluster.router().lead_all(leader))?;
+        retry_write(|| cluster.router().lead_all(leader))?;
     }
     cluster.write(TOPIC, "two");
     let lost_epoch = leader_epoch(&mut cluster.node(2).connect());

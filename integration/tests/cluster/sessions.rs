@@ -1,7 +1,7 @@
 //! A Fetch request visits only the partitions of its session that have changed.
 
 use anyhow::{Result, ensure};
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::batch::Batch;
 use integration::wire::requests::fetch_request;
 
@@ -29,7 +29,7 @@ fn followers_and_consumers_visit_only_changed_partitions() -> Result<()> {
     assert_eq!(cluster.write("idle", "wakes the followers"), 0);
 
     let replicas: Vec<&[i32]> = (0..PARTITIONS).map(|_| &[1][..]).collect();
-    eventually(|| cluster.router().create("read", &replicas, &[]))?;
+    retry_write(|| cluster.router().create("read", &replicas, &[]))?;
     let mut client = cluster.node(1).connect();
     let mut request = fetch_request("read", 0, 0).with_max_wait_ms(0).with_session_epoch(0);
     let first = request.topics[0].partitions[0].clone();

@@ -1,7 +1,7 @@
 //! Field filters on plain JSON, and the groups of a topic.
 
 use anyhow::Result;
-use integration::harness::eventually;
+use integration::harness::retry_write;
 use integration::wire::router::Router;
 
 use super::node::{Node, Pki};
@@ -84,7 +84,7 @@ fn the_pages_of_a_topic_list_each_of_its_groups_once() -> Result<()> {
     contains_all(&page(&admin, "", "/topics/t", 200)?, &["Consumer groups", "No groups"])?;
     for number in 0..280 {
         let topic = if number % 5 == 0 { "t" } else { "other" };
-        eventually(|| router.commit(&format!("g{number:03}"), topic, number))?;
+        retry_write(|| router.commit(&format!("g{number:03}"), topic, number))?;
     }
     let (mut next, mut rows) = (Some("/topics/t".to_owned()), Vec::new());
     while let Some(path) = next {

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use anyhow::{Result, ensure};
 use integration::harness::registry::Http;
-use integration::harness::{build_kelda, eventually, free_port_pair, run};
+use integration::harness::{build_kelda, eventually, free_port_pair, retry_write, run};
 use integration::wire::router::Router;
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ fn start_registry() -> Result<(Node, String)> {
         ("retired", json!({"schema": "\"long\""})),
     ];
     for ((subject, schema), id) in schemas.iter().zip(1..) {
-        assert_eq!(eventually(|| http.register(subject, schema))?, id);
+        assert_eq!(retry_write(|| http.register(subject, schema))?, id);
     }
     http.register(":.eu:orders-value", &json!({"schema": record("European", json!([]))}))?;
     http.ok("DELETE", "/subjects/retired", &Value::Null)?;
@@ -98,7 +98,7 @@ fn schemas_and_decoded_records_are_shown_as_text() -> Result<()> {
     fill_orders(&node)?;
     let router = Router::new(vec![node.address("PLAINTEXT")]);
     for (group, offset) in [("billing", 1), (MARKUP, 5)] {
-        eventually(|| router.commit(group, "orders", offset))?;
+        retry_write(|| router.commit(group, "orders", offset))?;
     }
     let (browser, url) = (Browser::start()?, format!("http://{}/console", node.address("admin")));
     node.await_log(&url)?;

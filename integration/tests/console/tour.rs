@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use integration::harness::{build_kelda, eventually, run};
+use integration::harness::{build_kelda, eventually, retry_write, run};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{produce_request, text};
 use integration::wire::router::{Router, success};
@@ -50,7 +50,7 @@ impl Rig {
         nodes.iter_mut().try_for_each(Node::wait_until_started)?;
         let router = Router::new(nodes.iter().map(|it| it.address("PLAINTEXT")).collect());
         let rig = Self { nodes, router, pki };
-        eventually(|| rig.router.create("orders", &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], &[]))?;
+        retry_write(|| rig.router.create("orders", &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], &[]))?;
         rig.router.create("ledger", &[&[2]], &[("retention.ms", "3600000")])?;
         rig.router.create("payroll", &[&[2]], &[])?;
         rig.acl("allow alice -o read --topic orders --group billing")?;
@@ -66,7 +66,7 @@ impl Rig {
             rig.produce(topic, partition, value)?;
         }
         for (group, topic) in [("billing", "orders"), ("billing", "payroll"), (MARKUP, "payroll")] {
-            eventually(|| rig.router.commit(group, topic, 0))?;
+            retry_write(|| rig.router.commit(group, topic, 0))?;
         }
         rig.join("billing")?;
         let mut client = eventually(|| rig.router.coordinator(1, "checkout"))?;
@@ -84,7 +84,7 @@ impl Rig {
     fn produce(&self, topic: &str, partition: i32, value: &str) -> Result<()> {
         let batch = Batch::of(vec![Record::keyed("<i>key</i>", value).at(now_ms())]);
         let request = produce_request(topic, partition, -1, batch.bytes());
-        eventually(|| {
+        retry_write(|| {
             let response = self.router.leader(topic, partition)?.try_call(9, &request)?;
             success("Produce", response.responses[0].partition_responses[0].error_code)
         })
@@ -168,7 +168,7 @@ fn each_page_shows_the_cluster_as_its_user_may_see_it() -> Result<()> {
     follow("Reassignments", "reassignments-empty", &["No reassignment is in progress"])?;
 
     rig.nodes[2].stop()?;
-    eventually(|| rig.router.reassign("ledger", 0, &[3]))?;
+    retry_write(|| rig.router.reassign("ledger", 0, &[3]))?;
     check("reassignments", &["ledger", "0 B of"])?;
     browser.set_theme("dark")?;
     follow("Cluster", "cluster-degraded", &["Degraded", "2 of 3", "Fenced", "under-replicated"])?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::{files_in, flip_bit};
 use integration::harness::{
-    Broker, Cluster, FAST_SCRUBBER, LoopDisk, build_kelda, eventually, run, skip,
+    Broker, Cluster, FAST_SCRUBBER, LoopDisk, build_kelda, eventually, retry_write, run, skip,
 };
 use integration::wire::batch::Batch;
 use integration::wire::router::Router;
@@ -160,7 +160,7 @@ fn a_dead_voter_is_replaced_and_a_dead_broker_is_decommissioned() -> Result<()> 
 
     let mut fourth = cluster.twin("4", &[("controller.quorum.voters", &voters)]);
     fourth.wait_until_served();
-    eventually(|| cluster.router().create("moved", &[&[1, 4]], &[]))?;
+    retry_write(|| cluster.router().create("moved", &[&[1, 4]], &[]))?;
     fourth.stop();
     let fix = cluster_fix(&address, "is fenced")?;
     // The disk of the machine that runs the test may be nearly full.
@@ -392,7 +392,7 @@ fn a_broker_is_stalled() -> Result<()> {
     await_healthy(&address)?;
     disk.stall();
     let (router, batch) = (Router::new(vec![address.clone()]), Batch::value("stalls").bytes());
-    eventually(|| router.leader("t", 0)?.try_produce(9, "t", 0, 1, batch.clone()))?;
+    retry_write(|| router.leader("t", 0)?.try_produce(9, "t", 0, 1, batch.clone()))?;
     let fix = node_fix(&mut cluster, 1, "stalled: ")?;
     assert_eq!(cluster_fix(&format!("{address} --admin {}", cluster.pages(1)), "stalled: ")?, fix);
     disk.go_on();

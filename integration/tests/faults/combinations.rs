@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Broker, Cluster, eventually, http};
+use integration::harness::{Broker, Cluster, eventually, http, retry_write};
 use integration::wire::router::{Router, success};
 use integration::wire::set_topic_config;
 use integration::wire::transactions::{Generation, Transactional};
@@ -59,7 +59,7 @@ fn an_uncommitted_decision_writes_no_marker_after_a_restart() -> Result<()> {
     await_leader(&router, STATE, 2, 1)?;
     cluster.start_nodes(&[1]);
     let mut coordinator = cluster.node(2).connect();
-    eventually(|| success("EndTxn", producer.end_at(&mut coordinator, 5, false).0))?;
+    retry_write(|| success("EndTxn", producer.end_at(&mut coordinator, 5, false).0))?;
     producer.wait_for_state(&mut coordinator, "CompleteAbort");
     assert_eq!(values(&router, "t", 0)?, [""; 0]);
     Ok(())
@@ -78,7 +78,7 @@ fn offsets_stay_readable_after_a_failover_below_the_minimum_isr() -> Result<()> 
     let (mut cluster, _controllers, router) = start();
     router.create("__consumer_offsets", &[&[1, 2]], &[(MIN_ISR, "2")])?;
     router.create("t", &[&[3]], &[])?;
-    eventually(|| router.commit("group", "t", 7))?;
+    retry_write(|| router.commit("group", "t", 7))?;
     // The follower learns of the last commit only with its next fetch.
     cluster.node(1).kill();
     await_leader(&router, "__consumer_offsets", 2, 1)?;

@@ -1,7 +1,7 @@
 //! Directory operations follow topic ids across cores, and deleted data leaves the disk.
 
 use anyhow::Result;
-use integration::harness::eventually;
+use integration::harness::retry_write;
 use integration::wire::router::{Router, create_request, delete_request, success};
 use kafka_protocol::messages::DeleteTopicsRequest;
 
@@ -72,14 +72,14 @@ fn a_replica_is_reassigned_away_and_back() -> Result<()> {
     let mut written = Vec::new();
     for round in 0..8 {
         written.extend(write(&router, TOPIC, 0, &format!("round-{round}"), 2)?);
-        eventually(|| router.reassign(TOPIC, 0, &[1, 2]))?;
-        eventually(|| router.reassign(TOPIC, 0, ALL))?;
+        retry_write(|| router.reassign(TOPIC, 0, &[1, 2]))?;
+        retry_write(|| router.reassign(TOPIC, 0, ALL))?;
         if round % 2 == 1 {
             cluster.await_in_sync(TOPIC);
         }
     }
     assert_eq!(values(&lead(&mut cluster, 3)?, TOPIC, 0)?, written);
-    eventually(|| router.reassign(TOPIC, 0, &[1, 2]))?;
+    retry_write(|| router.reassign(TOPIC, 0, &[1, 2]))?;
     await_removal(&[cluster.node(3).data()], TOPIC)?;
     assert_eq!(values(&router, TOPIC, 0)?, written);
     cluster.await_healthy()

@@ -15,7 +15,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 use integration::harness::damage::{Damage, content_length};
-use integration::harness::{Broker, Cluster, FAST_SCRUBBER, eventually, skip};
+use integration::harness::{Broker, Cluster, FAST_SCRUBBER, eventually, retry_write, skip};
 use integration::wire::router::Router;
 
 use super::file_kinds::{REQUIRED, Role, classify};
@@ -145,7 +145,7 @@ impl Rig {
         let router = lead(&mut self.cluster, id)?;
         // Unavailable state is retried; wrong state is final.
         eventually(|| {
-            router.lead_all(id)?;
+            retry_write(|| router.lead_all(id))?;
             let compared = compare(&router, &self.expected);
             ensure!(compared.iter().all(Vec::is_empty), "unavailable: {compared:?}");
             Ok(compared)

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use integration::harness::damage::files_in;
-use integration::harness::{Broker, Cluster, build_kelda, eventually, skip};
+use integration::harness::{Broker, Cluster, build_kelda, eventually, retry_write, skip};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::Router;
 
@@ -193,7 +193,7 @@ fn a_replica_that_was_reassigned_during_downtime_goes_once_the_leader_has_its_re
     write(&router, "t", 0, "record", 5)?;
     cluster.await_in_sync("t");
     cluster.node(3).stop();
-    eventually(|| router.reassign("t", 0, &[1, 2]))?;
+    retry_write(|| router.reassign("t", 0, &[1, 2]))?;
     cluster.node(3).start_again();
     await_removal(&[cluster.node(3).data()], "t-")
 }
@@ -206,7 +206,7 @@ fn a_reassigned_replica_stays_if_a_repair_of_the_leader_gave_up_its_records() ->
     write(&router, "t", 0, "record", 5)?;
     cluster.await_healthy()?;
     cluster.node(3).stop();
-    eventually(|| router.reassign("t", 0, &[1]))?;
+    retry_write(|| router.reassign("t", 0, &[1]))?;
     cluster.node(1).stop();
     let dir = cluster.node(1).data().join("t-0");
     let (segment, end) = find(&dir, "record-2").context("not written")?;
@@ -324,7 +324,7 @@ fn a_set_aside_replica_replaces_the_log_of_an_existing_partition() -> Result<()>
     copy(&data.join("t-0"), &stray)?;
     cluster.node(1).start_again();
     router.delete("t")?;
-    eventually(|| router.create("t", &[&[1]], &[]))?;
+    retry_write(|| router.create("t", &[&[1]], &[]))?;
     write(&router, "t", 0, "new", 8)?;
     cluster.node(1).stop();
     fs::rename(data.join("t-0"), data.with_file_name("replaced"))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::{files_in, flip_bit};
-use integration::harness::{Broker, Cluster, eventually, run};
+use integration::harness::{Broker, Cluster, eventually, retry_write, run};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{text, topic_name};
 use integration::wire::router::{Router, success};
@@ -81,7 +81,7 @@ pub(crate) fn start_move(
         .with_path(text(&target.to_string_lossy()))
         .with_topics(vec![topic]);
     let request = AlterReplicaLogDirsRequest::default().with_dirs(vec![directory]);
-    eventually(|| {
+    retry_write(|| {
         let partitions = router.any()?.try_call(2, &request)?.results.remove(0).partitions;
         partitions.iter().try_for_each(|it| success("AlterReplicaLogDirs", it.error_code))
     })
@@ -93,7 +93,7 @@ pub(crate) fn batch(value: &str) -> Vec<u8> {
 
 /// Produces a batch with acks=all and returns its offset. A retry may duplicate the batch.
 pub(crate) fn produce(router: &Router, topic: &str, index: i32, batch: &[u8]) -> Result<i64> {
-    eventually(|| {
+    retry_write(|| {
         let response =
             router.leader(topic, index)?.try_produce(9, topic, index, -1, batch.into())?;
         success("Produce", response.error_code).map(|()| response.base_offset)
@@ -133,7 +133,7 @@ pub(crate) fn values(router: &Router, topic: &str, index: i32) -> Result<Vec<Str
 pub(crate) fn lead(cluster: &mut Cluster, id: i32) -> Result<Router> {
     cluster.await_healthy()?;
     let router = Router::new(vec![cluster.node(id).address()]);
-    eventually(|| router.lead_all(id))?;
+    retry_write(|| router.lead_all(id))?;
     Ok(router)
 }
 

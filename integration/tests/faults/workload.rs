@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use integration::harness::{Broker, Cluster, eventually};
+use integration::harness::{Broker, Cluster, eventually, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::text;
 use integration::wire::router::{Router, success};
@@ -108,7 +108,7 @@ pub(crate) fn populate(cluster: &mut Cluster) -> Result<()> {
 fn write_round(router: &Router, round: i64, topic_id: Uuid) -> Result<Vec<String>> {
     let mut visible = write(router, EVENTS, 0, &format!("plain-{round}"), 3)?;
     let group = format!("group-{round}");
-    eventually(|| router.commit(&group, EVENTS, round))?;
+    retry_write(|| router.commit(&group, EVENTS, round))?;
     let client = &mut router.any()?;
     let mut producer =
         Transactional::named(client, &format!("txn-{round}"), Generation::Second, 60_000);
@@ -131,7 +131,7 @@ fn write_round(router: &Router, round: i64, topic_id: Uuid) -> Result<Vec<String
     let request = InitializeShareGroupStateRequest::default()
         .with_group_id(text(&format!("share-{round}")))
         .with_topics(vec![topic]);
-    eventually(|| {
+    retry_write(|| {
         let response = client.try_call(0, &request)?;
         success("InitializeShareGroupState", response.results[0].partitions[0].error_code)
     })?;

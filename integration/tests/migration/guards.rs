@@ -9,8 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
 use integration::harness::{
-    Broker, Cluster, Kind, build_kelda, eventually, kafka_script, repository, run,
+    Broker, Cluster, Kind, build_kelda, eventually, kafka_script, repository, retry_write, run,
 };
+use integration::wire::router::success;
 use integration::wire::transactions::{Generation, Transactional};
 use integration::wire::{create_topic, set_topic_config};
 use kafka_protocol::messages::ApiVersionsResponse;
@@ -32,10 +33,9 @@ fn a_commit_whose_marker_cannot_be_written_is_logged_counted_and_listed() -> Res
     let mut producer =
         Transactional::named(&mut coordinator, "payments", Generation::First, 600_000);
     assert_eq!(producer.add(&mut coordinator, 3, &[(&topic, &[0])]), [0]);
-    eventually(|| {
+    retry_write(|| {
         let written = producer.produce(&mut router.leader(&topic, 0)?, 11, &topic, 0, "paid");
-        ensure!(written.error_code == 0, "{written:?}");
-        Ok(())
+        success("Produce", written.error_code)
     })?;
     let own = cluster.leader("__transaction_state", 0);
     let address = cluster.node(own).address();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use integration::harness::{Broker, Cluster, Kind, eventually, skip, wait_for};
+use integration::harness::{Broker, Cluster, Kind, retry_write, skip, wait_for};
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::{text, topic_name};
 use integration::wire::router::success;
@@ -455,7 +455,7 @@ fn a_reset_or_a_deletion_reaches_a_partition_that_another_broker_leads() -> anyh
     for topic in ["barrier", "t"] {
         let produce =
             || Ok::<_, anyhow::Error>(router.leader(topic, 0)?.produce(topic, 0, records(10)));
-        eventually(|| success("Produce", produce()?.error_code))?;
+        retry_write(|| success("Produce", produce()?.error_code))?;
     }
     let consume = |cluster: &mut Cluster| {
         let mut member = Member::over(cluster.node(1).connect(), "g", &["t"]);

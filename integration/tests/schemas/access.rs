@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
-use integration::harness::eventually;
 use integration::harness::registry::{PASSWORD, Registry};
+use integration::harness::{eventually, retry_write};
 use integration::wire::batch::now_ms;
 use kafka_protocol::messages::CreateDelegationTokenRequest;
 use kelda_client::client::Client;
@@ -48,7 +48,7 @@ fn passwords_tokens_and_certificates_name_the_same_user() -> Result<()> {
     let mut client =
         Client::connect_with(registry.sasl_bootstrap(), Duration::from_secs(30), &security)?;
     let token = client.call(&CreateDelegationTokenRequest::default().with_max_lifetime_ms(-1))?;
-    registry.await_metadata()?;
+    registry.cluster.await_metadata()?;
     let basic = |user: &str, password: &str| registry.http(1).with_login(user, password);
     for mut http in [
         basic("alice", PASSWORD),
@@ -65,7 +65,7 @@ fn passwords_tokens_and_certificates_name_the_same_user() -> Result<()> {
         assert_fails(http.get("/schemas/ids/1"), ": 401");
     }
     registry.kelda("user delete alice")?;
-    registry.await_metadata()?;
+    registry.cluster.await_metadata()?;
     assert_fails(basic("alice", PASSWORD).get("/schemas/ids/1"), ": 401");
     Ok(())
 }
@@ -119,7 +119,7 @@ fn brokers_need_only_cluster_action() -> Result<()> {
     registry.cluster.start_all();
     for node in [1, 2] {
         let mut http = registry.http(node).with_login("admin", PASSWORD);
-        assert_eq!(eventually(|| http.register("s", &schema(&format!("f{node}"))))?, node);
+        assert_eq!(retry_write(|| http.register("s", &schema(&format!("f{node}"))))?, node);
     }
     Ok(())
 }

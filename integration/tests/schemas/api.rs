@@ -5,10 +5,9 @@ use std::net::TcpStream;
 use std::thread;
 
 use anyhow::{Result, ensure};
-use integration::harness::eventually;
 use integration::harness::registry::{Http, Registry, TOPIC};
+use integration::harness::retry_write;
 use integration::wire::router::success;
-use integration::wire::set_topic_config;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::{GroupId, JoinGroupRequest, LeaveGroupRequest};
 use serde_json::{Value, json};
@@ -67,12 +66,12 @@ fn writes_wait_for_the_other_registry_to_leave_its_group() -> Result<()> {
         .with_session_timeout_ms(60_000)
         .with_protocol_type("sr".into())
         .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("v0".into())]);
-    let (mut client, member) = eventually(|| {
+    let (mut client, member) = retry_write(|| {
         let mut client = registry.router().coordinator(0, &group)?;
         let joined = client.call(2, &join.clone().with_rebalance_timeout_ms(60_000));
         success("JoinGroup", joined.error_code).map(|()| (client, joined.member_id))
     })?;
-    registry.await_metadata()?;
+    registry.cluster.await_metadata()?;
     for node in [1, 2] {
         assert_fails(registry.http(node).register("s", &schema("b")), "stop the other registry");
         assert_eq!(registry.http(node).register("s", &schema("a"))?, 1);
@@ -84,12 +83,12 @@ fn writes_wait_for_the_other_registry_to_leave_its_group() -> Result<()> {
 
 #[test]
 fn the_topic_is_protected_from_deletion_and_retention() -> Result<()> {
-    let registry = Registry::start(1, &[])?;
+    let mut registry = Registry::start(1, &[])?;
     let (mut http, router) = (registry.http(1), registry.router());
     router.create(TOPIC, &[&[1]], &[])?;
     assert_fails(http.register("s", &schema("a")), "set cleanup.policy=compact");
-    set_topic_config(&mut router.any()?, TOPIC, "cleanup.policy", "compact");
-    assert_eq!(eventually(|| http.register("s", &schema("a")))?, 1);
+    registry.cluster.alter(TOPIC, "cleanup.policy", "compact");
+    assert_eq!(retry_write(|| http.register("s", &schema("a")))?, 1);
     assert_fails(registry.kelda("topic delete _schemas"), "kelda.schema.registry.listener");
     registry.fill([("not JSON", Some("{}"))])?;
     assert_eq!(http.register("s", &schema("b"))?, 2);

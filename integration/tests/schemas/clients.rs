@@ -51,6 +51,6 @@ fn stock_serializers_pass_with_tls_a_login_and_acls() -> Result<()> {
     let (mut login, directory) = (script("login.sh"), registry.file("login"));
     login.env("KELDA_BIN", build_kelda()).env("KAFKA_BOOTSTRAP_SERVERS", registry.bootstrap());
     run(login.args([&registry.file("ca.pem"), &directory]), LIMIT)?;
-    registry.await_metadata()?;
+    registry.cluster.await_metadata()?;
     run_clients(&registry, registry.sasl_bootstrap(), Some(&directory))
 }

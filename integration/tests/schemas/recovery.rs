@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use integration::harness::damage::flip_bit;
 use integration::harness::registry::{Registry, TOPIC};
-use integration::harness::{build_kelda, eventually, run};
+use integration::harness::{build_kelda, eventually, retry_write, run};
 use integration::wire::batch::{Batch, Record, now_ms};
 use serde_json::json;
 
@@ -18,7 +18,7 @@ use super::api::{erase, schema};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn register(registry: &Registry, name: &str) -> Result<i32> {
-    eventually(|| registry.http(1).register(name, &schema(name)))
+    retry_write(|| registry.http(1).register(name, &schema(name)))
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::io::Write;
 
 use anyhow::Result;
 use flate2::write::GzEncoder;
-use integration::harness::eventually;
 use integration::harness::registry::{Registry, TOPIC};
+use integration::harness::{eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::set_topic_config;
@@ -65,7 +65,7 @@ fn only_ids_of_the_topics_subject_are_accepted() -> Result<()> {
     assert_eq!(client.try_offset("t", 0, -1)?, 8);
 
     set_topic_config(client, "t", "confluent.key.schema.validation", "true");
-    registry.await_metadata()?;
+    registry.cluster.await_metadata()?;
     let keyed = |id| vec![Record { key: record(id, 1).value, ..record(own, 1) }];
     assert_eq!(produce(client, keyed(key), false)?.0, 0);
     assert_eq!(produce(client, keyed(own), false)?, invalid(0));
@@ -95,6 +95,6 @@ fn known_schemas_keep_working_while_the_topic_is_offline() -> Result<()> {
     assert_eq!(http.send("GET", "/schemas/ids/2", "")?.0, 503);
     assert_eq!(registry.cluster.metric(1, "kelda_schema_registry_current")?, 0.0);
     registry.cluster.node(3).start_again();
-    assert_eq!(eventually(|| http.register("t-value", &schema("b")))?, id + 1);
+    assert_eq!(retry_write(|| http.register("t-value", &schema("b")))?, id + 1);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record};
 use integration::wire::requests::fetch_request;
@@ -36,7 +36,7 @@ impl Nodes {
         let router = Router::new(cluster.nodes.iter().map(|node| node.address()).collect());
         let inherited = TIERED.iter().filter(|(name, _)| configs.iter().all(|it| it.0 != *name));
         let configs: Vec<_> = inherited.chain(configs).copied().collect();
-        eventually(|| router.create(TOPIC, &[replicas], &configs))?;
+        retry_write(|| router.create(TOPIC, &[replicas], &configs))?;
         Ok(Self { cluster, router, bucket })
     }
 
@@ -121,7 +121,7 @@ fn each_new_leader_continues_the_uploads_and_serves_both_tiers() -> Result<()> {
     let elected = nodes.cluster.partition(TOPIC, 0, |it| ![-1, leader].contains(&it.leader_id.0));
     expect(&mut nodes.leader(elected.context("no new leader")?.leader_id.0)?, TOPIC, 500..end)?;
     nodes.bucket.await_objects(TOPIC, |bases| bases.first() > Some(&490))?;
-    eventually(|| nodes.router.delete(TOPIC))?;
+    retry_write(|| nodes.router.delete(TOPIC))?;
     nodes.bucket.await_objects(TOPIC, <[_]>::is_empty)
 }
 

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::Result;
-use integration::harness::{Cluster, build_kelda, eventually, repository};
+use integration::harness::{Cluster, build_kelda, eventually, repository, retry_write};
 use integration::wire::requests::text;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -126,7 +126,7 @@ fn settings_loggers_routes_and_metrics() -> Result<()> {
     cluster.start_all();
     cluster.create("t", 1, &[]);
     cluster.write("t", "record");
-    eventually(|| cluster.router().commit("g", "t", 0))?;
+    retry_write(|| cluster.router().commit("g", "t", 0))?;
     let join = JoinGroupRequest::default()
         .with_group_id(text("g").into())
         .with_session_timeout_ms(300_000)

@@ -14,7 +14,9 @@ use protocol_compat::ids::Uuid;
 use super::{Load, PARTITIONS, leaders};
 use crate::chaos::killtransactions::cluster::StockLoad;
 use crate::chaos::lanes::{Lane, Target, producer_id, read_everything, settle};
-use crate::harness::{self, Cluster, build_kelda, eventually, kafka_script, spawn_bound};
+use crate::harness::{
+    self, Cluster, build_kelda, eventually, kafka_script, retry_write, spawn_bound,
+};
 use crate::history::{Event, Rules, check};
 use crate::wire::requests::text;
 use crate::wire::router::Router;
@@ -98,7 +100,7 @@ fn roll_under_load(cluster: &mut Cluster, programs: &[PathBuf], seed: u64) -> Re
                 eventually(|| check_topics(&node, &topics))?;
             }
             // The restarted node must also work as the leader and coordinator.
-            eventually(|| router.lead_all(id))?;
+            retry_write(|| router.lead_all(id))?;
             cluster.await_healthy()?;
             await_progress()?;
         }

@@ -19,10 +19,8 @@ fn replicas_are_added_and_removed_under_the_same_leaders() -> Result<()> {
     cluster.start_all();
     let address = cluster.nodes[0].address();
     let (shell, router) = (Shell::of(&address), Router::new(vec![address]));
-    eventually(|| {
-        ensure!(router.metadata()?.brokers.len() == 3);
-        router.create("t", &[&[1], &[2]], &[("min.insync.replicas", "1")])
-    })?;
+    cluster.await_metadata()?;
+    router.create("t", &[&[1], &[2]], &[("min.insync.replicas", "1")])?;
     let await_replicas = |expected: [&[i32]; 2]| {
         eventually(|| {
             (0..).zip(expected).try_for_each(|(index, replicas)| {

@@ -1,19 +1,21 @@
 //! Secured connections between nodes.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Kind, eventually, wait_for};
+use integration::harness::{Kind, eventually, retry_write, wait_for};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{fetch_request, produce_request, text, topic_name};
-use integration::wire::router::success;
+use integration::wire::router::{ResponseError, success};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::*;
 use kelda_client::{Client, Security};
+use protocol_compat::ErrorCode;
 
 use super::node::{
     LIMIT, Node, PLAIN_JAAS, Pki, alter, assert_fails, consume, create, describe, password, produce,
@@ -71,15 +73,19 @@ impl Routes {
     fn node(&self, id: i32) -> Result<Client> {
         let mut routes = self.0.get(usize::try_from(id - 1)?).context("no such node")?.iter();
         let client = routes.find_map(|(address, it)| Client::connect_with(address, LIMIT, it).ok());
-        client.context("the node is down")
+        client.ok_or_else(|| io::Error::other("the node is down").into())
     }
 
     fn any(&self) -> Result<Client> {
-        (1..=3).find_map(|id| self.node(id).ok()).context("all nodes are down")
+        (1..=3)
+            .find_map(|id| self.node(id).ok())
+            .ok_or_else(|| io::Error::other("all nodes are down").into())
     }
 
     fn leader(&self, topic: &str) -> Result<Client> {
-        self.node(describe(&mut self.any()?, topic)?.0)
+        let (leader, _) = describe(&mut self.any()?, topic)?;
+        ensure!(leader > 0, ResponseError::new("Metadata", ErrorCode::LeaderNotAvailable));
+        self.node(leader)
     }
 
     fn await_in_sync(&self, topic: &str) -> Result<()> {
@@ -94,9 +100,11 @@ impl Routes {
 /// Commits a transaction on `topic`, and waits until its marker has arrived.
 fn commit_transaction(routes: &Routes, topic: &str) -> Result<()> {
     let id = TransactionalId(text("txn"));
-    let (mut coordinator, producer) = eventually(|| {
+    let (mut coordinator, producer) = retry_write(|| {
         let find = FindCoordinatorRequest::default().with_key(text("txn")).with_key_type(1);
-        let mut coordinator = routes.node(routes.any()?.call_up_to(&find, 3)?.node_id.0)?;
+        let found = routes.any()?.call_up_to(&find, 3)?;
+        success("FindCoordinator", found.error_code)?;
+        let mut coordinator = routes.node(found.node_id.0)?;
         let init = InitProducerIdRequest::default().with_transactional_id(Some(id.clone()));
         let producer = coordinator.call_up_to(&init.with_transaction_timeout_ms(600_000), 2)?;
         success("InitProducerId", producer.error_code).map(|()| (coordinator, producer))
@@ -113,7 +121,7 @@ fn commit_transaction(routes: &Routes, topic: &str) -> Result<()> {
     let batch = batch.from_producer(producer.producer_id.0, producer.producer_epoch, 0);
     let request = produce_request(topic, 0, -1, Batch { attributes: 0x10, ..batch }.bytes());
     let request = request.with_transactional_id(Some(id.clone()));
-    let offset = eventually(|| {
+    let offset = retry_write(|| {
         let response = routes.leader(topic)?.call_up_to(&request, 9)?;
         let result = &response.responses[0].partition_responses[0];
         success("Produce", result.error_code).map(|()| result.base_offset)
@@ -139,12 +147,12 @@ fn nodes_replicate_forward_and_reauthenticate() -> Result<()> {
     // Two of the nodes forward to the controller, and two lead without the transaction coordinator.
     for (id, replicas) in [(1, [1, 2, 3]), (2, [2, 3, 1]), (3, [3, 1, 2])] {
         let topic = format!("t{id}");
-        eventually(|| create(&mut routes.node(id)?, &topic, &replicas))?;
+        retry_write(|| create(&mut routes.node(id)?, &topic, &replicas))?;
         commit_transaction(&routes, &topic)?;
     }
     // The test's own connections are too short to re-authenticate.
     eventually(|| {
-        produce(&mut routes.leader("t1")?, "t1", &"x".repeat(50_000))?;
+        retry_write(|| produce(&mut routes.leader("t1")?, "t1", &"x".repeat(50_000)))?;
         for listener in ["SASL_SSL", "SECURE"] {
             let counts =
                 nodes.iter().map(|it| it.counter("successful_reauthentication_total", listener));
@@ -187,7 +195,7 @@ fn a_broker_discovers_a_controller_with_mutual_tls_and_replicates_with_scram() -
     let routes =
         Routes::new(&nodes, &[("SASL_SSL", &pki.user("SASL_SSL", "SCRAM-SHA-256", "node")?)]);
     create(&mut routes.node(2)?, "t", &[2, 1])?;
-    eventually(|| produce(&mut routes.node(2)?, "t", "x"))?;
+    retry_write(|| produce(&mut routes.node(2)?, "t", "x"))?;
     routes.await_in_sync("t")?;
     nodes[0].await_audit(&[("listener", "MUTUAL"), ("principal", "User:CN=node")])
 }
@@ -339,11 +347,11 @@ fn run_broker_with_cluster_action(kind: Kind) -> Result<String> {
     nodes[1].start()?;
     // One of the leaders does not have the transaction coordinator.
     for (topic, replicas) in [("t1", [1, 2]), ("t2", [2, 1])] {
-        eventually(|| create(&mut routes.node(2)?, topic, &replicas))?;
+        retry_write(|| create(&mut routes.node(2)?, topic, &replicas))?;
         commit_transaction(&routes, topic)?;
     }
     nodes[1].stop()?;
-    eventually(|| produce(&mut routes.leader("t1")?, "t1", "missed"))?;
+    retry_write(|| produce(&mut routes.leader("t1")?, "t1", "missed"))?;
     nodes[1].start()?;
     routes.await_in_sync("t1")?;
     Ok(nodes[0].log())
@@ -434,7 +442,7 @@ fn a_plaintext_cluster_is_secured_by_rolling_restarts_under_load() -> Result<()>
     start_all(&mut nodes)?;
     let alice = pki.user("SASL_SSL", "PLAIN", "alice")?;
     let routes = Routes::new(&nodes, &[("PLAINTEXT", &Security::default()), ("SASL_SSL", &alice)]);
-    eventually(|| create(&mut routes.any()?, "t", &[1, 2, 3]))?;
+    retry_write(|| create(&mut routes.any()?, "t", &[1, 2, 3]))?;
     let (old, new) = (voters(&nodes, "CONTROLLER"), voters(&nodes, "SECURE"));
     let all = &["PLAINTEXT", "SASL_SSL", "CONTROLLER", "SECURE"][..];
     let rounds = [
@@ -487,7 +495,7 @@ fn a_secured_kafka_cluster_is_replaced_node_by_node_under_load() -> Result<()> {
     }
     start_all(&mut nodes)?;
     let routes = Routes::new(&nodes, &[("SASL_SSL", &pki.user("SASL_SSL", "PLAIN", "alice")?)]);
-    eventually(|| create(&mut routes.any()?, "t", &[1, 2, 3]))?;
+    retry_write(|| create(&mut routes.any()?, "t", &[1, 2, 3]))?;
     under_load(&routes, |settle| {
         // The leader is replaced second, so each kind of broker follows the other.
         for at in [1, 0, 2] {

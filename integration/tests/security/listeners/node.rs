@@ -379,6 +379,7 @@ pub(crate) fn consume(client: &mut Client, topic: &str) -> Result<Vec<String>> {
 /// The leader and the size of the ISR of a topic's partition.
 pub(crate) fn describe(client: &mut Client, topic: &str) -> Result<(i32, usize)> {
     let response = client.call_up_to(&metadata_request(&[topic], false), 12)?;
+    success("Metadata", response.topics[0].error_code)?;
     let partition = response.topics[0].partitions.first().context("no partition")?;
     Ok((partition.leader_id.0, partition.isr_nodes.len()))
 }

@@ -1,7 +1,7 @@
 //! The commands and the console across both tiers.
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::create_named;
 use integration::wire::router::Router;
 use kafka_protocol::messages::DescribeLogDirsRequest;
@@ -103,7 +103,7 @@ fn rebalancing_and_decommissioning_copy_only_the_local_bytes() -> Result<()> {
     let router = Router::new(cluster.nodes.iter().map(|node| node.address()).collect());
     let (mut client, topics) = (cluster.node(1).connect(), ["a", "b", "c"]);
     for topic in topics {
-        eventually(|| router.create(topic, &[&[1]], &TIERED))?;
+        retry_write(|| router.create(topic, &[&[1]], &TIERED))?;
         fill(&mut client, topic, 100)?;
     }
     topics.iter().try_for_each(|it| await_local_start(&mut client, it, 80).map(drop))?;

@@ -6,7 +6,7 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 use integration::harness::s3::{self, S3Server};
-use integration::harness::{Cluster, eventually};
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::batch::{Record, now_ms};
 use integration::wire::requests::{produce_request, text};
 use integration::wire::router::{Router, success};
@@ -102,7 +102,7 @@ fn destroy_under_load(
                 end = eventually(|| leader.try_offset(topic, 0, -1))?;
                 await_uploads(&mut leader, topic, end)?;
             }
-            eventually(|| router.commit("readers", "orders", end))?;
+            retry_write(|| router.commit("readers", "orders", end))?;
             await_backup(cluster)?;
             await_count(done.load(Ordering::SeqCst) + 2)?;
             Ok((aged, end))
@@ -130,7 +130,7 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
     let router = router(&cluster);
     // The segments are too large to fill, so only their age causes uploads.
     let tiered = [("remote.storage.enable", "true"), ("max.message.bytes", "765432")];
-    eventually(|| router.create("orders", &[&[1, 2, 3]], &tiered))?;
+    retry_write(|| router.create("orders", &[&[1, 2, 3]], &tiered))?;
     router.create("payments", &[&[2, 3, 1]], &tiered)?;
     router.create("balances", &[&[3, 1, 2]], &COMPACTED)?;
     cluster.await_in_sync("balances");

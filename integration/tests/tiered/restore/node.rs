@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::{Cluster, Kind, eventually};
+use integration::harness::{Cluster, Kind, eventually, retry_write};
 use integration::wire::batch::Record;
 use integration::wire::requests::{text, topic_name};
 use integration::wire::router::{Router, success};
@@ -27,7 +27,9 @@ fn set_share_start(router: &Router, offset: i64) -> Result<()> {
         .with_group_id(text("queue").into())
         .with_topics(vec![topic.with_partitions(vec![partition])]);
     let response = router.coordinator(0, "queue")?.try_call(0, &request)?;
-    ensure!(share_start(router)? == offset, "{response:?}");
+    success("AlterShareGroupOffsets", response.error_code)?;
+    success("AlterShareGroupOffsets", response.responses[0].partitions[0].error_code)?;
+    ensure!(eventually(|| share_start(router))? == offset, "{response:?}");
     Ok(())
 }
 
@@ -64,9 +66,9 @@ fn a_restore_keeps_deletions_and_retention_and_reports_what_is_missing() -> Resu
     ["a", "b", "c"].iter().try_for_each(|key| put(&mut client, "table", key, Some(key)))?;
     await_backup(&it.cluster)?;
     assert_eq!(client.delete_records("table", 0, 1), (0, 1));
-    eventually(|| it.router.commit("ahead", "events", 104))?;
-    eventually(|| it.router.commit("behind", "local", 4))?;
-    eventually(|| set_share_start(&it.router, 103))?;
+    retry_write(|| it.router.commit("ahead", "events", 104))?;
+    retry_write(|| it.router.commit("behind", "local", 4))?;
+    retry_write(|| set_share_start(&it.router, 103))?;
     let open = Transactional::named(&mut client, "open", Generation::Second, 600_000);
     let mut batch = open.batch("table", 0, "");
     batch.records = vec![Record::keyed("b", "undecided")];
@@ -92,7 +94,7 @@ fn a_restore_keeps_deletions_and_retention_and_reports_what_is_missing() -> Resu
     assert_eq!(eventually(|| it.router.committed("behind"))?, Some(10));
     assert_eq!(eventually(|| share_start(&it.router))?, 100);
     let mut client = it.node().connect();
-    eventually(|| put(&mut client, "table", "d", Some("d")))?;
+    retry_write(|| put(&mut client, "table", "d", Some("d")))?;
     assert_eq!(values(&it.router, "table")?, ["b", "c", "d"]);
     assert_eq!(offset(&mut client, "local", EARLIEST)?, 10);
     fill(&mut client, "events", 204)?;
@@ -127,7 +129,7 @@ fn a_copy_grows_by_new_records_and_starts_again_after_a_missed_tombstone() -> Re
     let first = it.copies(".chunk");
     it.node().kill();
     it.node().start_again();
-    eventually(|| put(&mut it.node().connect(), "table", "public", Some("public")))?;
+    retry_write(|| put(&mut it.node().connect(), "table", "public", Some("public")))?;
     await_backup(&it.cluster)?;
     let uploaded = it.cluster.scrape(1).value("kelda_backup_uploaded_bytes_total");
     assert_eq!(uploaded, Some(fs::metadata(&first[0])?.len() as f64), "one batch");
@@ -142,9 +144,9 @@ fn a_copy_grows_by_new_records_and_starts_again_after_a_missed_tombstone() -> Re
         it.node().connect()
     };
     let mut client = restart(&mut it, "0");
-    eventually(|| put(&mut client, "table", "secret", None))?;
+    retry_write(|| put(&mut client, "table", "secret", None))?;
     eventually(|| {
-        put(&mut client, "table", "filler", Some(&"x".repeat(600)))?;
+        retry_write(|| put(&mut client, "table", "filler", Some(&"x".repeat(600))))?;
         let (_, records) = client.try_read("table", 0, false)?;
         ensure!(records.iter().all(|it| it.key.as_deref() != Some(b"secret")), "not compacted");
         Ok(())
@@ -182,7 +184,7 @@ fn deletions_do_not_wait_for_the_interval_and_a_plain_broker_is_restored() -> Re
     let settings = bucket.settings(&[("kelda.backup.interval.ms", "3600000")]);
     let mut cluster = Cluster::start_pair(Kind::Kelda, Kind::Kelda, &settings);
     let router = router(&cluster);
-    eventually(|| router.create("events", &[&[2]], &TIERED))?;
+    retry_write(|| router.create("events", &[&[2]], &TIERED))?;
     let mut client = cluster.node(2).connect();
     fill(&mut client, "events", 104)?;
     await_uploads(&mut client, "events", 100)?;
@@ -263,6 +265,6 @@ fn a_cluster_is_restored_onto_other_brokers_with_a_dynamic_quorum() -> Result<()
     let router = router(&new);
     eventually(|| router.all_in_sync())?;
     new.voters(|voters| voters.len() == 3);
-    eventually(|| router.reassign("events", 0, &[13]))?;
+    retry_write(|| router.reassign("events", 0, &[13]))?;
     expect(&mut new.node(3).connect(), "events", 0..100)
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
-use integration::harness::{Cluster, build_kelda, eventually, http, run};
+use integration::harness::{Cluster, build_kelda, eventually, http, retry_write, run};
 
 use super::{
     LIMIT, Single, assert_has, await_backup, await_uploads, one_node, refusal, restore, router,
@@ -57,7 +57,7 @@ fn a_live_cluster_keeps_its_prefix_and_a_replaced_one_loses_it() -> Result<()> {
     old.node().freeze();
     restore(new.node(1), &["--apply"])?;
     old.node().thaw();
-    eventually(|| old.router.delete("events"))?;
+    retry_write(|| old.router.delete("events"))?;
     await_lockout(&mut old.cluster)?;
     new.start_all();
     await_backup(&new)?;

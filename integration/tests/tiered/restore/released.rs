@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use integration::harness::registry::Http;
 use integration::harness::release::Release;
-use integration::harness::{eventually, free_port_pair};
+use integration::harness::{eventually, free_port_pair, retry_write};
 use integration::wire::batch::Record;
 use integration::wire::transactions::{self, Generation, Transactional};
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ fn record(release: Release) -> Result<()> {
         put(&mut client, "table", key, Some(key))?;
         await_backup(&it.cluster)?;
     }
-    eventually(|| it.router.commit("readers", "events", 42))?;
+    retry_write(|| it.router.commit("readers", "events", 42))?;
     assert_eq!(http.register("events-value", &schema())?, 1);
     let password = it.node().settings().with_file_name("password");
     fs::write(&password, "secret")?;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use integration::harness::registry::Http;
-use integration::harness::{eventually, free_port_pair};
+use integration::harness::{free_port_pair, retry_write};
 use serde_json::json;
 
 use super::Single;
@@ -12,7 +12,7 @@ fn schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost() -> Result<()> {
     let address = format!("127.0.0.1:{}", free_port_pair());
     let mut it = Single::start(&[("kelda.schema.registry.listener", &address)]);
     let body = |name: &str| json!({"schema": format!("\"{name}\"")});
-    let register = |name| eventually(|| Http::new(&address).register(name, &body(name)));
+    let register = |name| retry_write(|| Http::new(&address).register(name, &body(name)));
     assert_eq!([register("int")?, register("long")?], [1, 2]);
     it.back_up_and_destroy()?;
     it.restore(&[])?;

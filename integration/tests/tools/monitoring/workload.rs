@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use anyhow::{Result, ensure};
-use integration::harness::{Cluster, eventually};
+use anyhow::Result;
+use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::Client;
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{text, topic_name};
@@ -46,7 +46,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<Workload> {
     // CreateTopics requires one replication factor for all partitions.
     let id = router.create(TOPIC, &REPLICAS.map(|replicas| &replicas[..1]), &[])?;
     for (partition, replicas) in (0..).zip(REPLICAS) {
-        eventually(|| router.reassign(TOPIC, partition, replicas))?;
+        retry_write(|| router.reassign(TOPIC, partition, replicas))?;
     }
     eventually(|| router.all_in_sync())?;
     router.create("open", &[&[1, 2, 3]], &[])?;
@@ -67,9 +67,9 @@ pub(super) fn run(cluster: &Cluster) -> Result<Workload> {
         assert_eq!(leader.fetch(TOPIC, partition, 99).error_code, 1);
     }
     for (offset, group) in (0..).zip(GROUPS) {
-        eventually(|| commit(&mut router.coordinator(0, group)?, group, offset))?;
+        retry_write(|| commit(&mut router.coordinator(0, group)?, group, offset))?;
     }
-    eventually(|| router.commit("g0", "open", -1))?;
+    retry_write(|| router.commit("g0", "open", -1))?;
     join_classic(&mut router.coordinator(0, "classic")?, "classic")?;
     join_consumer_and_streams(&router)?;
     let share_consumer = consume_shared(&router, id)?;
@@ -153,14 +153,11 @@ fn consume_shared(router: &Router, id: Uuid) -> Result<Client> {
     let request = m::AlterShareGroupOffsetsRequest::default()
         .with_group_id(text("share").into())
         .with_topics(vec![topic]);
-    eventually(|| {
+    retry_write(|| {
         let response = router.coordinator(0, "share")?.try_call(0, &request)?;
         success("AlterShareGroupOffsets", response.error_code)?;
-        ensure!(
-            response.responses[0].partitions.iter().all(|it| it.error_code == 0),
-            "{response:?}"
-        );
-        Ok(())
+        let mut partitions = response.responses[0].partitions.iter();
+        partitions.try_for_each(|it| success("AlterShareGroupOffsets", it.error_code))
     })?;
     let accept = AcknowledgementBatch::default()
         .with_first_offset(5)

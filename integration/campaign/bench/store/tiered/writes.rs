@@ -1,8 +1,8 @@
 //! What uploads cost a broker, and what they save a new replica.
 
 use anyhow::{Context, Result, ensure};
-use integration::harness::eventually;
 use integration::harness::s3::S3Server;
+use integration::harness::{eventually, retry_write};
 use integration::wire::router::Router;
 use integration::wire::set_topic_config;
 
@@ -68,7 +68,7 @@ pub(super) fn replica(contest: &mut Contest<'_>) -> Result<()> {
             ("local.retention.bytes", &size),
             ("remote.storage.enable", &is_tiered.to_string()),
         ];
-        eventually(|| router.create(TOPIC, &[&[1]], &configs))?;
+        retry_write(|| router.create(TOPIC, &[&[1]], &configs))?;
         entrant.preload(TOPIC, 1, 512)?;
         if is_tiered {
             entrant.await_local_segments(TOPIC, 2)?;

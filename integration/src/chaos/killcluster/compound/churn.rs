@@ -8,7 +8,7 @@ use fastrand::Rng;
 use protocol_compat::ids::Uuid;
 
 use super::{ALL_NODES, REASSIGNED};
-use crate::harness::eventually;
+use crate::harness::{eventually, retry_write};
 use crate::wire::batch::{Batch, Record, now_ms, read};
 use crate::wire::requests::{fetch_request, produce_request};
 use crate::wire::router::{Router, success};
@@ -95,7 +95,7 @@ impl Acknowledged {
         })?;
         let names = topics.into_iter().filter_map(|topic| topic.name);
         for name in names.filter(|name| name.starts_with(WITNESS)) {
-            eventually(|| router.delete(&name))?;
+            retry_write(|| router.delete(&name))?;
         }
         Ok(self.groups.len() + self.topics.len())
     }

@@ -20,7 +20,7 @@ use self::plan::{Loss, Plan};
 use super::faults::Faults;
 use super::{Load, leaders};
 use crate::chaos::lanes::{Lane, Target, final_event, producer_id, settle};
-use crate::harness::{FAST_SCRUBBER, eventually};
+use crate::harness::{FAST_SCRUBBER, eventually, retry_write};
 use crate::history::{Event, Rules, check};
 use crate::wire::unique;
 
@@ -100,7 +100,7 @@ impl Run {
         let topic = unique("load");
         router.create(&topic, &ASSIGNMENT, &[("internal.segment.bytes", "20000")])?;
         // Creates the offsets topic while all nodes are up.
-        eventually(|| router.commit("first", &topic, 0))?;
+        retry_write(|| router.commit("first", &topic, 0))?;
         let addresses = self.faults.cluster.addresses();
         let mut lanes = Vec::new();
         for (process, partition) in (1..).zip(0..=REASSIGNED) {
@@ -120,7 +120,7 @@ impl Run {
             }
         }
         self.summary.records += events.len();
-        eventually(|| router.delete(&target.topic))
+        retry_write(|| router.delete(&target.topic))
     }
 
     fn episode(
@@ -151,7 +151,7 @@ impl Run {
 
         let router = self.faults.cluster.router();
         if let Some((_, node)) = plan.loss {
-            eventually(|| router.lead_all(ALL_NODES[node]))?;
+            retry_write(|| router.lead_all(ALL_NODES[node]))?;
         }
         let mut history = events.clone();
         for index in 0..=REASSIGNED {
@@ -177,7 +177,7 @@ impl Run {
         eprintln!("  in sync after {} ms", healed.as_millis());
         self.summary.healed_max = self.summary.healed_max.max(healed);
         let router = cluster.router();
-        eventually(|| router.reassign(topic, REASSIGNED, ALL_NODES))?;
+        retry_write(|| router.reassign(topic, REASSIGNED, ALL_NODES))?;
         if let Some((Loss::DamagedFiles, node)) = plan.loss {
             // Only the scrubber reads sealed segments.
             cluster.await_scrub(ALL_NODES[node])?;

@@ -18,7 +18,7 @@ use self::tiers::Tiers;
 use super::{Load, PARTITIONS, leaders};
 use crate::chaos::lanes::{Lane, Target, final_event, producer_id, read_everything, settle};
 use crate::harness::{
-    self, Broker, Controllers, Kind, PluginStore, build_kelda, eventually, kafka_nodes,
+    self, Broker, Controllers, Kind, PluginStore, build_kelda, eventually, kafka_nodes, retry_write,
 };
 use crate::history::{Event, Rules, check};
 use crate::wire::batch::now_ms;
@@ -231,7 +231,7 @@ impl Mixed {
         let tiered = if self.tiers.is_some() { PluginStore::TOPIC_CONFIGS } else { &[] };
         let removed = if self.case.is_before_4() { REMOVED_CONFIGS } else { &[] };
         for (name, configs) in [(&*topic, tiered), (TOPIC, tiered), (IDLE, removed)] {
-            eventually(|| self.router.create(name, SPREAD, configs))?;
+            retry_write(|| self.router.create(name, SPREAD, configs))?;
         }
         let leader = leaders(self.addresses.clone(), topic.clone());
         Ok(Target { leader, topic, patience: Duration::from_secs(20), pace: Some(PACE / 2) })
@@ -310,7 +310,7 @@ impl Mixed {
         self.check_tiers()?;
         let topic = unique("admin");
         let through = Router::new(vec![self.addresses[at % BROKERS].clone()]);
-        eventually(|| through.create(&topic, &SPREAD[..1], &[]))?;
+        retry_write(|| through.create(&topic, &SPREAD[..1], &[]))?;
         through.delete(&topic)?;
         set_topic_config(&mut through.any()?, IDLE, "retention.ms", &format!("{}000000", at + 1));
         Ok(())

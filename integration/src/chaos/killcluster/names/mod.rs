@@ -19,7 +19,7 @@ use self::plan::{Plan, Stop};
 use self::site::{Security, Site};
 use super::{Load, leaders};
 use crate::chaos::lanes::{Lane, Target, producer_id, read_everything, settle};
-use crate::harness::{Broker, eventually, http};
+use crate::harness::{Broker, eventually, http, retry_write};
 use crate::history::{Event, Rules, check};
 
 const TOPIC: &str = "load";
@@ -91,7 +91,7 @@ impl Run<'_> {
     fn play(&mut self, episodes: u32, random: &mut Rng) -> Result<()> {
         self.site.cluster.await_healthy()?;
         let (router, addresses) = (self.site.cluster.router(), self.site.cluster.addresses());
-        eventually(|| router.create(TOPIC, &ASSIGNMENT, &[]))?;
+        retry_write(|| router.create(TOPIC, &ASSIGNMENT, &[]))?;
         let mut lanes = Vec::new();
         for (process, partition) in (1..).zip(0..3) {
             lanes.push(Lane::new(process, partition, producer_id(&addresses[0])?));

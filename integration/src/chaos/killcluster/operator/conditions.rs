@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use super::clients::TABLE;
 use super::episode::Episode;
 use super::retry;
-use crate::harness::LoopDisk;
+use crate::harness::{LoopDisk, retry_write};
 use crate::wire::batch::{Batch, Record, now_ms};
 use crate::wire::router::success;
 
@@ -19,6 +19,11 @@ const BALLAST: &str = "ballast";
 /// The ballast fills more than half of the disk, so a second copy does not fit.
 const BALLAST_BATCHES: i64 = 30;
 const BALLAST_BATCH_BYTES: usize = 512 << 10;
+/// libfaketime rereads the clock once a second, and retention runs once a second.
+const CLOCK_JUMP_LASTS: Duration = Duration::from_secs(4);
+/// The jump back is a second fault, which the clients meet for this long.
+const CLOCK_RETURN_LASTS: Duration = Duration::from_secs(2);
+const FULL_DISK_LASTS: Duration = Duration::from_secs(2);
 
 pub(super) fn can_mount() -> bool {
     rustix::process::geteuid().is_root() && fs::exists("/dev/loop-control").unwrap_or(false)
@@ -72,9 +77,9 @@ pub(super) fn clock_jump(it: &mut Episode) -> Result<()> {
     it.clients.ledger.disrupt_producers();
     it.clients.during(|| {
         it.nodes.shell(id, &format!("echo {jump} > clock.new; mv clock.new clock"))?;
-        std::thread::sleep(Duration::from_secs(4));
+        std::thread::sleep(CLOCK_JUMP_LASTS);
         it.nodes.shell(id, "echo +0 > clock.new; mv clock.new clock")?;
-        std::thread::sleep(Duration::from_secs(2));
+        std::thread::sleep(CLOCK_RETURN_LASTS);
         Ok(())
     })?;
     it.clients.ledger.disrupt_producers();
@@ -97,7 +102,7 @@ pub(super) fn full_disk(it: &mut Episode) -> Result<()> {
     let nodes = &mut it.nodes;
     it.clients.during(|| {
         nodes.disks[0].fill();
-        std::thread::sleep(Duration::from_secs(2));
+        std::thread::sleep(FULL_DISK_LASTS);
         nodes.cluster.node(id).end_anyhow();
         nodes.disks[0].make_room();
         nodes.start(&[id])
@@ -110,10 +115,10 @@ pub(super) fn small_disk(it: &mut Episode) -> Result<()> {
     let id = ids[0];
     mount(it, id)?;
     it.begin()?;
-    retry(|| it.clients.router().create(BALLAST, &[&[ids[1], id]], &[]))?;
+    retry_write(|| it.clients.router().create(BALLAST, &[&[ids[1], id]], &[]))?;
     let batch = Batch::of(vec![Record::value(&"x".repeat(BALLAST_BATCH_BYTES)).at(now_ms())]);
     let batch = batch.bytes();
-    retry(|| {
+    retry_write(|| {
         let mut leader = it.clients.router().leader(BALLAST, 0)?;
         for _ in leader.try_offset(BALLAST, 0, -1)?..BALLAST_BATCHES {
             success("Produce", leader.try_produce(9, BALLAST, 0, -1, batch.clone())?.error_code)?;

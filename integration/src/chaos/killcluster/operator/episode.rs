@@ -10,8 +10,8 @@ use super::clients::{Clients, EVENTS, EXTRA, TABLE};
 use super::ledger::{Moment, Partition};
 use super::nodes::Nodes;
 use super::retry;
-use crate::harness::Cluster;
 use crate::harness::damage::flip_bit;
+use crate::harness::{Cluster, retry_write};
 
 /// Slow timers save CPU time, and keep an overloaded machine from causing failovers.
 const SETTINGS: [(&str, &str); 13] = [
@@ -110,9 +110,11 @@ impl Episode {
     fn create(&self, it: Partition, replicas: &[i32], configs: &[(&str, &str)]) -> Result<()> {
         let (router, configs) = (self.clients.router(), [configs, &[SEGMENT_BYTES]].concat());
         // An attempt that timed out may have created the topic.
-        retry(|| match router.create(it.topic, &[replicas], &configs) {
+        retry_write(|| match router.create(it.topic, &[replicas], &configs) {
             Ok(_) => Ok(()),
-            Err(error) => router.partition(it.topic, 0).map(drop).context(error),
+            Err(error) => {
+                router.partition(it.topic, 0).map(drop).with_context(|| error.to_string())
+            }
         })
     }
 
@@ -160,7 +162,7 @@ impl Episode {
     }
 
     pub(super) fn lead_all(&self, id: i32) -> Result<()> {
-        retry(|| self.clients.router().lead_all(id))
+        retry_write(|| self.clients.router().lead_all(id))
     }
 
     /// Waits until the ISR of a partition has exactly these members.

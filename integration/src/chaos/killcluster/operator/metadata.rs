@@ -10,7 +10,7 @@ use super::episode::Episode;
 use super::ledger::Moment;
 use super::retry;
 use crate::harness::damage::flip_bit;
-use crate::harness::{build_kelda, wait_for};
+use crate::harness::{build_kelda, retry_write, wait_for};
 
 const METADATA: &str = "__cluster_metadata-0";
 const CLUSTER_ID: (&str, &str) = ("kelda.cluster.id", "b3BlcmF0b3ItZXBpc29kZQ");
@@ -117,7 +117,7 @@ pub(super) fn stale_survivor(it: &mut Episode) -> Result<()> {
     it.create_extra(&[source])?;
     it.nodes.await_healthy()?;
     it.stop_or_kill(&[survivor]);
-    retry(|| it.clients.router().reassign(EXTRA.topic, 0, &[target]))?;
+    retry_write(|| it.clients.router().reassign(EXTRA.topic, 0, &[target]))?;
     it.await_isr(EXTRA, &[target])?;
     retry(|| {
         let left = it.nodes.list(source, "data", |name| name.starts_with(EXTRA.topic));
@@ -184,7 +184,7 @@ pub(super) fn grow_quorum(it: &mut Episode) -> Result<()> {
         it.clients.work(2)?;
     }
     for partition in [EVENTS, TABLE] {
-        retry(|| it.clients.router().reassign(partition.topic, partition.index, &ids))?;
+        retry_write(|| it.clients.router().reassign(partition.topic, partition.index, &ids))?;
         it.await_isr(partition, &ids)?;
     }
     Ok(())

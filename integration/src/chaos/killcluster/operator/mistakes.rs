@@ -10,6 +10,9 @@ use super::episode::Episode;
 use super::ledger::Partition;
 use super::retry;
 
+/// How long a node runs with the operator's mistake: ten times its `log.segment.delete.delay.ms`.
+const MISTAKE_LASTS: Duration = Duration::from_secs(1);
+
 /// Starts a node after a mistake. If the node reports a problem, the operator stops it, runs `undo`
 /// and starts it again.
 fn start_or_undo(it: &mut Episode, id: i32, undo: &str) -> Result<()> {
@@ -133,7 +136,7 @@ pub(super) fn late_disk(it: &mut Episode) -> Result<()> {
         if nodes.await_start(id)?.is_none() && !nodes.is_single() {
             nodes.await_healthy()?;
         }
-        std::thread::sleep(Duration::from_secs(1));
+        std::thread::sleep(MISTAKE_LASTS);
         nodes.stop(&[id]);
         nodes.shell(id, &format!("mv {dir} hidden; mv late {dir}"))?;
         nodes.start(&[id])
@@ -183,9 +186,8 @@ pub(super) fn foreign_directory(it: &mut Episode) -> Result<()> {
     )?;
     it.nodes.start(&[id])?;
     it.nodes.await_healthy()?;
-    // Leaves time for a delayed deletion.
     it.clients.during(|| {
-        std::thread::sleep(Duration::from_secs(1));
+        std::thread::sleep(MISTAKE_LASTS);
         Ok(())
     })?;
     let kept = it.nodes.shell(id, "ls data/*/notes.txt || true")?;
