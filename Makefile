@@ -1,6 +1,8 @@
 # `make help` lists the targets. The long ones are in integration/campaigns.mk.
 
 CARGO ?= cargo
+# The one selection of packages. Another one would change features, and so build crates again.
+PACKAGES = --locked -p broker -p integration
 BUILD_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE_BIN = $(or $(KELDA_BIN),$(BUILD_DIR)/release/kelda)
 DENY_PATH = $$PATH:$${KELDA_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/kelda}/cargo-deny/bin
@@ -12,13 +14,16 @@ UNLINTED = *.rs *.md $(addprefix docker/etc/confluent/docker/,configure ensure l
 
 # target/release/kelda links to this binary until `make build` replaces it.
 run: ## Build with less optimisation and start a broker [FILE]
-	$(CARGO) build --profile quick --locked -p broker --bin kelda
+	$(CARGO) build --profile quick $(PACKAGES) --bin kelda
 	@mkdir -p "$(BUILD_DIR)/release"
 	@test -e "$(BUILD_DIR)/release/kelda" || ln -sf ../quick/kelda "$(BUILD_DIR)/release/kelda"
 	exec "$(BUILD_DIR)/quick/kelda" serve $(FILE)
 
 build: ## Build the optimised target/release/kelda
-	$(CARGO) build --release --locked -p broker --bin kelda
+	$(CARGO) build --release $(PACKAGES) --bin kelda
+
+build-optimized: ## Build target/optimized/kelda, which rebuilds quickly, for tuning
+	$(CARGO) build --profile optimized $(PACKAGES) --bin kelda
 
 dist: $(if $(KELDA_BIN),,build) ## Build the tarball and the .deb in target/dist [KELDA_BIN]
 	broker/dist/build.sh "$(RELEASE_BIN)" "$(BUILD_DIR)/dist"
@@ -33,7 +38,7 @@ help: ## List the targets
 verify: ## Check formatting, lints, links and licences; changes nothing
 	integration/setup.sh lint clients
 	integration/lint.sh
-	git grep -lzE --untracked '^#!/.*\b(ba)?sh$$' -- $(UNLINTED:%=':!%') | xargs -0 shellcheck
+	git grep -lzE --untracked '^#!/.*\b(ba)?sh$$' -- $(UNLINTED:%=':!%') | xargs -0 shellcheck -x
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features integration/live,integration/kafka --locked -- -D warnings
 	PATH=$(DENY_PATH); \
@@ -53,19 +58,22 @@ advisories: ## Check the dependencies against the RustSec database, which it dow
 test: ## Run all tests [KELDA_TEST_JOBS]
 	integration/test.sh
 
+test-quick: ## Run the tests that need no Java, browser, download or root [KELDA_TEST_JOBS]
+	integration/test.sh --quick
+
 test-unit: ## Run the tests that need no Java and no broker process
 	integration/test.sh --unit
 
 compat: ## Run only the integration tests
-	integration/test.sh -p integration
+	integration/test.sh --workspace --test live
 
 compat-kafka: ## Run the integration tests against Apache Kafka
-	KELDA_TEST_BROKER=kafka integration/test.sh -p integration
+	KELDA_TEST_BROKER=kafka integration/test.sh --workspace --test live
 
 compat-docs: ## Run the stock clients against both brokers, and regenerate docs/compat.md
-	KELDA_TEST_BROKER=kafka UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat:: --skip the_page
-	UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat:: --skip the_page
-	UPDATE_GOLDEN=1 integration/test.sh -p integration --test clients -- compat::the_page
+	KELDA_TEST_BROKER=kafka UPDATE_GOLDEN=1 integration/test.sh --workspace --test live -- clients::compat:: --skip the_page
+	UPDATE_GOLDEN=1 integration/test.sh --workspace --test live -- clients::compat:: --skip the_page
+	UPDATE_GOLDEN=1 integration/test.sh --workspace --test live -- clients::compat::the_page
 
 dist-test: dist setup-packages ## Install and run both packages outside the checkout; needs root
 	integration/packages/install.sh tarball "$(BUILD_DIR)/dist"
@@ -78,7 +86,7 @@ helm-test: $(if $(KELDA_BIN),,build) setup-packages setup-kubernetes ## Test the
 	KELDA_BIN="$(RELEASE_BIN)" integration/packages/chart.sh
 
 setup: ## Install the prerequisites of `verify` and `test` in advance
-	integration/setup.sh lint runner faults clients packages minio downloads
+	integration/setup.sh lint runner faults clients packages browser minio downloads
 
 setup-faults setup-clients setup-packages setup-kubernetes: ## Install one group of prerequisites
 	integration/setup.sh $(@:setup-%=%)

@@ -73,7 +73,10 @@ impl Options {
             loads: None,
             once: Vec::new(),
             is_first_round: true,
-            kelda: std::env::current_exe()?.with_file_name("kelda"),
+            kelda: match std::env::var_os("KELDA_BIN") {
+                Some(path) => path.into(),
+                None => std::env::current_exe()?.with_file_name("kelda"),
+            },
             before: None,
             port: 29_092,
             out: PathBuf::from("docs/bench"),

@@ -29,17 +29,19 @@ pub fn build_kelda() -> PathBuf {
             // This program is target/PROFILE/deps/NAME-HASH or target/PROFILE/NAME.
             let own = std::env::current_exe().expect("a program knows its path");
             let mut folder = own.parent().expect("a program is in a folder").to_path_buf();
-            if folder.ends_with("deps") {
-                folder.pop();
-            }
             let mut build =
                 Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-            // With the features of the whole workspace, as `test.sh` builds it: others would build all dependencies anew.
-            let features = "integration/live,integration/kafka";
-            build.current_dir(repository()).args(["build", "--quiet", "--locked", "--workspace"]);
-            build.args(["--features", features, "--bin", "kelda"]);
-            if folder.ends_with("release") {
-                build.arg("--release");
+            // The same packages and features as in the Makefile, or cargo would build all again.
+            build
+                .current_dir(repository())
+                .args(["build", "--quiet", "--locked", "--bin", "kelda"]);
+            build.args(["-p", "broker", "-p", "integration"]);
+            if folder.ends_with("deps") {
+                folder.pop();
+                build.args(["--features", "integration/live,integration/kafka", "--test", "tidy"]);
+            }
+            if let Some(profile) = folder.file_name().filter(|name| *name != "debug") {
+                build.arg("--profile").arg(profile);
             }
             let status = build.status().expect("cargo runs");
             assert!(status.success(), "the kelda binary does not build");
