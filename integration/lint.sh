@@ -27,5 +27,6 @@ javac -Xlint:all -Werror -XDignore.symbol.file --add-exports java.base/sun.secur
 # go vet takes whole packages, so only its findings in these files count.
 cd compat/go
 gofmt -d security.go registry.go registry_formats.go | diff /dev/null -
-go vet -json . 2> "$work/vet" >&2 || { cat "$work/vet" >&2; exit 1; }
+# With the flags of `install`, go finds the compiled packages in its cache.
+go vet -gcflags='all=-N -l -dwarf=false' -json . 2> "$work/vet" >&2 || { cat "$work/vet" >&2; exit 1; }
 if grep -EA1 '(security|registry.*)\.go:' "$work/vet"; then exit 1; fi

@@ -1,25 +1,38 @@
 #!/usr/bin/env bash
-# Installs what the make targets need, unless it is already installed: setup.sh GROUP...
+# Installs what the make targets need, unless it is already installed:
+# setup.sh [--system | --downloads] GROUP...
 #
-#   lint       system packages and cargo-deny for `make verify`
+# A group has system packages, downloads into $KELDA_CACHE (default: ~/.cache/kelda), or both. An
+# option installs only one kind.
+#
+#   lint       shellcheck and cargo-deny for `make verify`
 #   advisories cargo-deny, from source if necessary
-#   runner     system packages for test.sh
-#   faults     system packages to start brokers and to inject disk, network and clock faults
-#   clients    system packages for the stock clients, Apache Kafka and the KDC
+#   runner     what test.sh needs to start jobs and brokers
+#   faults     what injects disk, network and clock faults
+#   java       a JDK and Maven
+#   kafka      java, and the jars of Apache Kafka
+#   releases   kafka, its earlier releases, and the plugins for metrics and tiered storage
+#   apps       kafka, and the Java programs in apps/
+#   stock      the stock clients in compat/, and their compilers
+#   kcat, openssl
+#   kdc        MIT Kerberos
+#   oidc       the OpenID Connect provider
+#   samples    the programs that load the shipped samples, such as Prometheus
+#   clients    the system packages of the groups from java to samples
+#   downloads  the downloads of those groups
 #   gssapi     the system package that kcat needs for Kerberos
-#   packages   system packages to build and test the tarball, the .deb and the Helm chart
-#   kubernetes helm, etcd and the Kubernetes servers, from conda-forge into $KELDA_CACHE
-#   minio      the S3 server of the tiered storage tests, from conda-forge into $KELDA_CACHE
+#   packages   what builds and tests the tarball, the .deb and the Helm chart
+#   kubernetes helm, etcd and the Kubernetes servers, from conda-forge
+#   minio      the S3 server of the tiered storage tests, from conda-forge
 #   seaweedfs  a second S3 server, in the same way
 #   browser    Chromium and its driver, for the tests of the web console
 #   clickhouse, debezium, quix
 #              system packages for apps/run.sh with that application
-#   downloads  the stock clients, jars and OIDC provider, into $KELDA_CACHE (default: ~/.cache/kelda)
 set -euo pipefail
 cd "$(dirname "$0")"
 PATH=$PATH:/usr/sbin:/sbin
 
-missing=()
+missing=() is_updated=false
 need() { command -v "$1" > /dev/null || missing+=("$2"); }
 
 install_missing() {
@@ -28,7 +41,8 @@ install_missing() {
   [ "$EUID" -eq 0 ] || apt=(sudo "${apt[@]}")
   if command -v apt-get > /dev/null && command -v "${apt[0]}" > /dev/null; then
     echo "setup.sh: installing ${missing[*]}" >&2
-    if "${apt[@]}" update && "${apt[@]}" install -y "$@" "${missing[@]}" > /dev/null; then return; fi
+    if $is_updated || "${apt[@]}" update; then is_updated=true; fi
+    if "${apt[@]}" install -y "$@" "${missing[@]}" > /dev/null; then return; fi
   fi
   echo "setup.sh: cannot install system packages. Run this as root (or install your" >&2
   echo "distribution's equivalents), then retry: apt-get install ${missing[*]}" >&2
@@ -74,28 +88,40 @@ install_browser() {
 # Sequential, because Maven's local repository does not support concurrent writers.
 download_jars() {
   local version folder
-  kafka/kafka.sh fetch
-  kafka/kafka.sh agent
-  kafka/kafka.sh classes || echo "setup.sh: no class archive, so Kafka will start slowly" >&2
-  for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
-  KAFKA_VERSION=3.9.1 kafka/kafka.sh classes || true
-  kafka/tiered.sh fetch
-  kafka/tiered.sh plugin
-  for folder in java tools; do compat/compat.sh --installed "$folder"; done
-  # `make test` does not run the applications that have a check.py.
-  for folder in apps/*/; do
-    [ -e "$folder/check.py" ] || ./java.sh "$(basename "$folder")" --version
-  done
+  # Maven ends before the JVM's optimising compiler pays off.
+  export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}
+  if wants kafka releases apps downloads; then
+    kafka/kafka.sh fetch
+    kafka/kafka.sh classes || echo "setup.sh: no class archive, so Kafka will start slowly" >&2
+  fi
+  if wants releases downloads; then
+    kafka/kafka.sh agent
+    for version in 3.9.1 4.0.0; do KAFKA_VERSION=$version kafka/kafka.sh fetch; done
+    KAFKA_VERSION=3.9.1 kafka/kafka.sh classes || true
+    kafka/tiered.sh fetch
+    kafka/tiered.sh plugin
+  fi
+  if wants stock downloads; then
+    for folder in java tools; do compat/compat.sh --installed "$folder"; done
+  fi
+  if wants apps downloads; then
+    # `make test` does not run the applications that have a check.py.
+    for folder in apps/*/; do
+      [ -e "$folder/check.py" ] || ./java.sh "$(basename "$folder")" --version
+    done
+  fi
 }
 
-download() {
+download_clients() {
   local jars folder status=0
   download_jars &
   jars=$!
-  for folder in python node kcat go rust; do
-    compat/compat.sh --installed "$folder" || status=1
-  done
-  oidc/oidc.sh || status=1
+  if wants stock downloads; then
+    for folder in python node kcat go rust; do
+      compat/compat.sh --installed "$folder" || status=1
+    done
+  fi
+  if wants oidc downloads; then oidc/oidc.sh || status=1; fi
   wait "$jars"
   return "$status"
 }
@@ -136,67 +162,81 @@ install_s3_server() (
   micromamba create -qy -p "$cache/$1" -c conda-forge "$3"
 )
 
-downloads=false
+install_system_packages() {
+  if wants lint; then need shellcheck shellcheck; fi
+  if wants runner; then need jq jq; fi
+  if wants runner faults; then need setpriv util-linux; fi
+  if wants faults; then
+    compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' > /dev/null \
+      || compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
+    # Only root can use these; the tests that need them are skipped for other users.
+    if [ "$EUID" -eq 0 ]; then
+      need mkfs.ext4 e2fsprogs
+      need mkfs.xfs xfsprogs
+      need losetup mount
+      need ip iproute2
+      need iptables iptables
+    fi
+  fi
+  if wants java kafka releases apps stock clients debezium; then
+    need javac default-jdk-headless
+    need mvn maven
+  fi
+  if wants oidc stock clients; then
+    need node nodejs
+    need npm npm
+  fi
+  if wants stock clients; then
+    need go golang-go
+    need g++ g++
+    pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
+  fi
+  if wants stock clients clickhouse debezium quix; then
+    python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+  fi
+  if wants kcat stock clients packages clickhouse debezium quix; then need kcat kcat; fi
+  if wants openssl clients packages; then need openssl openssl; fi
+  if wants packages clickhouse debezium quix; then need ip iproute2; fi
+  if wants packages; then
+    need strip binutils
+    need python3 python3
+    need systemd-analyze systemd
+  fi
+  if wants gssapi; then
+    compgen -G '/usr/lib*/*/sasl2/libgssapiv2.so*' > /dev/null || missing+=(libsasl2-modules-gssapi-mit)
+  fi
+  if wants debezium; then
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
+  fi
+  install_missing
+  if wants samples clients; then install_sample_tools; fi
+  if wants kdc clients; then install_kdc; fi
+  if wants browser; then install_browser; fi
+}
+
+download() {
+  download_clients > /dev/null
+  if wants lint; then install_cargo_deny; fi
+  if wants advisories; then CI=true install_cargo_deny; fi
+  if wants minio; then install_s3_server minio minio minio-server=2025.01.20; fi
+  if wants seaweedfs; then install_s3_server seaweedfs weed seaweedfs=4.18; fi
+  if wants kubernetes; then install_kubernetes; fi
+}
+
+# Whether any of these groups was named.
+wants() {
+  local group
+  for group in "$@"; do [[ $wanted != *" $group "* ]] || return 0; done
+  return 1
+}
+
+only=
+case ${1:-} in --system | --downloads) only=$1; shift ;; esac
+wanted=" $* "
+known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc samples clients"
+known+=" downloads gssapi packages kubernetes minio seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
-  case $group in
-    lint) need shellcheck shellcheck; install_cargo_deny ;;
-    advisories) CI=true install_cargo_deny ;;
-    runner) need jq jq ;;
-    faults)
-      need setpriv util-linux
-      compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' > /dev/null \
-        || compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' > /dev/null || missing+=(libfaketime)
-      # Only root can use these; the tests that need them are skipped for other users.
-      if [ "$EUID" -eq 0 ]; then
-        need mkfs.ext4 e2fsprogs
-        need mkfs.xfs xfsprogs
-        need losetup mount
-        need ip iproute2
-        need iptables iptables
-      fi
-      ;;
-    clients)
-      need kcat kcat
-      need javac default-jdk-headless
-      need mvn maven
-      need go golang-go
-      need node nodejs
-      need npm npm
-      need g++ g++
-      pkg-config --exists openssl 2> /dev/null || missing+=(pkg-config libssl-dev)
-      need openssl openssl
-      python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
-      install_sample_tools
-      install_kdc
-      ;;
-    gssapi)
-      compgen -G '/usr/lib*/*/sasl2/libgssapiv2.so*' > /dev/null || missing+=(libsasl2-modules-gssapi-mit)
-      ;;
-    packages)
-      need kcat kcat
-      need ip iproute2
-      need strip binutils
-      need openssl openssl
-      need python3 python3
-      need systemd-analyze systemd
-      ;;
-    kubernetes) install_kubernetes ;;
-    minio) install_s3_server minio minio minio-server=2025.01.20 ;;
-    seaweedfs) install_s3_server seaweedfs weed seaweedfs=4.18 ;;
-    browser) install_browser ;;
-    clickhouse | debezium | quix)
-      need kcat kcat
-      need ip iproute2
-      python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
-      if [ "$group" = debezium ]; then
-        need javac default-jdk-headless
-        need mvn maven
-        compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
-      fi
-      ;;
-    downloads) downloads=true ;;
-    *) echo "setup.sh: unknown group $group" >&2; exit 2 ;;
-  esac
+  [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done
-install_missing
-if $downloads; then download > /dev/null; fi
+[ "$only" = --downloads ] || install_system_packages
+[ "$only" = --system ] || download

@@ -2,35 +2,20 @@
 # Runs the tests.
 #
 #   test.sh                 all tests, as concurrent jobs (see README.md)
-#   test.sh --unit          the tests that need no Java and no broker process
+#   test.sh --quick         the jobs that need no Java, browser, download or root
+#   test.sh --unit          the jobs that need no broker process either
 #   test.sh ARGUMENTS...    `cargo test ARGUMENTS...`, one binary at a time
 #
 # KELDA_TEST_JOBS is a regular expression that selects jobs by name, such as '^protocol/'.
 # KELDA_TEST_REPEAT is a number of seconds for which each job then repeats its short tests.
+# KELDA_TEST_TIMEOUT is the number of seconds that a job may run without output.
+# KELDA_TEST_BESIDE is a command that gets the CPU time that the jobs leave idle, and must succeed.
 # Ends with the line "N passed, N failed, N skipped", and fails if a test failed or none ran.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
-# The features of the whole workspace, so that nothing is built twice.
-flags=(--locked --features "integration/live,integration/kafka")
-# A job is one module of an integration binary, named BINARY/MODULE, or one binary of unit tests.
-# In these binaries, a job is a module of the second level, named BINARY/GROUP/MODULE.
-grouped='^security$'
-# These jobs keep the CPUs busy. The other integration jobs mostly wait.
-busy='^(balance/cycle$|console/tour$|clients/|cluster/settings$|interop/|migration/|packages/|schemas/clients$|tiered/'
-busy+='|security/(clients/|(apis/comparison|authorization/kafka|listeners/cluster)$)'
-busy+='|security/(providers/brokers|tls/(init|java|stores))$'
-busy+='|tools/(kafka_tools|cli)$|faults/hostile_load$)'
-# These jobs need a minimum throughput, sub-second sessions or steady free disk space.
-# No busy job runs beside them.
-sensitive='^(cluster/replication|protocol/(classic|limits|quotas))$'
-# These jobs start first, so that the run does not end with one long job.
-long='^(broker|clients/(compat|streams)|tools/kafka_tools|faults/matrix|migration/rolling|cluster/chaos'
-long+='|tiered/restore)$'
-# These tests run a second time, on brokers with three cores.
-three_cores='^(protocol/|faults/kill_loop::|tools/metrics::'
-three_cores+='|clients/compat::(java_4_4|confluent_kafka|franz_go)$)'
-only_three_cores='^faults/kill_loop::kafkas_own_clients'
+mode=${1:-} runner=$PWD/integration/runner features=--features=integration/live,integration/kafka
+# shellcheck source=integration/runner/plan.sh
+. integration/runner/plan.sh
 
 # Property tests draw new cases only on request, so that one commit has one result.
 [ -n "${KELDA_TEST_REPEAT:-}" ] || export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
@@ -39,58 +24,37 @@ work=$(mktemp -d -t kelda-tests.XXXXXX)
 mkdir "$work/tmp"
 # Some tests run commands as another user.
 chmod go+x "$work"
-touch "$work"/{failed,cargo.log,unit,busy,waiting,sensitive}
-# Failure messages name files in this directory.
-trap '[ -s "$work/failed" ] || rm -rf --one-file-system "$work"' EXIT
+touch "$work"/{failed,cargo.log,phases,unit,busy,waiting,sensitive}
 
-# enqueue QUEUE NAME CORES MANIFEST BINARY TEST...
-enqueue() {
-  local rank=2
-  [[ $# -gt 5 && $2 =~ ${KELDA_TEST_JOBS:-.} ]] || return 0
-  if [[ $2 =~ $long ]]; then rank=1; fi
-  (IFS=$'\t'; echo "$rank$IFS${*:2}") >> "$work/$1"
+clean_up() {
+  local group
+  for group in $(jobs -pr); do kill -- "-$group" 2> /dev/null || true; done
+  # Failure messages name files in this directory.
+  [ -s "$work/failed" ] || rm -rf --one-file-system "$work"
 }
+trap clean_up EXIT
 
-# Splits a test binary into jobs: plan KIND NAME MANIFEST BINARY
-plan() {
-  local kind=$1 name=$2 depth=1 all module test tests again queue
-  shift 2
-  "$2" --list > "$work/list"
-  mapfile -t all < <(sed -n 's/: test$//p' "$work/list")
-  if [[ $kind != test || $name = tidy || $1 != */integration/Cargo.toml ]]; then
-    enqueue unit "$name" 1 "$@" "${all[@]}"
-    return
-  fi
-  if [[ $name =~ $grouped ]]; then depth=2; fi
-  for module in $(printf '%s\n' "${all[@]//:://}" | cut -d / -f "1-$depth" | sort -u); do
-    tests=() again=() queue=waiting
-    for test in "${all[@]}"; do
-      [[ ${test//:://}/ = "$module"/* ]] || continue
-      [[ $name/$test =~ $only_three_cores ]] || tests+=("$test")
-      if [[ $name/$test =~ $three_cores ]]; then again+=("$test"); fi
-    done
-    if [[ $name/$module =~ $busy ]]; then queue=busy; fi
-    if [[ $name/$module =~ $sensitive ]]; then queue=sensitive; fi
-    enqueue "$queue" "$name/$module" "${KELDA_TEST_CORES:-1}" "$@" "${tests[@]}"
-    enqueue "$queue" "$name/$module@3" 3 "$@" "${again[@]}"
-  done
-}
+# Runs a command, and records its start, wall time and CPU time: phase NAME COMMAND...
+phase() (
+  TIMEFORMAT="$SECONDS %R %U %S $1"
+  exec 4>&2 2>> "$work/phases"
+  time ("${@:2}" 2>&4 4>&-)
+)
 
-# Builds test binaries and fills the queues: plan_all TARGET-OPTIONS...
-plan_all() {
-  local target
-  cargo test "${flags[@]}" --workspace "$@" --no-run --message-format=json-render-diagnostics \
-    | jq -r 'select(.executable and .profile.test)
-        | [.target.kind[0], .target.name, .manifest_path, .executable] | @tsv' > "$work/binaries"
-  while IFS=$'\t' read -ra target; do plan "${target[@]}"; done < "$work/binaries"
+# Starts a phase in a new process group, whose id is then in $!: in_background NAME COMMAND...
+in_background() {
+  set -m
+  phase "$@" < /dev/null &
+  set +m
 }
 
 # run_job NAME CORES MANIFEST BINARY TEST...
 run_job() (
   cd "${3%/*}"
-  # libtest accepts --report-time only with RUSTC_BOOTSTRAP.
-  CARGO_MANIFEST_DIR=$PWD KELDA_TEST_CORES=$2 TMPDIR=$work/tmp RUSTC_BOOTSTRAP=1 \
-    "$4" -Zunstable-options --report-time --exact "${@:5}" < /dev/null
+  select_job "$1"
+  # A job that declares no needs fails if it downloads something.
+  [ -n "$needs" ] || [ "${KELDA_TEST_BROKER:-}" = kafka ] || export KELDA_CACHE=/dev/null/see-jobs.txt
+  CARGO_MANIFEST_DIR=$PWD KELDA_TEST_CORES=$2 TMPDIR=$work/tmp "$runner/watch.sh" "${@:4}"
 )
 
 # Repeats the tests that passed within half a second, and prints the first round that fails.
@@ -99,7 +63,7 @@ repeat_job() {
   local end=$((SECONDS + ${KELDA_TEST_REPEAT:-0})) rounds short
   mapfile -t short < <(sed -n 's/^test \([^ ]*\) .* ok <0\.[0-4][0-9]*s>$/\1/p' "$1.log")
   for ((rounds = 0; ${#short[@]} > 0 && SECONDS < end; rounds++)); do
-    run_job "${@:2}" --shuffle --test-threads 8 "${short[@]}" > "$1/round" 2>&1 \
+    RUST_TEST_SHUFFLE=1 RUST_TEST_THREADS=8 run_job "${@:2}" "${short[@]}" > "$1/round" 2>&1 \
       || { cat "$1/round"; return 1; }
   done
   ((rounds == 0)) || echo "    Repeated ${#short[@]} tests $rounds times"
@@ -122,21 +86,47 @@ worker() {
   done >&3
 }
 
+# The workers form pipelines instead of running with `&`, so that Ctrl-C reaches all of them.
+run_sensitive_jobs() {
+  { worker sensitive | worker sensitive; } 3>&1
+}
+
+# One busy job uses the CPU time that two waiting jobs leave idle.
+run_other_jobs() {
+  { worker busy unit waiting | worker waiting busy unit | worker waiting unit busy; } 3>&1
+}
+
 run_cargo() {
-  cargo test "${flags[@]}" --no-fail-fast "$@" 2>&1 | tee -a "$work/cargo.log" \
+  cargo test --locked "$features" --no-fail-fast "$@" 2>&1 | tee -a "$work/cargo.log" \
     || echo "cargo test $*" >> "$work/failed"
 }
 
-build_kelda() {
-  if [ -z "${KELDA_BIN:-}" ]; then
-    # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
-    # every crate once for this binary and again for the tests.
-    KELDA_BIN=$(cargo build "${flags[@]}" --workspace --bin kelda --test tidy \
-      --message-format=json-render-diagnostics \
-      | jq -r 'select(.target.name == "kelda") | .executable // empty')
+run_jobs() {
+  local download beside
+  integration/setup.sh runner
+  find_needs
+  # sudo can ask for a password only in the foreground.
+  [ "$EUID" -eq 0 ] || phase "system packages" integration/setup.sh --system "${groups[@]}"
+  in_background set-up integration/setup.sh "${groups[@]}"
+  download=$!
+  phase build build
+  use_kelda
+  [ -n "$mode${KELDA_TEST_JOBS:-}" ] || phase "doc tests" run_cargo --workspace --doc
+  wait "$download" || echo "test.sh: the set-up failed; each test retries what it needs" >&2
+  phase "sensitive jobs" run_sensitive_jobs
+  if [ -n "${KELDA_TEST_BESIDE:-}" ]; then
+    in_background "$KELDA_TEST_BESIDE" run_beside
+    beside=$!
   fi
-  KELDA_BIN=$(realpath "$KELDA_BIN")
-  export KELDA_BIN
+  phase "other jobs" run_other_jobs
+  if [ -n "${beside:-}" ]; then
+    wait "$beside" || echo "$KELDA_TEST_BESIDE" >> "$work/failed"
+    cat "$work/beside"
+  fi
+}
+
+run_beside() {
+  chrt --idle 0 bash -c "$KELDA_TEST_BESIDE" > "$work/beside" 2>&1
 }
 
 # Prints the largest of the lines "SECONDS TEXT" on standard input: top TITLE
@@ -145,39 +135,39 @@ top() {
   sort -rn | awk 'NR <= 20 { seconds = $1; $1 = ""; printf "%6.0f s %s\n", seconds, $0 }'
 }
 
+# Prints the busy and the total clock ticks of all CPUs.
+cpu_ticks() {
+  awk '/^cpu / { busy = $2 + $3 + $4 + $7 + $8 + $9; print busy, busy + $5 + $6 }' /proc/stat
+}
+
+# print_times BUSY TOTAL, from cpu_ticks at the start
 print_times() {
   sed -n 's/^test \([^ ]*\) .*<\([0-9.]*\)s>$/\2 \1/p' "$work"/*.log | top "Slowest tests"
   sed -n 's/^    Finished \([^ ]*\) in \([0-9]*\) s, /\2 \1 /p' "$work"/*.log > "$work/times"
   top "Slowest jobs" < "$work/times"
   awk '{ sub("/.*", "", $2); sum[$2] += $1 } END { for (name in sum) print sum[name], name }' \
-    "$work/times" | top "Job time per binary"
-  echo "Total: $SECONDS s"
+    "$work/times" | top "Job time per directory or binary"
+  echo "Phases:  start      wall       CPU"
+  sort -ns "$work/phases" | awk '{ printf "%12d s %7.0f s %7.0f s ", $1, $2, $3 + $4; $1 = $2 = $3 = $4 = ""; print substr($0, 4) }'
+  cpu_ticks | awk -v busy="$1" -v total="$2" -v seconds="$SECONDS" \
+    '{ printf "Total: %d s, with the CPUs %.0f%% busy\n", seconds, 100 * ($1 - busy) / ($2 - total) }'
 }
 
-# The workers form pipelines instead of running with `&`, so that Ctrl-C reaches all of them.
-case ${1:-} in
-  --unit)
-    integration/setup.sh runner
-    plan_all --lib --test tidy --test released_api
-    { worker unit | worker unit; } 3>&1
-    print_times
-    ;;
-  "")
-    integration/setup.sh runner faults clients packages
-    integration/setup.sh downloads &
-    downloads=$!
-    build_kelda
-    plan_all
-    wait "$downloads" || echo "test.sh: a download failed; the tests that need it will retry" >&2
-    { worker sensitive | worker sensitive; } 3>&1
-    # One busy job uses the CPU time that two waiting jobs leave idle.
-    { worker busy unit | worker waiting busy unit | worker waiting unit; } 3>&1
-    [ -n "${KELDA_TEST_JOBS:-}" ] || run_cargo --workspace --doc
-    print_times
+case $mode in
+  "" | --quick | --unit)
+    read -ra ticks < <(cpu_ticks)
+    run_jobs
+    print_times "${ticks[@]}"
     ;;
   *)
     integration/setup.sh runner faults clients
-    build_kelda
+    if [ -z "${KELDA_BIN:-}" ]; then
+      # Naming a test enables the features of the dev-dependencies. Without them, cargo would build
+      # every crate once for this binary and again for the tests.
+      cargo build --locked "$features" --workspace --bin kelda --test tidy \
+        --message-format=json-render-diagnostics > "$work/artifacts"
+    fi
+    use_kelda
     run_cargo "$@"
     ;;
 esac
@@ -191,6 +181,7 @@ fi
 # A CI server may keep only the end of the output.
 grep -alZ '^test result: FAILED' "$work"/*.log \
   | xargs -0r grep -ahE -m 3 -A 4 "^(thread '.* panicked at |Error: )" | cut -c -400 || true
+grep -ah '^TIMEOUT ' "$work"/*.log || true
 sed 's/^/FAILED /' "$work/failed"
 [ ! -s "$work/failed" ] || echo "The logs are in $work"
 awk -v broken="$(wc -l < "$work/failed")" '

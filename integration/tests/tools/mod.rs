@@ -11,4 +11,5 @@ mod kafka_tools;
 mod metrics;
 mod monitoring;
 mod released;
+mod runner;
 mod samples;
