@@ -10,8 +10,8 @@ PROFILE =
 CAMPAIGN_PROFILE = $(or $(PROFILE),optimized)
 BENCH_PROFILE = $(or $(PROFILE),release)
 # $(call broker_in,PROFILE) is the broker under test, and $(call campaign_in,PROFILE) runs the driver.
-broker_in = $(abspath $(or $(KELDA_BIN),$(BUILD_DIR)/$1/kelda))
-campaign_in = KELDA_BIN="$(call broker_in,$1)" "$(BUILD_DIR)/$1/campaign"
+broker_in = $(abspath $(or $(KELDA_BIN),$(BUILD_DIR)/$(1:dev=debug)/kelda))
+campaign_in = KELDA_BIN="$(call broker_in,$1)" "$(BUILD_DIR)/$(1:dev=debug)/campaign"
 CAMPAIGN = $(call campaign_in,$(CAMPAIGN_PROFILE))
 BENCHMARK = $(call campaign_in,$(BENCH_PROFILE))
 LIVE_TESTS = integration/test.sh --workspace --test live --
@@ -145,7 +145,7 @@ damage-matrix: $(if $(KELDA_BIN),,campaign-binaries) ## Damage each kind of file
 bench: bench-binaries setup-clients ## Compare Kelda with Kafka, and regenerate docs/bench/README.md [BENCH PROFILE]
 	$(BENCHMARK) bench $(BENCH)
 
-BENCH_BEFORE ?= $(BUILD_DIR)/released/26cfba5/$(BENCH_PROFILE)/kelda
+BENCH_BEFORE ?= $(BUILD_DIR)/released/26cfba5/$(if $(filter optimized,$(PROFILE)),without-lto,optimized)/kelda
 bench-store: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure large batches and reads from the disk [BENCH PROFILE]
 	$(BENCHMARK) bench --before "$(BENCH_BEFORE)" $(BENCH)
 
@@ -155,11 +155,11 @@ bench-tiered: bench-binaries setup-clients $(BENCH_BEFORE) ## Measure tiered sto
 bench-schemas: bench-binaries $(BENCH_BEFORE) ## Measure the schema registry and id validation [BENCH]
 	$(BENCHMARK) schemabench "$(BENCH_BEFORE)" $(BENCH)
 
-$(BUILD_DIR)/released/%/release/kelda:
+$(BUILD_DIR)/released/%/optimized/kelda:
 	$(call build_commit,release)
 
-# Earlier commits lack this profile.
-$(BUILD_DIR)/released/%/optimized/kelda:
+# The counterpart of PROFILE=optimized, which earlier commits lack.
+$(BUILD_DIR)/released/%/without-lto/kelda:
 	$(call build_commit,release,CARGO_PROFILE_RELEASE_LTO=off CARGO_INCREMENTAL=1)
 
 bench-catalog: ## Measure lookups among a million remote segments
