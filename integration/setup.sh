@@ -164,7 +164,10 @@ install_s3_server() (
 
 install_system_packages() {
   if wants lint; then need shellcheck shellcheck; fi
-  if wants runner; then need jq jq; fi
+  if wants runner; then
+    need jq jq
+    need ss iproute2
+  fi
   if wants runner faults; then need setpriv util-linux; fi
   if wants faults; then
     compgen -G '/usr/lib*/faketime/libfaketimeMT.so.1' > /dev/null \

@@ -20,6 +20,10 @@ mode=${1:-} runner=$PWD/integration/runner features=--features=integration/live,
 # Property tests draw new cases only on request, so that one commit has one result.
 [ -n "${KELDA_TEST_REPEAT:-}" ] || export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
+for name in KELDA_TEST_TIMEOUT KELDA_TEST_REPEAT; do
+  [[ ${!name:-1} =~ ^[1-9][0-9]*$ ]] || { echo "test.sh: $name must be a number of seconds above 0" >&2; exit 2; }
+done
+
 work=$(mktemp -d -t kelda-tests.XXXXXX)
 mkdir "$work/tmp"
 # Some tests run commands as another user.
@@ -28,7 +32,7 @@ touch "$work"/{failed,cargo.log,phases,unit,busy,waiting,sensitive}
 
 clean_up() {
   local group
-  for group in $(jobs -pr); do kill -- "-$group" 2> /dev/null || true; done
+  for group in $(jobs -p); do kill -- "-$group" 2> /dev/null || true; done
   # Failure messages name files in this directory.
   [ -s "$work/failed" ] || rm -rf --one-file-system "$work"
 }
@@ -101,18 +105,24 @@ run_cargo() {
     || echo "cargo test $*" >> "$work/failed"
 }
 
+set_up() {
+  integration/setup.sh --system "${groups[@]}"
+  integration/setup.sh --downloads "${groups[@]}" \
+    || echo "test.sh: a download failed; the tests that need it will retry" >&2
+}
+
 run_jobs() {
-  local download beside
+  local setup beside
   integration/setup.sh runner
   find_needs
   # sudo can ask for a password only in the foreground.
   [ "$EUID" -eq 0 ] || phase "system packages" integration/setup.sh --system "${groups[@]}"
-  in_background set-up integration/setup.sh "${groups[@]}"
-  download=$!
+  in_background set-up set_up
+  setup=$!
   phase build build
   use_kelda
   [ -n "$mode${KELDA_TEST_JOBS:-}" ] || phase "doc tests" run_cargo --workspace --doc
-  wait "$download" || echo "test.sh: the set-up failed; each test retries what it needs" >&2
+  wait "$setup"
   phase "sensitive jobs" run_sensitive_jobs
   if [ -n "${KELDA_TEST_BESIDE:-}" ]; then
     in_background "$KELDA_TEST_BESIDE" run_beside

@@ -1,33 +1,37 @@
 #!/usr/bin/env bash
-# Runs tests of one libtest binary: watch.sh BINARY TEST...
+# Becomes a libtest binary that runs these tests: watch.sh BINARY TEST... > FILE
 #
-# Kills the binary once it has printed nothing for KELDA_TEST_TIMEOUT seconds, and names the tests
-# that were running. libtest reads its other options from the environment.
+# A child process kills the binary once FILE has not grown for KELDA_TEST_TIMEOUT seconds, and names
+# the tests that were running. libtest reads its other options from the environment.
 set -euo pipefail
 timeout=${KELDA_TEST_TIMEOUT:-600}
-declare -A finished
+tests=("${@:2}")
 
-# libtest accepts --report-time only with RUSTC_BOOTSTRAP.
-exec 3< <(RUSTC_BOOTSTRAP=1 exec "$1" -Zunstable-options --report-time --exact "${@:2}" < /dev/null 2>&1)
-pid=$!
-until IFS= read -r -t "$timeout" -u 3 line; status=$?; ((status > 0)); do
-  printf '%s\n' "$line"
-  if [[ $line =~ ^test\ ([^ ]+)\ .*\.\.\.\  ]]; then finished[${BASH_REMATCH[1]}]=1; fi
-done
-[ -z "$line" ] || printf '%s\n' "$line"
-if ((status <= 128)); then
-  wait "$pid"
-  exit
-fi
-
-# The harness binds its brokers to the test process, so they end with it.
-kill -KILL "$pid" 2> /dev/null || true
 # Each thread takes the next test in the order of the names, unless they are shuffled.
-threads=${RUST_TEST_THREADS:-$(nproc)}
-[ -z "${RUST_TEST_SHUFFLE:-}" ] || threads=$#
-for test in $(printf '%s\n' "${@:2}" | LC_ALL=C sort); do
-  if [ -z "${finished[$test]:-}" ] && ((threads-- > 0)); then
-    echo "TIMEOUT $test was still running after $timeout s without output"
-  fi
-done
-exit 124
+print_running() {
+  local threads=${RUST_TEST_THREADS:-$(nproc)} finished
+  [ -z "${RUST_TEST_SHUFFLE:-}" ] || threads=${#tests[@]}
+  finished=$(sed -nE 's/^test ([^ ]+) .*\.\.\. (ok|FAILED|ignored).*/\1/p' "$output")
+  printf '%s\n' "${tests[@]}" | LC_ALL=C sort | { grep -vxF "$finished" || true; } \
+    | sed -n "1,${threads}s/.*/TIMEOUT & was still running/p"
+}
+
+watch() {
+  local output=/proc/$BASHPID/fd/1 slice=$((timeout < 10 ? 1 : 10)) size=0 before silence=0
+  # tail ends with the binary, or else timeout ends it.
+  until timeout --foreground "$slice" tail --pid=$$ -s 0.1 -f /dev/null; do
+    before=$size size=$(stat -Lc %s "$output")
+    silence=$((size == before ? silence + slice : 0))
+    if ((silence >= timeout)); then
+      printf '\nTIMEOUT after %s s without output\n%s\n' "$timeout" "$(print_running)"
+      # The harness binds the processes that it starts to this one.
+      kill -KILL $$
+      return
+    fi
+  done
+}
+
+exec < /dev/null 2>&1
+watch &
+# libtest accepts --report-time only with RUSTC_BOOTSTRAP.
+RUSTC_BOOTSTRAP=1 exec "$1" -Zunstable-options --report-time --exact "${tests[@]}"

@@ -19,7 +19,8 @@ fn watch(script: &str, timeout: &str) -> Result<(Option<i32>, String)> {
         .arg(script)
         .status()?;
     fs::set_permissions(&binary, fs::Permissions::from_mode(0o700))?;
-    let output = Command::new(repository().join("integration/runner/watch.sh"))
+    let output = directory.path().join("output");
+    let status = Command::new(repository().join("integration/runner/watch.sh"))
         .arg(binary)
         .args(["c", "b", "a"])
         .envs([
@@ -27,21 +28,34 @@ fn watch(script: &str, timeout: &str) -> Result<(Option<i32>, String)> {
             ("RUST_TEST_THREADS", "1"),
             ("RUST_TEST_SHUFFLE", ""),
         ])
-        .output()?;
-    Ok((output.status.code(), String::from_utf8(output.stdout)?))
+        .stdout(fs::File::create(&output)?)
+        .status()?;
+    Ok((status.code(), fs::read_to_string(output)?))
 }
 
 #[test]
 fn a_silent_job_is_killed_and_its_running_test_is_named() -> Result<()> {
     let (code, output) = watch("echo 'test a ... ok <0.1s>'; exec tail -f /dev/null", "3")?;
-    let timeout = "TIMEOUT b was still running after 3 s without output";
-    assert_eq!((code, &*output), (Some(124), &*format!("test a ... ok <0.1s>\n{timeout}\n")));
+    let timeout = "TIMEOUT after 3 s without output
+TIMEOUT b was still running";
+    assert_eq!(
+        (code, output),
+        (
+            None,
+            format!(
+                "test a ... ok <0.1s>
+
+{timeout}
+"
+            )
+        )
+    );
     Ok(())
 }
 
 #[test]
 fn a_job_keeps_its_exit_code_and_all_its_output() -> Result<()> {
     let job = watch("echo first >&2; printf last; exit 101", "600")?;
-    assert_eq!(job, (Some(101), "first\nlast\n".to_owned()));
+    assert_eq!(job, (Some(101), "first\nlast".to_owned()));
     Ok(())
 }
