@@ -93,7 +93,8 @@ fn populate(partitions: i32) -> Result<Cluster> {
     let mut cluster = Cluster::start(&[]);
     let router = Router::new((1..=3).map(|id| cluster.node(id).address()).collect());
     cluster.create("large", partitions / 2, &[]);
-    (0..partitions / 20).for_each(|index| cluster.create(&format!("small-{index}"), 10, &[]));
+    (0..partitions / 20)
+        .for_each(|index| cluster.request_topic(&format!("small-{index}"), 10, &[]));
     eventually(|| router.all_in_sync())?;
     let batch = Batch::of(vec![Record::keyed("key", &"x".repeat(1_000)).at(now_ms()); 16]).bytes();
     for partition in 0..100 {

@@ -136,8 +136,11 @@ pub fn run_real(partitions: i32, rounds: u32) -> Result<(Duration, Vec<Duration>
     let mut cluster = Cluster::start(&[]);
     let begin = Instant::now();
     let topics = (0..partitions).step_by(usize::try_from(EACH)?);
-    let topics =
-        topics.map(|first| cluster.create_topic("real", EACH.min(partitions - first), &[]));
+    let topics = topics.map(|first| {
+        let name = format!("real-{first}");
+        cluster.request_topic(&name, EACH.min(partitions - first), &[]);
+        name
+    });
     let topics: Vec<_> = topics.collect();
     let names: Vec<_> = topics.iter().map(String::as_str).collect();
     let led_without = |cluster: &mut Cluster, asked: i32, dead: i32, in_sync: usize| {

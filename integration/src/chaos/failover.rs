@@ -156,7 +156,7 @@ pub fn run(rounds: u32, settings: &[(&str, &str)]) -> Result<Gaps> {
             Failure::KilledController => {
                 cluster.node(controller).kill();
                 let died = Instant::now();
-                cluster.create_topic("next", 1, &[]);
+                cluster.request_topic(&crate::wire::unique("next"), 1, &[]);
                 gaps.changes.push(died.elapsed());
             }
             Failure::IsolatedLeader => network.isolate(index),

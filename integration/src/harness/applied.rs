@@ -29,8 +29,12 @@ impl Cluster {
             ensure!(applied + 1 >= end, "no broker has applied the metadata below offset {end}");
             for (id, node, applied) in offsets.iter().filter(|it| it.2 + 1 < end) {
                 let brokers = client.try_metadata(12, &[])?.brokers;
+                let is_fenced = brokers.iter().all(|it| {
+                    usize::try_from(it.node_id.0) != Ok(*id)
+                        && format!("{}:{}", it.host, it.port) != node.address()
+                });
                 ensure!(
-                    brokers.iter().all(|it| format!("{}:{}", it.host, it.port) != node.address()),
+                    is_fenced,
                     "node {id} has applied the metadata only up to offset {applied} of {end}"
                 );
             }

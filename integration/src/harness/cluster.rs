@@ -350,6 +350,15 @@ impl Cluster {
     /// # Panics
     /// When it is refused.
     pub fn create(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
+        self.request_topic(name, partitions, configs);
+        self.await_metadata().expect("every broker applies the change");
+    }
+
+    /// As [`Self::create`], but returns with the response, for measurements.
+    ///
+    /// # Panics
+    /// When it is refused.
+    pub fn request_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) {
         let configs = configs.iter().map(|(name, value)| {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         });
@@ -362,7 +371,6 @@ impl Cluster {
             CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
         let answer = self.connect().call(5, &request);
         assert_eq!(answer.topics[0].error_code, 0, "{answer:?}");
-        self.await_metadata().expect("every broker applies the change");
     }
 
     /// Sets a config of a topic.

@@ -36,6 +36,7 @@ pub use plugin_store::PluginStore;
 pub use ports::free_port_pair;
 pub use program::Program;
 pub use recovery::{FAST_SCRUBBER, save_logs};
+pub(crate) use retry::is_retriable;
 pub use retry::{eventually, retry_write, wait_for};
 pub use skip::skip;
 pub use spawn::{run, spawn_bound};

@@ -41,11 +41,10 @@ pub fn retry_write<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry_while(is_retriable, attempt).map_err(|error| error.context(WriteFailed))
 }
 
-fn is_retriable(error: &Error) -> bool {
+/// Whether a stock client would send the request again.
+pub(crate) fn is_retriable(error: &Error) -> bool {
     if let Some(ResponseError { code, .. }) = error.downcast_ref() {
-        // The Java producer retries this one although Kafka does not mark it as retriable.
-        return *code == ErrorCode::ConcurrentTransactions.code()
-            || ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable);
+        return ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable);
     }
     if let Some(HttpError { status, .. }) = error.downcast_ref() {
         return matches!(status, 408 | 429 | 500 | 502..=504);

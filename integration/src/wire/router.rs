@@ -42,7 +42,7 @@ pub struct Router {
 }
 
 /// An error code in a response.
-#[derive(Debug, thiserror::Error)]
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{api} returned error code {code}")]
 pub struct ResponseError {
     api: String,

@@ -37,7 +37,7 @@ pub(super) fn broker(text: &mut Text, shared: &Shared, scrape: &Scrape, offsets:
     replicas::write(text, &scrape.view);
     directories(text, shared);
     super::cleaner::write(text, shared);
-    // In this order, so that the image is at least as new as the committed offset.
+    // In this order, so that a follower's image is at least as new as its committed offset.
     let (work, image) = (shared.metrics.quorum.view(), shared.controller.image());
     let member = controller::Member {
         controller: &shared.controller,

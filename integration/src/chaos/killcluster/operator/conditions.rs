@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::clients::TABLE;
 use super::episode::Episode;
-use super::retry;
-use crate::harness::{LoopDisk, retry_write};
+use super::{retry, retry_write};
+use crate::harness::LoopDisk;
 use crate::wire::batch::{Batch, Record, now_ms};
 use crate::wire::router::success;
 

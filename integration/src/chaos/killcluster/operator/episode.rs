@@ -5,13 +5,15 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
+use protocol_compat::ErrorCode;
 
 use super::clients::{Clients, EVENTS, EXTRA, TABLE};
 use super::ledger::{Moment, Partition};
 use super::nodes::Nodes;
-use super::retry;
+use super::{retry, retry_write};
+use crate::harness::Cluster;
 use crate::harness::damage::flip_bit;
-use crate::harness::{Cluster, retry_write};
+use crate::wire::router::ResponseError;
 
 /// Slow timers save CPU time, and keep an overloaded machine from causing failovers.
 const SETTINGS: [(&str, &str); 13] = [
@@ -109,11 +111,14 @@ impl Episode {
 
     fn create(&self, it: Partition, replicas: &[i32], configs: &[(&str, &str)]) -> Result<()> {
         let (router, configs) = (self.clients.router(), [configs, &[SEGMENT_BYTES]].concat());
-        // An attempt that timed out may have created the topic.
-        retry_write(|| match router.create(it.topic, &[replicas], &configs) {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                router.partition(it.topic, 0).map(drop).with_context(|| error.to_string())
+        let exists = ResponseError::new("CreateTopics", ErrorCode::TopicAlreadyExists);
+        let mut attempts = 0;
+        retry_write(|| {
+            attempts += 1;
+            match router.create(it.topic, &[replicas], &configs) {
+                // An attempt that timed out may have created the topic.
+                Err(error) if attempts > 1 && error.downcast_ref() == Some(&exists) => Ok(()),
+                result => result.map(drop),
             }
         })
     }

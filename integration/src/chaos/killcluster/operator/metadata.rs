@@ -8,9 +8,9 @@ use anyhow::{Context, Result, ensure};
 use super::clients::{EVENTS, EXTRA, TABLE};
 use super::episode::Episode;
 use super::ledger::Moment;
-use super::retry;
+use super::{retry, retry_write};
 use crate::harness::damage::flip_bit;
-use crate::harness::{build_kelda, retry_write, wait_for};
+use crate::harness::{build_kelda, wait_for};
 
 const METADATA: &str = "__cluster_metadata-0";
 const CLUSTER_ID: (&str, &str) = ("kelda.cluster.id", "b3BlcmF0b3ItZXBpc29kZQ");

@@ -161,3 +161,11 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         backoff = RETRY_BACKOFF_MAX.min(backoff * 2);
     }
 }
+
+/// As [`crate::harness::retry_write`], with the timeout and the backoff of [`retry`].
+fn retry_write<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    retry(|| match attempt() {
+        Err(error) if crate::harness::is_retriable(&error) => Err(error),
+        result => Ok(result),
+    })?
+}
