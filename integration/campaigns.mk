@@ -57,7 +57,7 @@ migration-test: setup-clients ## Replace each Kafka release under load, and roll
 RELEASE ?= fb66e2a 26cfba5 504feda
 BEFORE = $(or $(KELDA_BEFORE),$(RELEASE:%=$(BUILD_DIR)/released/%/kelda))
 upgrade-test: ROUNDS = 1
-upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release under load, and go back [RELEASE]
+upgrade-test: setup-faults setup-clients $(BEFORE) ## Upgrade from each release under load, and go back [RELEASE KELDA_BEFORE]
 	$(CARGO) build --locked --workspace --features integration/live,integration/kafka --bin kelda --bin campaign --test tidy
 	for before in $(BEFORE); do \
 	  KELDA_BEFORE=$$before KELDA_BIN="$${KELDA_BIN:-$(BUILD_DIR)/debug/kelda}" $(BUILD_DIR)/debug/campaign killloop $(ROUNDS) $(SEED) upgrade || exit; \
@@ -103,29 +103,30 @@ fuzz: ## Fuzz each parser; needs nightly Rust and cargo-fuzz [TIME]
 
 ##@ Faults on real processes
 
-kill-loop: campaign-binaries ## Kill a broker under load [ROUNDS]
-	$(CAMPAIGN) killloop $(ROUNDS)
+# Without SEED, each run draws its own.
+kill-loop: campaign-binaries ## Kill a broker under load [ROUNDS SEED]
+	$(CAMPAIGN) killloop $(ROUNDS) $(if $(filter file,$(origin SEED)),,$(SEED))
 
-clean-loop: campaign-binaries ## Kill a broker during compaction [ROUNDS]
-	$(CAMPAIGN) killloop $(ROUNDS) 1 clean
+clean-loop: campaign-binaries ## Kill a broker during compaction [ROUNDS SEED]
+	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) clean
 
-commit-loop: campaign-binaries ## Kill a broker during offset commits and rebalances [ROUNDS]
-	$(CAMPAIGN) killloop $(ROUNDS) 1 commits
+commit-loop: campaign-binaries ## Kill a broker during offset commits and rebalances [ROUNDS SEED]
+	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) commits
 
-transaction-loop: campaign-binaries ## Kill a broker and its clients during transactions [ROUNDS]
-	$(CAMPAIGN) killloop $(ROUNDS) 1 transactions
+transaction-loop: campaign-binaries ## Kill a broker and its clients during transactions [ROUNDS SEED]
+	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) transactions
 
 schema-kill-loop: $(if $(KELDA_BIN),,campaign-binaries) ## Kill the leader of _schemas during concurrent registrations [ROUNDS]
 	KELDA_BIN="$(call broker_in,$(CAMPAIGN_PROFILE))" KELDA_TEST_ROUNDS=$(ROUNDS) $(LIVE_TESTS) --nocapture schemas::leader_kills::
 
-power-loop: campaign-binaries ## Simulate power losses of a broker's disk; needs root [ROUNDS]
-	$(CAMPAIGN) killloop $(ROUNDS) 1 power
+power-loop: campaign-binaries ## Simulate power losses of a broker's disk; needs root [ROUNDS SEED]
+	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) power
 
 # A third of the episodes each have several faults at once (EPISODES=faults), an operator
 # (EPISODES=operator; PROCEDURE=NAME selects one), and bad name servers with moving addresses
 # (EPISODES=names). EPISODES=cluster has one fault at a time. Network and disk faults need root.
 EPISODES ?= compound
-cluster-loop: campaign-binaries ## Run faults and operator procedures on three nodes [ROUNDS SEED EPISODES]
+cluster-loop: campaign-binaries ## Run faults and operator procedures on three nodes [ROUNDS SEED EPISODES PROCEDURE]
 	$(CAMPAIGN) killloop $(ROUNDS) $(SEED) $(EPISODES) $(PROCEDURE)
 
 balance-cycle: ## Grow from 3 to 5 brokers and back, and kill the controller [PARTITIONS]

@@ -19,6 +19,9 @@ fn line(what: &str, mut times: Vec<Duration>) {
 }
 
 pub(crate) fn main() -> ExitCode {
+    if crate::arguments().take(2).any(|text| text.parse::<u32>().is_err()) {
+        return crate::usage_error("ROUNDS and PARTITIONS must be numbers");
+    }
     let number = |at| crate::arguments().nth(at).and_then(|text| text.parse().ok());
     let rounds = number(0).unwrap_or(10);
     let done = match number(1) {

@@ -16,11 +16,17 @@ use integration::harness::LoopDisk;
 
 pub(crate) fn main() -> ExitCode {
     let mut arguments = crate::arguments();
-    let rounds = arguments.next().and_then(|text| text.parse().ok()).unwrap_or(200);
-    let seed = arguments.next().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        since.map_or(1, |since| u64::from(since.subsec_nanos()))
-    });
+    let rounds = arguments.next().map_or(Ok(200), |text| text.parse());
+    let seed = arguments.next().map_or_else(
+        || {
+            let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+            Ok(since.map_or(1, |since| u64::from(since.subsec_nanos())))
+        },
+        |text| text.parse(),
+    );
+    let (Ok(rounds), Ok(seed)) = (rounds, seed) else {
+        return crate::usage_error("ROUNDS and SEED must be numbers");
+    };
     println!("seed {seed}");
     let disk = match arguments.next().as_deref() {
         Some("power") => LoopDisk::new(1024),
@@ -35,7 +41,8 @@ pub(crate) fn main() -> ExitCode {
         Some("transactions") => return transactions(rounds, seed, Clients::Raw),
         Some("cluster-transactions") => return cluster_transactions(rounds, seed),
         Some("stock-transactions") => return transactions(rounds, seed, Clients::Stock),
-        _ => None,
+        Some(other) => return crate::usage_error(&format!("unknown campaign {other:?}")),
+        None => None,
     };
     match integration::chaos::killloop::run(rounds, seed, &[], disk.as_ref()) {
         Ok(outcomes) => {

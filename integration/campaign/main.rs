@@ -13,8 +13,22 @@ mod schemabench;
 use std::env;
 use std::process::{ExitCode, Termination};
 
-const USAGE: &str =
-    "usage: campaign bench|compaction|console|failover|growth|killloop|schemabench [ARGUMENTS...]";
+const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
+
+  killloop [ROUNDS [SEED [CAMPAIGN]]]  CAMPAIGN is power, clean, commits, transactions,
+      stock-transactions, cluster, cluster-transactions, faults, operator [PROCEDURE], names,
+      compound or upgrade. Without one, a single broker is killed under load.
+  failover [ROUNDS [PARTITIONS [real]]]
+  bench [OPTIONS...]                   See docs/bench/method.md.
+  compaction [MB [KEYS [ROUNDS]]]
+  console [PARTITIONS]
+  growth                               See docs/bench/growth.md.
+  schemabench BASELINE [--quick]";
+
+fn usage_error(problem: &str) -> ExitCode {
+    eprintln!("campaign: {problem}\n{USAGE}");
+    ExitCode::from(2)
+}
 
 /// The arguments after the name of the program.
 fn arguments() -> impl Iterator<Item = String> {
@@ -30,9 +44,6 @@ fn main() -> ExitCode {
         Some("growth") => growth::main().report(),
         Some("killloop") => killloop::main(),
         Some("schemabench") => schemabench::main().report(),
-        _ => {
-            eprintln!("{USAGE}");
-            ExitCode::from(2)
-        }
+        _ => usage_error("expected a program"),
     }
 }

@@ -10,16 +10,17 @@ three_cores='^(protocol::|faults::kill_loop::|tools::metrics::'
 three_cores+='|clients::compat::(java_4_4|confluent_kafka|franz_go)$)'
 only_three_cores='^faults::kill_loop::kafkas_own_clients'
 
-mapfile -t rows < <(grep '^[^#]' integration/runner/jobs.txt)
+patterns=() queues=() all_needs=()
+while read -r pattern queue needs; do
+  patterns+=("^($pattern)(@3)?\$") queues+=("$queue") all_needs+=("$needs")
+done < <(grep '^[^#]' integration/runner/jobs.txt)
 
 # Sets queue and needs, and succeeds if the job is selected: select_job NAME
 select_job() {
-  local row pattern
-  for row in "${rows[@]}"; do
-    read -r pattern queue needs <<< "$row"
-    if [[ $1 =~ ^($pattern)(@3)?$ ]]; then break; fi
-  done
+  local row=0
   [[ $1 =~ ${KELDA_TEST_JOBS:-.} ]] || return 1
+  until [[ $1 =~ ${patterns[row]} ]]; do row=$((row + 1)); done
+  queue=${queues[row]} needs=${all_needs[row]}
   case $mode in
     --unit) [[ $queue = unit* ]] ;;
     --quick) [ -z "$needs" ] ;;
@@ -55,7 +56,11 @@ find_needs() {
     read -ra own <<< "$needs"
     groups+=("${own[@]}") packages+=("--package=$package") targets+=("$target")
   done < "$work/jobs"
-  [ ${#targets[@]} -gt 0 ] || { echo "test.sh: no job matches $KELDA_TEST_JOBS" >&2; exit 2; }
+  if [ ${#targets[@]} -eq 0 ]; then
+    echo "test.sh: the extended regular expression '$KELDA_TEST_JOBS' is invalid, or matches no job${mode:+ of $mode}." >&2
+    echo "Jobs have names such as protocol/fetch or storage; see integration/README.md." >&2
+    exit 2
+  fi
   mapfile -t groups < <(printf '%s\n' runner "${groups[@]}" | sort -u)
   mapfile -t targets < <(printf '%s\n' "${targets[@]}" | sort -u)
   # These two packages have the features of the whole workspace, so that nothing is built twice.

@@ -6,6 +6,7 @@
 set -euo pipefail
 timeout=${KELDA_TEST_TIMEOUT:-600}
 tests=("${@:2}")
+[ -f /dev/stdout ] || { echo "watch.sh: the output must be a file" >&2; exit 2; }
 
 # Each thread takes the next test in the order of the names, unless they are shuffled.
 print_running() {
