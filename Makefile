@@ -58,7 +58,7 @@ advisories: ## Check the dependencies against the RustSec database, which it dow
 test: ## Run all tests [KELDA_TEST_JOBS]
 	integration/test.sh
 
-test-quick: ## Run the tests that need no Java, browser, download or root [KELDA_TEST_JOBS]
+test-quick: ## Run the short tests that need no Java, browser, download or root [KELDA_TEST_JOBS]
 	integration/test.sh --quick
 
 test-unit: ## Run the tests that need no Java and no broker process

@@ -2,7 +2,7 @@
 # Runs the tests.
 #
 #   test.sh                 all tests, as concurrent jobs (see README.md)
-#   test.sh --quick         the jobs that need no Java, browser, download or root
+#   test.sh --quick         the short jobs that need no Java, browser, download or root
 #   test.sh --unit          the jobs that need no broker process either
 #   test.sh ARGUMENTS...    `cargo test ARGUMENTS...`, one binary at a time
 #

@@ -23,7 +23,7 @@ select_job() {
   queue=${queues[row]} needs=${all_needs[row]}
   case $mode in
     --unit) [[ $queue = unit* ]] ;;
-    --quick) [ -z "$needs" ] ;;
+    --quick) [[ -z $needs && $1 != *@3 ]] ;;
   esac
 }
 
@@ -53,7 +53,7 @@ find_needs() {
   list_jobs > "$work/jobs"
   while read -r job package target; do
     select_job "$job" || continue
-    read -ra own <<< "$needs"
+    read -ra own <<< "${needs%time}"
     groups+=("${own[@]}") packages+=("--package=$package") targets+=("$target")
   done < "$work/jobs"
   if [ ${#targets[@]} -eq 0 ]; then
