@@ -145,6 +145,22 @@ fn a_large_replica_is_exchanged_within_its_topic() {
 }
 
 #[test]
+fn the_successors_of_each_leader_are_spread_without_a_copy() {
+    let mut cluster = brokers("abc");
+    let ids: Vec<i32> = cluster.brokers.keys().copied().collect();
+    for index in 0..60_u8 {
+        let replicas = ids.iter().copied().cycle().skip(index.into()).take(3).collect();
+        cluster.partitions.insert(("t".into(), index.into()), partition(replicas, 1));
+    }
+    let planned = plan(&cluster, ALL);
+    assert!(planned.moves.iter().all(|it| !it.copies() && it.to[0] == it.from[0]));
+    let mended = apply(&cluster, &planned);
+    let pairs = mended.partitions.values().filter(|it| it.replicas[..2] == ids[..2]);
+    assert_eq!(pairs.count(), 10);
+    assert!(plan(&mended, ALL).is_empty());
+}
+
+#[test]
 fn racks_come_before_even_counts() {
     let mut cluster = brokers("aabbc");
     add_topic(&mut cluster, "t", &[0; 60], 3, &[1, 2, 3, 4]);

@@ -65,7 +65,11 @@ pub fn stripe<'a>(
     }
     // How often each broker follows, and how often it follows each leader.
     let (mut follows, mut pairs) = (BTreeMap::new(), BTreeMap::new());
-    let mut replicas_of = |turn: usize| {
+    // How often each broker is the second replica, which takes over from a failed leader.
+    let mut successors = BTreeMap::new();
+    let first_rack = SplitMix64::seed_from_u64(!(start as u64)).next_u64() as u32 as usize;
+    let mut replicas_of = |partition: usize| {
+        let turn = start.wrapping_add(partition);
         let (rack, leader) = leaders[turn % leaders.len()];
         // Breaks ties independently of the leader, which matters for topics with few partitions.
         let shift = SplitMix64::seed_from_u64(turn as u64).next_u64();
@@ -76,21 +80,30 @@ pub fn stripe<'a>(
             list.sort_by_cached_key(|id| (follows.get(id), pairs.get(&(leader, *id))));
             list
         };
-        let lists: Vec<Vec<BrokerId>> = (1..=racks.len())
+        let mut lists: Vec<Vec<BrokerId>> = (1..=racks.len())
             .map(|after| racks[(rack + after) % racks.len()].iter().flat_map(in_order).collect())
             .collect();
+        // Each time that all brokers have led, their followers start at another rack.
+        let others = racks.len() - 1;
+        let cycle = first_rack.wrapping_add(partition / leaders.len());
+        lists[..others].rotate_left(cycle.checked_rem(others).unwrap_or(0));
         // One of each rack, the leader's as the last, then the second of each, and so on.
         let rounds =
             (0..total).flat_map(|round| lists.iter().filter_map(move |list| list.get(round)));
-        let replicas: Vec<_> =
+        let mut replicas: Vec<_> =
             [leader].into_iter().chain(rounds.copied()).take(replication_factor).collect();
+        let rank = |at: &usize| successors.get(&(leader, replicas[*at])).copied();
+        if let Some(successor) = (1..replicas.len()).min_by_key(rank) {
+            replicas.swap(1, successor);
+            *successors.entry((leader, replicas[1])).or_insert(0_usize) += 1;
+        }
         for follower in replicas.iter().skip(1) {
             *follows.entry(*follower).or_insert(0_usize) += 1;
             *pairs.entry((leader, *follower)).or_insert(0_usize) += 1;
         }
         replicas
     };
-    Ok((0..count).map(|partition| replicas_of(start.wrapping_add(partition))).collect())
+    Ok((0..count).map(&mut replicas_of).collect())
 }
 
 /// All who may lead, with the places of their racks: the first of each rack, then the second of each, and so on.
@@ -166,6 +179,27 @@ mod tests {
                         pair[0].1.abs_diff(pair[1].1) * 100 <= pair[0].1 * percent,
                         "{counts:?}"
                     );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_survivors_share_the_partitions_of_a_failed_leader() {
+        for (layout, factor) in [("abc", 3), ("abc", 2), ("aaa", 3), ("aabbcc", 3), ("abcde", 3)] {
+            let brokers = || {
+                (0..layout.len()).map(|at| {
+                    (BrokerId(i32::try_from(at).expect("few")), Some(&layout[at..=at]), false)
+                })
+            };
+            let one_topic = stripe(brokers(), 120, factor, 7).expect("enough brokers");
+            let many_topics =
+                (0..1200).flat_map(|start| stripe(brokers(), 1, factor, start).expect("enough"));
+            for placed in [one_topic, many_topics.collect()] {
+                let led: Vec<_> = placed.iter().filter(|it| it[0] == BrokerId(0)).collect();
+                for (id, ..) in brokers() {
+                    let inherited = led.iter().filter(|it| it[1] == id).count();
+                    assert!(inherited * 10 <= led.len() * 6, "{layout} {factor}: {inherited}");
                 }
             }
         }

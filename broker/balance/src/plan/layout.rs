@@ -218,6 +218,14 @@ impl<'a> Layout<'a> {
         self.record(partition, Reason::Leaders);
     }
 
+    /// Makes a follower the second replica.
+    pub(super) fn make_successor(&mut self, partition: usize, broker: usize) {
+        let Some(slot) = self.slot(partition, broker) else { return };
+        self.items[partition].replicas.swap(1, slot);
+        self.items[partition].positions.swap(1, slot);
+        self.record(partition, Reason::Leaders);
+    }
+
     pub(super) fn loads(&self) -> BTreeMap<i32, Load> {
         let load = |node: &Node| Load {
             replicas: node.held.len(),

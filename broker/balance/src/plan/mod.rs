@@ -1,16 +1,17 @@
 //! The planner: a deterministic function from a snapshot to reassignments.
 //!
 //! The goals, in order of priority: empty the leaving brokers, spread each partition over racks,
-//! relieve full disks, even out the replicas (their counts, each topic, their bytes), and even out
-//! the preferred leaders (each topic, their counts, their bytes). No step harms an earlier goal, so
-//! the search ends. It ends only when no step applies, so a second plan is empty, unless it can use
-//! disk space that the first one freed.
+//! relieve full disks, even out the replicas (their counts, each topic, their bytes), even out the
+//! preferred leaders (each topic, their counts, their bytes), and spread their successors. No step
+//! harms an earlier goal, so the search ends. It ends only when no step applies, so a second plan is
+//! empty, unless it can use disk space that the first one freed.
 
 mod counts;
 mod layout;
 mod leaders;
 mod repairs;
 mod sizes;
+mod successors;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -53,7 +54,7 @@ pub enum Reason {
     Replicas,
     /// Stored bytes are uneven.
     Size,
-    /// Preferred leaders are uneven: within a topic, in total, or by their bytes.
+    /// Preferred leaders are uneven: within a topic, in total, by their bytes, or after a failover.
     Leaders,
 }
 
@@ -223,6 +224,9 @@ pub fn plan(cluster: &Cluster, options: Options) -> Plan {
         }
     };
     leaders::level(&mut layout);
+    if options.scope == Scope::Cluster {
+        successors::level(&mut layout);
+    }
 
     let mut moves: Vec<_> = layout.moves().collect();
     moves.sort_by_key(|it| (!it.copies(), it.reason));
