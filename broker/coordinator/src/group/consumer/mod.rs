@@ -15,6 +15,7 @@ mod convert;
 mod describe;
 mod heartbeat;
 mod leave;
+mod re2;
 mod reconcile;
 pub mod regex;
 mod target;

@@ -8,7 +8,7 @@ use controller::MetadataImage;
 use kafka_protocol::messages as m;
 use protocol_compat::ErrorCode;
 
-use super::ConsumerGroup;
+use super::{ConsumerGroup, re2};
 use crate::group::kind::{consumer, consumer_mut};
 use crate::group::records::consumer::{ConsumerRecord, ResolvedRegex};
 use crate::group::{Continuation, Fx, GroupShard, Refused, RequestContext};
@@ -123,32 +123,10 @@ fn resolve(pattern: &str, image: &MetadataImage, timestamp: i64) -> Result<Resol
 pub fn compile(pattern: &str) -> Result<regex::Regex, regex::Error> {
     let build =
         |pattern: &str| regex::RegexBuilder::new(pattern).size_limit(PROGRAM_BYTES_MAX).build();
-    let pattern = without_quotes(pattern);
+    let pattern = re2::translate(pattern).map_err(|why| regex::Error::Syntax(why.to_owned()))?;
     // By itself first: `a)(b` is none, and would be one between parentheses.
     build(&pattern)?;
     build(&format!(r"\A(?:{pattern})\z"))
-}
-
-/// RE2 takes what stands between `\Q` and `\E` as it is.
-fn without_quotes(pattern: &str) -> String {
-    let mut out = String::with_capacity(pattern.len());
-    let mut rest = pattern;
-    while let Some(at) = rest.find('\\') {
-        let (before, escape) = rest.split_at(at);
-        out.push_str(before);
-        if let Some(quoted) = escape.strip_prefix(r"\Q") {
-            let (quoted, behind) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
-            out.push_str(&regex::escape(quoted));
-            rest = behind;
-        } else {
-            let size = escape.chars().take(2).map(char::len_utf8).sum();
-            let (pair, behind) = escape.split_at(size);
-            out.push_str(pair);
-            rest = behind;
-        }
-    }
-    out.push_str(rest);
-    out
 }
 
 impl GroupShard {
@@ -278,6 +256,20 @@ mod tests {
             let regex = compile(pattern).expect(pattern);
             assert_eq!(regex.is_match(name), is_match, "{pattern} {name}");
         }
+    }
+
+    /// Each row has a pattern, a text, and the verdict of RE2/J 1.8.
+    #[test]
+    fn patterns_mean_what_they_mean_to_kafka() {
+        let rows = include_str!("re2_cases.tsv").lines().map(|row| {
+            let [pattern, text, expected] = row.split('\t').collect::<Vec<_>>()[..] else {
+                panic!("{row}")
+            };
+            let found = compile(pattern)
+                .map_or_else(|_| "invalid".into(), |it| it.is_match(text).to_string());
+            (row, found == expected)
+        });
+        assert_eq!(Vec::from_iter(rows.filter(|(_, agrees)| !agrees)), []);
     }
 
     #[test]
