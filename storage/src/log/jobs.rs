@@ -315,8 +315,28 @@ pub(super) fn mark_deleted(
     dir: &Path,
     bases: &[Offset],
 ) -> Result<(), DirectoryFailed> {
+    mark_files_deleted(fs, dir, bases, &SEGMENT_SUFFIXES)
+}
+
+/// As [`mark_deleted`], but the snapshot at the segment's base stays. It has the producers at the
+/// end of the previous segment.
+pub(super) fn mark_truncated(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    base: Offset,
+) -> Result<(), DirectoryFailed> {
+    let suffixes = Vec::from_iter(SEGMENT_SUFFIXES.into_iter().filter(|it| *it != SNAPSHOT_SUFFIX));
+    mark_files_deleted(fs, dir, &[base], &suffixes)
+}
+
+fn mark_files_deleted(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    bases: &[Offset],
+    suffixes: &[&str],
+) -> Result<(), DirectoryFailed> {
     for base in bases {
-        for suffix in SEGMENT_SUFFIXES {
+        for suffix in suffixes {
             let name = names::file_name(*base, suffix);
             let from = dir.join(&name);
             let to = dir.join(format!("{name}{DELETED_SUFFIX}"));

@@ -406,6 +406,23 @@ impl Producers {
         }
     }
 
+    /// Takes each last batch of a snapshot that is newer than what a replay has found.
+    /// Transactions stay as they are.
+    pub(super) fn catch_up(&mut self, snapshot: Self) {
+        for (id, stored) in snapshot.producers {
+            let Some(last) = stored.last().copied() else { continue };
+            let own = self.producers.entry(id).or_insert_with(|| Producer::new(stored.epoch));
+            if stored.epoch >= own.epoch
+                && own.last().is_none_or(|it| it.last_offset < last.last_offset)
+            {
+                own.set_epoch(stored.epoch);
+                own.push(last);
+                own.last_timestamp = own.last_timestamp.max(stored.last_timestamp);
+                own.heard = own.heard.max(stored.heard);
+            }
+        }
+    }
+
     /// Whether a transaction is open here that is not open in `other`.
     pub(super) fn has_transaction_beyond(&self, other: &Self) -> bool {
         self.ongoing.keys().any(|first| !other.ongoing.contains_key(first))

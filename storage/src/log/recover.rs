@@ -494,6 +494,13 @@ impl Loader<'_> {
                 self.replay(&mut segments[at], &mut producers, epochs, epochs_dirty, from)?;
             }
         }
+        // A replay of compacted records does not give the producers as they were.
+        if self.config.cleanup_policy.compact
+            && let Some(newest) = self.snapshots().last().copied().filter(|it| *it > from)
+            && let Some(stored) = self.read_snapshot(newest)?
+        {
+            producers.catch_up(stored);
+        }
         producers.expire(self.args.now, self.config.producer_id_expiration_ms);
         Ok(producers)
     }

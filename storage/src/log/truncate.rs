@@ -209,7 +209,12 @@ fn discard(
             small_files::move_file(fs, &from, &segment(stray, *base))
                 .map_err(|cause| failed("renaming of", &from, cause))?;
         }
-        jobs::mark_deleted(fs, dir, &[*base])?;
+        if kept.is_some_and(|kept| kept.end == *base) {
+            // Compaction may have removed the batches from which a replay would learn the producers.
+            jobs::mark_truncated(fs, dir, *base)?;
+        } else {
+            jobs::mark_deleted(fs, dir, &[*base])?;
+        }
     }
     if let Some(kept) = kept {
         let path = segment(dir, kept.base);

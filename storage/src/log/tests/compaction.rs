@@ -587,3 +587,29 @@ fn a_full_disk_puts_a_cleaning_off() {
     t.clean();
     assert_eq!(t.text().len(), 4);
 }
+
+#[test]
+fn a_truncation_to_a_segment_boundary_keeps_the_producers_of_compacted_batches() {
+    let (mut t, large) = (T::new(config()), [0; 250]);
+    let batch =
+        |sequence, records| Pairs { records, producer: Some((7, 0, sequence)), ..Pairs::default() };
+    let (first, last) = ([(&b"a"[..], Some(&b"1"[..]))], [(&b"b"[..], Some(&b"1"[..]))]);
+    let uncommitted = [(&b"c"[..], Some(&large[..]))];
+    t.pairs(batch(0, &first));
+    t.pairs(batch(1, &last));
+    t.put("b", Some("2"));
+    let boundary = t.pairs(batch(2, &uncommitted));
+    assert_eq!(t.log.segment_count(), 2);
+    t.clean();
+    t.log.truncate_to(Offset(boundary));
+    t.run();
+    for _ in 0..2 {
+        let retry = t.try_stage_batch(batch(1, &last).batch());
+        assert!(
+            matches!(retry, Ok(StageOutcome::Duplicate(it)) if it.base_offset == Offset(1)),
+            "{retry:?}"
+        );
+        t = t.reopen(false);
+    }
+    assert_eq!(t.pairs(batch(2, &uncommitted)), boundary);
+}
