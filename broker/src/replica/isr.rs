@@ -46,6 +46,8 @@ struct Follower {
     asked: Option<(Instant, Offset)>,
     /// When its fetch offset last changed.
     advanced: Option<Instant>,
+    /// When it last fetched from a higher offset than before, since it was last removed.
+    replicated: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -154,12 +156,17 @@ impl Isr {
                     caught_up: now,
                     asked: None,
                     advanced: None,
+                    replicated: None,
                 };
                 match new(id) {
                     // A replica that was removed may have lost records, and must fetch again.
-                    Some(known) if self.members.contains(&id) && !isr.contains(&id) => {
-                        Follower { end: None, asked: None, advanced: None, ..known }
-                    }
+                    Some(known) if self.members.contains(&id) && !isr.contains(&id) => Follower {
+                        end: None,
+                        asked: None,
+                        advanced: None,
+                        replicated: None,
+                        ..known
+                    },
                     // A replica joins at the high watermark, which can be far below the log end
                     // offset. It gets the whole lag time to catch up.
                     Some(known) if !self.members.contains(&id) && isr.contains(&id) => {
@@ -277,6 +284,9 @@ impl Isr {
         } else if let Some((at, _)) = follower.asked.filter(|(_, then)| end >= *then) {
             follower.caught_up = follower.caught_up.max(at);
         }
+        if follower.end.is_some_and(|before| before < end) {
+            follower.replicated = Some(now);
+        }
         if follower.end.replace(end) != Some(end) {
             follower.advanced = Some(now);
         }
@@ -362,7 +372,12 @@ impl Isr {
                 return !self.lags(follower, ends.log_end, lag_max);
             }
             let has = |offset: Offset| follower.end.is_some_and(|end| end >= offset);
+            // Below the minimum ISR the high watermark stands still, so a follower can have it
+            // although it replicates nothing.
+            let is_recent = |at: Instant| self.now.saturating_duration_since(at) <= lag_max;
             follower.is_active
+                && (!self.lags(follower, ends.log_end, lag_max)
+                    || follower.replicated.is_some_and(is_recent))
                 && has(ends.high_watermark)
                 && has(ends.lead_from)
                 && follower.start >= self.log_start
@@ -507,12 +522,19 @@ mod tests {
         bed.own = 1_000;
         assert!(bed.isr.fetched(BrokerId(2), None, Offset(0), Offset(1_000), bed.at(100)));
         bed.isr.judge(|_, _| true);
+        assert_eq!(bed.propose(), None, "it has replicated nothing yet");
+        assert!(bed.isr.fetched(BrokerId(2), None, Offset(5), Offset(1_000), bed.at(100)));
         assert_eq!(bed.propose(), Some(vec![1, 2]));
         bed.isr.settle(Outcome::Taken(assignment(&[1, 2], 1)), bed.at(100));
         bed.fetch(2, 10, 130);
         assert_eq!(bed.propose(), None);
         bed.fetch(2, 20, 131);
         assert_eq!(bed.propose(), Some(vec![1]));
+        bed.isr.settle(Outcome::Taken(assignment(&[1], 2)), bed.at(131));
+        for second in [132, 133] {
+            assert!(bed.isr.fetched(BrokerId(2), None, Offset(20), Offset(1_000), bed.at(second)));
+        }
+        assert_eq!(bed.propose(), None, "a follower that cannot write stays out");
     }
 
     #[test]
