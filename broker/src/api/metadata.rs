@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use controller::MetadataImage;
-use controller::image::{PartitionImage, TopicImage};
+use controller::image::{BrokerRegistration, PartitionImage, TopicImage};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -123,21 +123,27 @@ fn brokers(
     };
     // Whoever is cut off sends its clients to the others, but for what nobody else has.
     let is_left_out = core.shared.is_cut_off() && !is_named;
-    image
+    let describe = |broker: &BrokerRegistration| {
+        let address = addresses::of_broker(core, broker, &context.peer)?;
+        Some(
+            MetadataResponseBroker::default()
+                .with_node_id(BrokerId(broker.id.0))
+                .with_host(text(&address.host))
+                .with_port(i32::from(address.port))
+                .with_rack(broker.rack.as_deref().map(text)),
+        )
+    };
+    let mut listed: Vec<_> = image
         .brokers()
         .filter(|broker| !broker.fenced || is_still_listed(broker.id))
         .filter(|broker| !is_left_out || broker.id != core.shared.node_id())
-        .filter_map(|broker| {
-            let address = addresses::of_broker(core, broker, &context.peer)?;
-            Some(
-                MetadataResponseBroker::default()
-                    .with_node_id(BrokerId(broker.id.0))
-                    .with_host(text(&address.host))
-                    .with_port(i32::from(address.port))
-                    .with_rack(broker.rack.as_deref().map(text)),
-            )
-        })
-        .collect()
+        .filter_map(|broker| describe(broker))
+        .collect();
+    if listed.is_empty() {
+        // After an empty list, librdkafka forgets its bootstrap servers and never reconnects.
+        listed.extend(image.broker(core.shared.node_id()).and_then(|own| describe(own)));
+    }
+    listed
 }
 
 fn describe_asked(
