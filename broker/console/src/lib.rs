@@ -24,6 +24,7 @@ mod registry;
 mod search;
 mod server;
 mod sessions;
+mod threads;
 
 use std::io;
 use std::net::SocketAddr;

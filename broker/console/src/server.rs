@@ -13,7 +13,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::any;
 use maud::Markup;
 use serde_json::json;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use crate::access::{self, User};
 use crate::html::{self, Frame};
@@ -21,10 +21,11 @@ use crate::pages::{self, View, Visit};
 use crate::problem::Problem;
 use crate::query::Query;
 use crate::sessions::Sessions;
+use crate::threads::Threads;
 use crate::{Backend, Logins, Settings, Visitor, login};
 
 const PAGES_MAX: usize = 4;
-const LOGINS_MAX: usize = 2;
+const LOGINS_MAX: usize = 3;
 /// How long a request waits for a thread.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Schemas are parsed and records are decoded recursively.
@@ -56,14 +57,13 @@ struct Console {
     backend: Arc<dyn Backend>,
     settings: Settings,
     sessions: Mutex<Sessions>,
-    pages: Arc<Semaphore>,
-    logins: Arc<Semaphore>,
+    pages: Threads,
+    logins: Threads,
 }
 
 /// The routes under `/console`.
 pub fn routes(backend: Arc<dyn Backend>, settings: Settings) -> Router {
-    let threads = |count| Arc::new(Semaphore::new(count));
-    let (pages, logins) = (threads(PAGES_MAX), threads(LOGINS_MAX));
+    let (pages, logins) = (Threads::new(PAGES_MAX), Threads::new(LOGINS_MAX));
     let console = Console { backend, settings, sessions: Mutex::default(), pages, logins };
     let paths = ["/console", "/console/", "/console/{*rest}"].into_iter();
     paths
@@ -111,13 +111,14 @@ fn internal(detail: impl Into<String>) -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal error", detail)
 }
 
-/// Runs a job on a new thread, once `threads` has a permit.
+/// Runs a job on a new thread, once its owner has a turn.
 async fn on_thread<R: Send + 'static>(
-    threads: &Arc<Semaphore>,
+    threads: &Threads,
+    owner: String,
     job: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, Problem> {
-    let permit = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(threads).acquire_owned()).await;
-    let Ok(Ok(permit)) = permit else {
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, threads.enter(owner)).await;
+    let Ok(Some(permit)) = permit else {
         let detail = "Too many requests are in progress. Try again in a moment.";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "The console is busy", detail));
     };
@@ -166,12 +167,14 @@ impl Console {
                 let (backend, address) = (Arc::clone(&self.backend), visitor.address);
                 let check =
                     move || backend.log_in(fields.get("user"), fields.get("password"), address);
-                return Ok(match on_thread(&self.logins, check).await? {
-                    Some((name, limit)) => {
-                        redirect(&self.sessions().open(&name, limit, Instant::now()), &next)
-                    }
-                    None => form(frame, StatusCode::FORBIDDEN, &next, true),
-                });
+                return Ok(
+                    match on_thread(&self.logins, address.ip().to_string(), check).await? {
+                        Some((name, limit)) => {
+                            redirect(&self.sessions().open(&name, limit, Instant::now()), &next)
+                        }
+                        None => form(frame, StatusCode::FORBIDDEN, &next, true),
+                    },
+                );
             }
             ("POST", "/console/logout") => {
                 self.sessions().close(token);
@@ -214,6 +217,10 @@ impl Console {
     ) -> Result<Response, Problem> {
         let (backend, address) = (Arc::clone(&self.backend), visitor.address);
         let bootstrap = self.settings.bootstrap.clone();
+        let owner = match user {
+            User::Anonymous => address.ip().to_string(),
+            _ => format!("User:{}", user.name()),
+        };
         let job = move || -> Result<Response, Problem> {
             let registry = backend.schema_registry(user.name(), address);
             let connect = move |broker: &str| backend.connect(user.name(), address, broker);
@@ -224,6 +231,6 @@ impl Console {
                 }
             })
         };
-        on_thread(&self.pages, job).await?
+        on_thread(&self.pages, owner, job).await?
     }
 }
