@@ -1,8 +1,11 @@
 //! Crashes a whole cluster and waits for its recovery.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use protocol_compat::batch::BatchIter;
 use tempfile::TempDir;
 
 use super::{Broker, Cluster, eventually, http};
@@ -90,7 +93,8 @@ impl Cluster {
         })
     }
 
-    /// Copies the brokers' logs to a directory that outlives the test, and says where.
+    /// Copies the brokers' logs and their producers' epochs to a directory that outlives the test,
+    /// and says where.
     #[must_use]
     pub fn save_logs(&self) -> String {
         save_logs(&self.nodes)
@@ -103,8 +107,36 @@ pub fn save_logs(nodes: &[Broker]) -> String {
     let saved = TempDir::with_prefix("kelda-logs-").map(TempDir::keep).and_then(|directory| {
         for (id, node) in (1..).zip(nodes) {
             fs::write(directory.join(format!("node-{id}.log")), node.log())?;
+            fs::write(directory.join(format!("node-{id}.producers")), producer_epochs(node))?;
         }
         Ok(format!("broker logs in {}", directory.display()))
     });
     saved.unwrap_or_else(|error| format!("broker logs not saved: {error}"))
+}
+
+/// One line for each batch at which a producer starts or changes its epoch in a node's segments. A
+/// duplicate record in a new epoch is the client's retry, and one in the same epoch is the broker's.
+fn producer_epochs(node: &Broker) -> String {
+    let list = |directory: &Path| {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).collect::<BTreeSet<_>>()
+    };
+    let mut lines = Vec::new();
+    for partition in list(&node.data()) {
+        let mut epochs = BTreeMap::new();
+        let name = partition.file_name().unwrap_or_default().to_string_lossy();
+        for segment in list(&partition).iter().filter(|it| it.extension() == Some("log".as_ref())) {
+            let bytes = fs::read(segment).unwrap_or_default();
+            for header in BatchIter::new(&bytes).map_while(Result::ok).map(|batch| batch.header) {
+                let (id, epoch) = (header.producer_id.0, header.producer_epoch.0);
+                if id >= 0 && epochs.insert(id, epoch) != Some(epoch) {
+                    let (offset, sequence) = (header.base_offset, header.base_sequence);
+                    lines.push(format!(
+                        "{name} offset={offset} producer={id} epoch={epoch} sequence={sequence}\n"
+                    ));
+                }
+            }
+        }
+    }
+    lines.concat()
 }
