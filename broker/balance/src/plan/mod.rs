@@ -26,7 +26,7 @@ use crate::cluster::{Cluster, Partition, Place, State};
 pub enum Scope {
     /// Any replica.
     Cluster,
-    /// Only the replicas of leaving brokers. The preferred leader of any partition may change.
+    /// Only the replicas of leaving brokers. The order of any partition's replicas may change.
     Leaving,
 }
 
@@ -224,9 +224,7 @@ pub fn plan(cluster: &Cluster, options: Options) -> Plan {
         }
     };
     leaders::level(&mut layout);
-    if options.scope == Scope::Cluster {
-        successors::level(&mut layout);
-    }
+    successors::level(&mut layout);
 
     let mut moves: Vec<_> = layout.moves().collect();
     moves.sort_by_key(|it| (!it.copies(), it.reason));
