@@ -723,7 +723,7 @@ impl Shard for GroupShard {
             fx.later.push(Continuation::Remove(Removal::Expired(None)));
             // Whoever was to tell of them has done so.
             self.gone.clear();
-            self.timelines.tidy(|id| self.groups.contains_key(id));
+            self.timelines.expire(now.wall, |id| self.groups.contains_key(id));
         }
     }
 

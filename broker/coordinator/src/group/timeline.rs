@@ -17,6 +17,8 @@ use crate::shard::Now;
 const OF_GROUP_MAX: usize = 200;
 /// Events of all groups of a shard: some megabytes.
 const OF_SHARD_MAX: usize = 20_000;
+/// How long the timeline of a deleted or expired group is kept after its last event.
+const RETENTION_MS: i64 = 3_600_000;
 /// Members that are told of one by one between two generations. In a crowd the others are counted.
 const ONE_BY_ONE_MAX: u32 = 20;
 /// Longest words of a client that are kept.
@@ -262,6 +264,16 @@ impl Timelines {
         self.groups.retain(|group, timeline| !timeline.events.is_empty() || is_there(group));
     }
 
+    /// Frees the timelines of removed groups that have had no event for [`RETENTION_MS`].
+    pub(crate) fn expire(&mut self, now: Timestamp, exists: impl Fn(&str) -> bool) {
+        let is_recent = |at: Timestamp| now.0.saturating_sub(at.0) < RETENTION_MS;
+        self.groups.retain(|group, timeline| {
+            exists(group) || timeline.events.back().is_some_and(|(_, at, _)| is_recent(*at))
+        });
+        self.order.retain(|(_, group)| self.groups.contains_key(group));
+        self.order.shrink_to(self.order.len() * 2);
+    }
+
     /// What happened in a group; `None` for one that nothing is known of.
     #[must_use]
     pub fn of(&self, group: &str) -> Option<Told> {
@@ -412,6 +424,19 @@ mod tests {
         assert_eq!(all.of("b").expect("known").events, []);
         all.tidy(|group| group == "a");
         assert!(all.of("a").is_some() && all.of("b").is_none());
+    }
+
+    #[test]
+    fn the_timeline_of_a_removed_group_expires() {
+        let (mut all, start) = (Timelines::default(), now());
+        for group in ["kept", "removed"] {
+            all.tell(start, &group.into(), stable(0));
+        }
+        all.expire(Timestamp(start.wall.0 + RETENTION_MS - 1), |group| group == "kept");
+        assert!(all.of("removed").is_some());
+        all.expire(Timestamp(start.wall.0 + RETENTION_MS), |group| group == "kept");
+        assert!(all.of("kept").is_some() && all.of("removed").is_none());
+        assert_eq!(all.order.len(), 1);
     }
 
     #[test]

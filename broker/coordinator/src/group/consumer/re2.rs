@@ -8,6 +8,11 @@ use std::fmt::Write;
 /// The largest count of a repetition.
 const REPEAT_MAX: u32 = 1_000;
 
+/// The parser of `regex` expands every item before its size limit applies, a Unicode class to
+/// kilobytes. These two limits bound that memory.
+const PATTERN_BYTES_MAX: usize = 32 << 10;
+const UNICODE_CLASSES_MAX: usize = 256;
+
 type Parsed<T> = Result<T, &'static str>;
 
 /// What an escape or an item of a class stands for.
@@ -23,6 +28,10 @@ struct Translator<'a> {
 }
 
 pub(super) fn translate(pattern: &str) -> Parsed<String> {
+    let classes = pattern.matches(r"\p").count() + pattern.matches(r"\P").count();
+    if pattern.len() > PATTERN_BYTES_MAX || classes > UNICODE_CLASSES_MAX {
+        return Err("expression too large");
+    }
     let mut translator = Translator { rest: pattern, out: String::new() };
     let mut follows_repetition = false;
     while let Some(next) = translator.next() {

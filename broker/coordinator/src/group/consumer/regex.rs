@@ -277,6 +277,8 @@ mod tests {
         for pattern in ["[", "a)(b", "(?=a)", r"(a)\1", "a{2000000}", "\\"] {
             assert!(compile(pattern).is_err(), "{pattern}");
         }
+        assert!(compile(&r"(\pL){0}".repeat(257)).is_err());
+        assert!(compile(&r"(\pL){0}".repeat(256)).is_ok());
         let refused = resolve("[", &MetadataImage::default(), 0).expect_err("none");
         assert_eq!(refused.code, ErrorCode::InvalidRegularExpression);
         let text =
