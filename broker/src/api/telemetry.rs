@@ -78,7 +78,10 @@ pub async fn push(
                 until: now + accepted.for_time,
             };
             let (shared, metrics) = (core.shared.clone(), request.metrics);
-            let keep = move || shared.telemetry.keep(source, accepted.codec, &metrics);
+            let keep = move || {
+                shared.telemetry.make_room(now);
+                shared.telemetry.keep(source, accepted.codec, &metrics)
+            };
             core.shared.pool.call_long(keep).await.unwrap_or(Err(ErrorCode::UnknownServerError))
         }
         Err(code) => Err(code),

@@ -82,6 +82,11 @@ impl Telemetry {
         lock(&self.instances).push(client, push, self.push_bytes_max, now)
     }
 
+    /// Frees expired values on a broker that nothing scrapes.
+    pub(crate) fn make_room(&self, now: Instant) {
+        lock(&self.series).make_room(now);
+    }
+
     /// Keeps what an accepted push says. Takes its time: for the pool.
     ///
     /// # Errors

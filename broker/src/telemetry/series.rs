@@ -100,6 +100,13 @@ impl Series {
         Ok(())
     }
 
+    /// Frees the values of silent clients if a push could need their space.
+    pub(super) fn make_room(&mut self, now: Instant) {
+        if self.bytes + CLIENT_BYTES_MAX > ALL_BYTES_MAX {
+            self.forget_silent(now);
+        }
+    }
+
     fn forget_silent(&mut self, now: Instant) {
         self.clients.retain(|_, told| now < told.until);
         self.bytes = self.clients.values().map(|told| told.bytes).sum();
@@ -212,5 +219,7 @@ mod tests {
             series.bytes <= ALL_BYTES_MAX && series.clients[&Uuid::nil()].bytes <= CLIENT_BYTES_MAX
         );
         series.replace(&source(0, now), &payload).expect("there is room for what it had");
+        series.make_room(now);
+        assert_eq!(series.bytes, 0);
     }
 }
