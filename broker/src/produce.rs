@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
 use kelda_tiered::record::TOPIC as REMOTE_METADATA;
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::Api;
 use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
@@ -19,9 +20,10 @@ use crate::coordination::transactions::{Entry, verification};
 use crate::core::Core;
 use crate::net::pending_produce::ProduceError;
 use crate::partition::outcome::{
-    AppendTarget, place_error, refuse, refuse_for_space, reject, reject_records,
+    AppendTarget, expect_retry, place_error, refuse, refuse_for_space, reject, reject_records,
 };
 use crate::partition::{self, Incoming, Partition, Place, Topic};
+use crate::quota::limit::Limit;
 use crate::replica::Acks;
 use crate::replication::alter_partition;
 use crate::replication::handover::Kept;
@@ -56,7 +58,11 @@ pub(crate) fn rules(core: &Core, topic: &Topic, version: i16) -> ProduceRules {
         api_version: version,
         max_message_bytes: config.max_message_bytes,
         timestamp_type: config.log.timestamp_type,
-        timestamp_before_max_ms: config.timestamp_before_max_ms,
+        // The agreed time may be too late, but not too early.
+        timestamp_before_max_ms: match config.timestamp_before_max_ms {
+            i64::MAX => i64::MAX,
+            max_ms => max_ms.saturating_add(core.known_clock_doubt_ms()),
+        },
         timestamp_after_max_ms: config.timestamp_after_max_ms,
         compacted: config.log.cleanup_policy.compact,
         target_compression: config.compression,
@@ -85,8 +91,9 @@ pub(crate) fn append_at(
     if transactional_id.is_none() && core.handover.takes(topic.id, index, rules.api_version) {
         if is_brought {
             // This one stops, too: they would be brought back.
-            target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into()));
-            return;
+            let code = ErrorCode::NotLeaderOrFollower;
+            core.shared.refused.note(topic.id, index, &sent.records, code, core.now());
+            return target.finish(core, Err(code.into()));
         }
         let Sent { records, acks, .. } = sent;
         let kept = Kept { records, acks, version: rules.api_version, target };
@@ -94,7 +101,7 @@ pub(crate) fn append_at(
     } else if let Place::Online(partition) = &place {
         append_part(core, partition, sent, rules, target);
     } else {
-        core.shared.refused.note(topic.id, index, &sent.records, core.now());
+        core.shared.refused.note(topic.id, index, &sent.records, place_error(&place), core.now());
         target.finish(core, Err(place_error(&place).into()));
     }
 }
@@ -108,15 +115,14 @@ fn append_part(
 ) {
     let topic = &partition.topic;
     core.count(topic, Flow::ProduceRequests, 1);
-    let expect_retry = || core.shared.refused.note(topic.id, partition.index, &records, core.now());
     if acks == Acks::All && partition.isr_count.get() < partition.min_isr() {
-        expect_retry();
+        expect_retry(core, partition, &records, ErrorCode::NotEnoughReplicas);
         reject(core, partition, target, ErrorCode::NotEnoughReplicas.into());
         return;
     }
     if acks == Acks::All && alter_partition::is_doubtful(core, partition) {
         // It could not be committed now, and would be here a second time once the producer has tried again.
-        expect_retry();
+        expect_retry(core, partition, &records, ErrorCode::NotLeaderOrFollower);
         refuse(core, topic, target, ErrorCode::NotLeaderOrFollower.into());
         return;
     }
@@ -189,7 +195,20 @@ fn verify_transaction(
     let entered = Rc::clone(partition);
     verification::enter(core, partition, &who, entry, move |core, admitted| match admitted {
         Ok(_) => append(core, &entered, target),
-        Err(code) => refuse(core, &entered.topic, target, not_admitted(version, code)),
+        Err(code) => {
+            let (error, topic) = (not_admitted(version, code), &entered.topic);
+            core.shared.refused.note_header(
+                topic.id,
+                entered.index,
+                &header,
+                error.code,
+                core.now(),
+            );
+            if let Some(limit) = Limit::of(Api::AddPartitionsToTxn, code) {
+                limit.report(core);
+            }
+            refuse(core, topic, target, error);
+        }
     });
 }
 

@@ -727,6 +727,13 @@ impl LogDir {
         drop(self.lock.lock().unwrap_or_else(PoisonError::into_inner).take());
         Ok(())
     }
+
+    /// Whether a log is not closed or not recovered, so that [`Self::close`] writes no marker.
+    #[must_use]
+    pub fn has_open_logs(&self) -> bool {
+        let state = self.state();
+        !state.open.is_empty() || !state.unrecovered.is_empty()
+    }
 }
 
 impl Log {

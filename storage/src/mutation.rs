@@ -63,6 +63,14 @@ pub enum Protection {
     DirectAcknowledgement,
     /// Local retention deletes a segment only after its upload has finished.
     UploadBeforeDeletion,
+    /// A transfer times out after a silence, and not after a fixed time.
+    SilenceTimeouts,
+    /// A request is charged for the bytes that have arrived, and not for its declared size.
+    ArrivalCharging,
+    /// An owner above its fair part of the memory gives way to another owner.
+    OwnerFairness,
+    /// A Produce request returns its memory once its records are in the log.
+    EarlyRelease,
 }
 
 thread_local! {

@@ -84,7 +84,39 @@ pub(crate) fn check_names(state: &State, context: &str, root: &Content) -> Resul
     ))
 }
 
-pub(crate) fn parse(state: &State, context: &str, root: &Content) -> Result<Schema> {
-    Schema::parse(root.format, &root.text, &imports(state, context, root)?.found)
+/// The memory that a decision needs for a schema, from the measured peaks of registrations.
+/// Structure costs far more than text, so the size of the text alone says little.
+fn parsed_bytes(format: Format, text: &str) -> usize {
+    let (mut bytes, mut in_string, mut is_escaped) = (0, false, false);
+    for byte in text.bytes() {
+        bytes += match (format, byte) {
+            (Format::Protobuf, b'{' | b';') => 4_500,
+            (Format::Protobuf, b'<') => 8_000,
+            (Format::Protobuf, b',' | b':' | b'=' | b'.') => 150,
+            (Format::Protobuf, _) => 8,
+            (_, b'{') if !in_string => 1_200,
+            (_, b'[' | b',') if !in_string => 300,
+            _ => 4,
+        };
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    if format == Format::Json { bytes + bytes / 2 } else { bytes }
+}
+
+/// `has_memory` gets the estimated size of the result.
+pub(crate) fn parse(
+    state: &State,
+    context: &str,
+    root: &Content,
+    has_memory: &dyn Fn(usize) -> bool,
+) -> Result<Schema> {
+    let imports = imports(state, context, root)?.found;
+    let texts = imports.iter().map(|(_, text)| *text).chain([&*root.text]);
+    let bytes = texts.map(|text| parsed_bytes(root.format, text)).sum();
+    if !has_memory(bytes) {
+        return Err(failure!(TOO_LARGE, "The parsed schema would need {bytes} bytes of memory"));
+    }
+    Schema::parse(root.format, &root.text, &imports)
         .map_err(|error| failure!(INVALID_SCHEMA, "Invalid {} schema: {error}", root.format.name()))
 }

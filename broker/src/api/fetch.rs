@@ -39,6 +39,9 @@ const STORAGE_ERROR_SINCE: i16 = 6;
 /// The first version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_SINCE: i16 = 11;
 
+/// The pause after an empty response to a request that had no memory to wait in.
+const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(200);
+
 /// Answers a request.
 ///
 /// # Errors
@@ -78,6 +81,10 @@ pub async fn handle(
         Ok((mut context, mut visits, session)) => {
             let most = limits.map_or(u32::MAX, |limits| limits.fetch_max_bytes(core.now()));
             let max_bytes = most.min(core.config().fetch_max_bytes);
+            let max_bytes = match is_follower {
+                true => max_bytes,
+                false => max_bytes.min(connection.memory.fetch_bytes_max()),
+            };
             let check = |visits: &mut Visits| {
                 let denied = access.map(|it| it.unreadable(claims_replica, &visits.planned));
                 denied.into_iter().flatten().for_each(|(at, code)| visits.deny(at, code));
@@ -234,15 +241,17 @@ impl Fetch<'_> {
             is_again: false,
             tells_commits: follower.is_some() && core.config().reads_from_closest,
         };
+        let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+        let may_wait = connection.memory.may_long_poll();
         let wait = Wait {
             min_bytes: u64::try_from(request.min_bytes).unwrap_or(0),
-            max: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
+            max: if may_wait { max_wait } else { Duration::ZERO },
         };
         // A follower's next request adds partitions, which must not wait.
         let until = async {
             match follower {
                 Some(_) => connection.has_sent_more().await,
-                None => std::future::pending().await,
+                None => connection.poll_interrupted(max_wait).await,
             }
         };
         if !self.convert_or_redirect(visits, rules, wait).await {
@@ -250,6 +259,10 @@ impl Fetch<'_> {
                 Some(session) => session.read(core, visits, rules, wait, until).await,
                 None => read_without_session(core, visits, rules, wait, until).await,
             }
+        }
+        if !may_wait && visits.reads.iter().all(|read| read.size_bytes() == 0) {
+            // The next request waits instead, before it is decoded.
+            connection.mute(core.now(), max_wait.min(EMPTY_POLL_PAUSE));
         }
         let limit = |it: &Planned| u32::try_from(it.partition.partition_max_bytes).unwrap_or(0);
         trim(&mut visits.reads, visits.planned.iter().map(limit), rules.max_bytes);

@@ -25,6 +25,7 @@ use crate::authorization::DataAccess;
 use crate::core::Core;
 use crate::core::alarms::Alarm;
 use crate::net::connection::{CloseReason, Connection};
+use crate::net::pending_produce::Unwritten;
 use crate::net::{addresses, link};
 use crate::partition::{Place, Topic};
 #[doc(hidden)]
@@ -60,7 +61,7 @@ fn unanswered(index: PartitionIndex) -> ProducePartitionResponse {
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 /// Records for a partition of another core.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct RemotePart {
     topic: TopicId,
     index: PartitionIndex,
@@ -113,7 +114,8 @@ pub fn handle(
         is_answered: Cell::new(false),
         size_bytes,
         held_bytes,
-        charges: RefCell::new(connection.memory.take_request(held_bytes)),
+        charges: RefCell::new(connection.memory.take_request(held_bytes, core.now())),
+        unwritten: RefCell::new(Unwritten::new(request.partitions.len())),
         response: RefCell::new(ProduceResponse {
             partitions: request.partitions.iter().map(|part| unanswered(part.index)).collect(),
             topics: Vec::new(),
@@ -151,9 +153,11 @@ pub fn handle(
                         let (refused, now) = (&core.shared.refused, core.now());
                         match &span.topic {
                             TopicRef::Name(name) => {
-                                refused.note(&**name, part.index, &records, now)
+                                refused.note(&**name, part.index, &records, error.code, now)
                             }
-                            TopicRef::Id(id) => refused.note(id, part.index, &records, now),
+                            TopicRef::Id(id) => {
+                                refused.note(id, part.index, &records, error.code, now)
+                            }
                         }
                     }
                     pending.set(core, at, Err(error.clone()));
@@ -205,16 +209,16 @@ fn send_remote(
     pending: &Rc<PendingProduce>,
     (acks, transactional_id, is_brought): (Acks, Option<Arc<str>>, bool),
 ) {
-    let places: Vec<u32> = list.iter().map(|part| part.at).collect();
-    let request =
-        core.remote.register(Rc::clone(pending), u32::try_from(places.len()).unwrap_or(0));
+    let parts = list.clone();
+    let request = core.remote.register(Rc::clone(pending), u32::try_from(parts.len()).unwrap_or(0));
     let (from, version) = (core.id, pending.version);
     let sent = core.shared.mailbox(owner).request(move |core| {
         for RemotePart { topic, index, at, records } in list {
             let target = AppendTarget::Remote { core: from, request, at };
             let Some(topic) = core.partitions.topic_by_id(topic) else {
-                core.shared.refused.note(topic, index, &records, core.now());
-                target.finish(core, Err(ErrorCode::UnknownTopicOrPartition.into()));
+                let code = ErrorCode::UnknownTopicOrPartition;
+                core.shared.refused.note(topic, index, &records, code, core.now());
+                target.finish(core, Err(code.into()));
                 continue;
             };
             let (rules, place) = (rules(core, &topic, version), topic.place(index));
@@ -225,7 +229,14 @@ fn send_remote(
     });
     if sent.is_err() {
         core.remote.cancel(request);
-        for at in places {
+        for RemotePart { topic, index, at, records } in parts {
+            core.shared.refused.note(
+                topic,
+                index,
+                &records,
+                ErrorCode::RequestTimedOut,
+                core.now(),
+            );
             let busy = ProduceError::text(
                 ErrorCode::RequestTimedOut,
                 "the core that owns the partition is overloaded",

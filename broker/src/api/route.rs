@@ -31,8 +31,10 @@ use crate::kraft::envelope;
 use crate::net::connection::{CloseReason, Connection, Peer, PeerKind};
 use crate::net::context::{RequestContext, spec_of};
 use crate::net::cost::Cost;
+use crate::net::memory::SMALL_BYTES;
 use crate::net::principal::Principal;
 use crate::net::{addresses, link};
+use crate::quota::limit::Limit;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 
@@ -86,7 +88,7 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
         Box::pin(connection.identify(core, is_broker)).await?;
     }
     let cost = core.shared.costs.estimate(request.spec, request.version(), &body, || core.image());
-    if cost != Cost::default() {
+    if cost != Cost::default() || connection.memory.has_admitted() {
         if cost.element_bytes > core.shared.memory.decoded_bytes_max() && !connection.is_broker() {
             let name = request.spec.wire.name;
             let reason = format!("{name} request has too many elements for kelda.memory.bytes");
@@ -94,6 +96,12 @@ pub async fn handle(core: &Rc<Core>, connection: &Rc<Connection>, frame: Bytes) 
         }
         let is_produce = request.spec.api == Api::Produce;
         connection.memory.admit_handling(cost, is_produce, connection.is_broker()).await;
+        if matches!(request.spec.api, Api::JoinGroup | Api::SyncGroup) && body.len() <= SMALL_BYTES
+        {
+            // An ordinary request counts as the state of its group. If it held memory until the
+            // rebalance ends, the other members might wait for that memory.
+            connection.memory.end_request();
+        }
     }
     let limits = connection.limits(core, request.header.client_id.as_deref());
     let limits = limits.filter(|_| !is_exempt(core, &request));
@@ -226,6 +234,9 @@ impl BrokerCall<'_> {
     pub(super) fn count(&self, code: i16) {
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         self.core.counters.told(self.header.api_key, self.core.now(), code, 1);
+        if let Some(limit) = Limit::of(self.spec.api, code) {
+            limit.report(self.core);
+        }
     }
 
     pub(super) fn send(&self, frame: Bytes) {

@@ -14,6 +14,7 @@ use kafka_protocol::messages as m;
 use kelda_client::client::text;
 use kelda_coordinator::share_partition::{AckBatch, AckError, Acknowledge};
 use protocol_compat::ErrorCode;
+use protocol_compat::api_table::Api;
 use protocol_compat::codec::{self, CodecError, ShareAcknowledgeResponse, ShareModes};
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::fetch_response::Chunk;
@@ -26,6 +27,7 @@ use super::RequestHeader;
 use crate::authorization::{DataAccess, UNREADABLE_IN_SESSION_MAX};
 use crate::core::Core;
 use crate::net::connection::{CloseReason, Connection};
+use crate::quota::limit::Limit;
 use crate::quota::{self, ClientLimits};
 use crate::runtime::clock::monotonic;
 use crate::share::acquire::{self, Taken};
@@ -56,8 +58,9 @@ pub async fn handle(
         |error: CodecError| CloseReason::BadRequest(format!("ShareFetch v{version}: {error}"));
     let place = connection.reserve();
     let modes = ShareModes::read(SHARE_FETCH, version, &body);
-    let request: m::ShareFetchRequest =
+    let mut request: m::ShareFetchRequest =
         codec::decode_request(SHARE_FETCH, version, body).map_err(unreadable)?;
+    request.max_wait_ms = request.max_wait_ms.min(connection.memory.share_wait_max_ms());
     let access = DataAccess::of(core, connection, header);
     let fetched = fetch(core, connection, &request, modes, limits, access).await;
     let (mut response, taken) = match fetched {
@@ -71,6 +74,9 @@ pub async fn handle(
         connection.mute(now, wait);
     }
     core.counters.told(SHARE_FETCH, core.now(), response.error_code, 1);
+    if let Some(limit) = Limit::of(Api::ShareFetch, response.error_code) {
+        limit.report(core);
+    }
     let codes = response.topics.iter().flat_map(|(_, list)| list).map(|part| part.error_code);
     core.counters.told_each(SHARE_FETCH, core.now(), codes);
     let chunks = encode(header.correlation_id, &response).map_err(|error| {

@@ -25,7 +25,7 @@ use kelda_coordinator::{
 };
 use protocol_compat::ErrorCode;
 use protocol_compat::hashing::coordinator_partition;
-use protocol_compat::ids::{BrokerId, Offset, PartitionIndex};
+use protocol_compat::ids::{BrokerId, Offset, PartitionIndex, Timestamp};
 use storage::log::{Log, LogSlice, ReadError};
 use tokio::sync::oneshot;
 
@@ -162,6 +162,12 @@ type Actions<S> = Vec<Action<<S as Shard>::Response, <S as Shard>::Job>>;
 
 fn now(core: &Core) -> Now {
     Now { clock: core.now(), wall: core.wall_clock() }
+}
+
+/// A load derives timeouts from stored timestamps, so it must not use a time that may be ahead.
+fn earliest_now(core: &Core) -> Now {
+    let wall = Timestamp(core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms()));
+    Now { wall, ..now(core) }
 }
 
 impl Coordinators {
@@ -437,7 +443,7 @@ impl<S: Kind> Host for Coordinators<S> {
                     coordinators.loads_ms.borrow_mut().record(core.now(), took.as_secs_f64() * 1e3);
                     tracing::debug!(partition = %partition.name(), took_ms, "loaded coordinator state");
                     coordinators.with_runtime(&core, |runtime, out| {
-                        runtime.end_load(now(&core), loading, high_watermark, out);
+                        runtime.end_load(earliest_now(&core), loading, high_watermark, out);
                     });
                 }
                 Ok(None) => {}

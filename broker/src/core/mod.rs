@@ -117,6 +117,7 @@ pub struct Core {
     pub partials: Partials,
     /// Lines of the log about connections that were closed for what their peer did.
     pub closed_lines: Quiet,
+    pub(crate) limit_lines: Quiet,
     /// Lines of the log about topics that were created, altered or deleted.
     pub change_lines: Quiet,
     /// Log lines about reads that failed for lack of file descriptors.
@@ -196,6 +197,7 @@ impl Core {
             programs: Programs::default(),
             partials: Partials::default(),
             closed_lines: Quiet::new(5, Duration::from_secs(1)),
+            limit_lines: Quiet::new(3, Duration::from_secs(60)),
             shortage_lines: Quiet::new(1, Duration::from_secs(1)),
             change_lines: Quiet::new(100, Duration::from_secs(1)),
             unpacker: RefCell::default(),
@@ -256,7 +258,19 @@ impl Core {
 
     /// How much longer anything that expires by time must wait.
     pub(crate) fn clock_doubt_ms(&self) -> i64 {
-        self.shared.clock.doubt_ms_given(self.image().brokers().nth(1).is_some())
+        let doubt_ms = self.shared.clock.doubt_ms_given(self.image().brokers().nth(1).is_some());
+        // The agreed time may have stepped back since the core read it.
+        let current = self.shared.clock.time(monotonic(), wall_clock());
+        doubt_ms.max(self.wall_clock().0.saturating_sub(current.0))
+    }
+
+    /// As [`Self::clock_doubt_ms`], for what cannot wait for a second clock. Without one, only the
+    /// node's own clock counts.
+    pub(crate) fn known_clock_doubt_ms(&self) -> i64 {
+        match self.clock_doubt_ms() {
+            i64::MAX => self.wall_clock().0.saturating_sub(wall_clock().0).max(0),
+            doubt_ms => doubt_ms,
+        }
     }
 
     /// The versions of the newest and of the applied ACLs. A request needs the consent of both.

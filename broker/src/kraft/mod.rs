@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 use self::histories::{Histories, NOT_RESTORED, OTHER_HISTORY};
 use crate::net::dial::Destination;
 use crate::net::link::{Link, Then, frame};
+use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout};
 use crate::runtime::budget::Budget;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, EventLoop, Spawner, Thread};
@@ -205,7 +206,7 @@ impl Links {
             speaker,
             memory: Budget::of(&config),
             quorum: Roads { observer, ..roads(QUORUM_PATIENCE) },
-            requests: roads(REQUEST_PATIENCE),
+            requests: roads(explicit_timeout(&config, REQUEST_TIMEOUT).unwrap_or(REQUEST_PATIENCE)),
             heartbeats: roads(QUORUM_PATIENCE),
             book,
             is_fixed,

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::space::Space;
 use crate::core::Core;
+use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::runtime::placement::CoreId;
 
@@ -32,6 +33,8 @@ const TOLD_FROM_BYTES: u64 = 16 << 20;
 const SURVEY_STEP: usize = 1_024;
 /// The least that is read at a time.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
+const DEDUPE_BUFFER: &str = "log.cleaner.dedupe.buffer.size";
+const DEDUPE_BUFFER_DEFAULT: usize = 128 << 20;
 
 /// `log.cleaner.*`; all but the first may change while the broker runs.
 #[derive(Clone, PartialEq, Debug)]
@@ -61,7 +64,7 @@ impl CleanerConfig {
         Self {
             enable: settings.flag("log.cleaner.enable"),
             threads: size("log.cleaner.threads").max(1),
-            dedupe_buffer_bytes: size("log.cleaner.dedupe.buffer.size"),
+            dedupe_buffer_bytes: size(DEDUPE_BUFFER),
             load_factor: number("log.cleaner.io.buffer.load.factor"),
             io_buffer_bytes: size("log.cleaner.io.buffer.size"),
             max_bytes_per_second: number("log.cleaner.io.max.bytes.per.second"),
@@ -70,9 +73,14 @@ impl CleanerConfig {
     }
 
     fn order(&self, core: &Core, space: &Arc<Space>) -> CleaningOrder {
+        // A smaller key map only costs more passes.
+        let is_set = core.config().settings.explicit_value(DEDUPE_BUFFER).is_some()
+            || self.dedupe_buffer_bytes != DEDUPE_BUFFER_DEFAULT;
+        let affordable =
+            if is_set { usize::MAX } else { core.shared.memory.limit(Kind::Compaction) };
         CleaningOrder {
             now: core.wall_clock(),
-            map_bytes: self.dedupe_buffer_bytes / self.threads,
+            map_bytes: self.dedupe_buffer_bytes.min(affordable) / self.threads,
             map_load: self.load_factor,
             // One half for what is read, one for what is written.
             buffer_bytes: (self.io_buffer_bytes / self.threads / 2).max(BUFFER_BYTES_MIN),
@@ -213,6 +221,7 @@ impl Due {
     fn checked(self, core: &Core) -> Option<Self> {
         let place = core.partitions.topic_by_id(self.topic)?.place(self.index);
         let partition = place.here().filter(|it| !it.is_being_copied())?;
+        partition.check_clock(core);
         let cleanable = partition.replica.borrow().log().cleanable(core.wall_clock())?;
         cleanable.is_due.then_some(Self { ratio: cleanable.dirty_ratio, ..self })
     }
@@ -271,6 +280,9 @@ impl Survey {
             // One that is being closed has left its place.
             if partition.topic.place(partition.index).here().is_none() {
                 continue;
+            }
+            if partition.topic.config().log.cleanup_policy.compact {
+                partition.check_clock(&core);
             }
             let (replica, now) = (partition.replica.borrow(), core.wall_clock());
             if let Some(bytes) = replica.log().uncleanable_bytes(now) {
@@ -364,6 +376,7 @@ async fn clean_here(
     let partition = topic.place(index).here().filter(|it| !it.is_being_copied()).map(Rc::clone)?;
     let begin = monotonic();
     let order = config.order(core, &partition.space);
+    let _charge = core.memory.force(Kind::Compaction, order.map_bytes + 2 * order.buffer_bytes);
     partition.check_clock(core);
     {
         // A follower would have to start its copy again each time that a tombstone is removed.

@@ -10,6 +10,7 @@ use storage::checkpointer::{Load, Pace};
 
 use super::Directory;
 use crate::core::Core;
+use crate::runtime::background::Background;
 use crate::runtime::log_limiter::Quiet;
 use crate::runtime::stats::counters::Flow;
 
@@ -128,7 +129,7 @@ async fn retry_deletions(core: Rc<Core>) {
             }
             let directories = Arc::clone(&core.shared.directories);
             let sweep = move || directories.list[at].sweep();
-            if let Ok(Err(error)) = core.shared.pool.call_long(sweep).await {
+            if let Ok(Err(error)) = core.shared.pool.call_in(Background::Removal, sweep).await {
                 directory.delete_later(&[]);
                 if lines.line(core.now()).is_some() {
                     tracing::warn!(%error, "failed to remove a deleted partition: retrying");

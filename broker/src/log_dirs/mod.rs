@@ -32,6 +32,7 @@ use uuid::Uuid;
 
 use self::space::Space;
 use crate::core::Core;
+use crate::runtime::background::Background;
 use crate::runtime::host::disk_space;
 
 #[doc(hidden)]
@@ -627,11 +628,18 @@ impl Directories {
 
     /// The clean stop, once all logs are closed.
     pub fn close(&self, broker_epoch: i64) {
-        for directory in &self.list {
-            if let Err(error) = directory.log_dir.close(broker_epoch) {
+        self.close_all(broker_epoch);
+    }
+
+    /// As [`Self::close`]. Returns the paths of the directories that got no clean-shutdown marker.
+    pub(crate) fn close_all(&self, broker_epoch: i64) -> Vec<String> {
+        let is_unclean = |directory: &&Directory| {
+            let closed = directory.log_dir.close(broker_epoch).inspect_err(|error| {
                 tracing::warn!(path = %directory.path().display(), %error, "failed to close log directory cleanly");
-            }
-        }
+            });
+            closed.is_err() || directory.log_dir.has_open_logs()
+        };
+        self.list.iter().filter(is_unclean).map(|it| it.path().display().to_string()).collect()
     }
 
     /// Notes that all partitions are open.
@@ -666,7 +674,7 @@ pub async fn discard(
     match core.shared.pool.call(mark).await {
         Ok(Ok(marked)) => {
             let shared = Arc::clone(&core.shared);
-            core.shared.pool.spawn_long(move || {
+            core.shared.pool.spawn_in(Background::Removal, move || {
                 shared.directories.remove(directory, &marked, || shared.is_stopping());
             });
         }

@@ -17,6 +17,7 @@ use uuid::Uuid;
 use super::Directories;
 use super::confirm::{Budget, Confirmation};
 use crate::core::Core;
+use crate::runtime::background::Background;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A pass lists every partition directory, so each of these many adds one interval.
@@ -108,7 +109,10 @@ pub(super) async fn run(core: Rc<Core>) {
         }
         let (directories, fs) = (Arc::clone(&core.shared.directories), Arc::clone(&core.shared.fs));
         let measure = move || (directories.measure(&*fs, &mut known, pass), known);
-        let Ok((reassigned, sizes)) = core.shared.pool.call_long(measure).await else { return };
+        let Ok((reassigned, sizes)) = core.shared.pool.call_in(Background::Scan, measure).await
+        else {
+            return;
+        };
         known = sizes;
         confirmations.retain(|path, _| is_listed(&known, path));
         let mut budget = Budget::of(CONFIRMED_BYTES_MAX);
@@ -137,7 +141,7 @@ async fn settle(
 ) -> Option<()> {
     let (fs, now) = (Arc::clone(&core.shared.fs), core.wall_clock());
     let read = move || (entry.replica_end(&*fs), entry, fs);
-    let (end, entry, fs) = core.shared.pool.call_long(read).await.ok()?;
+    let (end, entry, fs) = core.shared.pool.call_in(Background::Scan, read).await.ok()?;
     let is_obsolete = match end.ok()? {
         Some(ReplicaEnd { topic_id, partition, start, last: Some(last), .. }) => {
             confirmation.advance(core, (topic_id, partition), (start, last), budget).await?
@@ -156,5 +160,5 @@ async fn settle(
             tracing::info!(%path, "deleted a reassigned replica");
         }
     };
-    core.shared.pool.call_long(finish).await.ok()
+    core.shared.pool.call_in(Background::Removal, finish).await.ok()
 }

@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use super::authenticator::{self, Authenticator, Verdict};
 use super::context::is_produce;
 use super::grants::Grants;
 use super::limits::Admitted;
-use super::memory::{self, ConnectionMemory, Eviction};
+use super::memory::{CHEAP_BYTES, ConnectionMemory, Eviction, Sender};
 use super::pending_produce::PendingProduce;
 use super::principal::Principal;
 use super::replies::{PlaceId, Replies};
@@ -29,6 +29,7 @@ use super::tls::STEP_BYTES;
 use super::transport::{QueueWriter, Reader};
 use crate::core::Core;
 use crate::quota::ClientLimits;
+use crate::runtime::budget::Owner;
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, OwnedWriteHalf, TcpStream};
 use crate::runtime::out_queue::{OutQueue, Sent};
@@ -37,8 +38,12 @@ use crate::runtime::out_queue::{OutQueue, Sent};
 const OUT_BYTES_MAX: usize = 4 << 20;
 /// Produce requests that may wait for their partitions before the next request is looked at.
 const PLACES_MAX: usize = 256;
+/// So many may wait whatever memory they hold: an idempotent producer has no more in flight.
+const PLACES_MIN: usize = 5;
 /// How long a connection whose session has ended waits for its pending responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time, a long poll ends if its client has gone or has sent another request.
+const POLL_CHECKED_AFTER: Duration = Duration::from_secs(1);
 /// A peer that takes so long to send more had nothing ready.
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -133,6 +138,8 @@ struct Sending {
     /// What a TLS session holds at most while the socket is full.
     encrypted_bytes: usize,
     closed: bool,
+    /// The Produce requests that had no response when the connection closed.
+    abandoned: Vec<Weak<PendingProduce>>,
 }
 
 /// A connection; owned by the core that serves it.
@@ -170,6 +177,8 @@ pub struct Connection {
     answered: Cell<Option<Instant>>,
     /// Bytes have come behind the request that is being handled.
     has_more: Cell<bool>,
+    /// A Fetch request waits for records.
+    is_polling: Cell<bool>,
     task: RefCell<Option<AbortHandle>>,
 }
 
@@ -183,6 +192,7 @@ impl Drop for Served {
     fn drop(&mut self) {
         self.connection.shut();
         self.connection.memory.clear();
+        self.core.remote.abandon(self.connection.sending.borrow_mut().abandoned.drain(..));
         self.connection.admitted.take();
         self.core.shared.sockets.remove(self.core.id, self.connection.number);
         self.core.connections.borrow_mut().remove(&self.connection.number);
@@ -210,13 +220,14 @@ impl Connection {
         }
         core.shared.sockets.insert(core.id, number, writer.handle());
         let eviction = admitted.take_eviction();
+        let owner = Owner::address(peer.address.ip());
         let connection = Rc::new(Self {
             number,
             peer,
             principal: OnceCell::new(),
             login_deadline: Cell::new(login_deadline),
             protocol: listener.protocol(),
-            memory: ConnectionMemory::new(&core.memory, writer.has_tls()),
+            memory: ConnectionMemory::new(&core.memory, owner, writer.has_tls()),
             writer,
             grants: Grants::default(),
             kind: Cell::new(PeerKind::Unknown),
@@ -232,6 +243,7 @@ impl Connection {
             produced: Cell::default(),
             answered: Cell::default(),
             has_more: Cell::default(),
+            is_polling: Cell::default(),
             task: RefCell::default(),
         });
         core.connections.borrow_mut().insert(number, Rc::clone(&connection));
@@ -318,7 +330,7 @@ impl Connection {
                         None => return reason,
                     },
                 };
-                self.memory.begin_request(&mut input, core.now());
+                self.memory.begin_request(&mut input, is_produce(&frame), core.now());
                 self.has_more.set(input.buffered_bytes() > 0);
                 if let Some(authenticator) = authenticator.as_mut().filter(|it| !it.passes(&frame))
                 {
@@ -342,20 +354,27 @@ impl Connection {
                 }
                 // Only Produce requests outlive the read buffer's charge.
                 if is_produce(&frame) && self.memory.needs_admission(frame.len(), self.kind.get()) {
-                    self.memory.admit(frame.len(), true, false).await;
+                    self.memory.admit_produce(frame.len()).await;
                 }
                 if let Err(reason) = core.handle_request(self, frame).await {
                     return reason;
                 }
                 self.memory.end_request();
+                self.is_polling.set(false);
                 if self.is_closed() {
                     return CloseReason::Closed;
                 }
             }
-            let is_broker = self.is_broker() || self.kind.get() == PeerKind::ClaimsBroker;
+            let sender = match self.kind.get() {
+                _ if authenticator.is_some() && self.principal.get().is_none() => {
+                    Sender::Unauthenticated
+                }
+                PeerKind::Broker | PeerKind::ClaimsBroker => Sender::Broker,
+                PeerKind::Client | PeerKind::Unknown => Sender::Client,
+            };
             tokio::select! {
                 biased;
-                read = self.memory.fill(&mut input, is_broker) => match read {
+                read = self.memory.fill(&mut input, sender) => match read {
                     Ok(0) => return CloseReason::Eof,
                     Ok(_) => {
                         core.read_clocks();
@@ -420,7 +439,8 @@ impl Connection {
     }
 
     fn authenticated(&self, principal: Principal) {
-        self.principal.get_or_init(|| principal);
+        let principal = self.principal.get_or_init(|| principal);
+        self.memory.set_owner(principal.owner(self.peer.address.ip()));
         self.login_deadline.set(None);
         // ApiVersions has looked up the quotas of the anonymous user.
         self.limits.take();
@@ -443,7 +463,7 @@ impl Connection {
         }
     }
 
-    fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.sending.borrow().closed
     }
 
@@ -452,7 +472,14 @@ impl Connection {
         !sending.closed
             && (sending.out.len() + sending.replies.ready_bytes() >= OUT_BYTES_MAX
                 || sending.replies.len() >= PLACES_MAX
-                || self.memory.must_drain())
+                || self.memory.must_drain()
+                || sending.replies.len() >= PLACES_MIN && self.holds_scarce_state(&sending.replies))
+    }
+
+    /// Whether the Produce requests that wait for followers hold too much while that memory is short.
+    fn holds_scarce_state(&self, replies: &Replies) -> bool {
+        let bytes = replies.pending_produces().map(|it| it.held_bytes - it.size_bytes);
+        self.memory.is_state_scarce() && bytes.sum::<usize>() > CHEAP_BYTES
     }
 
     pub(crate) fn is_broker(&self) -> bool {
@@ -475,15 +502,64 @@ impl Connection {
         let mut sending = self.sending.borrow_mut();
         sending.out.set_frugal(self.memory.is_response_memory_low());
         sending.encrypted_bytes = sending.out.step_bytes(STEP_BYTES).min(sending.out.len());
+        let before = sending.out.len();
         sending.blocked = send(&mut sending.out)?;
-        self.memory.sent(sending.blocked, now);
+        self.memory.sent(before.saturating_sub(sending.out.len()), sending.blocked, now);
         self.charge_unsent(&sending);
         self.last_active.set(now);
         self.room.notify_waiters();
         Ok(sending.blocked)
     }
 
-    fn evict(&self, core: &Core, reason: Eviction) {
+    /// Sends to a full socket. The kernel reports it as writable only once a third of its buffer
+    /// is free, so a slow reader would look silent until then.
+    pub(super) fn probe(&self, now: Instant) {
+        let mut sending = self.sending.borrow_mut();
+        let before = sending.out.len();
+        if self.writer.send(&mut sending.out).is_err() {
+            drop(sending);
+            self.shut();
+        } else if sending.out.len() < before {
+            self.memory.sent(before - sending.out.len(), true, now);
+            self.charge_unsent(&sending);
+            self.last_active.set(now);
+        }
+    }
+
+    pub(super) fn holds_file(&self) -> bool {
+        self.sending.borrow().out.holds_file()
+    }
+
+    pub(super) fn each_produce(&self, visit: impl FnMut(&Rc<PendingProduce>)) {
+        self.sending.borrow().replies.pending_produces().for_each(visit);
+    }
+
+    pub(super) fn is_polling(&self) -> bool {
+        self.is_polling.get()
+    }
+
+    /// Returns when a consumer's long poll should end before `max_wait`: its memory is needed, or
+    /// its client has gone.
+    pub(crate) async fn poll_interrupted(&self, max_wait: Duration) {
+        self.is_polling.set(true);
+        let has_gone = async {
+            if max_wait <= POLL_CHECKED_AFTER {
+                std::future::pending::<()>().await;
+            }
+            tokio::time::sleep(POLL_CHECKED_AFTER).await;
+            self.has_sent_more().await;
+        };
+        tokio::select! {
+            biased;
+            () = self.memory.is_poll_needed() => {}
+            () = has_gone => {}
+        }
+    }
+
+    pub(super) fn evict(&self, core: &Core, reason: Eviction) {
+        if self.is_closed() {
+            return;
+        }
         core.shared.metrics.closed.with_label_values(&["memory"]).inc();
         if let Some(held_back) = core.closed_lines.line(core.now()) {
             tracing::info!(peer = %self.peer.address, held_back, "connection closed: {reason}");
@@ -685,6 +761,8 @@ impl Connection {
     fn shut(&self) {
         let mut sending = self.sending.borrow_mut();
         sending.closed = true;
+        let Sending { replies, abandoned, .. } = &mut *sending;
+        abandoned.extend(replies.pending_produces().map(Rc::downgrade));
         sending.replies.clear();
         sending.out = OutQueue::default();
         drop(sending);
@@ -692,24 +770,5 @@ impl Connection {
         self.writer.shut_down();
         self.room.notify_waiters();
         self.end.notify_one();
-    }
-}
-
-/// Reports the core's charges, and closes the connections that keep others from their memory or
-/// their files. Call about once a second.
-pub(crate) fn reclaim_memory(core: &Core) {
-    core.memory.flush();
-    let needs_files = core.shared.fs.open_files().is_some_and(|cache| cache.are_permits_scarce());
-    if needs_files || memory::is_any_needed(&core.shared.memory) {
-        for connection in core.connections.borrow().values() {
-            if let Some(reason) = connection.memory.eviction(core.now()) {
-                connection.evict(core, reason);
-            } else if needs_files
-                && connection.memory.has_stopped_reading(core.now())
-                && connection.sending.borrow().out.holds_file()
-            {
-                connection.evict(core, Eviction::UnreadFiles);
-            }
-        }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
+use kelda_config::BrokerConfig;
 use protocol_compat::api_table::{self, API_VERSIONS};
 use protocol_compat::codec;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -26,6 +27,16 @@ const WAITING_MAX: usize = 256;
 const SILENCE_CHECK: Duration = Duration::from_secs(1);
 /// The largest frame that is taken: a piece of a snapshot, or some batches of the log.
 pub(crate) const FRAME_BYTES_MAX: usize = 72 << 20;
+
+/// The setting for the silence after a request to another node.
+pub(crate) const REQUEST_TIMEOUT: &str = "request.timeout.ms";
+
+/// A timeout that the operator has set. Without one, each kind of request has its own.
+pub(crate) fn explicit_timeout(config: &BrokerConfig, name: &str) -> Option<Duration> {
+    config.settings.explicit_value(name)?;
+    let millis = u64::try_from(config.settings.int(name)).unwrap_or(0);
+    Some(Duration::from_millis(millis.max(1)))
+}
 
 /// Hears the body of an answer, or that none will come: the connection is broken, was refused, or is silent.
 pub type Then = Box<dyn FnOnce(Option<Bytes>) + Send>;
@@ -314,7 +325,9 @@ impl Task {
                     since = Instant::now();
                 }
                 () = sleep_until(deadline.min(check)), if is_waited_for && !has_early => {
-                    if deadline <= check || stream.is_superseded() {
+                    if stream.last_read() > since {
+                        since = stream.last_read();
+                    } else if deadline <= check || stream.is_superseded() {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                     checked = check;

@@ -13,10 +13,10 @@ use protocol_compat::ids::BrokerId;
 
 use super::dial::Destination;
 use crate::core::Core;
-use crate::net::link::{Call, Link};
+use crate::net::link::{Call, Link, REQUEST_TIMEOUT, explicit_timeout};
 
-/// How long a broker may be silent while it is asked something.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a broker may be silent after a request, unless `request.timeout.ms` is set.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The links of a core.
 #[derive(Debug, Default)]
@@ -31,7 +31,8 @@ fn link(core: &Core, to: BrokerId, key: i16) -> Link {
             let image = shared.controller.image();
             Destination::broker(&shared.config, &shared.cluster_id, image.broker(to)?)
         };
-        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(locate), PATIENCE)
+        let timeout = explicit_timeout(core.config(), REQUEST_TIMEOUT).unwrap_or(TIMEOUT);
+        Link::start_with(Arc::clone(&core.shared.security.to_brokers), Box::new(locate), timeout)
     };
     core.nodes.0.borrow_mut().entry((to, key)).or_insert_with(new).clone()
 }

@@ -59,8 +59,6 @@ pub(crate) struct Outbound {
     identity: Identity,
     /// Set when the name of an unconfirmed peer has moved to another address.
     moved: Arc<AtomicBool>,
-    /// When the latest response arrived.
-    heard: Instant,
     sasl: Option<ClientConfig>,
     renewal: Option<Instant>,
     /// Responses that arrived during a re-authentication.
@@ -97,7 +95,6 @@ impl Outbound {
             socket_address,
             identity: Identity::Unknown,
             moved: Arc::default(),
-            heard: Instant::now(),
             sasl,
             renewal: None,
             early: VecDeque::new(),
@@ -171,13 +168,13 @@ impl Outbound {
         self.moved.load(Ordering::Relaxed) || current.is_some_and(differs)
     }
 
-    /// Whether the node has confirmed its identity at another address since its latest response
+    /// Whether the node has confirmed its identity at another address since it last sent bytes
     /// here. An address that disappears closes no connection, so this explains a silence.
     pub(crate) fn is_superseded(&self) -> bool {
         self.dialer.reachability.route(&self.to.node).is_some_and(|route| {
             route.is_confirmed
                 && route.address != self.socket_address
-                && route.since > self.heard.into_std()
+                && route.since > self.last_read().into_std()
         })
     }
 
@@ -198,7 +195,27 @@ impl Outbound {
         if let Some(frame) = self.early.pop_front() {
             return Ok(frame);
         }
-        self.reader.frame(limit).await.inspect(|_| self.heard = Instant::now())
+        self.reader.frame(limit).await
+    }
+
+    /// Waits until the size of the next response is known. Can be cancelled without losing bytes.
+    pub(crate) async fn frame_size(&mut self) -> io::Result<usize> {
+        match self.early.front() {
+            Some(frame) => Ok(frame.len()),
+            None => self.reader.frame_size().await,
+        }
+    }
+
+    /// Allocates the whole response whose size [`Self::frame_size`] has returned.
+    pub(crate) fn allocate_frame(&mut self) {
+        if self.early.is_empty() {
+            self.reader.allocate_frame();
+        }
+    }
+
+    /// When bytes last arrived. A response that is still arriving is no silence.
+    pub(crate) fn last_read(&self) -> Instant {
+        self.reader.last_read()
     }
 
     /// Whether [`Self::frame`] has a response that arrived during a re-authentication.

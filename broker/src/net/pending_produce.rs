@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchError, RecordError};
+use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::produce::{ProducePartitionResponse, ProduceResponse, encode_response};
 use storage::log::{AppendError, Appended};
 
@@ -82,13 +83,42 @@ pub struct PendingProduce {
     pub(crate) pace: Duration,
     /// When the rest is answered with REQUEST_TIMED_OUT.
     pub deadline: Instant,
-    /// Parts that have not told their outcome: they hold the records, also of a request that was answered.
+    /// Parts that have not told their outcome, also of a request that was answered.
     pub(crate) remaining: Cell<u32>,
     pub(crate) is_answered: Cell<bool>,
     pub(crate) size_bytes: usize,
     pub(crate) held_bytes: usize,
     pub(crate) charges: RefCell<RequestCharges>,
+    pub(crate) unwritten: RefCell<Unwritten>,
     pub(crate) response: RefCell<ProduceResponse>,
+}
+
+/// Counts the parts of a request whose records are still in memory.
+#[derive(Debug)]
+pub(crate) struct Unwritten {
+    count: usize,
+    parts: usize,
+    /// The parts that were written before their outcome. Empty until that happens.
+    is_written: Vec<bool>,
+}
+
+impl Unwritten {
+    pub(crate) fn new(parts: usize) -> Self {
+        Self { count: parts, parts, is_written: Vec::new() }
+    }
+
+    /// A part is in its log, or has ended. Returns whether it was the last one.
+    fn remove(&mut self, at: usize, has_ended: bool) -> bool {
+        if self.count == 0 || self.is_written.get(at) == Some(&true) {
+            return false;
+        }
+        self.count -= 1;
+        if self.count > 0 && !has_ended {
+            self.is_written.resize(self.parts, false);
+            self.is_written[at] = true;
+        }
+        self.count == 0
+    }
 }
 
 impl PendingProduce {
@@ -103,21 +133,57 @@ impl PendingProduce {
         {
             fill(partition, result);
         }
+        if self.remaining.get() > 1 && self.unwritten.borrow_mut().remove(at as usize, true) {
+            self.release_records(core);
+        }
         self.part_ended(core);
+    }
+
+    /// The records of a part are in the leader's log, and wait for its followers.
+    pub(crate) fn written(&self, core: &Core, at: u32) {
+        if self.unwritten.borrow_mut().remove(at as usize, false) {
+            self.release_records(core);
+        }
+    }
+
+    fn release_records(&self, core: &Core) {
+        for span in &mut self.response.borrow_mut().topics {
+            if let TopicRef::Name(name) = &mut span.topic {
+                // A name that points into the request would keep all of it in memory.
+                *name = name.to_string().into();
+            }
+        }
+        core.in_flight.remove(self.size_bytes);
+        let kept_bytes = self.held_bytes - self.size_bytes;
+        self.connection.memory.records_written(
+            &mut self.charges.borrow_mut(),
+            kept_bytes,
+            core.now(),
+        );
+    }
+
+    /// Whether no client waits for the response any more.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_answered.get() || self.connection.is_closed()
     }
 
     pub(crate) fn part_ended(self: &Rc<Self>, core: &Rc<Core>) {
         let remaining = self.remaining.get() - 1;
         self.remaining.set(remaining);
         if remaining == 0 {
-            core.in_flight.remove(self.held_bytes);
-            *self.charges.borrow_mut() = RequestCharges::default();
+            let mut charges = self.charges.take();
+            let released = if charges.holds_records() { 0 } else { self.size_bytes };
+            core.in_flight.remove(self.held_bytes - released);
+            self.connection.memory.records_written(&mut charges, 0, core.now());
             self.answer(core);
         }
     }
 
     /// Answers with what is known; the rest keeps REQUEST_TIMED_OUT, with which it began.
     pub fn time_out(self: &Rc<Self>, core: &Rc<Core>) {
+        if !self.is_answered.get() {
+            core.remote.abandon([Rc::downgrade(self)]);
+        }
         self.answer(core);
     }
 
@@ -204,5 +270,18 @@ fn fill(partition: &mut ProducePartitionResponse, result: Result<Appended, Produ
             partition.error_message = error.message;
             partition.record_errors = error.record_errors;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Unwritten;
+
+    #[test]
+    fn each_part_counts_once() {
+        let mut parts = Unwritten::new(3);
+        let steps = [(0, true), (1, false), (1, true), (2, false), (2, true)];
+        let is_last = steps.map(|(at, has_ended)| parts.remove(at, has_ended));
+        assert_eq!(is_last, [false, false, false, true, false]);
     }
 }

@@ -1,10 +1,13 @@
 //! The identity of a client or node.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 use protocol_compat::wire;
+
+use crate::runtime::budget::Owner;
 
 const VERSION: i16 = 0;
 
@@ -34,6 +37,15 @@ impl Principal {
     /// Marks a principal that logged in with a delegation token.
     pub(crate) fn with_token(self, is_token_authenticated: bool) -> Self {
         Self { is_token_authenticated, ..self }
+    }
+
+    /// Whose part of the broker's resources a connection of this principal uses.
+    pub(crate) fn owner(&self, address: IpAddr) -> Owner {
+        if self.name() == "ANONYMOUS" {
+            Owner::address(address)
+        } else {
+            Owner::principal(self.name())
+        }
     }
 
     pub(crate) fn name(&self) -> &str {

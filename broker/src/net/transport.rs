@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest, ReadBuf};
+use tokio::time::Instant;
 
 use super::connection::{CloseReason, Peer};
 use super::context::is_produce;
@@ -53,7 +54,8 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
 /// With `tls`, the caller runs the handshake first: see [`Reader::handshake_records`].
 pub(super) fn split(stream: TcpStream, tls: Option<Tls>) -> (Reader, Writer) {
     let (half, writer) = stream.into_split();
-    let reader = Reader { half, input: Input::default(), tls: tls.clone(), is_closed: false };
+    let (input, last_read) = (Input::default(), Instant::now());
+    let reader = Reader { half, input, tls: tls.clone(), is_closed: false, last_read };
     (reader, Writer(writer, tls))
 }
 
@@ -64,6 +66,7 @@ pub(crate) struct Reader {
     tls: Option<Tls>,
     /// The peer has sent a TLS close_notify.
     is_closed: bool,
+    last_read: Instant,
 }
 
 impl Reader {
@@ -76,11 +79,62 @@ impl Reader {
             }
             // The buffer of a larger frame grows only as its bytes arrive.
             let is_medium = (READ_BYTES_MIN..=READ_AHEAD_BYTES_MAX).contains(&self.claimed_size());
-            let count = if is_medium { self.fill_frame().await? } else { self.fill().await? };
-            if count == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            let is_allocated =
+                self.input.buffer.capacity() > READ_AHEAD_BYTES_MAX.max(self.claimed_size());
+            let count = match is_medium || is_allocated {
+                true => self.fill_up_to(usize::MAX).await?,
+                false => self.fill().await?,
+            };
+            self.has_read(count)?;
         }
+    }
+
+    fn has_read(&mut self, count: usize) -> io::Result<()> {
+        self.last_read = Instant::now();
+        if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+    }
+
+    /// When [`Self::frame`] or [`Self::frame_size`] last received bytes.
+    pub(super) fn last_read(&self) -> Instant {
+        self.last_read
+    }
+
+    /// Waits for the length field of the next frame.
+    pub(super) async fn frame_size(&mut self) -> io::Result<usize> {
+        while self.buffered_bytes() < 4 {
+            if self.input.buffer.is_empty() {
+                self.wait_idle().await?;
+            }
+            let count = poll_fn(|context| self.poll_fill(context, self.read_ahead_bytes())).await?;
+            self.has_read(count)?;
+        }
+        Ok(self.claimed_size())
+    }
+
+    /// Allocates the buffer for all of the incomplete frame.
+    pub(super) fn allocate_frame(&mut self) {
+        self.allocate(self.claimed_size() + 4);
+    }
+
+    fn allocate(&mut self, size: usize) {
+        // The last TLS record may continue with the next frame.
+        let spare = if self.tls.is_some() { TLS_RECORD_BYTES + TLS_OVERHEAD } else { 0 };
+        if self.input.buffer.capacity() < size + spare {
+            self.input.reallocate(size + spare);
+        }
+    }
+
+    /// Waits until the socket has bytes. Returns false at the end of the stream.
+    pub(crate) async fn has_more(&self) -> io::Result<bool> {
+        Ok(!self.is_closed && self.half.as_ref().peek(&mut [0]).await? > 0)
+    }
+
+    /// The next size of the buffer for the incomplete frame. It is a small multiple of what the
+    /// peer has sent of this frame or of the previous one, whatever size the peer claims.
+    pub(crate) fn next_capacity(&self) -> usize {
+        let earned = (2 * self.input.buffer.len().max(self.input.frame_size)).max(READ_BYTES_MIN);
+        let whole = self.claimed_size() + 4;
+        if whole <= earned + earned / 2 { whole } else { earned }
     }
 
     pub(crate) fn buffered_frame(&mut self, limit: usize) -> Result<Option<Bytes>, CloseReason> {
@@ -129,15 +183,11 @@ impl Reader {
         .await
     }
 
-    /// As [`Self::fill`], for the rest of the incomplete frame, which is allocated at once.
-    pub(crate) async fn fill_frame(&mut self) -> io::Result<usize> {
-        let size = self.claimed_size() + 4;
+    /// As [`Self::fill`], for the incomplete frame, in a buffer of at most `capacity` bytes.
+    pub(crate) async fn fill_up_to(&mut self, capacity: usize) -> io::Result<usize> {
+        let size = capacity.min(self.claimed_size() + 4);
         let missing = size - self.input.buffer.len();
-        // The last TLS record may continue with the next frame.
-        let spare = if self.tls.is_some() { TLS_RECORD_BYTES + TLS_OVERHEAD } else { 0 };
-        if self.input.buffer.capacity() < size + spare {
-            self.input.reallocate(size + spare);
-        }
+        self.allocate(size);
         poll_fn(|context| self.poll_fill(context, missing)).await
     }
 

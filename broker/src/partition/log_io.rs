@@ -10,6 +10,7 @@ use storage::log::{DirectoryFailed, Durability, LogIo, LogJob, LogJobDone};
 
 use super::{Partition, Partitions, fail, progress};
 use crate::core::Core;
+use crate::runtime::background::Background;
 use crate::runtime::host;
 
 /// A ticket holds the kind of its operation in this many bits, and above them the partition's slot.
@@ -91,7 +92,26 @@ pub(super) fn sync_if_offline(core: &Core, partition: &Partition) {
     }
 }
 
+/// Removes expired segments in the background. Their log goes on meanwhile, and may close.
+fn start_removal(core: &Core, partition: &Partition, removal: LogJob) {
+    let (mailbox, topic, index) =
+        (core.shared.mailbox(core.id).clone(), partition.topic.id, partition.index);
+    core.shared.pool.spawn_in(Background::Expiry, move || {
+        let Err(error) = removal.run().into_result() else { return };
+        mailbox.answer(move |core| {
+            let place = core.partitions.topic_by_id(topic).map(|topic| topic.place(index));
+            if let Some(partition) = place.as_ref().and_then(super::Place::here) {
+                fail(core, partition, &error);
+            }
+        });
+    });
+}
+
 fn start_job(core: &Core, partition: &Partition, job: LogJob) {
+    let (job, removal) = job.detach_removal();
+    if let Some(removal) = removal {
+        start_removal(core, partition, removal);
+    }
     let mailbox = core.shared.mailbox(core.id).clone();
     let slot = partition.slot;
     let (is_slow, blocking) = (job.is_slow(), usize::from(job.blocks_appends()));

@@ -3,7 +3,9 @@
 //! The shell carries out what a [`Log`](storage::log::Log) asks for: writes and syncs through the core's disk engine, jobs on
 //! the pool. Rules are in [`crate::replica`].
 
+pub(crate) mod abandoned;
 mod active;
+mod append;
 pub mod append_queue;
 pub(crate) mod conditional;
 mod disk_reads;
@@ -28,7 +30,7 @@ mod write_rounds;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,19 +38,21 @@ use bytes::Bytes;
 use foldhash::fast::{FixedState, RandomState};
 use kelda_coordinator::group::lost::Removed;
 use protocol_compat::ErrorCode;
+use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::upgrade;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, finish_inspecting};
-use protocol_compat::batch::{BatchError, BatchHeader};
 use protocol_compat::hot::TopicRef;
 use protocol_compat::ids::{
     DirectoryId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
 };
 use storage::checkpointer::LogPositions;
 use storage::log::{Appended, CleaningOutcome, DirectoryFailed};
+use storage::mutation::Protection;
 
-use self::append_queue::{AppendQueue, Turn};
+pub use self::append::{append, refuse_queue, trusted_batch};
+use self::append_queue::AppendQueue;
 use self::moves::Move;
-use self::outcome::{AppendTarget, refuse, reject, reject_records};
+use self::outcome::AppendTarget;
 use self::schema_ids::UsedIds;
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
@@ -58,8 +62,9 @@ use crate::log_dirs::space::Space;
 use crate::net::pending_produce::ProduceError;
 use crate::replica::isr::Isr;
 use crate::replica::{Acks, Released, Replica};
+use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
-use crate::runtime::stats::counters::{Flow, TrafficView};
+use crate::runtime::stats::counters::TrafficView;
 
 pub use self::topic::{Place, Topic};
 
@@ -193,10 +198,19 @@ impl Partition {
         self.remote_size.get()
     }
 
-    /// Keeps the log from deleting by a time that its other replicas may not have reached.
+    /// How much later than by the core's clock its records expire.
+    pub(crate) fn clock_doubt_ms(&self, core: &Core) -> i64 {
+        if self.replica_count.get() == 1 {
+            core.known_clock_doubt_ms()
+        } else {
+            core.clock_doubt_ms()
+        }
+    }
+
+    /// Keeps the log from deleting by an unconfirmed time.
     pub(crate) fn check_clock(&self, core: &Core) {
-        let doubt_ms = if self.replica_count.get() == 1 { 0 } else { core.clock_doubt_ms() };
-        self.replica.borrow_mut().log_mut().set_clock_doubt(doubt_ms);
+        let doubt_ms = self.clock_doubt_ms(core);
+        self.replica.borrow_mut().log_mut().set_clock(core.wall_clock(), doubt_ms);
     }
 
     /// Whether producers wait for records that they have sent it.
@@ -593,171 +607,18 @@ pub(crate) fn fail(core: &Rc<Core>, partition: &Rc<Partition>, error: &Directory
     partition.stepped.notify_waiters();
 }
 
-/// Whoever waits for records before theirs is told to ask elsewhere.
-pub fn refuse_queue(core: &Rc<Core>, partition: &Partition, code: ErrorCode) {
-    let waiting = partition.queue.borrow_mut().refuse();
-    for append in waiting {
-        append.target.finish(core, Err(code.into()));
-    }
-}
-
-/// Appends records and sees to it that `target` hears of the outcome once `acks` allows.
-///
-/// Appends of one partition stay in order also where one must be looked into or recompressed first.
-pub fn append(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    incoming: Incoming,
-    acks: Acks,
-    target: AppendTarget,
-) {
-    match incoming {
-        Incoming::Batch(batch)
-            if batch.unfinished.is_none() && partition.queue.borrow().is_empty() =>
-        {
-            append_now(core, partition, batch, acks, target);
-        }
-        incoming => {
-            partition.queue.borrow_mut().push(QueuedAppend { incoming, acks, target });
-            run_queue(core, partition);
-        }
-    }
-}
-
-fn append_now(
-    core: &Rc<Core>,
-    partition: &Rc<Partition>,
-    batch: CheckedBatch,
-    acks: Acks,
-    target: AppendTarget,
-) {
-    let size = batch.bytes.len() as u64;
-    let count = u64::try_from(batch.header.records_count).unwrap_or(0);
-    let mut replica = partition.replica.borrow_mut();
-    let producer = batch.header.producer_id;
-    if producer.0 >= 0 && replica.isr().is_some() && !replica.log().knows_producer(producer) {
-        let topic = (&*partition.topic.name, partition.topic.id);
-        if partition.first_sequences.borrow().is_ahead(producer, batch.header.base_sequence) {
-            drop(replica);
-            return reject(core, partition, target, ErrorCode::OutOfOrderSequenceNumber.into());
-        }
-        if !core.shared.refused.admits(topic, partition.index, &batch.header, core.now()) {
-            drop(replica);
-            return target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into()));
-        }
-    }
-    match replica.append(batch, acks, core.wall_clock()) {
-        Ok((appended, wait)) => {
-            partition.first_sequences.borrow_mut().appended(producer);
-            core.count(&partition.topic, Flow::MessagesIn, count);
-            core.count(&partition.topic, Flow::BytesIn, size);
-            match wait {
-                None => {
-                    drop(replica);
-                    target.finish(core, Ok(appended));
-                }
-                Some(wait) => replica.wait(wait, (target, appended)),
-            }
-        }
-        Err(error) => {
-            let has_followers = replica.isr().is_some_and(Isr::has_followers);
-            drop(replica);
-            // A producer that has gone on with another leader is not out of order: what it has written there is not in this log.
-            // A stalled broker gives up leadership before its session ends.
-            if has_followers && (core.shared.is_unheard() || core.shared.progress.stall().is_some())
-            {
-                refuse(core, &partition.topic, target, ErrorCode::NotLeaderOrFollower.into());
-                return;
-            }
-            if matches!(error, storage::log::AppendError::Directory(_)) {
-                tracing::debug!(partition = %partition.name(), %error, "append rejected");
-            }
-            reject(core, partition, target, ProduceError::from_append(&error));
-            return;
-        }
-    }
-    core.partitions.mark_dirty(core, partition);
-}
-
-/// A batch that this broker has made itself.
-///
-/// # Errors
-/// The bytes do not begin with the header of a batch: a defect of ours.
-pub fn trusted_batch(bytes: Bytes) -> Result<CheckedBatch, BatchError> {
-    let header = BatchHeader::parse(&bytes)?;
-    Ok(CheckedBatch { bytes, header, unfinished: None })
-}
-
-/// Appends from the front of the queue; what is unfinished goes to the pool first.
-fn run_queue(core: &Rc<Core>, partition: &Rc<Partition>) {
-    loop {
-        let mut queue = partition.queue.borrow_mut();
-        let Some(first) = queue.first() else { break };
-        if !first.incoming.is_ready() {
-            let (incoming, turn) = (first.incoming.clone(), queue.begin());
-            drop(queue);
-            let (core, partition) = (Rc::clone(core), Rc::downgrade(partition));
-            tokio::task::spawn_local(async move {
-                finish_first(&core, partition, incoming, turn).await
-            });
-            return;
-        }
-        let Some(QueuedAppend { incoming, acks, target }) = queue.take_first() else { break };
-        drop(queue);
-        if let Incoming::Batch(batch) = incoming {
-            append_now(core, partition, batch, acks, target);
-        }
-    }
-    partition.stepped.notify_waiters();
-}
-
-/// Makes a batch of what is the first in the queue, appends it, and goes on.
-async fn finish_first(core: &Rc<Core>, partition: Weak<Partition>, incoming: Incoming, turn: Turn) {
-    let size = incoming.size_bytes();
-    let codec = match &incoming {
-        Incoming::Batch(batch) => batch.header.attributes.codec(),
-        Incoming::Messages { .. } => None,
-    };
-    let Some((topic, index)) = partition.upgrade().map(|it| (Rc::clone(&it.topic), it.index))
-    else {
-        return;
-    };
-    let ids = topic.schema_ids.to_collect();
-    let (max_bytes, job) = (core.config().socket_request_max_bytes, |it| incoming.finish(it, ids));
-    let done = match core.shared.memory.convert(&core.shared.pool, size, max_bytes, job).await {
-        Ok(Ok((Some(batch), ids))) if ids.is_wanted() => {
-            Ok(ids.verify(core, (&topic, index), &batch).await.map(|()| Some(batch)))
-        }
-        done => done.map(|it| it.map(|(batch, _)| batch)),
-    };
-    // Gone, if it was closed meanwhile: its queue has been answered.
-    let Some(partition) = partition.upgrade() else { return };
-    // Another leader was there meanwhile, and its producer has heard of it.
-    let first = partition.queue.borrow_mut().finished(turn);
-    let Some(QueuedAppend { acks, target, .. }) = first else { return };
-    match done {
-        Ok(Ok(Some(batch))) if !partition.space.take(batch.bytes.len().saturating_sub(size)) => {
-            outcome::refuse_for_space(core, &partition, &batch.bytes, target);
-        }
-        Ok(Ok(Some(batch))) => {
-            if batch.header.attributes.codec() != codec {
-                let count = u64::try_from(batch.header.records_count).unwrap_or(0);
-                core.count(&partition.topic, Flow::ProduceConversions, count);
-            }
-            append_now(core, &partition, batch, acks, target);
-        }
-        Ok(Ok(None)) => target.finish(core, Ok(NOTHING_APPENDED)),
-        Ok(Err(error)) => reject_records(core, &partition, target, size, error),
-        Err(_) => target.finish(core, Err(ErrorCode::NotLeaderOrFollower.into())),
-    }
-    run_queue(core, &partition);
-}
-
 /// Moves positions on and tells everyone who waited for them.
 pub fn progress(core: &Rc<Core>, partition: &Rc<Partition>) {
     let mut released = core.take_released();
     let mut replica = partition.replica.borrow_mut();
     let moved = replica.progress(&mut released);
+    // Without followers the commit comes with the next sync, which a small request can await.
+    let memory = &core.shared.memory;
+    let is_worthwhile = replica.isr().is_some_and(Isr::has_followers)
+        || memory.used(Kind::Request) > memory.limit(Kind::Request) / 4;
+    if is_worthwhile && !Protection::EarlyRelease.is_disabled() {
+        replica.newly_written().for_each(|(target, _)| target.written(core));
+    }
     if replica.log().durable_log_start() < replica.log().log_start_offset() {
         core.partitions.mark_dirty(core, partition);
     }

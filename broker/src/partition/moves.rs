@@ -25,6 +25,7 @@ use crate::core::Core;
 use crate::kraft::assignments::assign;
 use crate::log_dirs;
 use crate::quota::bucket::Bucket;
+use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 
 /// Unused rate that a copy may catch up with.
@@ -231,8 +232,12 @@ async fn copy(
                     let taken = copy.take(&slice, now);
                     (copy, taken)
                 };
-                let (back, taken) =
-                    core.shared.pool.call_long(take).await.map_err(|_| Ended::Stopping)?;
+                let (back, taken) = core
+                    .shared
+                    .pool
+                    .call_in(Background::Transfer, take)
+                    .await
+                    .map_err(|_| Ended::Stopping)?;
                 copy = back;
                 moving.end.set(copy.end());
                 moving.size_bytes.set(copy.size_bytes());
@@ -296,7 +301,11 @@ fn bytes_a_second(core: &Core) -> f64 {
 
 async fn discard(core: &Core, directory: DirectoryId, copy: LogCopy) {
     let directories = Arc::clone(&core.shared.directories);
-    let _ = core.shared.pool.call_long(move || directories.drop_copy(directory, copy)).await;
+    let _ = core
+        .shared
+        .pool
+        .call_in(Background::Expiry, move || directories.drop_copy(directory, copy))
+        .await;
 }
 
 /// Closes the partition, and opens it in the new place.

@@ -1,8 +1,8 @@
 //! Delivers the outcome of an append to the request that waits for it, on any core.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
-use std::rc::Rc;
+use std::collections::{BTreeSet, HashMap};
+use std::rc::{Rc, Weak};
 
 use foldhash::fast::FixedState;
 use protocol_compat::ErrorCode;
@@ -53,6 +53,19 @@ impl AppendTarget {
         self.deliver(core, result, None);
     }
 
+    /// Reports that the records are in the leader's log. The outcome follows later.
+    pub(super) fn written(&self, core: &Rc<Core>) {
+        match *self {
+            Self::Local { ref pending, at } => pending.written(core, at),
+            Self::Remote { core: to, request, at } => {
+                core.remote
+                    .push_outcome(to, Outcome { request, at, result: None, log_start: None });
+                core.turn.wake();
+            }
+            Self::Own(_) => {}
+        }
+    }
+
     fn deliver(
         self,
         core: &Rc<Core>,
@@ -62,7 +75,8 @@ impl AppendTarget {
         match self {
             Self::Local { pending, at } => complete(core, &pending, at, result, log_start),
             Self::Remote { core: to, request, at } => {
-                core.remote.push_outcome(to, Outcome { request, at, result, log_start });
+                core.remote
+                    .push_outcome(to, Outcome { request, at, result: Some(result), log_start });
                 core.turn.wake();
             }
             Self::Own(waiting) => {
@@ -77,7 +91,8 @@ impl AppendTarget {
 pub struct Outcome {
     request: u64,
     at: u32,
-    result: Result<Appended, ProduceError>,
+    /// `None` if the records are only written so far.
+    result: Option<Result<Appended, ProduceError>>,
     /// The log start offset that accompanies an error.
     log_start: Option<Offset>,
 }
@@ -88,6 +103,8 @@ pub struct RemoteProduces {
     next: Cell<u64>,
     waiting: RefCell<HashMap<u64, (Rc<PendingProduce>, u32), FixedState>>,
     outcomes: RefCell<Vec<(CoreId, Vec<Outcome>)>>,
+    /// Requests that timed out or lost their connection before all of their outcomes came.
+    abandoned: RefCell<Vec<Weak<PendingProduce>>>,
 }
 
 impl RemoteProduces {
@@ -100,6 +117,29 @@ impl RemoteProduces {
 
     pub(crate) fn cancel(&self, request: u64) {
         self.waiting.borrow_mut().remove(&request);
+    }
+
+    pub(crate) fn abandon(&self, requests: impl IntoIterator<Item = Weak<PendingProduce>>) {
+        self.abandoned.borrow_mut().extend(requests);
+    }
+
+    /// The numbers under which other cores know the abandoned requests, or `None` if no abandoned
+    /// request waits on any core.
+    pub(super) fn abandoned(&self) -> Option<BTreeSet<u64>> {
+        let mut abandoned = self.abandoned.borrow_mut();
+        abandoned.retain(|pending| pending.strong_count() > 0);
+        if abandoned.is_empty() {
+            abandoned.shrink_to_fit();
+            return None;
+        }
+        let waiting = self.waiting.borrow();
+        Some(
+            waiting
+                .iter()
+                .filter(|(_, it)| it.0.is_abandoned())
+                .map(|(number, _)| *number)
+                .collect(),
+        )
     }
 
     fn push_outcome(&self, to: CoreId, outcome: Outcome) {
@@ -128,13 +168,16 @@ fn receive_outcomes(core: &Rc<Core>, outcomes: Vec<Outcome>) {
             let mut waiting = core.remote.waiting.borrow_mut();
             let Some((pending, parts)) = waiting.get_mut(&request) else { continue };
             let pending = Rc::clone(pending);
-            *parts -= 1;
+            *parts -= u32::from(result.is_some());
             if *parts == 0 {
                 waiting.remove(&request);
             }
             pending
         };
-        complete(core, &pending, at, result, log_start);
+        match result {
+            Some(result) => complete(core, &pending, at, result, log_start),
+            None => pending.written(core, at),
+        }
     }
 }
 
@@ -201,6 +244,11 @@ pub fn refuse(core: &Rc<Core>, topic: &Topic, target: AppendTarget, error: Produ
     target.finish(core, Err(error));
 }
 
+/// Gives the batches that are in flight behind a rejected one the same error, if it is retriable.
+pub(crate) fn expect_retry(core: &Core, partition: &Partition, batch: &[u8], code: ErrorCode) {
+    core.shared.refused.note(partition.topic.id, partition.index, batch, code, core.now());
+}
+
 /// Rejects a batch at the low-space mark.
 pub(crate) fn refuse_for_space(
     core: &Rc<Core>,
@@ -209,7 +257,7 @@ pub(crate) fn refuse_for_space(
     target: AppendTarget,
 ) {
     core.shared.metrics.low_space_refusals.inc();
-    core.shared.refused.note(partition.topic.id, partition.index, batch, core.now());
+    expect_retry(core, partition, batch, ErrorCode::KafkaStorageError);
     let error = ProduceError::text(
         ErrorCode::KafkaStorageError,
         "free space in the log directory is below kelda.low.space.bytes",

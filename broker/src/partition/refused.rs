@@ -1,9 +1,8 @@
-//! Keeps a new producer's batches in order across a retriable error.
+//! Gives a retriable error also to the batches that are in flight behind the rejected one.
 //!
-//! A log accepts any first sequence number from an unknown producer. If the cause of an error ends
-//! between two pipelined requests, the second batch would be appended, and the retry of the first
-//! could never be (KAFKA-15591). The error may arise before the topic is known, and on another core
-//! than the partition's, so the cores share this table.
+//! A known producer would get OUT_OF_ORDER_SEQUENCE_NUMBER for them, and an unknown one would have
+//! them appended, so that the retry of the first could never be (KAFKA-15591). The error may arise
+//! before the topic is known, and on another core than the partition's, so the cores share this table.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -11,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use foldhash::quality::FixedState;
+use protocol_compat::ErrorCode;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 
@@ -38,22 +38,23 @@ struct Awaited {
     sequence: i32,
     /// The first later one that has arrived since.
     overtaking: Option<i32>,
+    error: ErrorCode,
 }
 
 impl Generations {
-    /// Whether a batch follows one that is still awaited. Otherwise the entry is removed.
-    fn overtakes(&mut self, key: &Key, sequence: i32) -> bool {
+    /// The error of an awaited batch that this one follows. Otherwise the entry is removed.
+    fn overtaken(&mut self, key: &Key, sequence: i32) -> Option<ErrorCode> {
         for entries in &mut self.entries {
             let Some(awaited) = entries.get_mut(key) else { continue };
             // Producers retry in order. If a later batch comes twice in a row, the awaited one has
             // been given up or written elsewhere.
             if sequence > awaited.sequence && awaited.overtaking != Some(sequence) {
                 awaited.overtaking.get_or_insert(sequence);
-                return true;
+                return Some(awaited.error);
             }
             entries.remove(key);
         }
-        false
+        None
     }
 }
 
@@ -73,30 +74,59 @@ impl RefusedBatches {
         table
     }
 
-    /// Records a batch that its producer will retry. `topic` is a `str` or a [`TopicId`].
-    pub(crate) fn note(&self, topic: impl Hash, index: PartitionIndex, batch: &[u8], now: Instant) {
-        let Ok(header) = BatchHeader::parse(batch) else { return };
-        if header.producer().is_some() && header.base_sequence >= 0 {
-            let (key, mut table) = (key(topic, index, &header), self.lock(now));
-            if !table.overtakes(&key, header.base_sequence) {
-                let awaited = Awaited { sequence: header.base_sequence, overtaking: None };
+    /// Records a rejected batch, if its producer will retry. `topic` is a `str` or a [`TopicId`].
+    pub(crate) fn note(
+        &self,
+        topic: impl Hash,
+        index: PartitionIndex,
+        batch: &[u8],
+        error: ErrorCode,
+        now: Instant,
+    ) {
+        if let Ok(header) = BatchHeader::parse(batch) {
+            self.note_header(topic, index, &header, error, now);
+        }
+    }
+
+    /// As [`Self::note`].
+    pub(crate) fn note_header(
+        &self,
+        topic: impl Hash,
+        index: PartitionIndex,
+        header: &BatchHeader,
+        error: ErrorCode,
+        now: Instant,
+    ) {
+        if error.is_retriable() && header.producer().is_some() && header.base_sequence >= 0 {
+            let (key, mut table) = (key(topic, index, header), self.lock(now));
+            if table.overtaken(&key, header.base_sequence).is_none() {
+                let awaited = Awaited { sequence: header.base_sequence, overtaking: None, error };
+                table.entries[0].insert(key, awaited);
+            } else if let Some(awaited) = table.entries[1].remove(&key) {
                 table.entries[0].insert(key, awaited);
             }
         }
     }
 
-    /// Whether an unknown producer's batch may be appended, because it overtakes no failed one.
-    pub(super) fn admits(
+    /// The error of a rejected batch that this one would overtake.
+    pub(super) fn earlier_error(
         &self,
         (name, id): (&str, TopicId),
         index: PartitionIndex,
         header: &BatchHeader,
         now: Instant,
-    ) -> bool {
+    ) -> Option<ErrorCode> {
         let mut table = self.lock(now);
         let [by_name, by_id] = [key(name, index, header), key(id, index, header)]
-            .map(|key| table.overtakes(&key, header.base_sequence));
-        !by_name && !by_id
+            .map(|key| table.overtaken(&key, header.base_sequence));
+        // The topic exists by now, and a producer gives up on one that stays unknown.
+        let known = |code| match code {
+            ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
+                ErrorCode::NotLeaderOrFollower
+            }
+            code => code,
+        };
+        by_name.or(by_id).map(known)
     }
 }
 
@@ -123,20 +153,20 @@ mod tests {
         let (id, index) = (TopicId(Uuid::from_u128(1)), PartitionIndex(0));
         let admits = |epoch, sequence, age| {
             let header = BatchHeader::parse(&batch(epoch, sequence)).expect("a header");
-            refused.admits(("t", id), index, &header, start + age)
+            refused.earlier_error(("t", id), index, &header, start + age).is_none()
         };
-        refused.note("t", index, &batch(0, 3), start);
-        refused.note("t", index, &batch(0, 4), start);
+        refused.note("t", index, &batch(0, 3), ErrorCode::NotEnoughReplicas, start);
+        refused.note("t", index, &batch(0, 4), ErrorCode::NotEnoughReplicas, start);
         let now = Duration::ZERO;
         assert!(!admits(0, 5, now) && admits(1, 4, now));
         // The whole pipeline fails a second time.
-        refused.note("t", index, &batch(0, 3), start);
+        refused.note("t", index, &batch(0, 3), ErrorCode::NotEnoughReplicas, start);
         assert!(!admits(0, 4, now) && !admits(0, 5, now));
         assert!(admits(0, 3, now) && admits(0, 4, now));
         // The producer has given up the first batch.
-        refused.note(id, index, &batch(0, 3), start);
+        refused.note(id, index, &batch(0, 3), ErrorCode::NotEnoughReplicas, start);
         assert!(!admits(0, 4, now) && admits(0, 4, now));
-        refused.note(id, index, &batch(0, 3), start);
+        refused.note(id, index, &batch(0, 3), ErrorCode::NotEnoughReplicas, start);
         assert!(!admits(0, 4, GENERATION) && admits(0, 5, 2 * GENERATION));
     }
 }

@@ -13,7 +13,6 @@ use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check, check_accepting};
 use protocol_compat::batch::{BatchError, RecordError, RecordRef};
-use protocol_compat::ids::PartitionIndex;
 
 use super::Topic;
 use crate::core::Core;
@@ -162,12 +161,7 @@ impl UsedIds {
     }
 
     /// Asks the registry. The error is retriable if the registry cannot tell.
-    pub(super) async fn verify(
-        &self,
-        core: &Core,
-        (topic, index): (&Topic, PartitionIndex),
-        batch: &CheckedBatch,
-    ) -> Result<(), BatchError> {
+    pub(super) async fn verify(&self, core: &Core, topic: &Topic) -> Result<(), BatchError> {
         let Some(first) = self.first_uses.first() else { return Ok(()) };
         let Some(registry) = &core.shared.schemas else {
             let (config, node) = (CONFIGS[first.field], core.shared.node_id());
@@ -191,7 +185,6 @@ impl UsedIds {
                 format!("Schema id {id} is not registered for subject {}", subjects[*field]),
             )),
             Err(code) => {
-                core.shared.refused.note(topic.id, index, &batch.bytes, core.now());
                 let message = format!(
                     "Schema ids cannot be validated: reading _schemas failed with {}",
                     code.name()

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::Partition;
 use super::read_error::report;
 use crate::core::Core;
+use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 
 /// The time from the start of the broker to the first pass.
@@ -143,7 +144,7 @@ async fn step(
     };
     let job = online()?.replica.borrow().log().scrub(cursor, STEP_BYTES)?;
     let metrics = &core.shared.metrics.scrub;
-    match core.shared.pool.call_long(move || job.run()).await.ok()? {
+    match core.shared.pool.call_in(Background::Scan, move || job.run()).await.ok()? {
         Ok(step) => {
             metrics.bytes.inc_by(step.bytes);
             metrics.rebuilt.inc_by(step.rebuilt_files.into());

@@ -11,6 +11,7 @@
 //! reads one number for each request.
 
 pub mod bucket;
+pub(crate) mod limit;
 pub mod replication;
 pub mod rules;
 pub mod window;

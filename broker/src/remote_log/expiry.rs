@@ -88,8 +88,7 @@ pub(super) fn forget_remote_part(handle: &Handle) -> Result<(), Error> {
 /// The wall clock, less the amount by which it may be ahead.
 fn earliest_now(handle: &Handle) -> Result<i64, Error> {
     let (partition, core) = (handle.leader()?, &handle.core);
-    let doubt_ms = if partition.replica_count.get() == 1 { 0 } else { core.clock_doubt_ms() };
-    Ok(core.wall_clock().0.saturating_sub(doubt_ms))
+    Ok(core.wall_clock().0.saturating_sub(partition.clock_doubt_ms(core)))
 }
 
 /// The log start that retention, and the deletions of earlier leaders, call for.

@@ -18,6 +18,7 @@ use super::replicas::{Tiered, retry};
 use super::stats::{Count, count};
 use super::{deletion, lock, metadata};
 use crate::partition::read_error::report_io;
+use crate::runtime::background::Background;
 
 /// The concurrent uploads of one partition, so that small segments keep up despite the latency.
 const CONCURRENT: usize = 8;
@@ -248,7 +249,8 @@ impl Upload {
         read: impl FnOnce(&SealedSegment) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let local = self.local.clone();
-        let result = handle.core.shared.pool.call_long(move || read(&local)).await?;
+        let result =
+            handle.core.shared.pool.call_in(Background::Transfer, move || read(&local)).await?;
         result.or_else(|cause| self.fail(handle, cause))
     }
 

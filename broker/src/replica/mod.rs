@@ -364,6 +364,16 @@ impl<T> Replica<T> {
         moved
     }
 
+    /// The appends that the log has written since the last call, and that still wait for a commit.
+    pub(crate) fn newly_written(&mut self) -> impl Iterator<Item = &T> {
+        self.waiting_committed.newly_written(self.log.crash_safe())
+    }
+
+    /// Ends the selected ones of the waits that [`Self::newly_written`] has reported.
+    pub(crate) fn take_written(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
+        self.waiting_committed.take_written(is_selected)
+    }
+
     /// Nothing can be committed: whoever waits for it is told to ask elsewhere.
     pub fn give_up_commits(&mut self, released: &mut Vec<Released<T>>) {
         let (mut waiters, result) = (Vec::new(), Err(ErrorCode::NotLeaderOrFollower));

@@ -13,15 +13,20 @@ use tokio::sync::Notify;
 use crate::core::mailbox::Mailbox;
 use crate::runtime::placement::CoreId;
 
+/// The capacity that an empty queue keeps after a burst.
+const IDLE_CAPACITY: usize = 256;
+
 /// Appends that wait until a position passes their end; positions only grow, so a queue is enough.
 #[derive(Debug)]
 pub struct AppendWaiters<T> {
     queue: VecDeque<(Offset, T)>,
+    /// The waiters at the front that [`Self::newly_written`] has returned.
+    written: usize,
 }
 
 impl<T> Default for AppendWaiters<T> {
     fn default() -> Self {
-        Self { queue: VecDeque::new() }
+        Self { queue: VecDeque::new(), written: 0 }
     }
 }
 
@@ -38,11 +43,38 @@ impl<T> AppendWaiters<T> {
     }
 
     pub(super) fn passed(&mut self, position: Offset) -> impl Iterator<Item = T> {
-        std::iter::from_fn(move || Some(self.queue.pop_front_if(|(end, _)| *end <= position)?.1))
+        std::iter::from_fn(move || {
+            let (_, waiter) = self.queue.pop_front_if(|(end, _)| *end <= position)?;
+            self.written = self.written.saturating_sub(1);
+            if self.queue.is_empty() {
+                self.queue.shrink_to(IDLE_CAPACITY);
+            }
+            Some(waiter)
+        })
+    }
+
+    /// Returns each waiter once, when the log has written its records. The waiters stay.
+    pub(super) fn newly_written(&mut self, written: Offset) -> impl Iterator<Item = &T> {
+        let from = self.written;
+        self.written += self.queue.range(from..).take_while(|(end, _)| *end <= written).count();
+        self.queue.range(from..self.written).map(|(_, waiter)| waiter)
+    }
+
+    /// Removes the selected ones of the waiters that [`Self::newly_written`] has returned.
+    pub(super) fn take_written(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
+        if !self.queue.range(..self.written).any(|(_, waiter)| is_selected(waiter)) {
+            return Vec::new();
+        }
+        let (taken, kept): (Vec<_>, Vec<_>) =
+            self.queue.drain(..self.written).partition(|(_, waiter)| is_selected(waiter));
+        self.written = kept.len();
+        kept.into_iter().rev().for_each(|waiter| self.queue.push_front(waiter));
+        taken.into_iter().map(|(_, waiter)| waiter).collect()
     }
 
     /// Moves out everyone: the log takes no more.
     pub fn drain(&mut self, out: &mut Vec<T>) {
+        self.written = 0;
         out.extend(self.queue.drain(..).map(|(_, waiter)| waiter));
     }
 
@@ -271,5 +303,16 @@ mod tests {
         waiters.drain(&mut out);
         assert_eq!(out, [3, 5, 9]);
         assert!(waiters.is_empty());
+    }
+
+    #[test]
+    fn only_written_waiters_are_reported_and_can_be_taken() {
+        let mut waiters = AppendWaiters::default();
+        (1..=5).for_each(|end| waiters.push(Offset(end), end));
+        assert!(waiters.newly_written(Offset(3)).eq(&[1, 2, 3]));
+        assert!(waiters.passed(Offset(1)).eq([1]));
+        assert_eq!(waiters.take_written(|end| end % 2 == 0), [2]);
+        assert!(waiters.newly_written(Offset(4)).eq(&[4]));
+        assert!(waiters.passed(Offset(5)).eq([3, 4, 5]));
     }
 }

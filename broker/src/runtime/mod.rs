@@ -1,6 +1,7 @@
 //! What every other module runs on: clocks, threads, sockets, disks, logging and counters.
 
 pub(crate) mod audit;
+pub(crate) mod background;
 pub(crate) mod bind;
 pub(crate) mod budget;
 pub(crate) mod clock;

@@ -13,6 +13,8 @@ use std::thread::JoinHandle;
 
 use tokio::sync::oneshot;
 
+use super::background::{Background, Queues};
+
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Each so many queued short jobs start a temporary thread, until the pool has [`BURST_THREADS`].
@@ -38,6 +40,7 @@ pub struct PoolThreads {
 
 #[derive(Debug)]
 struct Handle {
+    background: Arc<Queues>,
     shared: Arc<Shared>,
 }
 
@@ -201,7 +204,8 @@ impl Pool {
             #[cfg(test)]
             pushed: tokio::sync::Notify::new(),
         };
-        let pool = Self { handle: Arc::new(Handle { shared: Arc::new(shared) }) };
+        let background = Queues::new(threads.saturating_sub(1).max(1));
+        let pool = Self { handle: Arc::new(Handle { background, shared: Arc::new(shared) }) };
         (pool, PoolThreads { threads: Vec::new() })
     }
 
@@ -265,6 +269,24 @@ impl Pool {
             tracing::debug!(%error, "failed to start a background thread");
             self.spawn_long(move || run_from(&place));
         }
+    }
+
+    /// Runs a job that no client waits for, behind the others of its kind.
+    pub(crate) fn spawn_in(&self, kind: Background, job: impl FnOnce() + Send + 'static) {
+        if let Some(work) = self.handle.background.push(kind, Box::new(job)) {
+            self.push(work, Kind::Long);
+        }
+    }
+
+    /// As [`Pool::call`], for a job of [`Pool::spawn_in`].
+    pub(crate) async fn call_in<R: Send + 'static>(
+        &self,
+        kind: Background,
+        job: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, PoolStopped> {
+        let (run, receiver) = with_receiver(job);
+        self.spawn_in(kind, run);
+        receiver.await.map_err(|_| PoolStopped)
     }
 
     /// Runs a job soon and gives back what it gave.
@@ -397,6 +419,26 @@ mod tests {
         drop(pool);
         threads.join();
         assert_eq!(told.try_iter().count(), jobs);
+    }
+
+    #[test]
+    fn a_background_job_delays_only_its_own_kind() {
+        let (pool, threads) = Pool::start(1).expect("threads");
+        let ((release, released), (tell, told)) = (mpsc::channel::<()>(), mpsc::channel());
+        let job = |name| {
+            let tell = tell.clone();
+            move || tell.send(name).expect("somebody listens")
+        };
+        pool.spawn_in(Background::Removal, move || released.recv().unwrap_or(()));
+        pool.spawn_in(Background::Removal, job("removal"));
+        pool.spawn_long(job("read"));
+        assert_eq!(told.recv(), Ok("read"));
+        pool.spawn_in(Background::Transfer, job("upload"));
+        assert_eq!(told.recv(), Ok("upload"));
+        drop(release);
+        assert_eq!(told.recv(), Ok("removal"));
+        drop(pool);
+        threads.join();
     }
 
     #[test]

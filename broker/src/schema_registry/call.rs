@@ -1,5 +1,6 @@
 //! Decides one request against a view that is recent enough for it.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,13 +9,19 @@ use kelda_schema::{Environment, Operation, Request, Response, TOPIC};
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::ListenerKind;
 use protocol_compat::frame::RequestHeader;
+use tokio::time::timeout;
 
-use super::{REQUEST_TIMEOUT, Service, UNAVAILABLE, View};
+use super::{REQUEST_TIMEOUT, Service, UNAVAILABLE, View, overloaded};
 use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
 use crate::net::connection::Peer;
 use crate::net::principal::Principal;
+use crate::runtime::budget::Kind;
 use crate::runtime::clock::monotonic;
 use crate::security::SCHEMA_REGISTRY;
+
+/// A schema up to this parsed size needs no charge, and does not wait behind larger ones.
+const UNCHARGED_PARSED_BYTES: usize = 2 << 20;
+const TOO_LARGE: u32 = 42_209;
 
 static HEADER: RequestHeader = RequestHeader {
     api_key: SCHEMA_REGISTRY_API,
@@ -94,17 +101,65 @@ impl Call {
         view: &Arc<View>,
         logs_denials: bool,
     ) -> Result<Response, Response> {
-        let registry = &self.service.registry;
-        let lane = match (self.request.is_id_lookup(), self.request.wants_descriptor()) {
-            (true, false) => return Ok(self.decide_now(view, logs_denials)),
-            _ if self.request.may_compare() => &registry.comparing,
-            _ => &registry.reading,
+        let (registry, memory) = (&self.service.registry, &self.service.shared.memory);
+        let owner = self.principal.owner(self.peer.address.ip());
+        let attempt = |allowed_bytes, charge: Option<_>| {
+            let (call, view) = (Arc::clone(self), Arc::clone(view));
+            move || {
+                let decided = call.decide_now(&view, logs_denials, allowed_bytes);
+                if charge.is_some() {
+                    // The allocator keeps free memory for each thread, and the next job may get another.
+                    call.service.shared.memory.purge_after(allowed_bytes);
+                }
+                drop(charge);
+                decided
+            }
         };
-        let (call, view) = (Arc::clone(self), Arc::clone(view));
-        lane.run(move || call.decide_now(&view, logs_denials)).await
+        let first = attempt(UNCHARGED_PARSED_BYTES, None);
+        let mut decided = match (self.request.is_id_lookup(), self.request.wants_descriptor()) {
+            (true, false) => first(),
+            _ if self.request.may_compare() => {
+                registry.comparing.enter(owner).await?.run(first).await?
+            }
+            _ => registry.reading.enter(owner).await?.run(first).await?,
+        };
+        let bytes_max = memory.bytes() / 2;
+        loop {
+            let needed = match decided {
+                Ok(response) => return Ok(response),
+                Err(needed) if needed > bytes_max => return Err(self.too_large(needed, bytes_max)),
+                Err(needed) => needed,
+            };
+            // The versions of a subject tend to grow, and a comparison holds a second one.
+            let allowed = (needed + needed / 4).min(bytes_max);
+            let turn = registry.parsing.enter(owner).await?;
+            let charge =
+                timeout(REQUEST_TIMEOUT, memory.charge(Kind::SchemaParsing, allowed, owner));
+            let charge = charge.await.map_err(|_| overloaded())?;
+            decided = turn.run(attempt(allowed, Some(charge))).await?;
+        }
     }
 
-    fn decide_now(&self, view: &View, logs_denials: bool) -> Response {
+    fn too_large(&self, needed: usize, bytes_max: usize) -> Response {
+        let rejections = &self.service.shared.metrics.limit_rejections;
+        let count = rejections.with_label_values(&["schema_memory"]);
+        count.inc();
+        if count.get().is_power_of_two() {
+            tracing::warn!(principal = %self.principal, needed, bytes_max, "rejected a request: a parsed schema would exceed its part of kelda.memory.bytes");
+        }
+        let message = format!(
+            "A schema with its references needs about {needed} bytes of memory, and kelda.memory.bytes allows {bytes_max}"
+        );
+        Response::error(TOO_LARGE, &message)
+    }
+
+    /// Fails with the parsed size of a schema that exceeds `allowed_bytes`.
+    fn decide_now(
+        &self,
+        view: &View,
+        logs_denials: bool,
+        allowed_bytes: usize,
+    ) -> Result<Response, usize> {
         let shared = &self.service.shared;
         let authorizer = shared.authorizer.as_ref();
         let caller =
@@ -131,6 +186,13 @@ impl Call {
             Environment::new(&shared.cluster_id, view.source.losses, max_bytes, &allows);
         let started = monotonic();
         let is_overdue = || started.elapsed() > REQUEST_TIMEOUT / 2;
-        self.request.decide(&view.state, &environment.with_deadline(&is_overdue))
+        let largest = Cell::new(0);
+        let has_memory = |bytes| {
+            largest.update(|it: usize| it.max(bytes));
+            largest.get() <= allowed_bytes
+        };
+        let environment = environment.with_deadline(&is_overdue).with_memory(&has_memory);
+        let response = self.request.decide(&view.state, &environment);
+        if largest.get() <= allowed_bytes { Ok(response) } else { Err(largest.get()) }
     }
 }

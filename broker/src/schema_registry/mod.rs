@@ -12,6 +12,7 @@
 //! conflict or a failover, the writer reads on and decides again.
 
 mod call;
+mod lane;
 mod reader;
 mod writer;
 
@@ -25,9 +26,10 @@ use kelda_exposition::text::{Kind, Labels, Text};
 use kelda_schema::{Request, Response, State};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex, TopicId};
-use tokio::sync::{Mutex, Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Mutex, Notify, oneshot, watch};
 use tokio::time::timeout;
 
+pub(crate) use self::lane::Lane;
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::internal_topic::Position;
@@ -38,7 +40,7 @@ use crate::runtime::placement::CoreId;
 pub(crate) const UNAVAILABLE: u32 = 50_301;
 const PARTITION: (&str, PartitionIndex) = (kelda_schema::TOPIC, PartitionIndex(0));
 /// How long a request waits for a write, or for a thread.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a produced batch with an unknown id, and those behind it, wait for `_schemas`.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -68,29 +70,8 @@ struct Published {
     failure: Option<(ErrorCode, Instant)>,
 }
 
-/// Two blocking threads for one kind of work.
-#[derive(Debug)]
-pub(crate) struct Lane(Arc<Semaphore>);
-
-impl Default for Lane {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(2)))
-    }
-}
-
-impl Lane {
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Response> {
-        let permit = timeout(REQUEST_TIMEOUT, Arc::clone(&self.0).acquire_owned()).await;
-        let permit =
-            permit.map_err(|_| Response::error(UNAVAILABLE, "The registry is overloaded"))?;
-        // The permit travels with the result, so that unclaimed results cannot pile up.
-        let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
-        done.map(|(result, _)| result)
-            .map_err(|_| Response::error(500, "Internal error: see the broker's log"))
-    }
+pub(crate) fn overloaded() -> Response {
+    Response::error(UNAVAILABLE, "The registry is overloaded")
 }
 
 /// What the registry's thread shares with the cores.
@@ -104,6 +85,8 @@ pub(crate) struct Registry {
     writing: Mutex<()>,
     comparing: Lane,
     reading: Lane,
+    /// For requests that parse a large schema.
+    parsing: Lane<2>,
     service: OnceLock<(tokio::runtime::Handle, std::sync::Weak<Shared>)>,
     /// By the first digit of the status.
     responses: [AtomicU64; 6],

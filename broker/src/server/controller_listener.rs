@@ -16,10 +16,10 @@ use crate::kraft::{Links, failure_detector};
 use crate::net::CloseReason;
 use crate::net::authenticator::{self, Authenticator, Verdict};
 use crate::net::link::FRAME_BYTES_MAX;
-use crate::net::memory::{FREE_BYTES, HOLD_MAX, Transfer};
+use crate::net::memory::{FREE_BYTES, FREE_LOGIN_BYTES, SILENCE_MAX};
 use crate::net::principal::Principal;
 use crate::net::transport::{self, Reader, Writer};
-use crate::runtime::budget::{Budget, Charge, Kind};
+use crate::runtime::budget::{Arrival, Budget, Charge, Kind, Owner};
 use crate::runtime::clock::monotonic;
 use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 
@@ -27,6 +27,8 @@ use crate::runtime::host::{self, BoundListener, TcpListener, TcpStream};
 const UNREAD_MAX: usize = 64;
 /// A request with its decoded form is charged as this many times its size.
 const REQUEST_EXPANSION: usize = 16;
+/// A response is written in steps of this size, each of which shows that the peer reads.
+const WRITE_STEP_BYTES: usize = 16 << 10;
 /// How often a stalled transfer checks whether its memory is needed.
 const MEMORY_CHECK: Duration = Duration::from_millis(250);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -76,8 +78,15 @@ async fn serve(
         Session::new(links.clone(), peer.clone(), principal, protocol, responses.clone())
     };
     let mut session = open(Principal::anonymous());
-    let mut input =
-        Input { reader, authenticator, links: &links, responses: &responses, is_rejected: false };
+    let mut input = Input {
+        reader,
+        is_logged_in: authenticator.is_none(),
+        authenticator,
+        owner: Owner::address(peer.address.ip()),
+        links: &links,
+        responses: &responses,
+        is_rejected: false,
+    };
     let reading = async {
         if let Some(authenticator) = &mut input.authenticator {
             let (evict, evicted) = oneshot::channel();
@@ -87,7 +96,9 @@ async fn serve(
                 Ok(()) = evicted => return Err(CloseReason::Closed),
             };
             let login = login.inspect_err(|_| authenticator::timed_out(&security, peer.address));
-            session = open(login.map_err(|_| CloseReason::Closed)??);
+            let principal = login.map_err(|_| CloseReason::Closed)??;
+            (input.owner, input.is_logged_in) = (principal.owner(peer.address.ip()), true);
+            session = open(principal);
         }
         loop {
             input.step(&mut session).await?;
@@ -117,52 +128,67 @@ async fn write_responses(
     while let Some(frame) = unsent.recv().await {
         largest = frame.len().max(if unsent.is_empty() { 0 } else { largest });
         let mut charge = budget.force(Kind::Replication, frame.len());
-        let began = monotonic();
-        let mut write = pin!(writer.write(&frame));
-        loop {
-            match timeout(MEMORY_CHECK, &mut write).await {
-                Ok(Ok(())) => break,
-                Ok(Err(_)) => return,
-                // The sizes of the queued responses are not known here.
-                Err(_) => charge.resize(charge.bytes().max(largest * (unsent.len() + 1))),
-            }
-            if monotonic() - began > HOLD_MAX && budget.is_exhausted(Kind::Replication) {
-                return;
+        for step in frame.chunks(WRITE_STEP_BYTES) {
+            let (since, mut write) = (monotonic(), pin!(writer.write(step)));
+            loop {
+                match timeout(MEMORY_CHECK, &mut write).await {
+                    Ok(Ok(())) => break,
+                    Ok(Err(_)) => return,
+                    // The sizes of the queued responses are not known here.
+                    Err(_) => charge.resize(charge.bytes().max(largest * (unsent.len() + 1))),
+                }
+                if monotonic() - since > SILENCE_MAX && budget.is_exhausted(Kind::Replication) {
+                    return;
+                }
             }
         }
     }
 }
 
-/// Waits for the next frame. A frame that is not tiny is admitted before the rest of it is read.
+/// How the next frame is charged.
+struct Admission<'a> {
+    arrival: Arrival<'a>,
+    /// A frame up to this size is not charged.
+    free_bytes: usize,
+    /// A complete frame is charged this many times its size.
+    expansion: usize,
+}
+
+/// Waits for the next frame, and charges it as it arrives.
 async fn read_request(
     reader: &mut Reader,
-    budget: &Budget,
+    Admission { mut arrival, free_bytes, expansion }: Admission<'_>,
     mut limit: impl FnMut(usize) -> usize,
 ) -> Result<(Bytes, Option<Charge>), CloseReason> {
-    let mut admitted = None;
+    let (mut capacity, mut since) = (free_bytes, monotonic());
     loop {
         let size = reader.claimed_size();
         if let Some(frame) = reader.buffered_frame(limit(size))? {
-            if admitted.is_some() {
+            if arrival.is_charged() {
                 reader.detach();
+                arrival.reserve(size * expansion).await;
             }
-            return Ok((frame, admitted.map(|(charge, _)| charge)));
+            return Ok((frame, arrival.into_charge()));
         }
-        if admitted.is_none() && reader.buffered_bytes() >= FREE_BYTES {
-            let charge = budget.charge(Kind::Controller, size * REQUEST_EXPANSION).await;
-            admitted = Some((charge, Transfer::new(monotonic())));
+        if arrival.must_yield(monotonic() - since > SILENCE_MAX, monotonic()) {
+            return Err(CloseReason::Closed);
         }
-        let count = match &mut admitted {
-            None => reader.fill_small().await?,
-            Some((_, transfer)) => {
-                if transfer.is_overdue(monotonic()) && budget.is_exhausted(Kind::Controller) {
-                    return Err(CloseReason::Closed);
-                }
-                let Ok(count) = timeout(MEMORY_CHECK, reader.fill_frame()).await else { continue };
-                transfer.advance(monotonic());
-                count?
+        let count = if reader.buffered_bytes() < free_bytes {
+            reader.fill_small().await?
+        } else {
+            if reader.buffered_bytes() >= capacity {
+                let Ok(has_more) = timeout(MEMORY_CHECK, reader.has_more()).await else { continue };
+                has_more?;
+                capacity = reader.next_capacity();
+                arrival.grow(capacity, size * expansion).await;
+                since = monotonic();
             }
+            let Ok(count) = timeout(MEMORY_CHECK, reader.fill_up_to(capacity)).await else {
+                continue;
+            };
+            count?
         };
+        since = monotonic();
         if count == 0 {
             return Err(CloseReason::Eof);
         }
@@ -173,6 +199,8 @@ async fn read_request(
 struct Input<'a> {
     reader: Reader,
     authenticator: Option<Box<Authenticator>>,
+    is_logged_in: bool,
+    owner: Owner,
     links: &'a Links,
     responses: &'a mpsc::Sender<Bytes>,
     /// The response to a failed login is queued.
@@ -199,13 +227,21 @@ impl Input<'_> {
             // The peer must read its responses first.
             drop(self.responses.reserve_many(UNREAD_MAX).await);
         }
+        let admission = if self.is_logged_in {
+            let open = Some(Kind::ControllerRequest);
+            let arrival = Arrival::new(budget, open, Kind::Controller, self.owner);
+            Admission { arrival, free_bytes: FREE_BYTES, expansion: REQUEST_EXPANSION }
+        } else {
+            let arrival = Arrival::new(budget, None, Kind::Login, self.owner);
+            Admission { arrival, free_bytes: FREE_LOGIN_BYTES, expansion: 1 }
+        };
         let Some(authenticator) = &mut self.authenticator else {
             let (frame, _charge) =
-                read_request(&mut self.reader, budget, |_| FRAME_BYTES_MAX).await?;
+                read_request(&mut self.reader, admission, |_| FRAME_BYTES_MAX).await?;
             return session.handle(frame).await.map(|()| None);
         };
         let limit = |size| authenticator.frame_limit(size, FRAME_BYTES_MAX);
-        let (frame, _charge) = match read_request(&mut self.reader, budget, limit).await {
+        let (frame, _charge) = match read_request(&mut self.reader, admission, limit).await {
             Ok(request) => request,
             Err(reason) => return Err(authenticator.invalid_frame(reason).await),
         };

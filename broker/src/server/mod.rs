@@ -11,6 +11,7 @@ pub mod member;
 pub(crate) mod preflight;
 mod resources;
 mod schema_registry;
+pub(crate) mod shutdown;
 pub mod timers;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use self::http::Admin;
 use self::http::listener::HttpListener;
 use self::http_security::Protection;
 use self::member::Member;
+use self::shutdown::Shutdown;
 use crate::cluster::apply;
 use crate::cluster::register::{self, Heartbeats};
 use crate::core::Core;
@@ -43,6 +45,7 @@ use crate::net::listener;
 use crate::partition::{Partition, Place};
 use crate::remote_log::{self, RemoteStorage};
 use crate::replication::handover;
+use crate::runtime::background::Background;
 use crate::runtime::bind::{self, SocketOptions};
 use crate::runtime::clock::monotonic;
 use crate::runtime::file_limit::FileLimit;
@@ -106,30 +109,36 @@ pub struct Server {
 /// Runs a broker until SIGTERM or SIGINT, then stops it cleanly.
 ///
 /// # Errors
-/// It cannot start.
+/// It cannot start, or its shutdown was not clean.
 pub fn run(config: BrokerConfig) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         // Before anything is started, so that no signal is lost.
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
+        let (shutdown, deadline) = (Shutdown::default(), Shutdown::deadline(&config));
         let stop = async {
             tokio::select! {
                 _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
                 _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
             }
         };
-        run_until(config, stop).await
+        run_until(config, stop, &shutdown, || shutdown.watch(deadline)).await
     })
 }
 
-/// Runs a node until `stop` completes or the node fails.
+/// Runs a node until `stop` completes or the node fails. Calls `stopping` when the shutdown begins.
 pub(crate) async fn run_until(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
+    shutdown: &Shutdown,
+    stopping: impl Fn(),
 ) -> Result<(), ServerError> {
     let started = monotonic();
-    let mut stop = std::pin::pin!(stop);
+    let mut stop = std::pin::pin!(async {
+        stop.await;
+        stopping();
+    });
     let Some(config) = discover::complete(config, &*host::file_system(), &mut stop).await? else {
         return Ok(());
     };
@@ -153,17 +162,19 @@ pub(crate) async fn run_until(
     tracing::info!("[KafkaServer id={node}] started", node = server.shared.node_id());
     tokio::select! {
         () = &mut stop => {}
-        () = server.shared.controller.own().stopped() => {}
+        () = server.shared.controller.own().stopped() => stopping(),
         () = server.shared.directories.all_failed() => {
             // As Apache Kafka: whoever started it learns of it, and may start it again.
             let causes = server.shared.directories.describe_failures();
-            server.stop().await;
+            stopping();
+            server.stop_with(shutdown).await;
             return Err(ServerError::Refused(format!("every log directory has failed: {causes}")));
         }
     }
     let running = server.member.check_running();
-    server.stop().await;
+    server.stop_with(shutdown).await;
     running?;
+    shutdown.outcome().map_err(ServerError::Refused)?;
     tracing::info!("Kelda stopped");
     Ok(())
 }
@@ -372,19 +383,27 @@ impl Server {
     }
 
     /// Stops cleanly: leadership is given up, logs are closed and synced, the clean-stop markers are written.
-    pub async fn stop(mut self) {
+    pub async fn stop(self) {
+        self.stop_with(&Shutdown::default()).await;
+    }
+
+    async fn stop_with(mut self, shutdown: &Shutdown) {
         self.shared.state.advance(BrokerState::PendingShutdown);
         if let Some(heartbeats) = self.heartbeats.take() {
             heartbeats.end();
         }
-        self.on_first_core(leave).await;
+        let progress = shutdown.clone();
+        self.on_first_core(move |core| leave(core, progress)).await;
+        shutdown.wait_for("the HTTP listeners");
         if let Some(registry) = self.registry.take() {
             registry.stop();
         }
         if let Some(admin) = self.admin.take() {
             admin.stop();
         }
+        shutdown.wait_for("the metadata log");
         self.member.stop().await;
+        shutdown.wait_for("the node's threads");
         for thread in &mut self.threads {
             thread.stop();
         }
@@ -413,7 +432,7 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
         }
     }
     let shared = Arc::clone(&core.shared);
-    core.shared.pool.spawn_long(move || {
+    core.shared.pool.spawn_in(Background::Removal, move || {
         shared.directories.remove_leftovers(|| shared.is_stopping());
     });
     tokio::task::spawn_local(crate::cluster::clocks::run(Rc::clone(core)));
@@ -428,24 +447,30 @@ fn open_doors(core: &Rc<Core>, sockets: Vec<(Arc<str>, BoundListener)>) {
 }
 
 /// Gives up what this broker leads, and closes its logs.
-async fn leave(core: Rc<Core>) {
+async fn leave(core: Rc<Core>, shutdown: Shutdown) {
+    shutdown.wait_for("the controller to record it, and to move leadership");
     handover::begin(&core).await;
     tokio::join!(register::shut_down(&core.shared), handover::end(&core));
     handover::close(&core).await;
     core.shared.state.advance(BrokerState::ShuttingDown);
     for owner in core.shared.placement.cores() {
-        let closed = core.on_core_async(owner, close_core).await;
+        let shutdown = shutdown.clone();
+        let closed = core.on_core_async(owner, move |core| close_core(core, shutdown)).await;
         if closed.is_err() {
             tracing::error!(core = owner.0, "a core failed to close its partitions");
         }
     }
     let directories = Arc::clone(&core.shared.directories);
     let epoch = core.shared.broker_epoch();
-    let _ = core.shared.pool.call(move || directories.close(epoch)).await;
+    shutdown.wait_for("the checkpoints of the log directories");
+    let unclean = core.shared.pool.call(move || directories.close_all(epoch)).await;
+    shutdown.set_unclean(unclean.unwrap_or_else(|_| vec!["all log directories".to_owned()]));
 }
 
 /// Ends the connections of a core and closes its logs.
-async fn close_core(core: Rc<Core>) {
+async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
+    const STEP: &str = "the disk to sync and close the logs";
+    shutdown.wait_for(STEP);
     // Who comes now had best go to another broker at once.
     core.accepting.take().iter().for_each(AbortHandle::abort);
     // Logs that are being opened are closed, too.
@@ -459,7 +484,12 @@ async fn close_core(core: Rc<Core>) {
     for partition in core.partitions.all() {
         closing.spawn_local(close_partition(Rc::clone(&core), partition));
     }
-    closing.join_all().await;
+    while let Some(closed) = closing.join_next().await {
+        if let Err(error) = closed {
+            tracing::error!(%error, "failed to close a partition");
+        }
+        shutdown.wait_for(STEP);
+    }
 }
 
 async fn close_partition(core: Rc<Core>, partition: Rc<Partition>) {

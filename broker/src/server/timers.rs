@@ -97,7 +97,8 @@ async fn run_periodic(core: Rc<Core>) {
             }
             remote_log::read::windows::tick(&core);
             close_idle(&core);
-            crate::net::connection::reclaim_memory(&core);
+            crate::net::memory::reclaim(&core);
+            crate::partition::abandoned::release(&core);
             crate::fetch::incremental::reclaim_memory(&core);
         }
         let every = Duration::from_millis(core.config().log_retention_check_interval_ms);

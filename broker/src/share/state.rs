@@ -302,7 +302,8 @@ async fn begin(
         OffsetReset::Latest => next,
         OffsetReset::Earliest => first,
         OffsetReset::Since(age) => {
-            let time = core.wall_clock().0.saturating_sub(age).max(0);
+            let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
+            let time = now.saturating_sub(age).max(0);
             offset_at(core, partition, time).await?.unwrap_or(next)
         }
     })

@@ -76,6 +76,16 @@ pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), Serv
     let could_not_start = process.exposure.shortage.get() && process.cores.borrow().is_empty();
     let is_explained = match result {
         Ok(()) => got_sigterm,
+        // A fault has kept a log from opening or closing.
+        Err(ServerError::Refused(ref reason)) if reason.contains("not clean") => {
+            let (exposure, machine) = (&process.exposure, &process.machine);
+            got_sigterm
+                && (exposure.io_errors.get()
+                    || exposure.shortage.get()
+                    || exposure.stall.get()
+                    || machine.was_damaged.get()
+                    || machine.conditions.may_refuse.is_held())
+        }
         Err(_) if process.machine.conditions.may_refuse.is_held() => {
             process.machine.has_refused.set(true);
             true

@@ -4,6 +4,7 @@
 //! runner     one child process for each seed
 //! scenario   rounds of faults (faults, damage), each followed by checks
 //! exhaustion scripted runs without descriptors or disk space
+//! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
 //! tiered     the scenario with tiered storage; coverage counts its cases
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
@@ -18,10 +19,12 @@ mod coverage;
 mod damage;
 mod exhaustion;
 mod faults;
+mod isolation;
 mod model;
 mod node;
 mod operator;
 pub(crate) mod os;
+mod peer_clock;
 mod random;
 mod runner;
 mod scenario;

@@ -139,7 +139,8 @@ impl Node {
         process.spawn_event_loop(LocalSet::new(), async move {
             let got_sigterm = Cell::new(false);
             let stop = async { got_sigterm.set(terminated.await.is_ok()) };
-            let result = Box::pin(server::run_until(config, stop)).await;
+            let shutdown = server::shutdown::Shutdown::default();
+            let result = Box::pin(server::run_until(config, stop, &shutdown, || ())).await;
             let is_clean = own.is_alive() && result.is_ok();
             own.machine.unfinished_runs.update(|count| count - usize::from(is_clean));
             if own.is_alive() {

@@ -46,7 +46,7 @@ impl Mutation {
     }
 }
 
-pub(super) const MUTATIONS: [Mutation; 15] = [
+pub(super) const MUTATIONS: [Mutation; 19] = [
     Mutation::Safeguard(Safeguard::TopicIdentity),
     Mutation::Safeguard(Safeguard::CrashElection),
     Mutation::Safeguard(Safeguard::EmptyVoter),
@@ -62,6 +62,10 @@ pub(super) const MUTATIONS: [Mutation; 15] = [
     Mutation::Protection(Protection::ClockAgreement),
     Mutation::Protection(Protection::QuorumIdentity),
     Mutation::Protection(Protection::UploadBeforeDeletion),
+    Mutation::Protection(Protection::SilenceTimeouts),
+    Mutation::Protection(Protection::ArrivalCharging),
+    Mutation::Protection(Protection::OwnerFairness),
+    Mutation::Protection(Protection::EarlyRelease),
 ];
 
 /// The choices that an environment variable names, with commas between them, or `all`.

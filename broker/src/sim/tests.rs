@@ -5,6 +5,8 @@ use kelda_coordinator::group::testkit::seeds;
 use super::cluster::Durability;
 use super::coverage::Case;
 use super::exhaustion::{checkpoints_with_low_space, shutdown_without_descriptors};
+use super::isolation::bystander_beside_parties;
+use super::peer_clock::wrong_clock_of_the_only_peer;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
 use super::tiered::faulty_store;
@@ -24,6 +26,16 @@ fn both_tiers_keep_what_was_acknowledged() {
         let is_due = summaries.len() >= if case == Case::RemoteFetch { 10 } else { 500 };
         assert!(!is_due || !counts.is_empty(), "no seed reached {case:?}");
     }
+}
+
+#[test]
+fn a_bystander_keeps_its_service() {
+    Runner::new(bystander_beside_parties).run_all(seeds(0..12));
+}
+
+#[test]
+fn the_clock_of_one_peer_neither_deletes_nor_rejects() {
+    Runner::new(wrong_clock_of_the_only_peer).run(0, None).expect("no violation");
 }
 
 #[test]
@@ -80,6 +92,12 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
         ],
         QuorumIdentity => &[("LateDisks", "spliced")],
         UploadBeforeDeletion => return violation.contains("is in neither tier"),
+        SilenceTimeouts => {
+            return violation.contains("does not finish") || violation.contains("does not arrive");
+        }
+        ArrivalCharging | OwnerFairness | EarlyRelease => {
+            return violation.contains("is not served");
+        }
         _ => panic!("{protection:?} has no symptom"),
     };
     symptoms.iter().any(|(procedure, symptom)| {
@@ -114,10 +132,32 @@ fn a_disabled_safeguard_is_detected() {
             random_faults().await
         }
     });
-    let all = super::runner::MUTATIONS;
-    let mut selected =
-        super::runner::selection("KELDA_SIM_MUTATIONS", &all).unwrap_or_else(|| vec![all[0]]);
-    selected.retain(|mutation| *mutation != EARLY_DELETION);
+    let mut selected = selected_mutations(super::runner::MUTATIONS[0]);
+    selected.retain(|mutation| {
+        *mutation != EARLY_DELETION && !isolation_mutations().contains(mutation)
+    });
+    assert_detected(&runner, selected);
+}
+
+#[cfg(debug_assertions)]
+fn selected_mutations(default: super::runner::Mutation) -> Vec<super::runner::Mutation> {
+    let selected = super::runner::selection("KELDA_SIM_MUTATIONS", &super::runner::MUTATIONS);
+    selected.unwrap_or_else(|| vec![default])
+}
+
+#[cfg(debug_assertions)]
+fn isolation_mutations() -> [super::runner::Mutation; 4] {
+    use storage::mutation::Protection::*;
+    [SilenceTimeouts, ArrivalCharging, OwnerFairness, EarlyRelease]
+        .map(super::runner::Mutation::Protection)
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_disabled_safeguard_of_admission_is_detected() {
+    let runner = Runner::new(bystander_beside_parties);
+    let mut selected = selected_mutations(isolation_mutations()[0]);
+    selected.retain(|mutation| isolation_mutations().contains(mutation));
     assert_detected(&runner, selected);
 }
 

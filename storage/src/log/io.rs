@@ -49,6 +49,9 @@ pub(super) enum Slot {
     Clean,
 }
 
+/// The name of the job that removes renamed segments.
+pub(super) const REMOVE: &str = "remove";
+
 type Run = Box<dyn FnOnce() -> LogJobDone + Send>;
 
 /// Work that may block.
@@ -109,6 +112,16 @@ impl LogJob {
     #[must_use]
     pub fn is_slow(&self) -> bool {
         self.is_slow
+    }
+
+    /// Splits a removal of files, for which the log need not wait, into a job that ends at once and
+    /// the removal itself. The next start removes what is left. Any other job is returned whole.
+    #[must_use]
+    pub fn detach_removal(self) -> (Self, Option<Self>) {
+        if self.name != REMOVE {
+            return (self, None);
+        }
+        (Self::new("detached", self.slot, || Ok(Outcome::Deleted)), Some(self))
     }
 
     /// Does the work. Blocks; never panics on what it finds on disk.

@@ -539,6 +539,7 @@ impl Log {
         if now.0.saturating_sub(self.expired_at.0) >= (expiration_ms / 8).min(EXPIRY_MS_MAX) {
             self.expired_at = now;
             self.producers.expire(self.expiry_time(now), expiration_ms);
+            self.boundaries.shrink_to(self.boundaries.len() * 2);
         }
         if self.flushed < self.written && self.writing.1.has_failed() {
             // The sync reports the failure.

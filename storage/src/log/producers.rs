@@ -450,6 +450,7 @@ impl Producers {
     /// Forgets producers that are idle for too long and have no open transaction.
     pub(super) fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
         self.producers.retain(|_, producer| !is_expired(producer, now, expiration_ms));
+        self.producers.shrink_to(self.producers.len() * 2);
     }
 }
 

@@ -63,6 +63,13 @@ impl Log {
         self.graveyard.clock_doubt_ms = doubt_ms;
     }
 
+    /// As [`Self::set_clock_doubt`], with the time that the doubt belongs to. Deferred work must not
+    /// combine an earlier reading of a clock that was ahead with a later, smaller doubt.
+    pub fn set_clock(&mut self, now: Timestamp, doubt_ms: i64) {
+        self.now = now;
+        self.set_clock_doubt(doubt_ms);
+    }
+
     /// The time that has certainly passed when the wall clock reads `now`.
     pub(super) fn expiry_time(&self, now: Timestamp) -> Timestamp {
         Timestamp(now.0.saturating_sub(self.graveyard.clock_doubt_ms))
@@ -220,7 +227,7 @@ impl Log {
             let bases: Vec<Offset> = graveyard.renamed.drain(..due).map(|(_, base)| base).collect();
             graveyard.in_job.clone_from(&bases);
             graveyard.renaming = false;
-            return Some(LogJob::new("remove", Slot::Back, move || {
+            return Some(LogJob::new(super::io::REMOVE, Slot::Back, move || {
                 jobs::remove_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
             }));
         }

@@ -9,7 +9,6 @@ use super::submitted::Submitted;
 use super::{Call, Response};
 use crate::error::{Result, failure};
 use crate::request::Compatible;
-use crate::resolve;
 use crate::state::{Content, Version};
 
 /// The first is the default.
@@ -77,7 +76,7 @@ impl Call<'_> {
         if level == "NONE" {
             return Vec::new();
         }
-        let old = match resolve::parse(self.state, version.context(), &version.content) {
+        let old = match self.parse(version.context(), &version.content) {
             Ok(old) => old,
             Err(error) => {
                 return vec![format!("Version {number} cannot be compared: {}", error.message)];

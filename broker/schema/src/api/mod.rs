@@ -46,6 +46,7 @@ pub struct Environment<'a> {
     max_bytes: usize,
     allows: Allows<'a>,
     is_overdue: &'a dyn Fn() -> bool,
+    has_memory: &'a dyn Fn(usize) -> bool,
 }
 
 impl<'a> Environment<'a> {
@@ -58,13 +59,27 @@ impl<'a> Environment<'a> {
         allows: Allows<'a>,
     ) -> Self {
         let skipped_ids = i64::from(losses) * IDS_PER_LOSS + i64::from(seconds);
-        Self { cluster_id, skipped_ids, max_bytes, allows, is_overdue: &|| false }
+        Self {
+            cluster_id,
+            skipped_ids,
+            max_bytes,
+            allows,
+            is_overdue: &|| false,
+            has_memory: &|_| true,
+        }
     }
 
     /// Once `is_overdue`, a decision parses no further version of a subject, and fails.
     #[must_use]
     pub fn with_deadline(self, is_overdue: &'a dyn Fn() -> bool) -> Self {
         Self { is_overdue, ..self }
+    }
+
+    /// `has_memory` gets the estimated memory for each schema before it is parsed. If it ever
+    /// returns false, the caller must discard the response.
+    #[must_use]
+    pub fn with_memory(self, has_memory: &'a dyn Fn(usize) -> bool) -> Self {
+        Self { has_memory, ..self }
     }
 }
 
@@ -248,6 +263,14 @@ impl Call<'_> {
         };
         let resource = topic.map_or_else(|| "the cluster".into(), |it| format!("topic '{it}'"));
         Err(failure!(DENIED, "Not authorized: this request needs {needed} on {resource}"))
+    }
+
+    fn parse(
+        &self,
+        context: &str,
+        content: &crate::state::Content,
+    ) -> Result<kelda_serdes::Schema> {
+        crate::resolve::parse(self.state, context, content, self.environment.has_memory)
     }
 
     fn require_time(&self) -> Result<()> {

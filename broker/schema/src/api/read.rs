@@ -10,7 +10,7 @@ use super::{Call, Operation, Response};
 use crate::error::{Error, Result, failure};
 use crate::record::{SchemaValue, to_json};
 use crate::state::Version;
-use crate::{acl_resource, resolve, subject};
+use crate::{acl_resource, subject};
 
 const LIST_BYTES_MAX: usize = 64 << 20;
 /// The prefix that stands for all contexts.
@@ -90,7 +90,7 @@ impl<'a> Call<'a> {
     pub(super) fn formatted<'v>(&self, version: &'v Version) -> Result<SchemaValue<'v>> {
         let mut value = version.value();
         if self.request.wants_descriptor() && version.content.format == Format::Protobuf {
-            let schema = resolve::parse(self.state, version.context(), &version.content)?;
+            let schema = self.parse(version.context(), &version.content)?;
             value.schema = schema.serialized().map_or(value.schema, Into::into);
         }
         Ok(value)

@@ -92,7 +92,7 @@ impl Call<'_> {
         new.validate()?;
         resolve::check_names(self.state, context, &new.content)?;
         // The stored text differs from the submitted one, and readers depend on it.
-        resolve::parse(self.state, context, &new.content)?;
+        self.parse(context, &new.content)?;
         for Reference { name, subject, version } in &new.content.references {
             let target = self.state.version(&subject::qualify(context, subject), *version);
             if target.is_none_or(|it| it.is_deleted) {

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Call, Operation, Response, contract};
 use crate::error::{Result, failure};
 use crate::record::{KeyType, Object, Packed, Reference};
-use crate::resolve::{self, REFERENCES_MAX};
+use crate::resolve::REFERENCES_MAX;
 use crate::state::{CONTRACT_FIELDS, Content, Version};
 use crate::subject;
 
@@ -96,7 +96,7 @@ impl<'a> Call<'a> {
             contract: Packed::new(given.clone()),
             normalized_hash: OnceLock::new(),
         };
-        let schema = resolve::parse(self.state, context, &content)?;
+        let schema = self.parse(context, &content)?;
         let config = self.state.inherited(KeyType::Config, subject);
         let normalized = schema.normalized();
         let is_normalized =
@@ -152,7 +152,7 @@ impl<'a> Call<'a> {
         move |version| {
             let old = &*version.content;
             let normalized = || {
-                let schema = resolve::parse(self.state, version.context(), old);
+                let schema = self.parse(version.context(), old);
                 let text = schema.ok()?.normalized();
                 old.normalized_hash.get_or_init(|| xxh3_64(text.as_bytes()));
                 Some(text)

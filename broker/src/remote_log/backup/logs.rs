@@ -22,6 +22,7 @@ use super::backlog::{Backlog, Key};
 use crate::core::Core;
 use crate::partition::{Partition, reader};
 use crate::remote_log::{RemoteStorage, may_write};
+use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 
 const CHUNK_BYTES: usize = 2 << 20;
@@ -192,8 +193,12 @@ impl Source for Leader<'_> {
                 next = end;
                 break;
             }
-            let appended =
-                self.core.shared.pool.call_long(move || append(chunk, &slice, end)).await;
+            let appended = self
+                .core
+                .shared
+                .pool
+                .call_in(Background::Transfer, move || append(chunk, &slice, end))
+                .await;
             (chunk, next) = appended.ok().flatten().ok_or_else(|| self.unreadable(next))?;
         }
         let (backup, size) = (&self.storage.backup, chunk.len() as u64);

@@ -17,6 +17,7 @@ use super::LOG_INTERVAL;
 use super::logs;
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock, may_write};
+use crate::runtime::background::Background;
 use crate::runtime::clock::monotonic;
 use crate::runtime::log_limiter::Quiet;
 
@@ -126,7 +127,11 @@ impl Job {
         let last = self.snapshot.take();
         let encode =
             move || (Snapshot::of(&owner, &config, &image, has_security, last.as_ref()), last);
-        let (snapshot, last) = shared.pool.call_long(encode).await.map_err(|_| Error::Cancelled)?;
+        let (snapshot, last) = shared
+            .pool
+            .call_in(Background::Transfer, encode)
+            .await
+            .map_err(|_| Error::Cancelled)?;
         self.check_lease()?;
         self.snapshot.insert(snapshot).save(self.storage.store(), last).await
     }

@@ -19,6 +19,7 @@ use protocol_compat::hot::replication::{
 };
 use protocol_compat::ids::{BrokerEpoch, Offset};
 use protocol_compat::{ErrorCode, codec};
+use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Feed;
@@ -26,20 +27,20 @@ use super::backoff::PARTITION_RETRY;
 use super::round::{Rounds, Taken, are_markers, is_compacted_past};
 use crate::core::Core;
 use crate::net::dial::{self, Destination};
-use crate::net::link::{frame, open_answer, request_header};
+use crate::net::link::{REQUEST_TIMEOUT, explicit_timeout, frame, open_answer, request_header};
 use crate::net::outbound::Outbound;
 use crate::partition::place::set_withdrawn;
 use crate::partition::{self, Partition, Place};
 use crate::remote_log::rebuild::after_remote_segments;
-use crate::runtime::budget::Kind;
+use crate::runtime::budget::{Kind, LocalCharge, Owner};
 
 const FETCH: i16 = 1;
 const LIST_OFFSETS: (i16, i16) = (2, 9);
 const EARLIEST: i64 = -2;
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long a leader may be silent before its connection is given up.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a leader may be silent, unless a setting says otherwise.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// An answer that comes so much later than it should is a sign that the leader is gone.
 const LATE: Duration = Duration::from_millis(250);
 /// How often a connection is checked against the leader's registration and name.
@@ -86,12 +87,20 @@ pub(super) async fn run(core: Rc<Core>, feed: Rc<Feed>) {
         if let Err(error) = ended {
             core.shared.suspects.add(&core.image(), feed.leader);
             let (failures, peer) = (&core.shared.security.to_brokers.requests, feed.leader);
-            failures.unanswered(&format!("broker {peer}"), FETCH, &error, PATIENCE);
+            failures.unanswered(&format!("broker {peer}"), FETCH, &error, timeout(&core));
             tracing::debug!(leader = %feed.leader, %error, "replica fetcher disconnected");
         }
         feed.session.borrow_mut().reset();
         sleep(RETRY).await;
     }
+}
+
+/// Kafka applies both settings to a follower's requests. The timeout never ends a long poll.
+fn timeout(core: &Core) -> Duration {
+    let settings = ["replica.socket.timeout.ms", REQUEST_TIMEOUT].into_iter();
+    let timeout = settings.filter_map(|name| explicit_timeout(core.config(), name)).max();
+    let wait_ms = u64::try_from(core.config().replica_fetch_wait_max_ms).unwrap_or(0);
+    timeout.unwrap_or(TIMEOUT).max(Duration::from_millis(wait_ms) + 2 * LATE)
 }
 
 fn leader(core: &Core, feed: &Feed) -> Option<Destination> {
@@ -103,14 +112,29 @@ async fn connect(core: &Core, feed: &Feed) -> io::Result<Outbound> {
     dial::connect(&core.shared.security.to_brokers, &to, CONNECT).await
 }
 
+enum Received {
+    /// The size of the next response, which is not charged yet.
+    Size(usize),
+    Response(Bytes),
+}
+
+async fn receive(stream: &mut Outbound, is_charged: bool, limit: usize) -> io::Result<Received> {
+    match is_charged {
+        true => stream.frame(limit).await.map(Received::Response),
+        false => stream.frame_size().await.map(Received::Size),
+    }
+}
+
 struct Fetcher<'a> {
     core: &'a Rc<Core>,
     feed: &'a Rc<Feed>,
     stream: Outbound,
     frame_bytes_max: usize,
     asked: VecDeque<Asked>,
-    /// Since when an answer is waited for.
+    /// Since when the leader owes a response and has sent nothing.
     since: Instant,
+    /// The memory of the response that is arriving, once its size is known.
+    charge: Option<LocalCharge>,
     is_late: bool,
     correlation_id: i32,
     rounds: Rounds,
@@ -127,6 +151,7 @@ impl<'a> Fetcher<'a> {
             frame_bytes_max,
             asked: VecDeque::new(),
             since: Instant::now(),
+            charge: None,
             is_late: false,
             correlation_id: 0,
             rounds: Rounds::default(),
@@ -140,7 +165,7 @@ impl<'a> Fetcher<'a> {
     }
 
     async fn run(&mut self) -> io::Result<()> {
-        let mut check = pin!(sleep(ADDRESS_CHECK));
+        let (mut check, timeout) = (pin!(sleep(ADDRESS_CHECK)), timeout(self.core));
         loop {
             if self.asked.is_empty() {
                 if self.feed.session.borrow().is_empty() {
@@ -155,7 +180,12 @@ impl<'a> Fetcher<'a> {
             let may_ask = self.feed.session.borrow().may_ask(self.asked.len());
             let wait_ms = u64::try_from(self.core.config().replica_fetch_wait_max_ms).unwrap_or(0);
             let suspect_at = self.since + Duration::from_millis(wait_ms) + LATE;
-            let answer = tokio::select! {
+            let wakes_at = if self.is_late {
+                self.since + timeout
+            } else {
+                suspect_at.min(self.since + timeout)
+            };
+            let received = tokio::select! {
                 biased;
                 () = &mut check => {
                     if self.is_outdated() {
@@ -164,22 +194,25 @@ impl<'a> Fetcher<'a> {
                     check.set(sleep(ADDRESS_CHECK));
                     continue;
                 }
-                answer = self.stream.frame(self.frame_bytes_max) => answer?,
+                received = receive(&mut self.stream, self.charge.is_some(), self.frame_bytes_max) => received?,
                 // The leader ends its wait when it sees the next request.
                 () = self.feed.news.notified(), if may_ask => {
                     self.ask().await?;
                     continue;
                 }
-                () = sleep_until(suspect_at), if !self.is_late => {
-                    self.is_late = true;
-                    self.core.shared.suspects.add(&self.core.image(), self.feed.leader);
+                () = sleep_until(wakes_at) => {
+                    self.check_silence(timeout)?;
                     continue;
                 }
-                () = sleep_until(self.since + PATIENCE) => {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
             };
-            let _charge = self.core.memory.force(Kind::FollowerFetch, answer.len());
+            let answer = match received {
+                Received::Size(size) => {
+                    self.admit(size).await;
+                    continue;
+                }
+                Received::Response(response) => response,
+            };
+            let _charge = self.charge.take();
             self.since = Instant::now();
             if std::mem::take(&mut self.is_late) {
                 self.core.shared.suspects.remove(self.feed.leader);
@@ -194,6 +227,40 @@ impl<'a> Fetcher<'a> {
                 }
                 Some(What::Start(place)) => self.begin_anew(place, body).await?,
             }
+        }
+    }
+
+    /// Suspects a leader whose response is late, and gives up on one that stays silent.
+    fn check_silence(&mut self, timeout: Duration) -> io::Result<()> {
+        let last_read = self.stream.last_read();
+        if last_read > self.since && !Protection::SilenceTimeouts.is_disabled() {
+            self.since = last_read;
+            if std::mem::take(&mut self.is_late) {
+                self.core.shared.suspects.remove(self.feed.leader);
+            }
+        } else if self.since.elapsed() >= timeout {
+            return Err(io::ErrorKind::TimedOut.into());
+        } else if !std::mem::replace(&mut self.is_late, true) {
+            self.core.shared.suspects.add(&self.core.image(), self.feed.leader);
+        }
+        Ok(())
+    }
+
+    /// Charges a response before it is read. A leader sends its first batch whole, even above the
+    /// size that the request allowed. Such a response waits until the node has room for it.
+    async fn admit(&mut self, size: usize) {
+        let memory = &self.core.memory;
+        let allowed = usize::try_from(self.affordable_bytes()).unwrap_or(0);
+        self.charge = Some(if size <= allowed + allowed / 4 || size > self.frame_bytes_max {
+            memory.force(Kind::FollowerFetch, size.min(allowed))
+        } else {
+            let charge = memory.charge(Kind::FollowerBatch, size, Owner::NODE).await;
+            self.core.shared.memory.purge_if_scarce();
+            self.since = Instant::now();
+            charge
+        });
+        if size <= self.frame_bytes_max {
+            self.stream.allocate_frame();
         }
     }
 

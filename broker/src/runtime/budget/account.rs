@@ -1,14 +1,14 @@
 //! One core's charges.
 //!
-//! A core counts its charges itself and reports them to the shares in steps. A share may see less
+//! A core counts its charges itself and reports them to the budget in steps. The budget may see less
 //! than a core holds, by at most one step, but never more. A waiter is therefore never blocked by
-//! memory that is free, and all cores together hide at most an eighth of a share.
+//! memory that is free, and all cores together hide at most an eighth of a kind's limit.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::{Budget, Kind};
+use super::{Budget, Kind, Owner};
 
 const STEP_BYTES_MAX: usize = 1 << 20;
 
@@ -46,11 +46,16 @@ impl Account {
     }
 
     /// As [`Budget::charge`].
-    pub(crate) async fn charge(self: &Rc<Self>, kind: Kind, bytes: usize) -> LocalCharge {
+    pub(crate) async fn charge(
+        self: &Rc<Self>,
+        kind: Kind,
+        bytes: usize,
+        owner: Owner,
+    ) -> LocalCharge {
         if let Some(charge) = self.try_charge(kind, bytes) {
             return charge;
         }
-        Box::pin(self.budget.charge(kind, bytes)).await.forget();
+        Box::pin(self.budget.charge(kind, bytes, owner)).await.forget();
         self.add_reported(kind, bytes);
         LocalCharge { account: Rc::clone(self), kind, bytes }
     }
@@ -76,14 +81,14 @@ impl Account {
     }
 
     fn try_add(&self, kind: Kind, bytes: usize) -> bool {
-        let (share, balance) = (self.budget.share(kind), &self.balances[kind as usize]);
+        let (ledger, balance) = (&self.budget.ledger, &self.balances[kind as usize]);
         if bytes <= balance.step / 2 {
-            return share.has_room(bytes) && {
+            return ledger.has_room(kind, bytes) && {
                 self.change(kind, 0, bytes);
                 true
             };
         }
-        share.try_add(bytes) && {
+        ledger.try_add(kind, bytes) && {
             self.add_reported(kind, bytes);
             true
         }
@@ -103,9 +108,9 @@ impl Account {
     fn report(&self, kind: Kind, bytes: usize) {
         let before = self.balances[kind as usize].reported.replace(bytes);
         if bytes > before {
-            self.budget.share(kind).add(bytes - before);
+            self.budget.ledger.add(kind, bytes - before);
         } else if bytes < before {
-            self.budget.share(kind).release(before - bytes);
+            self.budget.ledger.release(kind, before - bytes);
         }
     }
 }

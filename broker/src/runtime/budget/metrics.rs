@@ -24,7 +24,7 @@ impl BudgetMetrics {
         Ok(Self {
             budget,
             total: Gauge::new("kelda_memory_budget_bytes", "The memory budget.")?,
-            limit: gauges("kelda_memory_limit_bytes", "The kind's share of the memory budget.")?,
+            limit: gauges("kelda_memory_limit_bytes", "The most that the kind may use.")?,
             used: gauges("kelda_memory_used_bytes", "Bytes charged to the memory budget.")?,
             waiting: gauges("kelda_memory_waiting", "Operations that are waiting for memory.")?,
             waits: IntCounterVec::new(waits, &["kind"])?,
@@ -43,13 +43,13 @@ impl Collector for BudgetMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         self.total.set(self.budget.bytes() as f64);
-        for (kind, label, _) in Kind::ALL {
-            let share = self.budget.share(kind);
-            self.limit.with_label_values(&[label]).set(share.limit() as f64);
-            self.used.with_label_values(&[label]).set(share.used() as f64);
-            self.waiting.with_label_values(&[label]).set(share.waiting() as f64);
+        let ledger = &self.budget.ledger;
+        for (kind, label, ..) in Kind::ALL {
+            self.limit.with_label_values(&[label]).set(ledger.limit(kind) as f64);
+            self.used.with_label_values(&[label]).set(ledger.used(kind) as f64);
+            self.waiting.with_label_values(&[label]).set(ledger.waiting(kind) as f64);
             let waits = self.waits.with_label_values(&[label]);
-            waits.inc_by(share.waits().saturating_sub(waits.get()));
+            waits.inc_by(ledger.waits(kind).saturating_sub(waits.get()));
         }
         self.families().into_iter().flat_map(Collector::collect).collect()
     }

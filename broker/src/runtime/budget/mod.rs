@@ -1,28 +1,39 @@
 //! The node's memory budget, `kelda.memory.bytes`.
 //!
-//! Each [`Kind`] of use has a fixed share, so one kind cannot starve another. A guard holds bytes
-//! of a share until it is dropped: a [`Charge`] on any thread, or a [`LocalCharge`] of a core's
-//! [`Account`], which does not write to shared memory for small amounts.
+//! Each [`Kind`] of use draws on one of a few pools, which lend each other what they do not use. A
+//! guard holds bytes until it is dropped: a [`Charge`] on any thread, or a [`LocalCharge`] of a
+//! core's [`Account`], which does not write to shared memory for small amounts.
 //!
-//! Waiting cannot deadlock while every task follows two rules: wait for the kinds in the order of
-//! their declaration, and never wait for a kind while holding a charge of that kind.
+//! Waiting cannot deadlock while every task follows one rule: it waits for a kind that is declared
+//! after all kinds that it holds. It may wait for other kinds at the same time.
 
 mod account;
+mod arrival;
+mod fairness;
+mod kinds;
+mod ledger;
 pub(super) mod machine;
 mod metrics;
-mod share;
+mod queue;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, OnceLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Instant;
 
 use kelda_config::BrokerConfig;
 
 pub(crate) use self::account::{Account, LocalCharge};
+pub(crate) use self::arrival::Arrival;
+pub(crate) use self::fairness::Holding;
+pub(crate) use self::kinds::Kind;
+pub(crate) use self::ledger::Charge;
+use self::ledger::Ledger;
 pub(crate) use self::metrics::BudgetMetrics;
-pub(crate) use self::share::Charge;
-use self::share::Share;
+pub(crate) use self::queue::Owner;
 use super::host;
+use super::placement::CoreId;
 use super::pool::{Pool, PoolStopped};
 
 /// The default budget, as a percentage of the container's or machine's memory.
@@ -38,84 +49,34 @@ pub fn set_allocator_purge(purge: fn()) {
     PURGE.get_or_init(|| purge);
 }
 
-/// What memory is used for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
-    /// Requests, until they are handled. Produce requests count until they are answered.
-    Request,
-    /// One request that is too large for the free part of [`Self::Request`].
-    LargeRequest,
-    /// Small Produce requests while [`Self::Request`] is full.
-    SmallProduce,
-    /// Small requests of other APIs.
-    SmallRequest,
-    /// Requests of other brokers.
-    BrokerRequest,
-    /// Requests and responses on controller listeners.
-    Controller,
-    /// Responses to clients, from before they are built until they are sent.
-    Response,
-    /// The decoded form of clients' requests and responses.
-    Decoded,
-    /// Decompression and format conversion on the pool.
-    Conversion,
-    /// The Fetch responses that this broker receives as a follower.
-    FollowerFetch,
-    /// Responses of the admin listener.
-    Scrape,
-    /// Large requests and responses of the schema registry.
-    SchemaRegistry,
-    /// Its large responses to lookups by id, which consumers wait for.
-    SchemaLookup,
-    /// Fetch sessions and share sessions.
-    Session,
-    /// Bytes that were read before their request was admitted.
-    ReadBuffer,
-    /// Write buffers and journal frames.
-    WriteBuffer,
-    /// Direct writes, in flight or kept for readers at the tail.
-    TailCache,
-    /// Reads from the disk, until they are sent.
-    ReadAhead,
-    /// Decoded requests of other brokers, and unsent responses to them.
-    Replication,
-    /// The fixed cost of open connections.
-    Connection,
+/// What each owner's connections hold of each kind.
+pub(crate) type Holdings = BTreeMap<(Kind, Owner), Holding>;
+
+/// The kinds that are in short supply at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shortage(u32);
+
+impl Shortage {
+    pub(crate) fn includes(self, kind: Kind) -> bool {
+        self.0 & 1 << kind as u32 != 0
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
 }
 
-impl Kind {
-    /// Every kind in the order of declaration, with its label and its percentage of the budget.
-    const ALL: [(Self, &str, usize); 20] = [
-        (Self::Request, "request", 16),
-        (Self::LargeRequest, "large_request", 0),
-        (Self::SmallProduce, "small_produce", 1),
-        (Self::SmallRequest, "small_request", 2),
-        (Self::BrokerRequest, "broker_request", 2),
-        (Self::Controller, "controller", 3),
-        (Self::Response, "response", 12),
-        (Self::Decoded, "decoded", 16),
-        (Self::Conversion, "conversion", 7),
-        (Self::FollowerFetch, "follower_fetch", 8),
-        (Self::Scrape, "scrape", 4),
-        (Self::SchemaRegistry, "schema_registry", 1),
-        (Self::SchemaLookup, "schema_lookup", 1),
-        (Self::Session, "session", 9),
-        (Self::ReadBuffer, "read_buffer", 2),
-        (Self::WriteBuffer, "write_buffer", 4),
-        (Self::TailCache, "tail_cache", 3),
-        (Self::ReadAhead, "read_ahead", 3),
-        (Self::Replication, "replication", 3),
-        (Self::Connection, "connection", 3),
-    ];
-}
-
-/// The memory that clients and scrapes can make a node hold.
+/// The memory that clients, followers and background jobs can make a node hold.
 #[derive(Debug)]
 pub(crate) struct Budget {
     bytes: usize,
     /// An operator's budget also limits single requests. The default lets a large one run alone.
     is_strict: bool,
-    shares: [Arc<Share>; Kind::ALL.len()],
+    ledger: Arc<Ledger>,
+    /// The latest report of each core. Cores count by owner only during a shortage.
+    holdings: Mutex<BTreeMap<u16, Holdings>>,
+    /// What each owner's [`Arrival`]s hold of their reserves.
+    arrivals: Mutex<Holdings>,
 }
 
 impl Budget {
@@ -129,71 +90,119 @@ impl Budget {
     }
 
     pub(crate) fn new(bytes: usize, is_strict: bool, queued_max_bytes: usize) -> Self {
-        let shares = Kind::ALL.map(|(kind, _, percent)| {
-            let size = bytes / 100 * percent;
-            let threshold = match kind {
-                Kind::Request => queued_max_bytes,
-                Kind::SmallProduce => queued_max_bytes / 16,
-                _ => size,
-            };
-            Arc::new(Share::new(size, threshold.min(size)))
+        let ledger = Ledger::new(bytes, |kind| match kind {
+            Kind::Request | Kind::LargeRequest => queued_max_bytes,
+            Kind::SmallProduce => queued_max_bytes / 8,
+            _ => usize::MAX,
         });
-        Self { bytes, is_strict, shares }
-    }
-
-    fn share(&self, kind: Kind) -> &Arc<Share> {
-        &self.shares[kind as usize]
+        Self {
+            bytes,
+            is_strict,
+            ledger: Arc::new(ledger),
+            holdings: Mutex::default(),
+            arrivals: Mutex::default(),
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The size of a kind's share.
+    /// The most that a kind may use.
     pub(crate) fn limit(&self, kind: Kind) -> usize {
-        self.share(kind).limit()
+        self.ledger.limit(kind)
+    }
+
+    /// The most that a kind may use beside what the other pools have borrowed.
+    pub(crate) fn capacity(&self, kind: Kind) -> usize {
+        self.ledger.capacity(kind)
     }
 
     /// The bytes in use. Cores report small charges late: see [`Account`].
     pub(crate) fn used(&self, kind: Kind) -> usize {
-        self.share(kind).used()
+        self.ledger.used(kind)
     }
 
     /// Whether [`Self::try_charge`] would succeed.
     pub(crate) fn has_room(&self, kind: Kind, bytes: usize) -> bool {
-        self.share(kind).has_room(bytes)
+        self.ledger.has_room(kind, bytes)
     }
 
-    /// Whether a task waits for the kind, or its share is overdrawn.
+    /// Whether a task waits for the kind, or the kind is overdrawn.
     pub(crate) fn is_exhausted(&self, kind: Kind) -> bool {
-        self.share(kind).is_exhausted()
+        self.ledger.waiting(kind) > 0 || self.used(kind) > self.capacity(kind)
     }
 
-    /// Charges bytes if the share has room and no task waits for it. An unused share has room for
-    /// any one charge.
+    /// The kinds that idle connections must give up.
+    pub(crate) fn shortage(&self) -> Shortage {
+        // Nothing waits for these, so their use alone shows the shortage.
+        let is_short = |kind: &Kind| match kind {
+            Kind::ReadBuffer => self.used(*kind) > self.limit(*kind) / 4 * 3,
+            _ => self.is_exhausted(*kind),
+        };
+        let short =
+            [Kind::ReadBuffer, Kind::Response, Kind::Replication].into_iter().filter(is_short);
+        let bits = short.fold(self.ledger.needed(), |bits, kind| bits | 1 << kind as u32);
+        Shortage(bits & !(1 << Kind::Connection as u32))
+    }
+
+    /// Takes what a core's connections hold. Returns what that core must take from each owner.
+    pub(crate) fn settle(&self, core: CoreId, own: Holdings, now: Instant) -> Holdings {
+        let mut reports = self.holdings.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = reports.insert(core.0, own).unwrap_or_default();
+        let kinds: BTreeSet<_> =
+            before.keys().chain(reports[&core.0].keys()).map(|it| it.0).collect();
+        let mut taken = Holdings::new();
+        for kind in kinds {
+            let mut totals = BTreeMap::<Owner, Holding>::new();
+            for ((_, owner), holding) in reports.values().flatten().filter(|it| it.0.0 == kind) {
+                *totals.entry(*owner).or_default() += *holding;
+            }
+            let (capacity, waiters) =
+                (self.capacity(kind).max(self.used(kind)), self.ledger.waiters(kind));
+            self.ledger.set_sated(kind, fairness::sated(capacity, &totals));
+            for (owner, excess) in fairness::excess(capacity, &totals, &waiters, now) {
+                // Each core that has a connection of the owner takes an equal part.
+                let cores = reports.values().filter(|it| it.contains_key(&(kind, owner))).count();
+                let bytes = excess.bytes.div_ceil(cores.max(1));
+                taken.insert((kind, owner), Holding { bytes, ..excess });
+            }
+        }
+        taken
+    }
+
+    /// Charges bytes if the kind has room and no task waits for it. A kind that holds nothing has
+    /// room for any one charge.
     pub(crate) fn try_charge(&self, kind: Kind, bytes: usize) -> Option<Charge> {
-        self.share(kind).try_charge(bytes)
+        self.ledger.try_charge(kind, bytes)
     }
 
     /// Waits for room, and charges bytes. The future can be cancelled.
-    pub(crate) async fn charge(&self, kind: Kind, bytes: usize) -> Charge {
+    pub(crate) async fn charge(&self, kind: Kind, bytes: usize, owner: Owner) -> Charge {
         match self.try_charge(kind, bytes) {
             Some(charge) => charge,
-            None => self.share(kind).wait_for(bytes).await,
+            None => self.ledger.wait_for(kind, bytes, owner).await,
         }
     }
 
     /// Charges bytes that are already allocated, even above the limit.
     pub(crate) fn force(&self, kind: Kind, bytes: usize) -> Charge {
-        self.share(kind).force(bytes)
+        self.ledger.force(kind, bytes)
     }
 
     /// The allocator keeps freed memory for a second. That saves page faults, but under a heavy
     /// load it doubles the resident size, so it ends once a third of the budget is in use.
     pub(crate) fn purge_if_scarce(&self) {
         if let Some(purge) = PURGE.get()
-            && self.shares.iter().map(|share| share.used()).sum::<usize>() > self.bytes / 3
+            && self.ledger.total_used() > self.bytes / 3
         {
+            purge();
+        }
+    }
+
+    /// Returns the calling thread's free memory, if it has just freed a notable part of the budget.
+    pub(crate) fn purge_after(&self, freed_bytes: usize) {
+        if let Some(purge) = PURGE.get().filter(|_| freed_bytes > self.bytes / 50) {
             purge();
         }
     }
@@ -226,7 +235,7 @@ impl Budget {
     }
 
     /// As [`Self::convert`], for records of a log. They stay readable under any budget: a job that
-    /// needs more than the share runs alone.
+    /// exceeds the limit of its kind runs alone.
     pub(crate) async fn convert_stored<T: Send + 'static, E: Send + 'static>(
         &self,
         pool: &Pool,
@@ -238,7 +247,8 @@ impl Budget {
         let mut limit = likely.min(self.bytes / 32).min(max_bytes);
         loop {
             let bytes = limit.saturating_mul(CONVERSION_COPIES).saturating_add(input_bytes);
-            let (charge, job) = (self.charge(Kind::Conversion, bytes).await, job.clone());
+            let (charge, job) =
+                (self.charge(Kind::Conversion, bytes, Owner::NODE).await, job.clone());
             if bytes > self.bytes / 16 {
                 self.purge_if_scarce();
             }

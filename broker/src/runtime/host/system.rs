@@ -88,6 +88,15 @@ pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Res
     thread.spawn(run).map(drop)
 }
 
+/// Runs a blocking job on a new thread.
+pub(crate) fn spawn_background(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new()
+        .name("background".to_owned())
+        .stack_size(1 << 20)
+        .spawn(job)
+        .map(drop)
+}
+
 /// A single-threaded runtime whose thread has not started yet.
 #[derive(Debug)]
 pub(crate) struct EventLoop(Runtime);

@@ -34,6 +34,7 @@ pub struct Metrics {
     pub scrape_seconds: Histogram,
     /// What the quorum thread does.
     pub quorum: Quorum,
+    pub(crate) limit_rejections: IntCounterVec,
     pub(crate) scrub: ScrubMetrics,
     pub(crate) journal: JournalMetrics,
     pub(crate) direct_written_bytes: IntCounter,
@@ -83,7 +84,17 @@ impl Metrics {
         registry.register(Box::new(info))?;
         #[cfg(target_os = "linux")]
         registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
+        let limit_rejections = counters(
+            "kelda_limit_rejections_total",
+            "Rejections by a limit on transactional ids, groups, members, share sessions or the memory of a schema.",
+            "limit",
+        )?;
+        // An alert on the increase needs the series before the first rejection.
+        for limit in ["transactional_ids", "groups", "members", "share_sessions", "schema_memory"] {
+            limit_rejections.with_label_values(&[limit]);
+        }
         Ok(Self {
+            limit_rejections,
             accepted: counters(
                 "kelda_connections_accepted_total",
                 "Accepted connections.",

@@ -1,8 +1,11 @@
 //! An HTTP/1.1 listener on a thread of its own, with bounded connections.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -32,8 +35,8 @@ const STACK_BYTES: usize = 8 << 20;
 pub(crate) struct Limits {
     /// The names of the listener's thread and of its blocking threads.
     pub(crate) threads: [&'static str; 2],
-    /// Leaves the file descriptors to the logs. A new connection replaces the least recently used
-    /// one, so silent clients cannot lock others out.
+    /// Leaves the file descriptors to the logs. A new connection replaces one of the address that
+    /// has the most, so silent clients cannot lock others out.
     pub(crate) connections: usize,
     pub(crate) header_bytes: usize,
     /// The timeout for the next request's header.
@@ -86,10 +89,29 @@ impl HttpListener {
     }
 }
 
+/// How a connection is used.
+struct Usage {
+    address: IpAddr,
+    last_use: AtomicU64,
+    /// A request has arrived, and its response has not begun.
+    is_busy: AtomicBool,
+}
+
+/// The connection to close for a new one: of the address with the most connections, an idle one
+/// before a busy one, and then the least recently used.
+fn least_useful<T>(connections: &[(T, Arc<Usage>)]) -> Option<usize> {
+    let mut counts = HashMap::<IpAddr, usize>::new();
+    connections.iter().for_each(|(_, usage)| *counts.entry(usage.address).or_default() += 1);
+    (0..connections.len()).min_by_key(|at| {
+        let Usage { address, last_use, is_busy } = &*connections[*at].1;
+        (Reverse(counts[address]), is_busy.load(Relaxed), last_use.load(Relaxed))
+    })
+}
+
 async fn accept(listener: TcpListener, routes: Router, protection: Protection, limits: Limits) {
     // Counts connections and requests. Each connection has the count of its last use.
     let clock = Arc::new(AtomicU64::new(0));
-    let mut connections: Vec<(AbortHandle, Arc<AtomicU64>)> = Vec::new();
+    let mut connections: Vec<(AbortHandle, Arc<Usage>)> = Vec::new();
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -102,22 +124,29 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection, l
         let _ = stream.set_nodelay(true);
         connections.retain(|(task, _)| !task.is_finished());
         if connections.len() == limits.connections
-            && let Some(at) =
-                (0..connections.len()).min_by_key(|at| connections[*at].1.load(Relaxed))
+            && let Some(at) = least_useful(&connections)
         {
             connections.swap_remove(at).0.abort();
         }
-        let last_use = Arc::new(AtomicU64::new(clock.fetch_add(1, Relaxed)));
+        let last_use = AtomicU64::new(clock.fetch_add(1, Relaxed));
+        let usage =
+            Arc::new(Usage { address: address.ip(), last_use, is_busy: AtomicBool::new(false) });
         let service = TowerToHyperService::new(protection.guard(routes.clone(), address));
         let (protection, clock, used) =
-            (protection.clone(), Arc::clone(&clock), Arc::clone(&last_use));
+            (protection.clone(), Arc::clone(&clock), Arc::clone(&usage));
         let task = tokio::spawn(async move {
             let opened = timeout(HANDSHAKE_TIMEOUT, protection.open(stream, address)).await;
             let Ok(Ok((stream, visitor))) = opened else { return };
             let service = service_fn(move |mut request: Request<Incoming>| {
-                used.store(clock.fetch_add(1, Relaxed), Relaxed);
+                used.last_use.store(clock.fetch_add(1, Relaxed), Relaxed);
+                used.is_busy.store(true, Relaxed);
                 request.extensions_mut().insert(visitor.clone());
-                service.call(request)
+                let (response, used) = (service.call(request), Arc::clone(&used));
+                async move {
+                    let response = response.await;
+                    used.is_busy.store(false, Relaxed);
+                    response
+                }
             });
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -130,6 +159,6 @@ async fn accept(listener: TcpListener, routes: Router, protection: Protection, l
                 let _ = timeout(CLOSE_TIMEOUT, served).await;
             }
         });
-        connections.push((task.abort_handle(), last_use));
+        connections.push((task.abort_handle(), usage));
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::CONTENT_TYPE;
 use crate::core::shared::Shared;
 use crate::metrics::Snapshot;
-use crate::runtime::budget::{Charge, Kind};
+use crate::runtime::budget::{Charge, Kind, Owner};
 use crate::runtime::clock::monotonic;
 
 /// Enough for a redundant pair of Prometheus servers.
@@ -75,7 +75,7 @@ impl Scrapes {
             // A second Prometheus server that waits for memory must not abort the first one's scrape.
             drop(queued);
             let bytes = WHOLE_BYTES_MAX + self.snapshot_bytes.load(Ordering::Relaxed);
-            (turn, self.shared.memory.charge(Kind::Scrape, bytes).await)
+            (turn, self.shared.memory.charge(Kind::Scrape, bytes, Owner::NODE).await)
         };
         let Ok((turn, charge)) = timeout(QUEUE_TIMEOUT, admitted).await else {
             let text = "too many scrapes are in progress\n";

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::core::shared::Shared;
 use crate::net::authenticator::Stored;
 use crate::net::principal::Principal;
+use crate::runtime::budget::Owner;
 use crate::runtime::clock::monotonic;
 use crate::schema_registry::Lane;
 use crate::security::SCHEMA_REGISTRY;
@@ -76,7 +77,9 @@ impl Logins {
         let attempt = Attempt::first(visitor.address);
         let check =
             move || checker.cached(&digest).or_else(|| checker.check(digest, &headers, attempt));
-        if let Some(principal) = self.lane.run(check).await? {
+        if let Some(principal) =
+            self.lane.enter(Owner::address(visitor.address.ip())).await?.run(check).await?
+        {
             return Ok(principal);
         }
         tokio::time::sleep(failure_delay(&shared.config)).await;

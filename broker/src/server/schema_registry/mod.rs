@@ -23,9 +23,11 @@ use super::ServerError;
 use super::http::listener::{HttpListener, Limits};
 use super::http_security::Protection;
 use crate::core::shared::Shared;
+use crate::net::memory::SILENCE_MAX;
 use crate::runtime::bind::{self, SocketOptions};
-use crate::runtime::budget::{Charge, Kind};
-use crate::schema_registry::{Service, UNAVAILABLE};
+use crate::runtime::budget::{Arrival, Charge, Kind, Owner};
+use crate::runtime::clock::monotonic;
+use crate::schema_registry::{REQUEST_TIMEOUT, Service, UNAVAILABLE};
 use crate::security::{SCHEMA_REGISTRY, http_protocol};
 
 const LIMITS: Limits = Limits {
@@ -37,7 +39,10 @@ const LIMITS: Limits = Limits {
 };
 /// Smaller bodies bypass the memory budget, so that large ones cannot stop the serializers.
 const UNCHARGED_BYTES: usize = 32 << 10;
+/// How long a client may transfer nothing of a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a body that is arriving checks whether its memory is needed.
+const MEMORY_CHECK: Duration = Duration::from_millis(500);
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 const CONTENT_TYPES: [&str; 3] =
     [CONTENT_TYPE, "application/vnd.schemaregistry+json", "application/json"];
@@ -95,7 +100,7 @@ impl AsRef<[u8]> for Charged {
 fn out_of_memory() -> Response {
     Response::error(
         UNAVAILABLE,
-        "Other requests hold the registry's share of kelda.memory.bytes: retry",
+        "Other requests hold the registry's part of kelda.memory.bytes: retry",
     )
 }
 
@@ -148,33 +153,47 @@ impl Served {
         if head.method == Method::POST && is_cross_site_form(&head.headers) {
             return Err(Response::error(415, &format!("The Content-Type must be {CONTENT_TYPE}")));
         }
-        let read = timeout(BODY_TIMEOUT, self.read(body)).await;
-        let (body, _charge) =
-            read.map_err(|_| Response::error(408, "Reading the request body timed out"))??;
+        let (body, _charge) = self.read(body, principal.owner(visitor.address.ip())).await?;
         let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
         let request =
             Request::new(method, head.uri.path_and_query().map_or("", |it| it.as_str()), body);
         Ok(self.service.respond(principal, visitor.address, request).await)
     }
 
-    async fn read(&self, body: Body) -> Result<(Vec<u8>, Option<Charge>), Response> {
+    async fn read(&self, body: Body, owner: Owner) -> Result<(Vec<u8>, Option<Charge>), Response> {
         let too_large =
             || Response::error(413, &format!("A request body has at most {BODY_BYTES_MAX} bytes"));
         let declared = body.size_hint().exact().map_or(Ok(BODY_BYTES_MAX), usize::try_from);
         let declared =
             declared.ok().filter(|size| *size <= BODY_BYTES_MAX).ok_or_else(too_large)?;
-        let (mut chunks, mut body, mut charge) = (body.into_data_stream(), Vec::new(), None);
-        while let Some(chunk) = chunks.next().await {
+        let (mut chunks, mut body) = (body.into_data_stream(), Vec::new());
+        let open = Some(Kind::SchemaRegistry);
+        let mut arrival = Arrival::new(&self.shared.memory, open, Kind::SchemaReserve, owner);
+        let mut since = monotonic();
+        loop {
+            let (next, now) = (timeout(MEMORY_CHECK, chunks.next()).await, monotonic());
+            if arrival.must_yield(next.is_err() && now - since > SILENCE_MAX, now) {
+                return Err(out_of_memory());
+            }
+            let chunk = match next {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => break,
+                Err(_) if now - since < BODY_TIMEOUT => continue,
+                Err(_) => return Err(Response::error(408, "Reading the request body timed out")),
+            };
             body.extend_from_slice(
                 &chunk.map_err(|_| Response::error(400, "The request body is incomplete"))?,
             );
             if body.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            if body.len() > UNCHARGED_BYTES && charge.is_none() {
-                charge = Some(self.shared.memory.charge(Kind::SchemaRegistry, declared).await);
+            if body.len() > UNCHARGED_BYTES {
+                let grown = timeout(REQUEST_TIMEOUT, arrival.grow(body.len(), declared)).await;
+                grown.map_err(|_| out_of_memory())?;
             }
+            since = monotonic();
         }
+        let mut charge = arrival.into_charge();
         charge.iter_mut().for_each(|charge| charge.resize(body.len()));
         Ok((body, charge))
     }

@@ -1,6 +1,6 @@
 //! The in-memory network: ordered byte streams with latency, partitions and resets.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
@@ -13,6 +13,7 @@ use tokio::io::ReadBuf;
 use tokio::time::{Instant, sleep};
 
 use super::process::Process;
+use crate::sim::cluster::BROKER_PORT;
 use crate::sim::{random, trace};
 
 /// The address of a port on a machine. No real socket ever uses it.
@@ -50,6 +51,8 @@ struct Network {
     listeners: BTreeMap<SocketAddr, Backlog>,
     /// Pairs of machines that cannot reach each other, once for each [`Partition`].
     cuts: Vec<(u8, u8)>,
+    /// The bytes per second of each connection from a broker port to a machine.
+    rates: BTreeMap<(SocketAddr, u8), u64>,
     connecting: Vec<Waker>,
     arrivals: BTreeSet<(Instant, usize)>,
     courier: Option<Waker>,
@@ -57,6 +60,7 @@ struct Network {
 
 thread_local! {
     static NETWORK: RefCell<Network> = RefCell::default();
+    static SOURCE: Cell<Option<IpAddr>> = const { Cell::new(None) };
 }
 
 impl Network {
@@ -163,6 +167,36 @@ impl Drop for Partition {
     }
 }
 
+/// Limits each connection from one machine's broker port to another machine until it is dropped.
+#[must_use]
+pub(in crate::sim) struct SlowLink(SocketAddr, u8);
+
+impl SlowLink {
+    pub(in crate::sim) fn new(from: u8, to: u8, bytes_per_second: u64) -> Self {
+        let link = Self(address(from, BROKER_PORT), to);
+        NETWORK.with_borrow_mut(|network| network.rates.insert((link.0, to), bytes_per_second));
+        link
+    }
+}
+
+impl Drop for SlowLink {
+    fn drop(&mut self) {
+        NETWORK.with_borrow_mut(|network| network.rates.remove(&(self.0, self.1)));
+    }
+}
+
+/// Makes a connection come from another address of its machine. The last byte names the machine.
+pub(in crate::sim) async fn use_source<T>(source: IpAddr, connect: impl Future<Output = T>) -> T {
+    let mut connect = std::pin::pin!(connect);
+    poll_fn(|context| {
+        SOURCE.set(Some(source));
+        let polled = connect.as_mut().poll(context);
+        SOURCE.set(None);
+        polled
+    })
+    .await
+}
+
 fn take_descriptor() -> io::Result<()> {
     if Process::current().machine.conditions.no_descriptors.is_held() {
         return Err(io::Error::from_raw_os_error(libc::EMFILE));
@@ -214,7 +248,8 @@ impl Stream {
         poll_fn(|context| {
             NETWORK.with_borrow_mut(|network| {
                 let id = network.sockets.len();
-                let from = address(Process::current().machine.id, 0x8000 | (id / 2) as u16);
+                let mut from = address(Process::current().machine.id, 0x8000 | (id / 2) as u16);
+                from.set_ip(SOURCE.get().unwrap_or(from.ip()));
                 if network.is_cut(from, to) {
                     network.connecting.push(context.waker().clone());
                     return Poll::Pending;
@@ -279,6 +314,16 @@ impl Stream {
                 let whole = bytes.len() as u64;
                 let size = if random::one_in(16) { random::within(1..whole + 1) } else { whole };
                 let latency = random::millis(0..if is_flaky { 100 } else { 2 });
+                let Socket { local, peer, .. } = network.sockets[self.0];
+                let (size, latency) = match network.rates.get(&(local, machine_of(peer))) {
+                    None => (size, latency),
+                    Some(rate) => {
+                        let size = size.min(rate / 2);
+                        let last = network.sockets[self.0 ^ 1].in_flight.back();
+                        let queued = last.map_or(Duration::ZERO, |it| it.0 - Instant::now());
+                        (size, queued + Duration::from_millis(size * 1_000 / rate))
+                    }
+                };
                 network.send(self.0, bytes.split_to(size as usize), latency);
             }
             Ok(())

@@ -37,6 +37,12 @@ pub(crate) fn spawn_low_priority(job: impl FnOnce() + Send + 'static) -> io::Res
     Ok(())
 }
 
+pub(crate) fn spawn_background(job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let Some(process) = Process::try_current() else { return system::spawn_background(job) };
+    process.spawn_job(job);
+    Ok(())
+}
+
 pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     let Some(process) = Process::try_current() else { return system::start_pool(threads) };
     let (pool, no_threads) = Pool::unstarted(threads, 0);

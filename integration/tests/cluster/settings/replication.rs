@@ -1,7 +1,7 @@
 //! Replication, leadership, broker sessions and internal topics.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -89,23 +89,21 @@ pub(super) fn cases() -> Vec<Case> {
                 })
             },
         ),
-        case(
+        relayed(case("replica.socket.timeout.ms=1000", follower_leaves_a_silent_leader))
+            .given("inter.broker.listener.name=INNER"),
+        relayed(case("request.timeout.ms=1000", follower_leaves_a_silent_leader))
+            .given("inter.broker.listener.name=INNER"),
+        relayed(case(
             "inter.broker.listener.name=INNER replica.fetch.wait.max.ms=123
              replica.fetch.min.bytes=2 replica.fetch.max.bytes=3000
              replica.fetch.response.max.bytes=4000",
             |rig| {
-                let fetch = intercept_fetch(rig)?;
+                let (fetch, _) = intercept_fetch(rig)?;
                 equal((fetch.max_wait_ms, fetch.min_bytes, fetch.max_bytes), (123, 2, 4000))?;
                 equal(fetch.topics[0].partitions[0].partition_max_bytes, 3000)
             },
-        )
-        .given("listeners=$LISTENERS,INNER://127.0.0.1:0")
-        .given("advertised.listeners=PLAINTEXT://$BROKER,INNER://$SPARE")
-        .given(
-            "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,\
-             INNER:PLAINTEXT",
-        ),
-        case("queued.max.request.bytes=1", pending_produce_blocks_the_next),
+        )),
+        case("queued.max.request.bytes=1", an_unfinished_request_delays_the_next),
         case("num.partitions=3 default.replication.factor=2", |rig| {
             rig.client().metadata(12, &["new"], true);
             until(|| replica_counts(rig, "new") == [2, 2, 2])
@@ -177,8 +175,25 @@ fn catches_up(rig: &mut Rig, at_least_ms: u128) -> Result<()> {
     })
 }
 
+/// Advertises the spare address for the listener INNER.
+fn relayed(case: Case) -> Case {
+    case.given("listeners=$LISTENERS,INNER://127.0.0.1:0")
+        .given("advertised.listeners=PLAINTEXT://$BROKER,INNER://$SPARE")
+        .given(
+            "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,\
+             INNER:PLAINTEXT",
+        )
+}
+
+fn follower_leaves_a_silent_leader(rig: &mut Rig) -> Result<()> {
+    let (_, mut follower) = intercept_fetch(rig)?;
+    // The default timeout is twice as long.
+    follower.set_read_timeout(Some(Duration::from_secs(15)))?;
+    Ok(follower.read_to_end(&mut Vec::new()).map(drop)?)
+}
+
 /// Relays the leader's advertised inter-broker address until the follower sends a Fetch.
-fn intercept_fetch(rig: &Rig) -> Result<FetchRequest> {
+fn intercept_fetch(rig: &Rig) -> Result<(FetchRequest, TcpStream)> {
     let listener = TcpListener::bind(&rig.spare)?;
     for _ in 0..10 {
         let (mut follower, mut size) = (accept(&listener)?, [0; 4]);
@@ -188,7 +203,7 @@ fn intercept_fetch(rig: &Rig) -> Result<FetchRequest> {
             if frame.starts_with(&[0, 1]) {
                 let mut frame = Bytes::from(frame);
                 let version = RequestHeader::decode(&mut frame, 2)?.request_api_version;
-                return FetchRequest::decode(&mut frame, version);
+                return Ok((FetchRequest::decode(&mut frame, version)?, follower));
             }
             rig.client().send_bytes(&[&size[..], &frame].concat())?;
             let response = rig.client().read_frame()?;
@@ -200,16 +215,15 @@ fn intercept_fetch(rig: &Rig) -> Result<FetchRequest> {
     bail!("the follower sent no Fetch")
 }
 
-fn pending_produce_blocks_the_next(rig: &mut Rig) -> Result<()> {
-    let request = |acks| produce_request("t", 0, acks, Batch::of(vec![record(1)]).bytes());
-    rig.cluster.node(2).freeze();
-    rig.client().send(9, &request(-1))?;
-    until(|| rig.metric("kelda_produce_in_flight_bytes") > 0.0)?;
+fn an_unfinished_request_delays_the_next(rig: &mut Rig) -> Result<()> {
+    let mut unfinished = rig.node().connect();
+    unfinished.send_bytes(&[&500_000_i32.to_be_bytes()[..], &[0; 100_000]].concat())?;
     let mut next = rig.node().connect();
-    next.send(9, &request(1))?;
-    ensure!(!next.is_closed_within(Duration::from_millis(500))?);
-    rig.cluster.node(2).thaw();
-    next.read_frame().map(drop)
+    until(|| rig.metric(r#"kelda_memory_used_bytes{kind="large_request"}"#) > 100_000.0)?;
+    next.send(9, &produce_request("t", 0, 1, Batch::of(vec![record(100_000)]).bytes()))?;
+    next.read_frame()?;
+    ensure!(rig.metric(r#"kelda_memory_waits_total{kind="large_request"}"#) > 0.0);
+    Ok(())
 }
 
 fn replica_counts(rig: &Rig, topic: &str) -> Vec<usize> {

@@ -213,7 +213,7 @@ impl Log {
         let known = self.compaction.first_dirty;
         let from = known.filter(|from| (self.log_start..=self.staged).contains(from));
         let from = from.unwrap_or(self.log_start);
-        plan::dirty(&facts, from, self.last_stable_offset(), &self.config, now)
+        plan::dirty(&facts, from, self.last_stable_offset(), &self.config, self.expiry_time(now))
     }
 
     /// How much the log wants to be cleaned; `None` when it is not compacted, cannot be, or is being cleaned.
@@ -345,7 +345,7 @@ impl Log {
             upto,
             delete_retention_ms: self.config.delete_retention_ms,
             expiry_time: (!self.compaction.keeps_deletes)
-                .then(|| self.expiry_time(running.order.now)),
+                .then(|| self.expiry_time(running.order.now.min(self.now))),
             epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
         };
         LogJob::slow("map keys", Slot::Clean, move || work::outcome(work.run()))
