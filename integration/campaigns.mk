@@ -77,7 +77,7 @@ $(BUILD_DIR)/released/%/kelda:
 
 ##@ Simulation and fuzzing
 
-sim: sim-brokers sim-tiered ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
+sim: sim-brokers sim-tiered sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) transactions_are_atomic replica::sim
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) quorums_agree controllers_fail_over
@@ -87,6 +87,9 @@ sim-brokers: ## Simulate three nodes under compound faults [SEEDS]
 
 sim-tiered: ## Simulate three nodes with a faulty object store [SEEDS]
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) both_tiers_keep --nocapture
+
+sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
+	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture
 
 sim-mutations: ## Disable each safeguard in turn; the simulation must find the fault
 	KELDA_SIM_MUTATIONS=all $(SIM_TESTS) a_disabled_safeguard --nocapture
@@ -102,6 +105,10 @@ fuzz: ## Fuzz each parser; needs nightly Rust and cargo-fuzz [TIME]
 	PROPTEST_CASES=$$(($(TIME) * 2000)) $(SIM_TESTS) security::login
 
 ##@ Faults on real processes
+
+# CELLS=producer/ selects some cells. The container needs root and a memory cgroup.
+bystander: campaign-binaries ## Watch a good client beside slow, stalled and huge parties [CELLS SETUPS]
+	$(CAMPAIGN) bystander '$(CELLS)' $(SETUPS)
 
 # Without SEED, each run draws its own.
 kill-loop: campaign-binaries ## Kill a broker under load [ROUNDS SEED]

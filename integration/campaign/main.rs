@@ -3,6 +3,7 @@
 //! Each module documents its arguments. `integration/campaigns.mk` has a make target for each use.
 
 mod bench;
+mod bystander;
 mod compaction;
 mod console;
 mod failover;
@@ -20,6 +21,7 @@ const USAGE: &str = "usage: campaign PROGRAM [ARGUMENTS...]
       compound or upgrade. Without one, a single broker is killed under load.
   failover [ROUNDS [PARTITIONS [real]]]
   bench [OPTIONS...]                   See docs/bench/method.md.
+  bystander [CELLS [SETUPS...]]        SETUPS are default, container and kafka.
   compaction [MB [KEYS [ROUNDS]]]
   console [PARTITIONS]
   growth                               See docs/bench/growth.md.
@@ -38,6 +40,7 @@ fn arguments() -> impl Iterator<Item = String> {
 fn main() -> ExitCode {
     match env::args().nth(1).as_deref() {
         Some("bench") => bench::main().report(),
+        Some("bystander") => bystander::main().report(),
         Some("compaction") => compaction::main().report(),
         Some("console") => console::main().report(),
         Some("failover") => failover::main(),

@@ -3,6 +3,7 @@
 //! Every expectation is observed on Apache Kafka first: with `KELDA_TEST_BROKER=kafka` the same tests run against Apache
 //! Kafka 4.4.0, started by `integration/kafka/kafka.sh`; without, against the `kelda` binary of this tree.
 
+pub mod bystander;
 pub mod chaos;
 pub mod compat;
 pub mod differences;

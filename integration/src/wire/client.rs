@@ -181,6 +181,11 @@ impl Client {
         }
     }
 
+    /// The socket, for a client that reads at its own pace.
+    pub(crate) fn into_stream(self) -> TcpStream {
+        self.stream
+    }
+
     /// Ends the sending side: the broker sees the end of the stream.
     ///
     /// # Errors

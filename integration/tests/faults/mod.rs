@@ -1,8 +1,10 @@
 //! Durability under compound faults, on real multi-core brokers.
 
+mod bystander;
 mod checkpoints;
 mod combinations;
 mod corruption;
+mod degraded;
 mod disks;
 mod elections;
 mod exhaustion;
