@@ -532,7 +532,7 @@ mod tests {
         assert_eq!(bed.propose(), Some(vec![1]));
         bed.isr.settle(Outcome::Taken(assignment(&[1], 2)), bed.at(131));
         for second in [132, 133] {
-            assert!(bed.isr.fetched(BrokerId(2), None, Offset(20), Offset(1_000), bed.at(second)));
+            bed.fetch(2, 20, second);
         }
         assert_eq!(bed.propose(), None, "a follower that cannot write stays out");
     }

@@ -77,6 +77,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::log_dirs::cleaner", "broker::cleaner"),
     ("broker::net::pending_produce", "broker::api::produce"),
     ("broker::partition", "broker::partitions"),
+    ("broker::partition::append", "broker::partitions"),
     ("broker::partition::moves", "broker::moves"),
     ("broker::partition::offline", "broker::metadata::offline"),
     ("broker::partition::place", "broker::metadata::place"),
