@@ -34,10 +34,8 @@ struct Generations {
 
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
-    /// The sequence number that must come next.
+    /// The highest first sequence number of the rejected batch and of those behind it.
     sequence: i32,
-    /// The first later one that has arrived since.
-    overtaking: Option<i32>,
     error: ErrorCode,
 }
 
@@ -46,10 +44,10 @@ impl Generations {
     fn overtaken(&mut self, key: &Key, sequence: i32) -> Option<ErrorCode> {
         for entries in &mut self.entries {
             let Some(awaited) = entries.get_mut(key) else { continue };
-            // Producers retry in order. If a later batch comes twice in a row, the awaited one has
-            // been given up or written elsewhere.
-            if sequence > awaited.sequence && awaited.overtaking != Some(sequence) {
-                awaited.overtaking.get_or_insert(sequence);
+            // Producers retry in order. If a later batch comes a second time, the awaited one has
+            // been written or given up.
+            if sequence > awaited.sequence {
+                awaited.sequence = sequence;
                 return Some(awaited.error);
             }
             entries.remove(key);
@@ -100,7 +98,7 @@ impl RefusedBatches {
         if error.is_retriable() && header.producer().is_some() && header.base_sequence >= 0 {
             let (key, mut table) = (key(topic, index, header), self.lock(now));
             if table.overtaken(&key, header.base_sequence).is_none() {
-                let awaited = Awaited { sequence: header.base_sequence, overtaking: None, error };
+                let awaited = Awaited { sequence: header.base_sequence, error };
                 table.entries[0].insert(key, awaited);
             } else if let Some(awaited) = table.entries[1].remove(&key) {
                 table.entries[0].insert(key, awaited);

@@ -93,6 +93,11 @@ fn the_batch_behind_a_rejected_one_gets_the_same_retriable_error() {
 #[test]
 fn the_last_broker_of_an_outage_lists_itself() {
     let mut cluster = Cluster::start(&[("broker.session.timeout.ms", "2000")]);
+    // A broker that has never replicated does not miss the others.
+    let topic = cluster.create_topic("t", 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(&topic, 0);
+    let written = cluster.node(leader).connect().produce(&topic, 0, Batch::value("x").bytes());
+    assert_eq!(written.error_code, 0);
     cluster.node(3).stop();
     cluster.node(2).stop();
     cluster.node(1).await_logged("cut off from the cluster");
