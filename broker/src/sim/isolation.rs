@@ -193,8 +193,8 @@ async fn act(cluster: &Rc<Cluster>, party: Party, is_alone: bool) {
         Party::Unfinished => {
             (0..size(10..30)).for_each(|_| drop(crowd.spawn_local(hold(owner, 3_000, None))));
             random::pause(500..5_000).await;
-            // Fairness between owners must not be what serves this one.
-            newcomer(owner, size(20_000..60_000), 2).await;
+            // Neither fairness between owners nor the lane for small requests must serve this one.
+            newcomer(owner, size(100_000..150_000), 2).await;
         }
         Party::Trickle => {
             (0..size(4..8)).for_each(|_| drop(crowd.spawn_local(hold(owner, 80_000, Some(100)))));

@@ -132,7 +132,7 @@ fn a_disabled_safeguard_is_detected() {
             random_faults().await
         }
     });
-    let mut selected = selected_mutations(super::runner::MUTATIONS[0]);
+    let mut selected = selected_mutations(&super::runner::MUTATIONS[..1]);
     selected.retain(|mutation| {
         *mutation != EARLY_DELETION && !isolation_mutations().contains(mutation)
     });
@@ -140,9 +140,9 @@ fn a_disabled_safeguard_is_detected() {
 }
 
 #[cfg(debug_assertions)]
-fn selected_mutations(default: super::runner::Mutation) -> Vec<super::runner::Mutation> {
+fn selected_mutations(default: &[super::runner::Mutation]) -> Vec<super::runner::Mutation> {
     let selected = super::runner::selection("KELDA_SIM_MUTATIONS", &super::runner::MUTATIONS);
-    selected.unwrap_or_else(|| vec![default])
+    selected.unwrap_or_else(|| default.to_vec())
 }
 
 #[cfg(debug_assertions)]
@@ -156,7 +156,7 @@ fn isolation_mutations() -> [super::runner::Mutation; 4] {
 #[test]
 fn a_disabled_safeguard_of_admission_is_detected() {
     let runner = Runner::new(bystander_beside_parties);
-    let mut selected = selected_mutations(isolation_mutations()[0]);
+    let mut selected = selected_mutations(&isolation_mutations());
     selected.retain(|mutation| isolation_mutations().contains(mutation));
     assert_detected(&runner, selected);
 }

@@ -249,7 +249,7 @@ impl Stream {
             NETWORK.with_borrow_mut(|network| {
                 let id = network.sockets.len();
                 let mut from = address(Process::current().machine.id, 0x8000 | (id / 2) as u16);
-                from.set_ip(SOURCE.get().unwrap_or(from.ip()));
+                from.set_ip(SOURCE.get().unwrap_or_else(|| from.ip()));
                 if network.is_cut(from, to) {
                     network.connecting.push(context.waker().clone());
                     return Poll::Pending;
