@@ -425,6 +425,22 @@ impl Broker {
         assert!(clean, "{:?} ended with {status} on SIGTERM:\n{}", self.kind, self.log_tail());
     }
 
+    /// As [`Self::stop`] for a broker with an offline log directory, where Kelda exits with 1 unless
+    /// the directory was offline from the start.
+    ///
+    /// # Panics
+    /// The broker does not end, or has another exit code.
+    pub fn stop_degraded(&mut self) {
+        if self.kind == Kind::Kafka {
+            return self.stop();
+        }
+        let count_unclean = |log: String| log.matches("the shutdown was not clean").count();
+        let before = count_unclean(self.log());
+        let code = self.end(Signal::TERM).code();
+        let expected = i32::from(count_unclean(self.log()) > before);
+        assert_eq!(code, Some(expected), "{}", self.log_tail());
+    }
+
     /// SIGKILL, and asserts that it was that which ended the process.
     ///
     /// # Panics

@@ -147,14 +147,14 @@ impl TwoDisks {
         assert_eq!(deleted.responses[0].error_code, 0, "{deleted:?}");
         create_named(&mut client, &self.other, 4, &[]);
         write_to_all(&mut client, &self.other, "new");
-        self.broker.stop();
+        self.broker.stop_degraded();
         // It starts without the bad disk, too.
         self.broker.start_again();
         let mut client = self.broker.connect();
         assert_eq!(self.values(&mut client, self.good), ["good"]);
         // Recovery frees the space of the failed write, so a small record may fit a full disk.
         assert_ne!(self.produce(&mut client, self.bad, &"refused".repeat(140_000)), 0);
-        self.broker.stop();
+        self.broker.stop_degraded();
         mend(&self.disk);
         self.broker.start_again();
         let mut client = self.broker.connect();
