@@ -205,7 +205,7 @@ fn verify_transaction(
                 core.now(),
             );
             if let Some(limit) = Limit::of(Api::AddPartitionsToTxn, code) {
-                limit.report(core);
+                limit.report(core, None);
             }
             refuse(core, topic, target, error);
         }

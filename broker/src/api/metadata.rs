@@ -137,11 +137,11 @@ fn brokers(
         .brokers()
         .filter(|broker| !broker.fenced || is_still_listed(broker.id))
         .filter(|broker| !is_left_out || broker.id != core.shared.node_id())
-        .filter_map(|broker| describe(broker))
+        .filter_map(describe)
         .collect();
     if listed.is_empty() {
         // After an empty list, librdkafka forgets its bootstrap servers and never reconnects.
-        listed.extend(image.broker(core.shared.node_id()).and_then(|own| describe(own)));
+        listed.extend(image.broker(core.shared.node_id()).and_then(describe));
     }
     listed
 }

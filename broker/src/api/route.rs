@@ -235,7 +235,7 @@ impl BrokerCall<'_> {
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         self.core.counters.told(self.header.api_key, self.core.now(), code, 1);
         if let Some(limit) = Limit::of(self.spec.api, code) {
-            limit.report(self.core);
+            limit.report(self.core, self.header.client_id.as_deref());
         }
     }
 

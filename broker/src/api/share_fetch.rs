@@ -75,7 +75,7 @@ pub async fn handle(
     }
     core.counters.told(SHARE_FETCH, core.now(), response.error_code, 1);
     if let Some(limit) = Limit::of(Api::ShareFetch, response.error_code) {
-        limit.report(core);
+        limit.report(core, header.client_id.as_deref());
     }
     let codes = response.topics.iter().flat_map(|(_, list)| list).map(|part| part.error_code);
     core.counters.told_each(SHARE_FETCH, core.now(), codes);

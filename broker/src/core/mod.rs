@@ -49,6 +49,7 @@ use crate::partition::journals::Journals;
 use crate::partition::moves::Moves;
 use crate::partition::outcome::{AppendTarget, RemoteProduces};
 use crate::partition::{Partitions, Topic};
+use crate::quota::limit::Limit;
 use crate::remote_log::RemoteLogs;
 use crate::replica::Released;
 use crate::replica::waiters::Polls;
@@ -117,7 +118,7 @@ pub struct Core {
     pub partials: Partials,
     /// Lines of the log about connections that were closed for what their peer did.
     pub closed_lines: Quiet,
-    pub(crate) limit_lines: Quiet,
+    pub(crate) limit_lines: [Quiet; Limit::COUNT],
     /// Lines of the log about topics that were created, altered or deleted.
     pub change_lines: Quiet,
     /// Log lines about reads that failed for lack of file descriptors.
@@ -197,7 +198,7 @@ impl Core {
             programs: Programs::default(),
             partials: Partials::default(),
             closed_lines: Quiet::new(5, Duration::from_secs(1)),
-            limit_lines: Quiet::new(3, Duration::from_secs(60)),
+            limit_lines: std::array::from_fn(|_| Quiet::new(1, Duration::from_secs(60))),
             shortage_lines: Quiet::new(1, Duration::from_secs(1)),
             change_lines: Quiet::new(100, Duration::from_secs(1)),
             unpacker: RefCell::default(),

@@ -15,6 +15,8 @@ pub(crate) enum Limit {
 }
 
 impl Limit {
+    pub(crate) const COUNT: usize = Self::ShareSessions as usize + 1;
+
     /// The limit that causes an error of an API, if one does.
     pub(crate) fn of(api: Api, code: ErrorCode) -> Option<Self> {
         match (code, api) {
@@ -38,7 +40,7 @@ impl Limit {
         }
     }
 
-    pub(crate) fn report(self, core: &Core) {
+    pub(crate) fn report(self, core: &Core, client: Option<&str>) {
         let (label, problem) = match self {
             Self::TransactionalIds => (
                 "transactional_ids",
@@ -56,8 +58,8 @@ impl Limit {
             ),
         };
         core.shared.metrics.limit_rejections.with_label_values(&[label]).inc();
-        if let Some(held_back) = core.limit_lines.line(core.now()) {
-            tracing::warn!(held_back, "rejected a request: {problem}");
+        if let Some(held_back) = core.limit_lines[self as usize].line(core.now()) {
+            tracing::warn!(client, held_back, "rejected a request: {problem}");
         }
     }
 }

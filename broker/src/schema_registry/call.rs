@@ -148,7 +148,7 @@ impl Call {
             tracing::warn!(principal = %self.principal, needed, bytes_max, "rejected a request: a parsed schema would exceed its part of kelda.memory.bytes");
         }
         let message = format!(
-            "A schema with its references needs about {needed} bytes of memory, and kelda.memory.bytes allows {bytes_max}"
+            "A schema with its references needs about {needed} bytes of memory, and the limit is {bytes_max}, half of kelda.memory.bytes"
         );
         Response::error(TOO_LARGE, &message)
     }

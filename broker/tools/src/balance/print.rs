@@ -72,7 +72,7 @@ impl Report {
             let holds = proposal.plan.after.get(id).is_some_and(|load| load.replicas > 0);
             if holds && !matches!(broker.state, State::Active | State::Leaving) {
                 let state = broker.state.name();
-                self.note(&format!("The partitions of broker {id} ({state}) are not balanced."));
+                self.note(&format!("The plan skips the partitions of broker {id} ({state})."));
             }
         }
     }
@@ -195,12 +195,18 @@ fn print_plan(proposal: &Proposal) {
             HumanBytes(plan.bytes())
         );
     } else {
+        let keeps_leader = |it: &&Move| !it.copies() && it.from.first() == it.to.first();
+        let reordered = plan.moves.iter().filter(keeps_leader).count();
         say!(
             "Plan: move {} ({}), and change {}.",
             counted(copies, "partition"),
             HumanBytes(plan.bytes()),
-            counted(plan.moves.len() - copies + plan.elections.len(), "other leader")
+            counted(plan.moves.len() - copies - reordered + plan.elections.len(), "other leader")
         );
+        if reordered > 0 {
+            let partitions = counted(reordered, "partition");
+            say!("Reorder the followers of {partitions}, so that a failover spreads the leaders.");
+        }
     }
     if let remote @ 1.. = remote_bytes(proposal) {
         say!("These partitions have {} in remote storage, which stays there.", HumanBytes(remote));
