@@ -24,6 +24,7 @@ use super::{
 };
 use crate::authorization::rules::partitions::OffsetsBeforeRequest;
 use crate::net::CloseReason;
+use crate::runtime::core_share;
 
 pub(super) type Handled = Result<(), CloseReason>;
 pub(super) type Handling<'a> = Pin<Box<dyn Future<Output = Handled> + 'a>>;
@@ -94,6 +95,10 @@ pub(super) const fn handler(api: Api) -> Handler {
             console: None,
         },
         Api::Fetch => raw(|c, body| match body.unscreened(c.spec) {
+            Ok(body) if body.len() >= core_share::HUGE_REQUEST_BYTES => {
+                let request = fetch::handle(c.core, c.connection, &c.header, body, c.limits);
+                Box::pin(core_share::limited(request))
+            }
             Ok(body) => Box::pin(fetch::handle(c.core, c.connection, &c.header, body, c.limits)),
             Err(reason) => Box::pin(async { Err(reason) }),
         }),

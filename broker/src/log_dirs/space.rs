@@ -25,6 +25,16 @@ pub struct Space {
     /// The largest append that was refused since the last look; smaller ones may still fit.
     refused: AtomicI64,
     is_low: AtomicBool,
+    pub(crate) writes: DirectoryWrites,
+}
+
+/// The writes of one log directory, by which its logs pace their large ones.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct DirectoryWrites {
+    pub(crate) large: AtomicU64,
+    /// The value of `large` at which pacing ends.
+    pub(crate) paced_until: AtomicU64,
 }
 
 /// Space that other background work must not count on, until this is dropped.
@@ -50,6 +60,7 @@ impl Default for Space {
             usable: AtomicU64::new(u64::MAX),
             refused: AtomicI64::new(0),
             is_low: AtomicBool::new(false),
+            writes: DirectoryWrites::default(),
         }
     }
 }

@@ -40,13 +40,17 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     let (rounds, is_small) =
         (&core.partitions.write_rounds, replica.log().has_small_direct_write());
     let may_write = !is_small || rounds.borrow_mut().admit(partition.directory, partition.slot);
-    while may_write && let Some((id, op)) = replica.log_mut().next_direct_write() {
+    let (pacing, writes) = (&partition.pacing, &partition.space.writes);
+    while may_write
+        && let Some((id, op)) = replica.log_mut().next_direct_piece(pacing.piece_bytes(writes))
+    {
         if is_small {
             rounds.borrow_mut().write_started(partition.directory);
         }
         if let Op::Write { chunks, .. } = &op {
-            let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
-            core.shared.metrics.direct_written_bytes.inc_by(bytes);
+            let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
+            pacing.note_write(writes, bytes);
+            core.shared.metrics.direct_written_bytes.inc_by(bytes as u64);
         }
         partition.in_flight.update(|count| count + 1);
         partition.activity(core).syncs.start();
@@ -59,6 +63,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         partition.in_flight.update(|count| count + 1);
         match io {
             LogIo::Write { file, pos, chunks } => {
+                pacing.note_write(writes, chunks.iter().map(|chunk| chunk.len()).sum());
                 partition.activity(core).writes.start();
                 core.submit(ticket(WRITE), Op::Write { file, pos, chunks });
             }
@@ -73,7 +78,11 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         }
     }
     let has_advanced = replica.log().written() > written;
+    let is_buffered = has_advanced && partition.in_flight.get() == 0;
     drop(replica);
+    if is_buffered {
+        pacing.note_write(writes, 0);
+    }
     if has_advanced {
         progress(core, partition);
     }

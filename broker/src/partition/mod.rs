@@ -26,6 +26,7 @@ mod repair;
 mod schema_ids;
 pub(crate) mod scrubber;
 pub mod topic;
+mod write_pacing;
 mod write_rounds;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -174,6 +175,7 @@ pub struct Partition {
     activity: OnceCell<Arc<DiskActivity>>,
     /// Whether the high watermark waits for the sync in flight.
     is_sync_awaited: Cell<bool>,
+    pacing: write_pacing::Pacing,
     /// The log was closed cleanly, or the replica has been in the ISR since the log was opened.
     pub(crate) is_confirmed: Cell<bool>,
     /// The follower stays out of the ISR until it has accepted another Fetch response.
@@ -449,6 +451,7 @@ impl Partitions {
             read_done: OnceCell::new(),
             activity: OnceCell::new(),
             is_sync_awaited: Cell::new(false),
+            pacing: write_pacing::Pacing::default(),
             is_confirmed: Cell::new(false),
             is_withdrawn: Cell::new(false),
             remote_size: Cell::new(0),

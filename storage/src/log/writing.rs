@@ -302,6 +302,12 @@ impl Log {
     /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
     /// [`Log::next_io`]. [`Log::written`] advances at once, and readers get the batches from memory.
     pub fn next_direct_write(&mut self) -> Option<(u8, Op)> {
+        self.next_direct_piece(None)
+    }
+
+    /// As [`Log::next_direct_write`]. With `piece_bytes`, a large append reaches the disk in pieces
+    /// of that size, one at a time, so that the writes of other logs wait for at most one of them.
+    pub fn next_direct_piece(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {
         if !self.writer.is_direct() || self.dead.is_some() {
             return None;
         }
@@ -315,7 +321,7 @@ impl Log {
                 self.writer.journaled.assume_durable(self.written);
             }
         }
-        self.writer.next_direct_write()
+        self.writer.next_direct_write(piece_bytes)
     }
 
     /// A direct write ended. [`Log::flushed`] moves over the appends that are complete.

@@ -115,23 +115,48 @@ impl Direct {
     }
 
     fn queue(&mut self, position: u64, bytes: Bytes, completes: Option<Mark>) {
-        let (id, state) = (self.next_id, State::Waiting);
-        self.next_id = id.wrapping_add(1);
+        let (id, state) = (self.unused_id(), State::Waiting);
         self.writes.push_back(Write { id, position, bytes, state, completes });
     }
 
-    /// The next write that shares no block with an earlier incomplete one.
-    pub(super) fn next_write(&mut self) -> Option<(u8, Op)> {
-        let mut blocked_end = 0;
-        for write in self.writes.iter_mut().filter(|write| write.state != State::Done) {
-            if write.state == State::Waiting && write.position >= blocked_end {
-                write.state = State::InFlight;
-                let (file, chunks) = (self.segment.file.handle(), vec![write.bytes.clone()]);
-                return Some((write.id, Op::Write { file, pos: write.position, chunks }));
+    fn unused_id(&mut self) -> u8 {
+        loop {
+            let id = self.next_id;
+            self.next_id = id.wrapping_add(1);
+            if self.writes.iter().all(|write| write.id != id) {
+                return id;
             }
-            blocked_end = blocked_end.max(write.end());
         }
-        None
+    }
+
+    /// The next write that shares no block with an earlier incomplete one. With `piece_bytes`, a
+    /// write has at most that size, and starts only while less than that is in flight.
+    pub(super) fn next_write(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {
+        let mut blocked_end = 0;
+        let at = self.writes.iter().position(|write| {
+            let is_ready = write.state == State::Waiting && write.position >= blocked_end;
+            if write.state != State::Done {
+                blocked_end = blocked_end.max(write.end());
+            }
+            is_ready
+        })?;
+        if let Some(size) = piece_bytes.map(|size| size.max(1).next_multiple_of(BLOCK)) {
+            let in_flight = self.writes.iter().filter(|write| write.state == State::InFlight);
+            if in_flight.map(|write| write.bytes.len()).sum::<usize>() >= size {
+                return None;
+            }
+            if self.writes[at].bytes.len() > size {
+                let (id, write) = (self.unused_id(), &mut self.writes[at]);
+                let (bytes, completes) = (write.bytes.split_off(size), write.completes.take());
+                let rest =
+                    Write { id, position: write.end(), bytes, state: State::Waiting, completes };
+                self.writes.insert(at + 1, rest);
+            }
+        }
+        let write = &mut self.writes[at];
+        write.state = State::InFlight;
+        let (file, chunks) = (self.segment.file.handle(), vec![write.bytes.clone()]);
+        Some((write.id, Op::Write { file, pos: write.position, chunks }))
     }
 
     /// Takes the result of a write. Returns the offset before which all records are durable.

@@ -287,8 +287,8 @@ impl Writer {
         Some((unit.end, unit.size()))
     }
 
-    pub(super) fn next_direct_write(&mut self) -> Option<(u8, Op)> {
-        self.direct.as_mut()?.next_write()
+    pub(super) fn next_direct_write(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {
+        self.direct.as_mut()?.next_write(piece_bytes)
     }
 
     /// Returns the offset before which all records are durable.
