@@ -45,6 +45,34 @@ pub fn epoch_after(known: LeaderEpoch, now: Timestamp) -> LeaderEpoch {
     history::epoch_after_loss(known, now.0)
 }
 
+/// Whether `epoch` is so far above `before` that a restore or a repair lies between them.
+#[must_use]
+pub fn is_after_loss(before: LeaderEpoch, epoch: LeaderEpoch) -> bool {
+    history::is_after_loss(before, epoch)
+}
+
+/// The Raft epoch that followed the latest restore or repair of the metadata.
+#[must_use]
+pub fn epoch_floor(image: &MetadataImage) -> Option<LeaderEpoch> {
+    history::epoch_floor(image)
+}
+
+/// Reads a small file of a node's state; `None` if it does not exist.
+///
+/// # Errors
+/// The file cannot be read, or is larger than 64 KiB.
+pub fn read_state(fs: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, ControllerError> {
+    read_file(fs, path, 64 << 10)
+}
+
+/// Replaces such a file durably.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write_state(fs: &dyn FileSystem, path: &Path, bytes: Bytes) -> Result<(), ControllerError> {
+    replace_file(fs, path, bytes)
+}
+
 /// The record that gives a user this credential.
 #[must_use]
 pub fn user_record(user: &bootstrap::ScramUser) -> MetadataRecord {

@@ -71,6 +71,20 @@ pub enum Protection {
     OwnerFairness,
     /// A Produce request returns its memory once its records are in the log.
     EarlyRelease,
+    /// Of two copies of a cluster, only one writes to the object store.
+    ExclusivePrefix,
+    /// A restore takes no object of an abandoned timeline.
+    Timelines,
+    /// A replica that starts again on a new disk first gets its records from the object store.
+    Refill,
+    /// A plan dates each partition by its own last backup.
+    PartitionDates,
+    /// A plan reads a partition again if its objects changed meanwhile.
+    ConsistentPlan,
+    /// Records reach the object store only after the schemas that were registered before them.
+    SchemasFirst,
+    /// Objects stay for as long as a retained state of the backup needs them.
+    RetainedStates,
 }
 
 thread_local! {

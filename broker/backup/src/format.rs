@@ -23,6 +23,11 @@ pub(crate) fn numbers(key: &str) -> Option<(i32, i64)> {
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
+/// The number after the last dot of a key's name.
+pub(crate) fn suffix(key: &str) -> Option<i64> {
+    key.rsplit('/').next()?.rsplit_once('.')?.1.parse().ok()
+}
+
 pub(crate) fn encode(value: &impl Field) -> Bytes {
     seal(VERSION, &wire::encode(VERSION, true, |out| out.put(value)))
 }

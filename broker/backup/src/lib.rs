@@ -3,22 +3,32 @@
 //! | Key below [`DIRECTORY`] | Content | Module |
 //! | --- | --- | --- |
 //! | `owners/GENERATION` | The cluster that may write to the prefix | [`owner`] |
+//! | `owners/terms/GENERATION-TERM` | The copy of that cluster that may write | [`owner`] |
 //! | `new-store` | An operator's consent to a prefix without the cluster's segments | [`owner`] |
-//! | `leases/GENERATION-BROKER` | A broker's heartbeat | [`owner`] |
-//! | `metadata/EPOCH-OFFSET` | Topics, configs, quotas, and optionally ACLs and users | [`metadata`] |
+//! | `leases/GENERATION-BROKER.TERM` | A broker's heartbeat | [`owner`] |
+//! | `metadata/EPOCH-OFFSET[.TIME]` | Topics, configs, quotas, and optionally ACLs and users | [`metadata`] |
 //! | `positions/BROKER`, `positions/BROKER.base` | The offsets of the partitions that a broker has led | [`positions`] |
-//! | `logs/TOPICID/PARTITION/` | The copy of a compacted partition | [`copy`] |
+//! | `states/BROKER-TIME[.base]` | Those offsets at earlier times | [`states`] |
+//! | `logs/TOPICID/PARTITION/` | The copy of a partition that is not tiered | [`copy`] |
+//! | `deleted/TIME-TOPICID` | Deleted topics whose objects may still exist | [`deleted`] |
+//! | `topics/ID/PARTITION` | What the replicas of a restored topic write | [`restore::topic`] |
 //! | `plans/TOKEN`, `plans/TOKEN.ID` | What each node of a restore writes | [`restore`] |
 //!
 //! Where two objects disagree, the one with the higher epoch counts. A restore raises all epochs, so
 //! the restored cluster continues the same backup, and the bucket is restorable at every moment.
+//!
+//! A takeover by a copy, or a restore of an earlier state, starts a new *timeline*. Positions and
+//! copies name the generation that last confirmed them, and count only if that is on the timeline of
+//! the metadata. A remote segment counts only if the partition's position has its leader epoch.
 
 pub mod copy;
+pub mod deleted;
 mod format;
 pub mod metadata;
 pub mod owner;
 pub mod positions;
 pub mod restore;
+pub mod states;
 
 use kelda_objects::ErrorKind;
 
@@ -38,6 +48,18 @@ pub enum Error {
          see \"One cluster to a prefix\" in docs/backup.md"
     )]
     Foreign(String),
+    /// The cluster was restored from copies of its directories, and has not taken the prefix over.
+    #[error(
+        "this cluster was restored from copies of its log directories, and the original still owns \
+         the prefix: see \"Taking a prefix over\" in docs/backup.md"
+    )]
+    Restored,
+    /// Another copy of this cluster is running, or has run since this copy was made.
+    #[error(
+        "another copy of this cluster owns the prefix, or this broker cannot prove that it is the \
+         original: see \"One cluster to a prefix\" in docs/backup.md"
+    )]
+    SecondCopy,
     /// The broker no longer leads the partition, or may no longer write.
     #[error("the broker no longer leads the partition or holds no lease")]
     Cancelled,

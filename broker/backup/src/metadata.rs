@@ -7,18 +7,22 @@ use controller::MetadataImage;
 use controller::image::configs::ConfigResourceKind;
 use controller::image::{ConfigsImage, snapshot_io};
 use controller::records::MetadataRecord;
+use kelda_config::tiered::{TOPIC_ENABLE, TieredConfig};
 use kelda_config::{BrokerConfig, TopicConfig, describe, dynamic};
 use kelda_coordinator::topics::{TRANSACTION_TOPIC, is_internal};
-use kelda_objects::{Object, PutMode, Store};
-use protocol_compat::ids::BrokerId;
+use kelda_objects::{ErrorKind, Object, PutMode, Store};
+use protocol_compat::ids::{BrokerId, Timestamp, TopicId};
 use protocol_compat::wire::structures;
 
 use crate::owner::{Claim, Owner};
+use crate::restore::topic::PLAN_CONFIG;
 use crate::{Error, format, intact};
 
 /// The newest object, and one to fall back on.
 const KEPT: usize = 2;
 const CLEANUP_POLICY: &str = "cleanup.policy";
+/// The second byte of a TopicRecord.
+const TOPIC_RECORD: u8 = 2;
 
 structures! {
     pub(crate) struct Backup {
@@ -28,13 +32,33 @@ structures! {
         has_security: bool,
         /// KRaft records, in the order of a snapshot.
         records: Vec<Bytes>,
+        @0 has_all_topics: bool,
+    }
+}
+
+impl Backup {
+    /// The id and the name of each topic.
+    pub(crate) fn topics(&self) -> Vec<(TopicId, String)> {
+        let records = self.records.iter().filter(|it| it.get(1) == Some(&TOPIC_RECORD));
+        let topics = records.filter_map(|it| match MetadataRecord::decode(it) {
+            Ok(MetadataRecord::Topic(topic)) => Some((TopicId(topic.topic_id), topic.name)),
+            _ => None,
+        });
+        topics.collect()
+    }
+
+    pub(crate) fn former_defaults(&self) -> Defaults {
+        Defaults { values: self.defaults.clone(), has_all_topics: self.has_all_topics }
     }
 }
 
 /// A broker's defaults for the topic configs that delete records. They may come from a file that is
 /// lost with the broker.
 #[derive(Debug)]
-pub struct Defaults(pub(crate) BTreeMap<String, String>);
+pub struct Defaults {
+    pub(crate) values: BTreeMap<String, String>,
+    has_all_topics: bool,
+}
 
 impl Defaults {
     /// The effective defaults, even while retention is paused.
@@ -50,17 +74,22 @@ impl Defaults {
             ("retention.ms", log.retention_ms.unwrap_or(-1).to_string()),
             ("retention.bytes", log.retention_bytes.map_or(-1, i128::from).to_string()),
         ];
-        Self(values.map(|(name, value)| (name.to_owned(), value)).into())
+        let has_all_topics =
+            TieredConfig::of(&config.settings).is_some_and(|it| it.backup_includes_all_topics);
+        Self { values: values.map(|(name, value)| (name.to_owned(), value)).into(), has_all_topics }
     }
 
     /// Whether the backup copies a topic's records. A restore ends all transactions and fences their
     /// producers, so it has no use for their state.
     #[must_use]
     pub fn is_copied(&self, configs: &ConfigsImage, topic: &str) -> bool {
-        let own = configs.of_topic(topic).and_then(|it| it.get(CLEANUP_POLICY)).map(|it| &**it);
-        let policy = own.or_else(|| self.0.get(CLEANUP_POLICY).map(String::as_str));
-        topic != TRANSACTION_TOPIC
-            && (is_internal(topic) || policy.is_some_and(|it| it.contains("compact")))
+        let own = |name| configs.of_topic(topic).and_then(|it| it.get(name)).map(|it| &**it);
+        let policy = own(CLEANUP_POLICY).or(self.values.get(CLEANUP_POLICY).map(String::as_str));
+        let is_tiered = own(TOPIC_ENABLE).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        ![TRANSACTION_TOPIC, kelda_tiered::record::TOPIC].contains(&topic)
+            && (is_internal(topic)
+                || policy.is_some_and(|it| it.contains("compact"))
+                || self.has_all_topics && !is_tiered)
     }
 }
 
@@ -71,7 +100,9 @@ fn is_included(record: &MetadataRecord, has_security: bool) -> bool {
             let is_listener = ["listener", "ssl.", "sasl."].iter().any(|p| it.name.starts_with(p));
             it.resource_name.is_empty() && !is_listener && !describe::is_sensitive(&it.name)
         }
-        MetadataRecord::Config(it) => !it.name.ends_with(".replication.throttled.replicas"),
+        MetadataRecord::Config(it) => {
+            !it.name.ends_with(".replication.throttled.replicas") && it.name != PLAN_CONFIG
+        }
         MetadataRecord::AccessControlEntry(_) | MetadataRecord::UserScramCredential(_) => {
             has_security
         }
@@ -95,6 +126,8 @@ pub struct Snapshot {
     stored: Option<Object>,
     /// The key of a later snapshot that the store had instead.
     later: Option<String>,
+    /// The time of the snapshot, and that of the oldest state that must stay.
+    retention: Option<(Timestamp, Timestamp)>,
 }
 
 impl Snapshot {
@@ -116,7 +149,13 @@ impl Snapshot {
         };
         let (at, source) = (image.provenance(), (owner.0.clone(), image.clone(), has_security));
         let name = format!("metadata/{:010}-{:020}", at.epoch.0, at.offset.0);
-        Self { name, source, bytes, stored: None, later: None }
+        Self { name, source, bytes, stored: None, later: None, retention: None }
+    }
+
+    /// Dates the snapshot, and keeps the earlier ones that the states from `since` on need.
+    #[must_use]
+    pub fn retaining(self, now: Timestamp, since: Timestamp) -> Self {
+        Self { retention: Some((now, since)), ..self }
     }
 
     fn encode(
@@ -128,10 +167,12 @@ impl Snapshot {
         let version = image.features().metadata_version();
         let records = snapshot_io::to_records(image).into_iter();
         let records = records.filter(|record| is_included(record, has_security));
+        let Defaults { values, has_all_topics } = Defaults::of(config, image.configs());
         let backup = Backup {
+            has_all_topics,
             owner: owner.0.clone(),
             brokers: image.brokers().map(|broker| broker.id).collect(),
-            defaults: Defaults::of(config, image.configs()).0,
+            defaults: values,
             has_security,
             records: records.map(|record| record.encode(version).into()).collect(),
         };
@@ -144,7 +185,8 @@ impl Snapshot {
     /// # Errors
     /// A request failed, or the metadata has still not reached the snapshot that `last` found.
     pub async fn save(&mut self, store: &Store, last: Option<Self>) -> Result<(), Error> {
-        let (key, objects) = (format::key(store, &self.name), list(store).await?);
+        let time = self.retention.map(|(now, _)| format!(".{:020}", now.0)).unwrap_or_default();
+        let (key, objects) = (format::key(store, &self.name) + &time, list(store).await?);
         if let Some(newest) = objects.last() {
             let was_later = last.as_ref().is_some_and(|it| it.later.as_ref() == Some(&newest.key));
             let known = last.filter(|last| last.stored.as_ref() == Some(newest));
@@ -154,7 +196,7 @@ impl Snapshot {
             };
             if content == self.bytes {
                 self.stored = Some(newest.clone());
-                return Ok(());
+                return self.prune(store, &objects, &newest.key).await;
             }
             if newest.key > key {
                 self.later = Some(newest.key.clone());
@@ -170,8 +212,17 @@ impl Snapshot {
             }
         }
         store.put(&key, self.bytes.clone(), PutMode::Overwrite).await?;
-        let older = objects.iter().rev().map(|it| &it.key).filter(|it| **it < key);
-        Ok(store.delete(&Vec::from_iter(older.skip(KEPT - 1))).await?)
+        self.prune(store, &objects, &key).await
+    }
+
+    /// Deletes the objects before `newest` that neither a retained state nor the fallback needs.
+    async fn prune(&self, store: &Store, objects: &[Object], newest: &str) -> Result<(), Error> {
+        let older = Vec::from_iter(objects.iter().map(|it| &*it.key).filter(|it| *it < newest));
+        let mut count = older.len().saturating_sub(KEPT - 1);
+        if let Some((_, since)) = self.retention {
+            count = count.min(older.iter().rposition(|it| time_of(it) <= since).unwrap_or(0));
+        }
+        Ok(store.delete(&older[..count]).await?)
     }
 }
 
@@ -191,13 +242,45 @@ async fn list(store: &Store) -> Result<Vec<Object>, Error> {
     Ok(objects)
 }
 
+/// The start of time for an object that was saved without a retention.
+fn time_of(key: &str) -> Timestamp {
+    Timestamp(format::suffix(key).unwrap_or(0))
+}
+
+/// The highest Raft epoch of any backup.
+pub(crate) async fn newest_epoch(store: &Store) -> Result<Option<i32>, Error> {
+    Ok(list(store).await?.last().and_then(|it| Some(format::numbers(&it.key)?.0)))
+}
+
 /// The newest intact backup, with its Raft epoch and offset.
 pub(crate) async fn newest(
     store: &Store,
     damage: &mut Vec<String>,
 ) -> Result<Option<((i32, i64), Backup)>, Error> {
-    for object in list(store).await?.iter().rev() {
-        if let Some(backup) = intact(format::get(store, &object.key).await, damage)? {
+    newest_at(store, None, damage).await
+}
+
+/// As [`newest`], up to a time.
+pub(crate) async fn newest_at(
+    store: &Store,
+    at: Option<Timestamp>,
+    damage: &mut Vec<String>,
+) -> Result<Option<((i32, i64), Backup)>, Error> {
+    let mut objects = list(store).await?;
+    while let Some(object) = objects.pop() {
+        if at.is_some_and(|at| time_of(&object.key) > at) {
+            continue;
+        }
+        let result = format::get(store, &object.key).await;
+        if matches!(&result, Err(Error::Object(it)) if it.kind() == ErrorKind::NotFound) {
+            // A running cluster has replaced the object.
+            let current = list(store).await?;
+            if !current.contains(&object) {
+                objects = current;
+                continue;
+            }
+        }
+        if let Some(backup) = intact(result, damage)? {
             return Ok(format::numbers(&object.key).map(|at| (at, backup)));
         }
     }

@@ -11,13 +11,16 @@ use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timest
 use protocol_compat::wire::structures;
 use storage::log::Log;
 
-use crate::{Error, format, intact};
+use crate::owner::Owner;
+use crate::{Error, format, intact, states};
 
-/// The latest leader epochs of a log that are recorded.
-const EPOCHS_MAX: usize = 8;
+/// The latest leader epochs of a log that are recorded. All those from the last remote record on
+/// are recorded too, up to the maximum.
+const EPOCHS_MIN: usize = 8;
+const EPOCHS_MAX: usize = 1_024;
 /// The base is replaced once backups have written this many entries more than it has.
 const SLACK_ENTRIES: usize = 256;
-const BASE: &str = ".base";
+pub(crate) const BASE: &str = ".base";
 
 pub(crate) type Key = (TopicId, PartitionIndex);
 
@@ -28,7 +31,12 @@ structures! {
         /// Finished remote segments held every record below this offset.
         remote_end: Offset,
         high_watermark: Offset,
+        /// Descending.
         epochs: Vec<(LeaderEpoch, Offset)>,
+        /// The generation of the owner that recorded the entry.
+        @0 generation: i32,
+        /// When the entry last changed.
+        @1 time: Timestamp,
     }
 
     pub(crate) struct Stored {
@@ -44,6 +52,9 @@ pub struct Positions {
     recent: Stored,
     /// The entries that were written since the base.
     written: usize,
+    /// Whether each save also keeps a state, and whether the states have the current base.
+    keeps_states: bool,
+    has_kept_base: bool,
 }
 
 fn key(store: &Store, broker: BrokerId) -> String {
@@ -60,18 +71,35 @@ impl Positions {
         let key = key(store, broker);
         let base = intact(format::get(store, &format!("{key}{BASE}")).await, &mut Vec::new())?;
         let recent = intact(format::get(store, &key).await, &mut Vec::new())?;
-        Ok(Self { base: base.unwrap_or_default(), recent: recent.unwrap_or_default(), written: 0 })
+        let (base, recent) = (base.unwrap_or_default(), recent.unwrap_or_default());
+        Ok(Self { base, recent, ..Self::default() })
+    }
+
+    /// Makes each save keep the positions as an earlier state, too.
+    pub fn keep_states(&mut self) {
+        self.keeps_states = true;
+    }
+
+    /// Records who saw the inserted entries, and when.
+    pub fn stamp(&mut self, owner: &Owner, now: Timestamp) {
+        for position in self.recent.partitions.values_mut() {
+            (position.generation, position.time) = (owner.0.generation, now);
+        }
     }
 
     /// Records the log of a leader.
     pub fn insert(&mut self, partition: Key, leader_epoch: LeaderEpoch, log: &Log) {
-        let epochs = log.leader_epochs().iter().rev().take(EPOCHS_MAX).filter(|_| log.is_tiered());
+        let all = log.leader_epochs().iter().rev();
+        let local = all.clone().take_while(|it| it.start_offset >= log.remote_end()).count();
+        let epochs =
+            all.take((local + 1).clamp(EPOCHS_MIN, EPOCHS_MAX)).filter(|_| log.is_tiered());
         let position = Position {
             leader_epoch,
             log_start: log.log_start_offset(),
             remote_end: log.remote_end(),
             high_watermark: log.high_watermark(),
             epochs: epochs.map(|it| (it.epoch, it.start_offset)).collect(),
+            ..Position::default()
         };
         self.recent.partitions.insert(partition, position);
     }
@@ -80,7 +108,9 @@ impl Positions {
     pub fn merge(&mut self, other: Self) {
         for (key, position) in other.recent.partitions {
             let known = self.recent.partitions.get(&key).or_else(|| self.base.partitions.get(&key));
-            if known.is_none_or(|it| it.leader_epoch <= position.leader_epoch && *it != position) {
+            let differs =
+                |it: &Position| Position { time: position.time, ..it.clone() } != position;
+            if known.is_none_or(|it| it.leader_epoch <= position.leader_epoch && differs(it)) {
                 self.recent.partitions.insert(key, position);
             }
         }
@@ -103,27 +133,83 @@ impl Positions {
         self.recent.partitions.retain(exists);
         // This object overrides the base, so it must never be the older one.
         format::put(store, &key, &self.recent).await?;
+        if self.keeps_states {
+            if !self.has_kept_base {
+                format::put(store, &states::key(store, broker, now, BASE), &self.base).await?;
+                self.has_kept_base = true;
+            }
+            format::put(store, &states::key(store, broker, now, ""), &self.recent).await?;
+        }
         self.written += self.recent.partitions.len();
         if self.written >= self.base.partitions.len() + SLACK_ENTRIES {
             self.base.partitions.retain(exists);
             self.base.partitions.extend(self.recent.partitions.clone());
             format::put(store, &format!("{key}{BASE}"), &self.base).await?;
             self.recent.partitions.clear();
-            self.written = 0;
+            (self.written, self.has_kept_base) = (0, false);
         }
         Ok(())
     }
 }
 
-/// The positions of all brokers, and the time of the latest.
-pub(crate) async fn read_all(store: &Store, damage: &mut Vec<String>) -> Result<Stored, Error> {
-    let mut all = Positions::default();
-    // In this order, a broker's base precedes its recent entries.
-    for object in store.list(&format::key(store, "positions/")).await?.iter().rev() {
-        if let Some(recent) = intact(format::get::<Stored>(store, &object.key).await, damage)? {
-            all.recent.time = all.recent.time.max(recent.time);
-            all.merge(Positions { recent, ..Positions::default() });
+/// The positions of all brokers, each with the time of its broker's last backup.
+#[derive(Debug, Default)]
+pub(crate) struct Known(BTreeMap<Key, (Position, Timestamp)>);
+
+impl Known {
+    /// A partition's position, and until when it is known to have held. `epoch` is the leader epoch
+    /// in the metadata: a broker's later backups say nothing about a partition that it has left.
+    pub(crate) fn get(&self, key: Key, epoch: LeaderEpoch) -> Option<(&Position, Timestamp)> {
+        let (position, saved) = self.0.get(&key)?;
+        Some((position, if position.leader_epoch < epoch { position.time } else { *saved }))
+    }
+
+    pub(crate) fn epochs(&self) -> impl Iterator<Item = LeaderEpoch> {
+        self.0.values().map(|it| it.0.leader_epoch)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Reads the newest positions, or those of the state at a time.
+pub(crate) async fn read_all(
+    store: &Store,
+    at: Option<Timestamp>,
+    damage: &mut Vec<String>,
+) -> Result<Known, Error> {
+    let keys = match at {
+        Some(at) => states::keys_at(store, at).await?,
+        None => {
+            let objects = store.list(&format::key(store, "positions/")).await?;
+            objects.into_iter().rev().map(|it| it.key).collect()
+        }
+    };
+    let mut all = Known::default();
+    // In both orders, a broker's base directly precedes its recent entries.
+    for keys in keys.chunk_by(|first, second| broker_of(first) == broker_of(second)) {
+        let (mut own, mut time) = (BTreeMap::new(), Timestamp(0));
+        // The base may be replaced meanwhile, and then has what the recent entries had.
+        for key in keys.iter().rev() {
+            let stored = intact(format::get::<Stored>(store, key).await, damage)?;
+            let Some(stored) = stored else { continue };
+            time = time.max(stored.time);
+            own = stored.partitions.into_iter().chain(own).collect();
+        }
+        for (key, position) in own {
+            if all
+                .0
+                .get(&key)
+                .is_none_or(|it| (it.0.leader_epoch, it.1) <= (position.leader_epoch, time))
+            {
+                all.0.insert(key, (position, time));
+            }
         }
     }
-    Ok(all.recent)
+    Ok(all)
+}
+
+fn broker_of(key: &str) -> Option<&str> {
+    key.rsplit('/').next()?.split(['.', '-']).next()
 }

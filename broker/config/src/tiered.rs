@@ -29,6 +29,10 @@ const BACKENDS: [&str; 4] = [
     "io.aiven.kafka.tieredstorage.storage.filesystem.FileSystemStorage",
 ];
 
+const BACKUP_INTERVAL: &str = "kelda.backup.interval.ms";
+const BACKUP_ALL_TOPICS: &str = "kelda.backup.include.all.topics";
+const BACKUP_RETENTION: &str = "kelda.backup.retention.ms";
+
 const PARTITIONS: &str = "rlmm.config.remote.log.metadata.topic.num.partitions";
 const REPLICATION_FACTOR: &str = "rlmm.config.remote.log.metadata.topic.replication.factor";
 const MIN_ISR: &str = "rlmm.config.remote.log.metadata.topic.min.isr";
@@ -52,7 +56,7 @@ pub struct TieredConfig {
     pub list_offsets_timeout: Duration,
     /// `follower.fetch.last.tiered.offset.enable`. Dynamic.
     pub follower_skips_tiered: bool,
-    /// `kelda.remote.upload.max.age.ms`.
+    /// `kelda.remote.upload.max.age.ms`, or the backup's interval if it includes all topics.
     pub upload_max_age: Option<Duration>,
     /// `kelda.remote.storage.read.only`.
     pub is_read_only: bool,
@@ -60,6 +64,10 @@ pub struct TieredConfig {
     pub backup_interval: Option<Duration>,
     /// `kelda.backup.include.security`.
     pub backup_includes_security: bool,
+    /// `kelda.backup.include.all.topics`.
+    pub backup_includes_all_topics: bool,
+    /// `kelda.backup.retention.ms`.
+    pub backup_retention_ms: i64,
     /// `rlmm.config.remote.log.metadata.topic.num.partitions`.
     pub metadata_partitions: i32,
     /// `rlmm.config.remote.log.metadata.topic.replication.factor`, if set. Kafka's default is 3.
@@ -81,6 +89,8 @@ impl TieredConfig {
         let millis = |name| number(name).map(Duration::from_millis);
         let rate = |name| number(name).filter(|rate| *rate < i64::MAX.unsigned_abs());
         let uploads = number("remote.log.manager.copier.thread.pool.size").unwrap_or(1);
+        let backup_interval = millis(BACKUP_INTERVAL).filter(|it| !it.is_zero());
+        let backup_includes_all_topics = settings.flag(BACKUP_ALL_TOPICS);
         Some(Self {
             task_interval: millis("remote.log.manager.task.interval.ms").unwrap_or_default(),
             concurrent_uploads: usize::try_from(uploads).unwrap_or(1),
@@ -90,9 +100,12 @@ impl TieredConfig {
             list_offsets_timeout: millis("remote.list.offsets.request.timeout.ms")
                 .unwrap_or_default(),
             follower_skips_tiered: settings.flag("follower.fetch.last.tiered.offset.enable"),
-            upload_max_age: millis("kelda.remote.upload.max.age.ms"),
+            upload_max_age: millis("kelda.remote.upload.max.age.ms")
+                .or(backup_interval.filter(|_| backup_includes_all_topics)),
             is_read_only: settings.flag("kelda.remote.storage.read.only"),
-            backup_interval: millis("kelda.backup.interval.ms").filter(|it| !it.is_zero()),
+            backup_interval,
+            backup_includes_all_topics,
+            backup_retention_ms: settings.int(BACKUP_RETENTION),
             backup_includes_security: settings.flag("kelda.backup.include.security"),
             metadata_partitions: parsed(settings, PARTITIONS).unwrap_or(50),
             metadata_replication_factor: parsed(settings, REPLICATION_FACTOR),
@@ -183,6 +196,17 @@ pub fn is_plugin_setting(settings: &Settings, name: &str) -> bool {
 #[must_use]
 pub fn problems(settings: &Settings) -> Vec<(String, String)> {
     let mut problems = Vec::new();
+    let extras = [
+        (BACKUP_ALL_TOPICS, settings.flag(BACKUP_ALL_TOPICS)),
+        (BACKUP_RETENTION, settings.int(BACKUP_RETENTION) > 0),
+    ];
+    for (name, is_set) in extras {
+        if is_set && (!is_enabled(settings) || settings.int(BACKUP_INTERVAL) == 0) {
+            let reason =
+                format!("needs a backup: set {STORAGE_URL}, and {BACKUP_INTERVAL} above 0");
+            problems.push((name.to_owned(), reason));
+        }
+    }
     if !is_enabled(settings) {
         return problems;
     }

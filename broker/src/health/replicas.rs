@@ -20,6 +20,8 @@ pub(crate) enum Cause {
     Damaged(Option<Offset>),
     /// The log directory failed or is absent, or the log has an unsupported format.
     Unavailable,
+    /// The log is getting its records from the object store.
+    Restoring,
 }
 
 #[derive(Clone, Debug)]

@@ -23,6 +23,7 @@ pub(crate) mod reader;
 pub(crate) mod refused;
 mod reopen;
 mod repair;
+mod restoring;
 mod schema_ids;
 pub(crate) mod scrubber;
 pub mod topic;

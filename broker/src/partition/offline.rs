@@ -76,7 +76,7 @@ fn escalate(core: &Core, directory: DirectoryId, error: &DirectoryFailed) {
         Cause::Shortage => true,
         // Without assignments the controller cannot take a single replica offline.
         Cause::Damaged(_) => assignments::are_supported(&core.image()),
-        Cause::Unavailable => false,
+        Cause::Unavailable | Cause::Restoring => false,
     };
     if !is_contained {
         core.shared.take_directory_offline(directory, error);
@@ -97,10 +97,12 @@ pub(super) fn set(
     let is_repeated = core.shared.replicas.set_offline(key, offline) == Some(cause);
     // The failure of a log directory is logged once, not for each of its replicas.
     let is_logged = directory.is_some_and(|id| core.shared.directories.failure(id).is_some());
-    if !is_repeated && !is_logged {
+    if cause == Cause::Restoring {
+        tracing::info!(partition = %name, "replica is offline: {reason}");
+    } else if !is_repeated && !is_logged {
         let advice = match cause {
             Cause::Shortage => ": raise the limit on open files (ulimit -n)",
-            Cause::Damaged(_) | Cause::Unavailable => "",
+            Cause::Damaged(_) | Cause::Unavailable | Cause::Restoring => "",
         };
         tracing::error!(partition = %name, error = %reason, "replica went offline{advice}");
     }
@@ -109,6 +111,7 @@ pub(super) fn set(
     let me = core.shared.node_id();
     let assignment = match cause {
         Cause::Damaged(_) => Some(DIRECTORY_LOST),
+        Cause::Restoring => None,
         Cause::Shortage => {
             let min_isr = topic.config().min_insync_replicas;
             (is_repeated && eligibility::is_dispensable(me, image, min_isr))

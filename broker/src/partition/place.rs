@@ -11,7 +11,7 @@ use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::task::JoinSet;
 
-use super::{Partition, Place, Topic, offline, reopen};
+use super::{Partition, Place, Topic, offline, reopen, restoring};
 use crate::core::Core;
 use crate::core::events::PartitionEvent;
 use crate::core::shared::BrokerState;
@@ -119,7 +119,7 @@ fn begins_anew(core: &Core, topic: &Topic, index: PartitionIndex, image: &Partit
 fn has_new_home(core: &Core, topic: &Topic, index: PartitionIndex, image: &PartitionImage) -> bool {
     let offline = core.shared.replicas.offline((topic.id, index));
     let is_online = |id| core.shared.directories.online(id).is_some();
-    offline.is_some_and(|it| it.directory.is_none())
+    offline.is_some_and(|it| it.directory.is_none() && it.cause != Cause::Restoring)
         && eligibility::may_replicate_again(core.shared.node_id(), image)
         && home(core, topic, index, image).is_none_or(is_online)
 }
@@ -130,6 +130,10 @@ async fn open(core: &Rc<Core>, topic: &Rc<Topic>, index: PartitionIndex, image: 
         tracing::warn!(topic = %topic.name, partition = %index, "log directory of the replica is missing: replicating again from the leader");
     }
     let assigned = home(core, topic, index, image).filter(|_| !begins_anew);
+    if restoring::is_needed(core, topic, index, image) {
+        let reason = restoring::REASON.to_owned();
+        return offline::set(core, topic, index, (assigned, Cause::Restoring), reason);
+    }
     open_at(core, topic, index, image, assigned).await;
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 
 use super::place::{self, Opened};
 use super::repair::{History, Repair};
+use super::restoring::{self, Restoring};
 use super::{Place, Topic, offline};
 use crate::core::Core;
 use crate::health::replicas::Cause;
@@ -51,7 +52,7 @@ impl Attempt {
         result.ok().filter(|_| !self.is_cancelled())
     }
 
-    fn is_cancelled(&self) -> bool {
+    pub(super) fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 }
@@ -131,5 +132,17 @@ async fn open(
     let request = place::open_request(core, topic, index, directory);
     let directories = Arc::clone(&core.shared.directories);
     let is_tiered = topic.tiered.get().is_enabled;
-    attempt.run(core, is_damaged, move |_| directories.open_log(&request, is_tiered)).await
+    let opened =
+        attempt.run(core, is_damaged, move |_| directories.open_log(&request, is_tiered)).await?;
+    let metadata = core.image();
+    let image = metadata.topics().partition(topic.id, index);
+    match opened {
+        Ok((directory, log))
+            if image.is_some_and(|it| restoring::is_needed(core, topic, index, it)) =>
+        {
+            let log = Restoring { core, topic, index, directory, attempt }.run(log).await?;
+            Some(Ok((directory, log)))
+        }
+        opened => Some(opened),
+    }
 }

@@ -12,18 +12,21 @@ use controller::{MetadataImage, history};
 use kelda_tiered::layout::{self, Kind};
 use kelda_tiered::record::TOPIC;
 use kelda_tiered::{Record, Segment, SegmentId, State, TopicIdPartition};
-use protocol_compat::ids::TopicId;
+use protocol_compat::ids::{TopicId, Uuid};
 
 use super::error::Error;
 use super::replicas::report;
 use super::stats::{Count, count};
-use super::{RemoteStorage, lock, may_write, metadata};
+use super::{RemoteStorage, backup, lock, may_write, metadata};
 use crate::core::Core;
 use crate::runtime::clock::monotonic;
 
 /// The segments that are deleted together.
 pub(super) const SEGMENTS_MAX: usize = 256;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The longest pause after passes that failed, and the failed partitions that end a pass.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const FAILURES_MAX: usize = 8;
 /// The task intervals for which a segment lingers: ten minutes by default.
 const LINGER_INTERVALS: u32 = 20;
 
@@ -34,7 +37,7 @@ pub(super) struct Lingering(Mutex<BTreeMap<SegmentId, Instant>>);
 
 impl Lingering {
     /// Whether it is too early for the second deletion.
-    pub(super) fn has(&self, id: SegmentId) -> bool {
+    fn has(&self, id: SegmentId) -> bool {
         lock(&self.0).get(&id).is_some_and(|due| monotonic() < *due)
     }
 
@@ -59,6 +62,19 @@ fn linger_time(storage: &RemoteStorage) -> Duration {
     storage.config().task_interval.min(Duration::from_secs(3_600)) * LINGER_INTERVALS
 }
 
+/// Whether a retained state of the backup may need the objects of a segment.
+fn is_retained(core: &Core, storage: &RemoteStorage, segment: &Segment) -> bool {
+    backup::retained_since(core, storage).is_some_and(|since| {
+        segment.state != State::DeleteStarted || segment.event_timestamp > since.0
+    })
+}
+
+/// Whether a segment's deletion has started, and it is too early for its next step.
+pub(super) fn is_waiting(core: &Core, storage: &RemoteStorage, segment: &Segment) -> bool {
+    storage.lingering.has(segment.id)
+        || segment.state == State::DeleteStarted && is_retained(core, storage, segment)
+}
+
 pub(super) fn updates<'a>(
     core: &Core,
     name: &TopicIdPartition,
@@ -77,11 +93,16 @@ pub(super) async fn delete(
     segments: &[Segment],
 ) -> Result<(), Error> {
     let delete = async {
+        if !may_write(core) && storage.config().backup_retention_ms > 0 {
+            return Err(Error::Cancelled);
+        }
         let readable = segments.iter().filter(|it| it.state != State::DeleteStarted);
         let started = updates(core, name, readable, State::DeleteStarted);
         metadata::append(core, storage, name, &started).await?;
-        delete_objects(core, storage, name, segments).await?;
-        let done = segments.iter().filter(|it| storage.lingering.note(it, linger_time(storage)));
+        let due = segments.iter().filter(|it| !is_retained(core, storage, it));
+        let due = Vec::from_iter(due.cloned());
+        delete_objects(core, storage, name, &due).await?;
+        let done = due.iter().filter(|it| storage.lingering.note(it, linger_time(storage)));
         let finished = updates(core, name, done, State::DeleteFinished);
         metadata::append(core, storage, name, &finished).await
     };
@@ -128,8 +149,11 @@ fn deleted_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
 /// learns of a deletion late can append records at any time.
 pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
     let Some(storage) = core.shared.remote_storage.clone() else { return };
+    let mut failures = 0_u32;
     while !core.shared.is_stopping() {
-        tokio::time::sleep(storage.config().task_interval.min(CHECK_INTERVAL_MAX)).await;
+        let interval = storage.config().task_interval.min(CHECK_INTERVAL_MAX);
+        tokio::time::sleep((interval * (1 << failures.min(10))).min(BACKOFF_MAX)).await;
+        let before = failures;
         storage.lingering.prune(linger_time(&storage));
         let image = core.image();
         let deleted = deleted_topics(&image);
@@ -140,29 +164,37 @@ pub(crate) async fn clean_up_deleted_topics(core: Rc<Core>) {
             let is_responsible =
                 partition.leader == Some(core.shared.node_id()) && shard.sync(&core).await.is_ok();
             let names = shard.sweep(&deleted);
-            if is_responsible {
-                clean_up(&core, &storage, &names).await;
+            if is_responsible && !clean_up(&core, &storage, &names).await {
+                failures = before.saturating_add(1);
             }
+        }
+        if failures == before {
+            failures = 0;
         }
     }
 }
 
-/// Deletes the segments of partitions whose topics were deleted.
-async fn clean_up(core: &Rc<Core>, storage: &RemoteStorage, names: &[TopicIdPartition]) {
-    for name in names {
+/// Deletes the segments of partitions whose topics were deleted. Returns false after a failure.
+async fn clean_up(core: &Rc<Core>, storage: &RemoteStorage, names: &[TopicIdPartition]) -> bool {
+    // Passes start at different partitions, so that those which always fail block no other.
+    let first = usize::from(u16::from_be_bytes([0, 1].map(|at| Uuid::new_v4().as_bytes()[at])));
+    let mut failures = 0;
+    for name in names.iter().cycle().skip(first % names.len().max(1)).take(names.len()) {
         match delete_partition(core, storage, name).await {
             Ok(()) => {}
-            Err(Error::Cancelled) => return,
+            Err(Error::Cancelled) => break,
             Err(error) => {
                 let message = "failed to delete the remote segments of a deleted topic";
                 report(core, name, message, &error);
+                failures += 1;
                 // Any other error may concern this topic's objects alone.
-                if error.is_transient() {
-                    return;
+                if error.is_transient() || failures == FAILURES_MAX {
+                    break;
                 }
             }
         }
     }
+    failures == 0
 }
 
 async fn delete_partition(
@@ -173,7 +205,7 @@ async fn delete_partition(
     loop {
         let segments: Vec<Segment> = {
             let catalog = metadata::catalog(core, storage, name)?;
-            let unfinished = catalog.unfinished().filter(|it| !storage.lingering.has(it.id));
+            let unfinished = catalog.unfinished().filter(|it| !is_waiting(core, storage, it));
             unfinished.cloned().chain(catalog.finished()).take(SEGMENTS_MAX).collect()
         };
         if segments.is_empty() {

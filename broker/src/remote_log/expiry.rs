@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use kelda_config::topic::is_retention_paused;
-use kelda_tiered::Segment;
 use kelda_tiered::rules::{Limits, Tiers, may_delete};
+use kelda_tiered::{Segment, State};
 use protocol_compat::ids::Offset;
 
 use super::deletion::{self, SEGMENTS_MAX};
 use super::error::Error;
 use super::handle::{Handle, local_segments};
-use super::metadata;
 use super::replicas::Tiered;
 use super::stats::Amount;
+use super::{backup, metadata};
 
 /// The pause between two checks whether the log start is durable.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -53,6 +53,11 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
         if segments.is_empty() {
             break;
         }
+        if config.is_enabled && are_last(handle, &segments)? {
+            // A restore takes a log without segments for damaged, unless it knows the new log start.
+            handle.core.partitions.activate(&*handle.leader()?);
+            backup::await_positions(handle).await?;
+        }
         let deleted =
             deletion::delete(&handle.core, &handle.storage, &handle.name, &segments).await;
         tiered.publish_remote_end(handle)?;
@@ -65,6 +70,12 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) -> Result<(), Error> {
     }
     tiered.delete_lag.set(Amount::default());
     Ok(())
+}
+
+/// Whether the deletion of these segments leaves no readable one.
+fn are_last(handle: &Handle, segments: &[Segment]) -> Result<bool, Error> {
+    let count = segments.iter().filter(|it| it.state == State::CopyFinished).count();
+    handle.with_tiers(|_, catalog, _| count > 0 && count == catalog.count())
 }
 
 /// Makes the log of a topic that is not tiered start at its first local record.
@@ -144,7 +155,7 @@ fn obsolete(
         let mut all = all.filter(|segment| {
             may_delete(epoch, segment)
                 && !uploads.contains(&segment.id)
-                && !handle.storage.lingering.has(segment.id)
+                && !deletion::is_waiting(&handle.core, &handle.storage, segment)
         });
         let next: Vec<Segment> = all.by_ref().take(SEGMENTS_MAX).collect();
         let rest = all.take_while(|_| counts_all).map(|it| it.size);

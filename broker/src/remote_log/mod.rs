@@ -6,6 +6,7 @@
 //!   rebuild.rs    a follower's new start      deletion.rs  deletes segments, also of deleted topics
 //!   read/         Fetch and ListOffsets       metadata/    `__remote_log_metadata`
 //!   backup/       the lease and the backup    restored.rs  deletions that a restore has lost
+//!   refill.rs     the bucket's records for a replica without any
 //! ```
 //!
 //! # Contract
@@ -16,7 +17,8 @@
 //! - **A replica deletes a local segment** only if finished segments on its own epoch history hold
 //!   every offset of it, or if it lies below the log start.
 //! - **A deletion** makes the log start durable, appends DELETE_SEGMENT_STARTED, deletes the manifest
-//!   and then the other objects, and appends DELETE_SEGMENT_FINISHED.
+//!   and then the other objects, and appends DELETE_SEGMENT_FINISHED. The objects stay for the
+//!   backup's retention after the first record.
 //! - **A crash or a leader change** leaves segments in a STARTED state. The next leader completes the
 //!   deletions. It deletes an unfinished upload only once other segments hold its offsets, because
 //!   the former leader may still finish it. It deletes such objects twice, to remove late puts too.
@@ -34,6 +36,7 @@ mod limits;
 mod metadata;
 pub(crate) mod read;
 pub(crate) mod rebuild;
+mod refill;
 pub(crate) mod replicas;
 mod restored;
 pub(crate) mod stats;
@@ -72,6 +75,7 @@ pub(crate) struct RemoteStorage {
     copy_rate: Rate,
     fetch_rate: Rate,
     lingering: deletion::Lingering,
+    refills: refill::Refills,
 }
 
 impl RemoteStorage {
@@ -94,6 +98,7 @@ impl RemoteStorage {
             copy_rate: Rate::default(),
             fetch_rate: Rate::default(),
             lingering: deletion::Lingering::default(),
+            refills: refill::Refills::default(),
         };
         storage.configure(&config.settings);
         Ok(Some(Arc::new(storage)))

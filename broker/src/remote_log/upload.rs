@@ -16,7 +16,7 @@ use super::error::Error;
 use super::handle::{Handle, local_segments};
 use super::replicas::{Tiered, retry};
 use super::stats::{Count, count};
-use super::{deletion, lock, metadata};
+use super::{backup, deletion, lock, metadata};
 use crate::partition::read_error::report_io;
 use crate::runtime::background::Background;
 
@@ -36,7 +36,11 @@ pub(super) async fn run(handle: &Handle, tiered: &Tiered) {
             plan(handle)
         };
         let segments = retry(handle, FAILED, plan).await.unwrap_or_default();
-        if segments.is_empty() || !upload_all(handle, tiered, segments).await {
+        if segments.is_empty() {
+            return;
+        }
+        backup::schemas::await_stored(&handle.core, &handle.storage).await;
+        if !upload_all(handle, tiered, segments).await {
             return;
         }
     }
@@ -143,7 +147,10 @@ async fn finish(handle: &Handle, tiered: &Tiered, uploads: &[Upload]) -> bool {
     };
     let deleted: Vec<&Segment> = segments().filter(is_deleted).collect();
     drop(catalog);
-    discard(handle, deleted.into_iter()).await;
+    // Otherwise a retained state may need them, and the deletion that has begun removes them later.
+    if storage.config().backup_retention_ms == 0 {
+        discard(handle, deleted.into_iter()).await;
+    }
     is_finished
 }
 

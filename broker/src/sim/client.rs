@@ -84,7 +84,7 @@ impl Client {
         let mut connection = match self.connections.remove(&to) {
             Some(connection) => connection,
             None => {
-                let address = address(u8::try_from(to.0)?, BROKER_PORT);
+                let address = address(self.cluster.node(to).machine.id, BROKER_PORT);
                 let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
                 let (input, output) = stream.into_split();
                 Connection { input, output, sent: 0, received: 0 }

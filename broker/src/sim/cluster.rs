@@ -66,7 +66,7 @@ pub(super) struct Cluster {
     pub is_tiered: bool,
     pub metadata: MetadataModel,
     settings: Vec<String>,
-    overrides: &'static [&'static str],
+    overrides: Vec<String>,
 }
 
 impl Cluster {
@@ -83,13 +83,25 @@ impl Cluster {
         Self::start_with(Durability::Fsync, false, overrides)
     }
 
-    fn start_with(
-        durability: Durability,
-        is_tiered: bool,
-        overrides: &'static [&'static str],
+    /// A tiered cluster on three further machines for each `number`. It may be a copy of `like`.
+    pub(super) fn site(number: u8, overrides: &[String], like: Option<&Self>) -> Rc<Self> {
+        Self::start_on(number * 3, like, (Durability::Fsync, true), overrides.to_vec())
+    }
+
+    fn start_with(durability: Durability, is_tiered: bool, overrides: &[&str]) -> Rc<Self> {
+        let overrides = overrides.iter().map(ToString::to_string).collect();
+        Self::start_on(0, None, (durability, is_tiered), overrides)
+    }
+
+    fn start_on(
+        machines: u8,
+        like: Option<&Self>,
+        (durability, is_tiered): (Durability, bool),
+        overrides: Vec<String>,
     ) -> Rc<Self> {
         let takes_snapshots = random::one_in(2);
-        let voters = [1, 2, 3].map(|id| format!("{id}@{}", address(id, CONTROLLER_PORT)));
+        let voters =
+            [1, 2, 3].map(|id| format!("{id}@{}", address(machines + id, CONTROLLER_PORT)));
         let mode = if durability == Durability::Fsync { "fsync" } else { "page-cache" };
         let mut settings = vec![
             format!("controller.quorum.voters={}", voters.join(",")),
@@ -110,7 +122,9 @@ impl Cluster {
         tracing::info!(?settings, takes_snapshots, "SIM cluster");
         let fixed = SETTINGS.iter().chain(SNAPSHOT_SETTINGS.iter().filter(|_| takes_snapshots));
         settings.extend(fixed.map(ToString::to_string));
-        let (nodes, metadata) = ([1, 2, 3].map(Node::new), MetadataModel::default());
+        let original = |id: u8| like.map(|it| &*it.nodes[usize::from(id) - 1]);
+        let nodes = [1, 2, 3].map(|id| Node::new(id, machines + id, original(id)));
+        let metadata = MetadataModel::default();
         let cluster = Rc::new(Self {
             nodes,
             durability,
@@ -145,9 +159,9 @@ impl Cluster {
             format!("kelda.cores={}", random::within(if self.is_tiered { 1..3 } else { 1..5 })),
             format!("kelda.journal.bytes={}", random::pick(&[0, 128 << 10, 512 << 10, 512 << 10])),
         ]);
-        for &setting in self.overrides {
+        for setting in &self.overrides {
             settings.retain(|it| it.split('=').next() != setting.split('=').next());
-            settings.push(setting.to_owned());
+            settings.push(setting.clone());
         }
         let settings = Settings::load(None, [], &settings).expect("known settings");
         BrokerConfig::of(settings).expect("valid settings")

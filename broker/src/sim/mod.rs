@@ -12,6 +12,7 @@
 //! os         threads, sockets, disks, clocks, randomness and a bucket behind crate::runtime::host
 //! ```
 
+mod backup;
 mod checks;
 mod client;
 mod cluster;

@@ -64,12 +64,13 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(id: u8) -> Rc<Self> {
-        let log_dirs = random::pick(&[&["/a"][..], &["/a", "/b"]]);
+    /// A node on a new machine, with the log directories of `like` if it is a copy of that.
+    pub(super) fn new(id: u8, machine: u8, like: Option<&Self>) -> Rc<Self> {
+        let log_dirs = random::pick(&[&["/a"][..], &["/a", "/b"]]).iter().map(PathBuf::from);
         Rc::new(Self {
             id: BrokerId(id.into()),
-            machine: Machine::new(id),
-            log_dirs: log_dirs.iter().map(PathBuf::from).collect(),
+            machine: Machine::new(machine),
+            log_dirs: like.map_or_else(|| log_dirs.collect(), |it| it.log_dirs.clone()),
             has_lost_data: Cell::new(false),
             has_damaged_files: Cell::new(false),
             process: RefCell::default(),
@@ -169,6 +170,7 @@ impl Node {
             use PowerLoss::{DropUnsynced, Random, TearLastWrite};
             let style = random::pick(&[Random, Random, DropUnsynced, TearLastWrite]);
             self.machine.disk.replace_with(|disk| disk.power_loss(style));
+            self.machine.boots.update(|count| count + 1);
             Partition::new(self.machine.id, 0..=3)
         });
         Down { _hold: hold, _silence: silence }

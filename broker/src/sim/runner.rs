@@ -46,7 +46,7 @@ impl Mutation {
     }
 }
 
-pub(super) const MUTATIONS: [Mutation; 19] = [
+pub(super) const MUTATIONS: [Mutation; 26] = [
     Mutation::Safeguard(Safeguard::TopicIdentity),
     Mutation::Safeguard(Safeguard::CrashElection),
     Mutation::Safeguard(Safeguard::EmptyVoter),
@@ -66,6 +66,13 @@ pub(super) const MUTATIONS: [Mutation; 19] = [
     Mutation::Protection(Protection::ArrivalCharging),
     Mutation::Protection(Protection::OwnerFairness),
     Mutation::Protection(Protection::EarlyRelease),
+    Mutation::Protection(Protection::ExclusivePrefix),
+    Mutation::Protection(Protection::Timelines),
+    Mutation::Protection(Protection::Refill),
+    Mutation::Protection(Protection::PartitionDates),
+    Mutation::Protection(Protection::ConsistentPlan),
+    Mutation::Protection(Protection::SchemasFirst),
+    Mutation::Protection(Protection::RetainedStates),
 ];
 
 /// The choices that an environment variable names, with commas between them, or `all`.

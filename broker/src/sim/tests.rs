@@ -2,6 +2,7 @@
 
 use kelda_coordinator::group::testkit::seeds;
 
+use super::backup::operated_backup;
 use super::cluster::Durability;
 use super::coverage::Case;
 use super::exhaustion::{checkpoints_with_low_space, shutdown_without_descriptors};
@@ -26,6 +27,11 @@ fn both_tiers_keep_what_was_acknowledged() {
         let is_due = summaries.len() >= if case == Case::RemoteFetch { 10 } else { 500 };
         assert!(!is_due || !counts.is_empty(), "no seed reached {case:?}");
     }
+}
+
+#[test]
+fn the_bucket_keeps_what_its_plans_promise() {
+    Runner::new(operated_backup).run_all(seeds(0..10));
 }
 
 #[test]
@@ -98,6 +104,12 @@ fn is_protection_symptom(protection: storage::mutation::Protection, violation: &
         ArrivalCharging | OwnerFairness | EarlyRelease => {
             return violation.contains("is not served");
         }
+        ExclusivePrefix => return violation.contains("a second copy writes"),
+        Timelines => return violation.contains("are mixed") || violation.contains("needs is gone"),
+        Refill | PartitionDates => return violation.contains("the plan hides the loss"),
+        ConsistentPlan => return violation.contains("an intact bucket has damage"),
+        SchemasFirst => return violation.contains("is restored without schema"),
+        RetainedStates => return violation.contains("is gone"),
         _ => panic!("{protection:?} has no symptom"),
     };
     symptoms.iter().any(|(procedure, symptom)| {
@@ -134,7 +146,9 @@ fn a_disabled_safeguard_is_detected() {
     });
     let mut selected = selected_mutations(&super::runner::MUTATIONS[..1]);
     selected.retain(|mutation| {
-        *mutation != EARLY_DELETION && !isolation_mutations().contains(mutation)
+        *mutation != EARLY_DELETION
+            && !isolation_mutations().contains(mutation)
+            && !backup_mutations().contains(mutation)
     });
     assert_detected(&runner, selected);
 }
@@ -158,6 +172,30 @@ fn a_disabled_safeguard_of_admission_is_detected() {
     let runner = Runner::new(bystander_beside_parties);
     let mut selected = selected_mutations(&isolation_mutations());
     selected.retain(|mutation| isolation_mutations().contains(mutation));
+    assert_detected(&runner, selected);
+}
+
+#[cfg(debug_assertions)]
+fn backup_mutations() -> [super::runner::Mutation; 7] {
+    use storage::mutation::Protection::*;
+    [
+        ExclusivePrefix,
+        Timelines,
+        Refill,
+        PartitionDates,
+        ConsistentPlan,
+        SchemasFirst,
+        RetainedStates,
+    ]
+    .map(super::runner::Mutation::Protection)
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_disabled_safeguard_of_the_backup_is_detected() {
+    let runner = Runner::new(operated_backup);
+    let mut selected = selected_mutations(&backup_mutations()[..1]);
+    selected.retain(|mutation| backup_mutations().contains(mutation));
     assert_detected(&runner, selected);
 }
 

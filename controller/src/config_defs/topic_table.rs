@@ -1,4 +1,4 @@
-//! Configs of topics: Apache Kafka 4.4.0's `LogConfig`, `kelda.durability` and schema id validation.
+//! Configs of topics: Apache Kafka 4.4.0's `LogConfig`, Kelda's own and schema id validation.
 
 use super::{ConfigDef, Kind, Valid, def};
 
@@ -244,4 +244,5 @@ pub const TOPIC: &[ConfigDef] = &[
         &[("kelda.durability", 1)],
     )
     .internal(),
+    def("kelda.restore.plan", Kind::String, None, Valid::Any, &[]).internal(),
 ];

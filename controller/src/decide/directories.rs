@@ -86,7 +86,16 @@ fn assign_one(
     let left = (is_lost || !is_online(directory)).then(|| {
         without(context, topic, (index, partition), Rules::of(context, topic), (broker, is_lost))
     });
-    Ok(assigned.into_iter().chain(left.flatten()))
+    // A replica that was restored while its broker ran has missed the election of the unfencing.
+    let is_back = is_news && was_offline && left.is_none() && partition.leader.is_none();
+    let elected = is_back.then(|| {
+        let mut moved = PartitionImage::clone(partition);
+        moved.directories[at] = directory;
+        let rules = Rules::of(context, topic);
+        PartitionChange::new(topic.id(), (index, &moved), rules, |id| may_lead(context, &moved, id))
+            .build()
+    });
+    Ok(assigned.into_iter().chain(left.or(elected).flatten()))
 }
 
 /// The change that takes a broker off the ISR and the lead of a partition, where it is on them.

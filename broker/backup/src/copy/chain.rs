@@ -17,6 +17,10 @@ structures! {
         end: Offset,
         size: i64,
         crc: i32,
+        /// When the chunk was stored.
+        @0 time: Timestamp,
+        /// When the log start had passed the chunk.
+        @1 expired: Timestamp,
     }
 
     /// Consecutive chunks, from what was then the log start.
@@ -29,11 +33,52 @@ structures! {
         synced: Timestamp,
         /// The chain can be restored, but not continued.
         is_closed: bool,
+        /// The generation of the owner whose log the chain last matched.
+        @0 generation: i32,
+        /// When another chain replaced this one.
+        @1 retired: Timestamp,
+        /// The chain has records that its own timeline's log has lost, so it may be their only copy.
+        @2 has_lost_records: bool,
     }
 
     pub(crate) struct Index {
         /// The chain to restore, and possibly its unfinished replacement.
         chains: Vec<Chain>,
+        /// The replaced chains that are still needed, oldest first.
+        @0 retired: Vec<Chain>,
+    }
+}
+
+impl Index {
+    /// The chain that a restore of the state at a time takes, if that is on the timeline `branch`.
+    pub(crate) fn chain_at(&self, at: Option<Timestamp>, branch: i32) -> Option<&Chain> {
+        let earlier = self.retired.iter().filter(|it| at.is_some_and(|at| at < it.retired));
+        earlier.chain(&self.chains).find(|it| it.generation >= branch)
+    }
+
+    pub(super) fn retire_first(&mut self, now: Timestamp) {
+        let chain = self.chains.remove(0);
+        self.retired.push(Chain { retired: now, ..chain });
+    }
+
+    /// Drops what neither the log nor a state after `since` needs. Returns whether anything changed.
+    pub(super) fn expire(&mut self, log_start: Offset, now: Timestamp, since: Timestamp) -> bool {
+        let count = self.retired.len();
+        self.retired.retain(|it| {
+            !it.chunks.is_empty()
+                && (it.retired > since || it.has_lost_records && it.end > log_start)
+        });
+        let mut has_changed = self.retired.len() != count;
+        for chain in self.chains.iter_mut().filter(|it| !it.has_lost_records) {
+            let below = chain.chunks.iter_mut().take_while(|it| it.end <= log_start);
+            for chunk in below.filter(|it| it.expired.0 == 0) {
+                (chunk.expired, has_changed) = (now, true);
+            }
+            let is_unused = |it: &&Chunk| it.expired.0 != 0 && it.expired <= since;
+            let unused = chain.chunks.iter().take_while(is_unused).count();
+            has_changed |= chain.chunks.drain(..unused).count() > 0;
+        }
+        has_changed
     }
 }
 
@@ -56,10 +101,18 @@ impl Chain {
             && (self.chunks.is_empty() || is_on_history && has_all_deletes)
     }
 
+    /// Whether the log lacks records of the chain that no retention has deleted.
+    pub(super) fn is_ahead_of(&self, log: &Log) -> bool {
+        let last = Offset(self.end.0 - 1);
+        !self.chunks.is_empty()
+            && last >= log.log_start_offset()
+            && (last >= log.written() || log.leader_epoch_at(last) != self.epoch)
+    }
+
     /// Whether a new copy would save more than it costs.
     pub(super) fn is_wasteful(&self, log: &Log) -> bool {
-        let cost: u64 =
-            self.chunks.iter().map(|it| it.size.unsigned_abs().max(CHUNK_COST_MIN)).sum();
+        let live = self.chunks.iter().filter(|it| it.expired.0 == 0);
+        let cost: u64 = live.map(|it| it.size.unsigned_abs().max(CHUNK_COST_MIN)).sum();
         cost > 2 * log.size_bytes() + SLACK_BYTES
     }
 }

@@ -1,4 +1,4 @@
-//! The incremental copy of a compacted partition, which its leader writes.
+//! The incremental copy of a partition that is not tiered, which its leader writes.
 //!
 //! Objects are named `LEADEREPOCH-SEQUENCE` and never change. A `.chunk` holds record batches, and the
 //! highest `.index` lists the chunks with their checksums. A leader deletes an object only after it has
@@ -17,12 +17,11 @@ use storage::log::Log;
 
 pub(crate) use self::chain::Chunk;
 use self::chain::{Chain, Index};
+use crate::owner::Owner;
 use crate::{Error, format, intact};
 
 /// The chunks that a chain gains in one step, so that a large partition does not delay the others.
 const STEP_CHUNKS: usize = 16;
-/// A step compares the objects of an idle partition with its index after this time.
-const CHECK_INTERVAL_MS: i64 = 1_800_000;
 const INDEX: &str = ".index";
 const CHUNK: &str = ".chunk";
 
@@ -39,6 +38,16 @@ pub trait Source {
 
     /// The wall clock.
     fn now(&self) -> Timestamp;
+
+    /// The time of the oldest state that must stay restorable.
+    fn retained_since(&self) -> Timestamp {
+        self.now()
+    }
+
+    /// Waits until the bucket has what the records that were read so far depend on.
+    fn await_dependencies(&self) -> impl Future<Output = ()> {
+        std::future::ready(())
+    }
 }
 
 pub(crate) fn directory(store: &Store, topic: TopicId, index: PartitionIndex) -> String {
@@ -74,7 +83,20 @@ pub(crate) async fn read_chunk(
     Ok(bytes)
 }
 
-/// Deletes the copies of deleted topics. The caller has saved metadata without them.
+/// The offset up to which a restore would have a partition's records.
+///
+/// # Errors
+/// A request failed.
+pub async fn end_offset(
+    store: &Store,
+    (topic, index): (TopicId, PartitionIndex),
+) -> Result<Offset, Error> {
+    let objects = store.list(&directory(store, topic, index)).await?;
+    let index = read_index(store, &objects, &mut Vec::new()).await?;
+    Ok(index.chains.first().map_or(Offset(0), |chain| chain.end))
+}
+
+/// Deletes the copies of deleted topics at once. The caller has saved metadata without them.
 ///
 /// # Errors
 /// A request failed.
@@ -102,7 +124,9 @@ pub struct Copier {
     sequence: i64,
     index: Index,
     is_saved: bool,
-    checked: Timestamp,
+    /// The owner's generation, and the one that began its timeline.
+    generation: i32,
+    branch: i32,
     removals: Option<u64>,
 }
 
@@ -125,7 +149,8 @@ impl Copier {
             sequence: now.0.max(0).saturating_mul(1_000),
             index: Index::default(),
             is_saved: false,
-            checked: now,
+            generation: 0,
+            branch: 0,
             removals: None,
         };
         copier.put(".fence", format::encode(&epoch)).await?;
@@ -134,6 +159,22 @@ impl Copier {
         copier.sequence = used.fold(copier.sequence, |highest, it| highest.max(it.1));
         copier.index = read_index(store, &objects, &mut Vec::new()).await?;
         Ok(copier)
+    }
+
+    /// Names the owner for which the next steps write.
+    pub fn set_owner(&mut self, owner: &Owner) {
+        (self.generation, self.branch) = (owner.0.generation, owner.0.branch);
+    }
+
+    /// Makes the next step compare the objects with the index, even if the log has not changed.
+    pub fn request_check(&mut self) {
+        self.is_saved = false;
+    }
+
+    /// Whether the index lists no chunk, not even for an earlier state.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.index.chains.iter().chain(&self.index.retired).all(|it| it.chunks.is_empty())
     }
 
     /// Copies a bounded part of the log. Returns whether no work is left.
@@ -147,7 +188,7 @@ impl Copier {
             let chains = &mut self.index.chains;
             chains.truncate(if chains.get(1).is_some_and(|it| it.is_closed) { 1 } else { 2 });
             if chains.len() < 2 && chains.iter().all(|it| it.is_closed || it.is_wasteful(log)) {
-                chains.push(Chain::new(log, now));
+                chains.push(Chain { generation: self.generation, ..Chain::new(log, now) });
             }
             log.high_watermark()
         })?;
@@ -159,27 +200,40 @@ impl Copier {
             }
         }
         if self.index.chains.get(1).is_some_and(is_complete) {
-            self.index.chains.remove(0);
+            self.index.retire_first(source.now());
             self.is_saved = false;
         }
-        if !self.is_saved || now.0.saturating_sub(self.checked.0) >= CHECK_INTERVAL_MS {
-            self.save(source).await?;
-        }
+        self.expire_and_save(source).await?;
         Ok(self.index.chains.iter().all(is_complete))
     }
 
-    /// Deletes the chunks of a partition that is no longer compacted.
+    /// Deletes the chunks of a partition that is no longer copied, unless a state needs them.
     ///
     /// # Errors
     /// A request failed.
     pub async fn clear(&mut self, source: &impl Source) -> Result<(), Error> {
-        self.index = Index::default();
-        self.save(source).await
+        self.index.chains.truncate(1);
+        if !self.index.chains.is_empty() {
+            self.index.retire_first(source.now());
+            self.is_saved = false;
+        }
+        self.expire_and_save(source).await
+    }
+
+    async fn expire_and_save(&mut self, source: &impl Source) -> Result<(), Error> {
+        let (log_start, now) = (source.with_log(Log::log_start_offset)?, source.now());
+        self.is_saved &= !self.index.expire(log_start, now, source.retained_since());
+        if self.is_saved { Ok(()) } else { self.save(source).await }
     }
 
     fn close_outdated(&mut self, source: &impl Source) -> Result<(), Error> {
         source.with_log(|log| {
             for chain in &mut self.index.chains {
+                if chain.is_ahead_of(log) {
+                    chain.has_lost_records = chain.generation >= self.branch;
+                } else if !chain.has_lost_records && chain.generation < self.generation {
+                    (chain.generation, self.is_saved) = (self.generation, false);
+                }
                 chain.is_closed = !chain.continues(log, self.removals, source.now());
             }
             self.removals = Some(log.removed_deletes().count);
@@ -206,7 +260,8 @@ impl Copier {
             let (size, crc) = (bytes.len() as i64, crc32c(&bytes).cast_signed());
             let name = self.put(CHUNK, bytes).await?;
             let chain = &mut self.index.chains[at];
-            chain.chunks.push(Chunk { name, start, end, size, crc });
+            let (time, expired) = (source.now(), Timestamp(0));
+            chain.chunks.push(Chunk { name, start, end, size, crc, time, expired });
             (chain.end, chain.epoch, self.is_saved) = (end, epoch, false);
         }
         Ok(())
@@ -221,6 +276,7 @@ impl Copier {
 
     /// Writes the index, closes chains that have lost an object, and deletes unused objects.
     async fn save(&mut self, source: &impl Source) -> Result<(), Error> {
+        source.await_dependencies().await;
         self.put(INDEX, format::encode(&self.index)).await?;
         let mut unused = BTreeMap::new();
         for object in self.store.list(&self.directory).await? {
@@ -233,7 +289,7 @@ impl Copier {
             }
             unused.insert(object.key, object.size);
         }
-        for chain in &mut self.index.chains {
+        for chain in self.index.chains.iter_mut().chain(&mut self.index.retired) {
             for chunk in &chain.chunks {
                 let size = unused.remove(&format!("{}{}", self.directory, chunk.name));
                 chain.is_closed |= size != Some(chunk.size.unsigned_abs());
@@ -245,7 +301,7 @@ impl Copier {
         keys.extend(indexes.into_iter().rev().skip(2));
         source.with_log(|_| ())?;
         self.store.delete(&keys).await?;
-        (self.is_saved, self.checked) = (true, source.now());
+        self.is_saved = true;
         Ok(())
     }
 }

@@ -55,7 +55,8 @@ pub(super) fn keep_defaults(
     notes: &mut Vec<String>,
 ) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    for (name, value) in former.0.iter().filter(|(name, value)| new.0.get(*name) != Some(value)) {
+    for (name, value) in former.values.iter().filter(|(name, it)| new.values.get(*name) != Some(it))
+    {
         let inherits = |topic: &&str| {
             image.configs().of_topic(topic).is_none_or(|it| !it.contains_key(&**name))
         };

@@ -10,6 +10,7 @@ use kelda_coordinator::group::records::{self, OffsetValue, Record, offset_record
 use kelda_coordinator::share::records::ShareRecord;
 use kelda_coordinator::share::{ShareKey, ShareState};
 use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC};
+use kelda_tiered::TopicIdPartition;
 use protocol_compat::batch::{self, BatchHeader};
 use protocol_compat::ids::{Offset, PartitionIndex, ProducerId};
 use storage::format::marker;
@@ -89,6 +90,16 @@ impl Groups {
                 }
             }
         }
+    }
+
+    /// The group, the partition and the offset of each commit for the topic of `name`.
+    pub(super) fn of_topic(self, name: &TopicIdPartition) -> Vec<(String, PartitionIndex, Offset)> {
+        let commits = self.commits.into_iter().filter(|((_, topic, _), _)| **topic == *name.topic);
+        let commits = commits.filter_map(|((group, _, index), (_, value))| {
+            let value = value.filter(|it| it.topic_id.is_none_or(|id| id == name.topic_id))?;
+            (value.offset.0 >= 0).then_some((group, index, value.offset))
+        });
+        commits.collect()
     }
 
     /// Appends a correction for each offset outside its log. `logs` has the restored offsets.

@@ -6,13 +6,17 @@
 
 mod cluster;
 mod compacted;
+mod fill;
 mod groups;
+mod partitions;
 mod plan;
 mod survey;
 mod tiered;
+pub mod topic;
 mod write;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller::QuorumConfig;
@@ -20,12 +24,17 @@ use controller::bootstrap::{BootstrapConfig, ScramUser};
 use kelda_config::BrokerConfig;
 use kelda_config::tiered::{STORAGE_URL, TieredConfig};
 use kelda_objects::{ErrorKind, Store, StoreConfig};
-use protocol_compat::ids::{BrokerId, Timestamp};
+use protocol_compat::ids::{BrokerId, Timestamp, Uuid};
+use storage::disk::FileSystem;
 use storage::disk::plain::PlainFs;
+use storage::format::meta_properties::MetaProperties;
+use storage::format::names;
 
-use self::plan::Plan;
-use crate::owner::{self, Claim, Leases};
-use crate::{Error, format, intact};
+pub use self::fill::{Fill, Step};
+pub use self::partitions::State;
+use self::plan::{Findings, Plan};
+use crate::owner::{self, Claim, Leases, Owners, TICKET_FILE};
+use crate::{Error, deleted, format, intact, metadata, states};
 
 /// The operator's choices.
 #[derive(Debug, Default)]
@@ -41,6 +50,20 @@ pub struct Options {
     pub brokers: BTreeSet<BrokerId>,
     /// Credentials to add to those of the backup.
     pub users: Vec<ScramUser>,
+    /// Restores the state of this time instead of the newest.
+    pub at: Option<Timestamp>,
+    /// A store and a file system in place of the configured ones.
+    pub host: Option<(Store, Arc<dyn FileSystem>)>,
+}
+
+/// The earlier states that the bucket keeps.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct History {
+    /// The times of the brokers' backups, ascending.
+    pub times: Vec<Timestamp>,
+    /// The deleted topics, each with the time of its last state.
+    pub deleted: Vec<(String, Timestamp)>,
 }
 
 /// What a restore tells its caller.
@@ -59,6 +82,7 @@ pub enum Event<'a> {
 
 struct Restore<'a> {
     store: Store,
+    fs: Arc<dyn FileSystem>,
     config: &'a BrokerConfig,
     tiered: TieredConfig,
     options: &'a Options,
@@ -78,20 +102,16 @@ pub async fn run(
     now: Timestamp,
     observer: &dyn Fn(Event<'_>),
 ) -> Result<(), Error> {
-    let settings =
-        TieredConfig::of(&config.settings).zip(StoreConfig::from_settings(&config.settings)?);
-    let (tiered, store) =
-        settings.ok_or_else(|| Error::Failed(format!("{STORAGE_URL} is not set")))?;
-    let restore = Restore { store: Store::open(&store)?, config, tiered, options, now, observer };
+    let restore = Restore::open(config, options, now, observer)?;
     if !options.applies {
         let plan = match restore.ownership().await?.plan {
-            Some(plan) => plan,
+            Some(plan) => restore.check_time(&plan).map(|()| plan)?,
             None => restore.survey().await?,
         };
         restore.report(&plan);
         return Ok(());
     }
-    let plan = match controller::restore::unfinished(node, &PlainFs).map_err(Error::failed)? {
+    let plan = match controller::restore::unfinished(node, &*restore.fs).map_err(Error::failed)? {
         Some(plan) => restore.resume(format::decode(controller::restore::MARKER, &plan)?).await?,
         None if restore.tiered.is_read_only => restore.rehearse(node).await?,
         None => restore.take_over().await?,
@@ -99,6 +119,77 @@ pub async fn run(
     restore.check_node(&plan)?;
     restore.report(&plan);
     restore.write(&plan, node).await
+}
+
+/// Lists the earlier states.
+///
+/// # Errors
+/// A request failed.
+pub async fn history(config: &BrokerConfig, now: Timestamp) -> Result<History, Error> {
+    let options = Options::default();
+    let Restore { store, tiered, .. } = Restore::open(config, &options, now, &|_| ())?;
+    let mut times = states::times(&store).await?;
+    if tiered.backup_retention_ms > 0 {
+        // The newest state stays for as long as no broker runs.
+        let last = times.last().map_or(0, |it| it.0);
+        times.retain(|it| it.0 >= last.saturating_sub(tiered.backup_retention_ms));
+    }
+    let mut deleted = deleted::read_all(&store).await?;
+    deleted.retain(|(_, time)| times.first().is_some_and(|first| first <= time));
+    Ok(History { times, deleted })
+}
+
+/// Gives the prefix to the cluster of `node`, which runs on copies of log directories. Without
+/// [`Options::applies`] it only checks that it could.
+///
+/// # Errors
+/// The node is no broker of the prefix's cluster, the owner is running, or a request failed.
+pub async fn take_over(
+    config: &BrokerConfig,
+    node: &BootstrapConfig,
+    options: &Options,
+    now: Timestamp,
+    observer: &dyn Fn(Event<'_>),
+) -> Result<(), Error> {
+    let restore = Restore::open(config, options, now, observer)?;
+    let (store, fs) = (&restore.store, &*restore.fs);
+    let directory = node.metadata_dir().filter(|_| config.roles.broker);
+    let directory = directory.filter(|_| !restore.tiered.is_read_only).ok_or_else(|| {
+        Error::failed("run this command on a broker without kelda.remote.storage.read.only")
+    })?;
+    let path = directory.join(names::META_PROPERTIES);
+    let text = controller::restore::read_state(fs, &path).map_err(Error::failed)?;
+    let cluster_id = text.and_then(|it| Some(MetaProperties::parse(&it).ok()?.cluster_id));
+    let cluster_id =
+        cluster_id.ok_or_else(|| Error::Failed(format!("cannot read {}", path.display())))?;
+    let Ownership { generations, leases, .. } = restore.ownership().await?;
+    let claim = match generations.last() {
+        Some(last) => format::get::<Claim>(store, &owner::key(store, *last)).await?,
+        None => match metadata::newest(store, &mut Vec::new()).await? {
+            Some((_, backup)) => backup.owner,
+            None => return Err(Error::Failed(format!("no cluster owns {store}"))),
+        },
+    };
+    if claim.cluster_id != cluster_id {
+        return Err(Error::Failed(format!(
+            "{store} belongs to cluster {}, but this node to cluster {cluster_id}",
+            claim.cluster_id
+        )));
+    }
+    restore.await_silence(&leases).await?;
+    if !options.applies {
+        return Ok(());
+    }
+    let generation = leases.generation().unwrap_or(0).max(claim.generation).saturating_add(1);
+    let reserved = Claim { generation, cluster_id, token: Uuid::new_v4(), ..Claim::default() };
+    let stored = format::create(store, &owner::key(store, generation), reserved.clone()).await?;
+    if stored != reserved {
+        return Err(Error::failed("another takeover or restore has just taken the prefix"));
+    }
+    leases.outlast(store).await?;
+    let ticket = format::encode(&reserved.token);
+    controller::restore::write_state(fs, &directory.join(TICKET_FILE), ticket)
+        .map_err(Error::failed)
 }
 
 /// Who holds the prefix.
@@ -110,10 +201,39 @@ struct Ownership {
     plan: Option<Plan>,
 }
 
-impl Restore<'_> {
+impl<'a> Restore<'a> {
+    fn open(
+        config: &'a BrokerConfig,
+        options: &'a Options,
+        now: Timestamp,
+        observer: &'a dyn Fn(Event<'_>),
+    ) -> Result<Self, Error> {
+        let settings =
+            TieredConfig::of(&config.settings).zip(StoreConfig::from_settings(&config.settings)?);
+        let (tiered, store) =
+            settings.ok_or_else(|| Error::Failed(format!("{STORAGE_URL} is not set")))?;
+        let (store, fs) = match options.host.clone() {
+            Some(host) => host,
+            None => (Store::open(&store)?, Arc::new(PlainFs) as _),
+        };
+        Ok(Self { store, fs, config, tiered, options, now, observer })
+    }
+
+    /// Fails if a broker renews its lease.
+    async fn await_silence(&self, leases: &Leases) -> Result<(), Error> {
+        let wait = leases.duration();
+        if wait.is_zero() {
+            return Ok(());
+        }
+        let step = format!("waiting {} s to confirm that no broker is running", wait.as_secs());
+        (self.observer)(Event::Step(&step));
+        leases.watch(&self.store, wait).await
+    }
+
     async fn ownership(&self) -> Result<Ownership, Error> {
         let store = &self.store;
-        let (generations, leases) = (owner::generations(store).await?, Leases::read(store).await?);
+        let generations = Owners::list(store).await?.generations;
+        let leases = Leases::read(store).await?;
         let (mut pending, mut plan) = (None, None);
         if let Some(last) = generations.last().filter(|it| Some(**it) > leases.generation()) {
             let claim = format::get::<Claim>(store, &owner::key(store, *last)).await;
@@ -133,15 +253,11 @@ impl Restore<'_> {
         let store = &self.store;
         let Ownership { generations, leases, pending, plan } = self.ownership().await?;
         if let Some(plan) = plan {
+            self.check_time(&plan)?;
             (self.observer)(Event::Step("using the plan of the restore in progress"));
             return Ok(plan);
         }
-        let wait = leases.duration();
-        if !wait.is_zero() {
-            let step = format!("waiting {} s to confirm that no broker is running", wait.as_secs());
-            (self.observer)(Event::Step(&step));
-            leases.watch(store, wait).await?;
-        }
+        self.await_silence(&leases).await?;
         let mut plan = self.accepted_plan().await?;
         leases.watch(store, Duration::ZERO).await?;
         plan.owner = match pending {
@@ -149,8 +265,14 @@ impl Restore<'_> {
             replaced => {
                 let known = generations.iter().copied().chain(leases.generation());
                 let generation = known.fold(plan.owner.generation, i32::max).saturating_add(1);
-                let claim = Claim { generation, ..plan.owner };
+                // The objects that followed an earlier state belong to an abandoned timeline.
+                let branch = if self.options.at.is_some() { generation } else { plan.owner.branch };
+                let claim = Claim { generation, branch, ..plan.owner };
                 let claim = format::create(store, &owner::key(store, generation), claim).await?;
+                if !claim.is_restore {
+                    return Err(Error::failed("a takeover has just taken the prefix"));
+                }
+                leases.outlast(store).await?;
                 let old = generations.iter().map(|it| owner::key(store, *it));
                 store.delete(&Vec::from_iter(old)).await?;
                 if let Some(replaced) = replaced {
@@ -179,12 +301,13 @@ impl Restore<'_> {
 
     async fn resume(&self, plan: Plan) -> Result<Plan, Error> {
         let is_current = self.tiered.is_read_only
-            || owner::generations(&self.store).await?.pop() == Some(plan.owner.generation);
+            || Owners::list(&self.store).await?.generation() == Some(plan.owner.generation);
         if self.options.replans || !is_current {
             return Err(Error::failed(
                 "the log directories hold a part of an earlier plan: empty them and try again",
             ));
         }
+        self.check_time(&plan)?;
         (self.observer)(Event::Step("resuming an interrupted restore"));
         Ok(plan)
     }
@@ -192,14 +315,27 @@ impl Restore<'_> {
     async fn accepted_plan(&self) -> Result<Plan, Error> {
         let plan = self.survey().await?;
         self.check_node(&plan)?;
-        if !plan.findings.damage.is_empty() && !self.options.accepts_damage {
-            self.report(&plan);
+        self.check_damage(&plan.findings).inspect_err(|_| self.report(&plan))?;
+        Ok(plan)
+    }
+
+    fn check_damage(&self, findings: &Findings) -> Result<(), Error> {
+        if !findings.damage.is_empty() && !self.options.accepts_damage {
             return Err(Error::failed(
                 "objects are missing or damaged, and nothing was changed: put them back, or pass \
                  --accept-damage to restore without them",
             ));
         }
-        Ok(plan)
+        Ok(())
+    }
+
+    fn check_time(&self, plan: &Plan) -> Result<(), Error> {
+        if self.options.at.is_some_and(|at| at != plan.at) {
+            return Err(Error::failed(
+                "the restore in progress is of another time: pass --new-plan to replace it",
+            ));
+        }
+        Ok(())
     }
 
     fn check_node(&self, plan: &Plan) -> Result<(), Error> {
@@ -227,10 +363,20 @@ impl Restore<'_> {
     }
 
     fn report(&self, plan: &Plan) {
-        (self.observer)(Event::Plan(&plan.owner.cluster_id, &plan.brokers, plan.backup_time));
-        let findings = &plan.findings;
-        let sections = [
-            ("Contents", &plan.summary),
+        let header = (&*plan.owner.cluster_id, &*plan.brokers, plan.backup_time);
+        self.report_findings(header, &plan.summary, &plan.findings);
+    }
+
+    fn report_findings(
+        &self,
+        (cluster_id, brokers, time): (&str, &[BrokerId], Timestamp),
+        summary: &[String],
+        findings: &Findings,
+    ) {
+        (self.observer)(Event::Plan(cluster_id, brokers, time));
+        let sections: [(_, &[String]); 7] = [
+            ("Contents", summary),
+            ("Partitions whose last backup is older", &findings.older),
             ("Missing or damaged objects", &findings.damage),
             ("Missing records", &findings.missing),
             ("Open transactions to abort, which may have been committed", &findings.aborted),

@@ -31,6 +31,8 @@ structures! {
         backup_time: Timestamp,
         summary: Vec<String>,
         findings: Findings,
+        /// The time that the operator chose, if any.
+        @0 at: Timestamp,
     }
 
     /// A log: remote records up to `local_start`, then the chunks, then the batches of `tail`.
@@ -47,6 +49,17 @@ structures! {
         chunks: Vec<Chunk>,
         /// New batches, which get their offsets and the plan's epoch when they are written.
         tail: Vec<Bytes>,
+        /// The remote records that a new topic downloads, before the chunks.
+        @0 spans: Vec<Span>,
+    }
+
+    /// The offsets that a log takes from a remote segment, and the keys of its objects.
+    pub(super) struct Span {
+        records: String,
+        manifest: String,
+        first: Offset,
+        last: Offset,
+        size: i64,
     }
 
     /// The differences between the lost cluster and the restored one, one to a line.
@@ -56,6 +69,8 @@ structures! {
         aborted: Vec<String>,
         groups: Vec<String>,
         notes: Vec<String>,
+        /// The partitions whose last backup is older than that of the plan.
+        @0 older: Vec<String>,
     }
 }
 
@@ -77,6 +92,8 @@ pub(super) struct Draft {
     pub(super) findings: Findings,
     /// The offsets within the log that no segment holds.
     pub(super) gaps: Vec<Range<Offset>>,
+    /// Where the remote records of the log are.
+    pub(super) spans: Vec<Span>,
     /// The highest leader epoch in the partition's objects.
     pub(super) epoch: LeaderEpoch,
     pub(super) now: Timestamp,
@@ -98,6 +115,7 @@ impl Draft {
             log,
             findings: Findings::default(),
             gaps: Vec::new(),
+            spans: Vec::new(),
             epoch: LeaderEpoch(0),
             now,
         }

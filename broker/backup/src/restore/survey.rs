@@ -1,43 +1,79 @@
 //! Reads the bucket and makes the plan. It changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 
 use controller::MetadataImage;
-use futures_util::{StreamExt, stream};
 use kelda_config::TopicConfig;
 use kelda_coordinator::topics::TRANSACTION_TOPIC;
 use kelda_tiered::record::{TOPIC, partition_for};
-use kelda_tiered::{Record, Segment, State, TopicIdPartition};
-use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use kelda_tiered::{Record, State, TopicIdPartition};
+use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
-use super::groups::Groups;
+use super::partitions::{self, Storage, Surveyed};
 use super::plan::{Draft, Findings, Plan};
-use super::{Event, Restore, cluster, compacted, tiered};
+use super::{Event, Restore, cluster, tiered};
 use crate::metadata::{self, Backup, Defaults};
 use crate::owner::Claim;
-use crate::positions::{self, Position};
-use crate::{DIRECTORY, Error};
+use crate::{DIRECTORY, Error, positions};
 
-const CONCURRENT_PARTITIONS: usize = 8;
+/// Brokers back up at different times, so their backups differ by up to an interval and this much.
+const SPREAD_MS: i64 = 5_000;
 
-/// What the bucket holds of one partition.
-struct Surveyed {
-    draft: Draft,
-    segments: Vec<Segment>,
-    groups: Option<Groups>,
+/// One state of the backup.
+pub(super) struct Source {
+    pub(super) backup: Backup,
+    pub(super) image: MetadataImage,
+    pub(super) state: partitions::State,
+    /// The Raft offset of the metadata.
+    offset: i64,
 }
 
 impl Restore<'_> {
-    pub(super) async fn survey(&self) -> Result<Plan, Error> {
-        let (store, mut findings) = (&self.store, Findings::default());
-        let Some(((epoch, offset), backup)) = metadata::newest(store, &mut findings.damage).await?
-        else {
-            return Err(Error::Failed(self.explain_no_backup(&findings.damage).await?));
+    pub(super) async fn read_source(
+        &self,
+        at: Option<Timestamp>,
+        findings: &mut Findings,
+    ) -> Result<Source, Error> {
+        let (store, damage) = (&self.store, &mut findings.damage);
+        // In this order the metadata knows every leader that a position names.
+        let positions = positions::read_all(store, at, damage).await?;
+        let Some(((_, offset), backup)) = metadata::newest_at(store, at, damage).await? else {
+            return Err(match at {
+                Some(_) if damage.is_empty() => no_state(),
+                _ => Error::Failed(self.explain_no_backup(damage).await?),
+            });
         };
-        let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
         let image = cluster::apply(MetadataImage::default(), &cluster::decode(&backup.records)?)?;
-        let (former, new) = (Defaults(backup.defaults), Defaults::of(self.config, image.configs()));
+        let (store, branch, now) = (store.clone(), backup.owner.branch, self.now);
+        let state = partitions::State { store, at, branch, positions, now };
+        Ok(Source { backup, image, state, offset })
+    }
+
+    pub(super) fn storage(&self, image: &MetadataImage, former: &Defaults, topic: &str) -> Storage {
+        let config = TopicConfig::effective(self.config, image.configs(), topic);
+        if config.tiered(self.config, image.configs(), topic).is_enabled {
+            Storage::Segments
+        } else if former.is_copied(image.configs(), topic) {
+            Storage::Chunks
+        } else {
+            Storage::Nowhere
+        }
+    }
+
+    pub(super) fn tolerance_ms(&self) -> i64 {
+        let interval = self.tiered.backup_interval.unwrap_or_default().as_millis();
+        i64::try_from(interval).unwrap_or(i64::MAX).saturating_add(SPREAD_MS)
+    }
+
+    pub(super) async fn survey(&self) -> Result<Plan, Error> {
+        let (store, at, mut findings) = (&self.store, self.options.at, Findings::default());
+        let Source { backup, image, mut state, offset } =
+            self.read_source(at, &mut findings).await?;
+        if at.is_some() && state.positions.is_empty() {
+            return Err(no_state());
+        }
+        let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
+        let (former, new) = (backup.former_defaults(), Defaults::of(self.config, image.configs()));
         let mut changes = cluster::keep_defaults(&image, (&former, &new), &mut findings.notes);
         let metadata_topic = TopicId(controller::restore::new_id());
         changes.extend(cluster::new_metadata_topic(
@@ -49,14 +85,17 @@ impl Restore<'_> {
         changes.extend(self.options.users.iter().map(controller::restore::user_record));
         let image = cluster::apply(image, &changes)?;
 
-        let positions = positions::read_all(store, &mut findings.damage).await?;
-        let all = self.survey_logs(&image, &former, &positions, &mut findings.notes).await?;
+        let all = self.survey_logs(&image, &former, &mut state, &mut findings.notes).await?;
         let summary = summarize(&image, &all, backup.has_security);
+        let (backup_time, older) = partitions::date(&all, self.tolerance_ms());
+        findings.older = older;
+        // The new epochs must also be above those of later states.
+        let newest = positions::read_all(store, None, &mut Vec::new()).await?;
         let partitions = image.topics().iter().flat_map(|topic| topic.partitions());
         let known = (partitions.map(|(_, it)| it.leader_epoch))
-            .chain(positions.partitions.values().map(|it| it.leader_epoch))
+            .chain(newest.epochs())
             .chain(all.iter().map(|it| it.draft.epoch))
-            .fold(LeaderEpoch(epoch), LeaderEpoch::max);
+            .fold(LeaderEpoch(metadata::newest_epoch(store).await?.unwrap_or(0)), LeaderEpoch::max);
         let epoch = controller::restore::epoch_after(known, self.now);
 
         let (mut logs, mut gaps) = (Vec::new(), Vec::new());
@@ -69,15 +108,21 @@ impl Restore<'_> {
             logs.push(draft.log);
         }
         Ok(Plan {
-            owner: Claim { token: controller::restore::new_id(), is_restore: true, ..backup.owner },
+            owner: Claim {
+                token: controller::restore::new_id(),
+                is_restore: true,
+                restore_epoch: 0,
+                ..backup.owner
+            },
             records: cluster::place(&cluster::apply(image, &gaps)?, &brokers, epoch),
             brokers,
             epoch,
             offset: Offset(offset.max(cluster::BROKER_EPOCH).saturating_add(1)),
             logs,
-            backup_time: positions.time,
+            backup_time,
             summary,
             findings,
+            at: at.unwrap_or_default(),
         })
     }
 
@@ -126,34 +171,23 @@ impl Restore<'_> {
         &self,
         image: &MetadataImage,
         defaults: &Defaults,
-        positions: &positions::Stored,
+        state: &mut partitions::State,
         notes: &mut Vec<String>,
     ) -> Result<Vec<Surveyed>, Error> {
-        let (mut listings, mut jobs) = (tiered::list(&self.store).await?, Vec::new());
-        let configs = image.configs();
-        for topic in
-            image.topics().iter().filter(|it| ![TOPIC, TRANSACTION_TOPIC].contains(&&**it.name()))
-        {
-            let name = topic.name();
-            let is_copied = defaults.is_copied(configs, name);
-            let config = TopicConfig::effective(self.config, configs, name);
-            let is_tiered = config.tiered(self.config, configs, name).is_enabled;
-            if !is_copied && !is_tiered {
+        let mut listings = tiered::list(&self.store, self.store.prefix()).await?;
+        let (mut wanted, mut used) = (Vec::new(), BTreeMap::new());
+        let names = image.topics().iter().map(|topic| &**topic.name());
+        for name in names.filter(|name| ![TOPIC, TRANSACTION_TOPIC].contains(name)) {
+            let storage = self.storage(image, defaults, name);
+            if storage == Storage::Nowhere {
                 notes.push(format!(
                     "topic {name} was neither tiered nor compacted: it is restored empty"
                 ));
             }
-            for (index, _) in topic.partitions() {
-                let name = TopicIdPartition::new(name.clone(), topic.id(), index);
-                let listing = is_tiered.then(|| listings.remove(&name).unwrap_or_default());
-                let position = positions.partitions.get(&(topic.id(), index));
-                if position.is_none() {
-                    notes.push(format!(
-                        "{name}: the backup has neither its log start nor its log end"
-                    ));
-                }
-                jobs.push((name, position.cloned().unwrap_or_default(), listing, is_copied));
-            }
+            wanted.extend(partitions::of_topic(image, name, storage));
+        }
+        for it in wanted.iter().filter(|it| it.storage == Storage::Segments) {
+            used.insert(it.name.clone(), listings.remove(&it.name).unwrap_or_default());
         }
         for (topic, id) in
             BTreeSet::from_iter(listings.into_keys().map(|it| (it.topic, it.topic_id)))
@@ -162,36 +196,8 @@ impl Restore<'_> {
                 "ignored segments of topic {topic} with id {id}: deleted, or newer than the backup"
             ));
         }
-        let (total, mut all) = (jobs.len(), Vec::new());
-        let jobs = stream::iter(jobs).map(|(name, position, listing, is_copied)| {
-            self.survey_log(name, position, listing, is_copied)
-        });
-        let mut jobs = pin!(jobs.buffered(CONCURRENT_PARTITIONS));
-        while let Some(surveyed) = jobs.next().await {
-            all.push(surveyed?);
-            (self.observer)(Event::Progress("checked", all.len(), total));
-        }
-        Ok(all)
-    }
-
-    async fn survey_log(
-        &self,
-        name: TopicIdPartition,
-        position: Position,
-        listing: Option<tiered::Listing>,
-        is_copied: bool,
-    ) -> Result<Surveyed, Error> {
-        let (mut groups, mut segments) = (Groups::of(&name.topic), Vec::new());
-        let mut draft =
-            Draft::empty(name, position.high_watermark.max(position.log_start), self.now);
-        if let Some(listing) = listing {
-            segments = tiered::plan(&self.store, &mut draft, &position, listing).await?;
-        } else if is_copied {
-            compacted::plan(&self.store, &mut draft, &position, groups.as_mut()).await?;
-        } else {
-            draft.report_missing(position.log_start..position.high_watermark, "not tiered");
-        }
-        Ok(Surveyed { draft, segments, groups })
+        let progress = |done| (self.observer)(Event::Progress("checked", done, wanted.len()));
+        state.plan_all(&wanted, used, &progress).await
     }
 
     /// Adds what depends on other partitions: group offsets and `__remote_log_metadata`.
@@ -201,10 +207,10 @@ impl Restore<'_> {
         metadata_topic: TopicId,
         all: Vec<Surveyed>,
     ) -> Result<Vec<Draft>, Error> {
-        let logs = all.iter().map(|it| &it.draft.log);
-        let ranges = logs.map(|log| ((log.topic_id, log.index), log.log_start..log.end)).collect();
+        let key = |it: &Surveyed| (it.draft.log.topic_id, it.draft.log.index);
+        let ranges = all.iter().map(|it| (key(it), it.offsets())).collect();
         let (mut drafts, mut catalogs) = (Vec::new(), BTreeMap::<PartitionIndex, Draft>::new());
-        for Surveyed { mut draft, segments, groups } in all {
+        for Surveyed { mut draft, segments, groups, .. } in all {
             if let Some(groups) = groups {
                 groups.clamp(&mut draft, image, &ranges)?;
             }
@@ -230,6 +236,10 @@ impl Restore<'_> {
         drafts.extend(catalogs.into_values());
         Ok(drafts)
     }
+}
+
+fn no_state() -> Error {
+    Error::failed("the bucket has no state of that time: `kelda restore --list` shows those it has")
 }
 
 fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec<String> {

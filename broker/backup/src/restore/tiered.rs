@@ -1,7 +1,6 @@
 //! Plans a tiered partition from the manifests of its remote segments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -10,11 +9,12 @@ use kelda_tiered::layout::{self, Kind};
 use kelda_tiered::{
     Catalog, EpochEntry, Found, History, Manifest, Segment, SegmentId, TopicIdPartition,
 };
-use protocol_compat::ids::{LeaderEpoch, Offset};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::format::producer_snapshot::ProducerEntry;
 use storage::format::txn_index::AbortedTxn;
+use storage::mutation::Protection;
 
-use super::plan::Draft;
+use super::plan::{Draft, Span};
 use crate::positions::Position;
 use crate::{Error, intact};
 
@@ -25,11 +25,43 @@ const OVERTAKING_MAX: usize = 16;
 /// The sizes of each segment's objects, in the order of [`Kind::ALL`].
 pub(super) type Listing = BTreeMap<(Offset, SegmentId), [Option<u64>; 3]>;
 
-/// The segment objects of the whole prefix.
-pub(super) async fn list(store: &Store) -> Result<BTreeMap<TopicIdPartition, Listing>, Error> {
+/// What tells the segments of one state of a log from the others.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) position: &'a Position,
+    /// The highest leader epoch that the state knows.
+    pub(super) epoch: LeaderEpoch,
+    pub(super) at: Option<Timestamp>,
+}
+
+impl Source<'_> {
+    /// Whether a leader of another timeline uploaded the segment: the log skipped its epoch, or a
+    /// restore lies before that epoch.
+    fn is_foreign(&self, segment: &Segment) -> bool {
+        let (Position { epochs, leader_epoch, .. }, epoch) = (self.position, last_epoch(segment));
+        let is_skipped = epochs.last().is_some_and(|it| (it.0..*leader_epoch).contains(&epoch))
+            && epochs.iter().all(|it| it.0 != epoch);
+        (is_skipped || controller::restore::is_after_loss(self.epoch, epoch))
+            && !Protection::Timelines.is_disabled()
+    }
+}
+
+pub(super) async fn list_partition(
+    store: &Store,
+    name: &TopicIdPartition,
+) -> Result<Listing, Error> {
+    let mut all = list(store, &layout::partition_prefix(store.prefix(), name)).await?;
+    Ok(all.remove(name).unwrap_or_default())
+}
+
+/// The segment objects whose keys start with `prefix`.
+pub(super) async fn list(
+    store: &Store,
+    prefix: &str,
+) -> Result<BTreeMap<TopicIdPartition, Listing>, Error> {
     let (mut all, mut token) = (BTreeMap::<_, Listing>::new(), None);
     loop {
-        let page = store.list_page(store.prefix(), token).await?;
+        let page = store.list_page(prefix, token).await?;
         for object in page.objects {
             if let Some(key) = layout::parse_key(store.prefix(), &object.key) {
                 let sizes = all.entry(key.partition).or_default().entry((key.start_offset, key.id));
@@ -115,22 +147,31 @@ fn after(offset: Offset) -> Offset {
 pub(super) async fn plan(
     store: &Store,
     draft: &mut Draft,
-    position: &Position,
+    source: Source<'_>,
     listing: Listing,
 ) -> Result<Vec<Segment>, Error> {
-    let (name, mut segments) = (draft.name.clone(), Vec::new());
+    let (name, position, mut segments) = (draft.name.clone(), source.position, Vec::new());
     // Objects without a manifest belong to an unfinished upload or deletion.
     let finished =
         listing.into_iter().filter(|(_, sizes)| sizes[Kind::Manifest as usize].is_some());
-    let reads = stream::iter(finished).map(|(id, sizes)| read_segment(store, &name, id, sizes));
-    let mut reads = pin!(reads.buffered(CONCURRENT_READS));
-    while let Some(result) = reads.next().await {
+    let reads = stream::iter(finished)
+        .map(async |(id, sizes)| (id, read_segment(store, &name, id, sizes).await));
+    let mut results: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
+    if results.iter().any(|it| it.1.is_err()) && !Protection::ConsistentPlan.is_disabled() {
+        // The retention of a running cluster may have deleted the oldest segments meanwhile.
+        let current = list_partition(store, &name).await?;
+        results.retain(|(id, _)| {
+            current.get(id).is_some_and(|it| it[Kind::Manifest as usize].is_some())
+        });
+    }
+    for (_, result) in results {
         segments.extend(intact(result, &mut draft.findings.damage)?);
     }
     draft.epoch = segments.iter().map(last_epoch).max().unwrap_or_default();
+    segments.retain(|it| source.at.is_none_or(|at| it.event_timestamp <= at.0));
 
     let (mut spans, mut next) = (Vec::new(), position.log_start);
-    if let Some((found, state)) = choose(store, draft, position, &mut segments).await? {
+    if let Some((found, state)) = choose(store, draft, source, &mut segments).await? {
         for span in found {
             if spans.last().is_some_and(|last: &Found| after(last.last) < span.first) {
                 let line = format!("{name}: no intact segment holds offset {}", span.first.0 - 1);
@@ -149,6 +190,9 @@ pub(super) async fn plan(
         draft.report_missing(next..span.first, reason);
         gaps.extend(Some(next..span.first).filter(|gap| !gap.is_empty()));
         next = after(span.last);
+        let [records, _, manifest] = layout::keys(store.prefix(), &name, &span.segment);
+        let (first, last, size) = (span.first, span.last, span.segment.size.into());
+        draft.spans.push(Span { records, manifest, first, last, size });
     }
     if let Some(first) = spans.first() {
         (draft.log.log_start, draft.log.local_start, draft.log.end) = (first.first, next, next);
@@ -176,9 +220,15 @@ pub(super) async fn plan(
 async fn choose(
     store: &Store,
     draft: &mut Draft,
-    position: &Position,
+    source: Source<'_>,
     segments: &mut Vec<Segment>,
 ) -> Result<Option<(Vec<Found>, State)>, Error> {
+    let position = source.position;
+    if let count @ 1.. = segments.iter().filter(|it| source.is_foreign(it)).count() {
+        let note =
+            format!("{}: segments of another timeline, which end no log: {count}", draft.name);
+        draft.findings.notes.push(note);
+    }
     // An unclean election or an earlier restore has replaced the end of such a segment.
     let is_truncated = |it: &Segment| {
         position
@@ -188,8 +238,9 @@ async fn choose(
     };
     let mut ends = position.log_start..Offset(i64::MAX);
     loop {
-        let candidates =
-            segments.iter().filter(|it| ends.contains(&it.end_offset) && !is_truncated(it));
+        let candidates = segments.iter().filter(|it| {
+            ends.contains(&it.end_offset) && !is_truncated(it) && !source.is_foreign(it)
+        });
         let Some(head) = candidates.max_by_key(|it| (last_epoch(it), it.end_offset)).cloned()
         else {
             return Ok(None);

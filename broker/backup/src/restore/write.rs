@@ -1,26 +1,24 @@
 //! Writes one node's part of a plan to its log directories.
-//!
-//! Each log is a fixed sequence of batches. After an interruption it is recovered as after a crash,
-//! and continues from its end.
 
+use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use controller::MetadataImage;
 use controller::bootstrap::BootstrapConfig;
+use futures_util::{StreamExt, stream};
 use kelda_config::TopicConfig;
-use kelda_tiered::EpochEntry;
-use protocol_compat::batch::produce::CheckedBatch;
-use protocol_compat::batch::{BatchHeader, BatchIter, PREFIX_BYTES};
-use protocol_compat::ids::{TopicPartition, Uuid};
+use kelda_tiered::TopicIdPartition;
+use protocol_compat::ids::{Offset, TopicPartition, Uuid};
 use storage::dirs::LogDir;
-use storage::disk::plain::PlainFs;
-use storage::format::producer_snapshot;
 use storage::log::{Log, LogConfig, RemotePart};
 
+use super::fill::{Fill, Step};
+use super::partitions::{RETRIES_MAX, State};
 use super::plan::{LogPlan, Plan};
 use super::{Event, Restore, cluster};
-use crate::{Error, copy, format};
+use crate::{Error, format};
+
+const CONCURRENT_LOGS: usize = 8;
 
 impl Restore<'_> {
     pub(super) async fn write(&self, plan: &Plan, node: &BootstrapConfig) -> Result<(), Error> {
@@ -28,13 +26,14 @@ impl Restore<'_> {
         let image = cluster::apply(MetadataImage::default(), &records)?;
         let node =
             BootstrapConfig { cluster_id: Some(plan.owner.cluster_id.clone()), ..node.clone() };
-        let identity = controller::restore::begin(&node, &PlainFs, format::encode(plan))
+        let identity = controller::restore::begin(&node, &*self.fs, format::encode(plan))
             .map_err(Error::failed)?;
         if let Some((_, reason)) = identity.unreadable.first() {
             return Err(Error::failed(reason));
         }
         let directories = identity.directories.into_iter().filter(|_| self.config.roles.broker);
-        let directories = directories.map(|(path, id)| LogDir::open(Arc::new(PlainFs), path, id));
+        let directories =
+            directories.map(|(path, id)| LogDir::open(Arc::clone(&self.fs), path, id));
         let directories = directories.collect::<Result<Vec<_>, _>>().map_err(Error::failed)?;
 
         let is_own = |log: &&LogPlan| {
@@ -43,8 +42,8 @@ impl Restore<'_> {
                 && (log.end.0 > 0 || !log.tail.is_empty())
         };
         let own: Vec<_> = plan.logs.iter().filter(is_own).collect();
-        for (at, (log, next)) in own.iter().zip(directories.iter().cycle()).enumerate() {
-            let Some(topic) = image.topics().by_id(log.topic_id) else { continue };
+        let write_log = async |(log, next): (&&LogPlan, &LogDir)| {
+            let Some(topic) = image.topics().by_id(log.topic_id) else { return Ok(()) };
             let name = TopicPartition { topic: topic.name().clone(), partition: log.index };
             let directory =
                 directories.iter().find(|it| it.holds(&name, log.topic_id)).unwrap_or(next);
@@ -52,9 +51,16 @@ impl Restore<'_> {
             let config = LogConfig { producer_id_expiration_ms: i64::MAX, ..config };
             let opened = directory.open_log(&name, log.topic_id, config, Uuid::new_v4(), self.now);
             let (mut opened, _) = opened.map_err(Error::failed)?;
-            self.fill(&mut opened, log, plan).await?;
-            directory.close_log(&name, opened).map_err(Error::failed)?;
-            (self.observer)(Event::Progress("restored", at + 1, own.len()));
+            self.fill(&mut opened, &name, log, plan).await?;
+            directory.close_log(&name, opened).map_err(Error::failed)
+        };
+        {
+            let logs = stream::iter(own.iter().zip(directories.iter().cycle())).map(write_log);
+            let mut logs = pin!(logs.buffer_unordered(CONCURRENT_LOGS).enumerate());
+            while let Some((done, result)) = logs.next().await {
+                result?;
+                (self.observer)(Event::Progress("restored", done + 1, own.len()));
+            }
         }
         for directory in directories {
             directory.close(cluster::BROKER_EPOCH).map_err(Error::failed)?;
@@ -63,62 +69,43 @@ impl Restore<'_> {
         controller::restore::finish(
             &node,
             is_controller,
-            &PlainFs,
+            &*self.fs,
             (plan.owner.token, records),
             end,
         )
         .map_err(Error::failed)
     }
 
-    async fn fill(&self, log: &mut Log, source: &LogPlan, plan: &Plan) -> Result<(), Error> {
-        if log.size_bytes() == 0 && source.local_start.0 > 0 {
-            let epochs = source
-                .epochs
-                .iter()
-                .map(|&(epoch, start_offset)| EpochEntry { epoch, start_offset });
-            let producers = match &source.producers[..] {
-                [] => Vec::new(),
-                snapshot => producer_snapshot::parse(snapshot).map_err(Error::failed)?,
-            };
-            let epochs = Vec::from_iter(epochs);
-            log.restart_after_remote(RemotePart::new(
-                source.log_start,
-                source.local_start,
-                &epochs,
-                producers,
-            ));
-            log.run_blocking().map_err(Error::failed)?;
-        }
-        let directory = copy::directory(&self.store, source.topic_id, source.index);
-        for chunk in &source.chunks {
-            if chunk.end > log.staged() {
-                self.append(log, &copy::read_chunk(&self.store, &directory, chunk).await?)?;
+    async fn fill(
+        &self,
+        log: &mut Log,
+        name: &TopicPartition,
+        source: &LogPlan,
+        plan: &Plan,
+    ) -> Result<(), Error> {
+        let (store, epoch, now) = (self.store.clone(), plan.epoch, self.now);
+        let mut fill = Fill {
+            store,
+            plan: source.clone(),
+            epoch,
+            is_new_topic: false,
+            lines: Vec::new(),
+            now,
+        };
+        let mut retries = if self.tiered.is_read_only { RETRIES_MAX } else { 0 };
+        loop {
+            match fill.run(log.staged(), async |step: Step| step.apply(log)).await {
+                // A read-only node is restored beside a running cluster, which replaces its copies.
+                Err(error) if error.is_damage() && retries > 0 => retries -= 1,
+                result => return result,
+            }
+            let name = TopicIdPartition::new(name.topic.clone(), source.topic_id, source.index);
+            let again = State::newest(&self.store, now).await?.refill(&name, epoch, None).await?;
+            if again.plan.end >= source.end {
+                fill = again;
+                log.restart_after_remote(RemotePart::new(Offset(0), Offset(0), &[], Vec::new()));
+                log.run_blocking().map_err(Error::failed)?;
             }
         }
-        let mut next = source.end;
-        for batch in &source.tail {
-            let header = BatchHeader::parse(batch).map_err(Error::failed)?;
-            let batch = [&header.prefix(next, plan.epoch), &batch[PREFIX_BYTES..]].concat();
-            self.append(log, &batch.into())?;
-            next.0 += i64::from(header.records_count);
-        }
-        log.request_sync();
-        log.run_blocking().map_err(Error::failed)?;
-        log.advance_high_watermark(log.written());
-        log.advance_log_start(source.log_start);
-        log.run_blocking().map_err(Error::failed)
-    }
-
-    /// Appends the batches that the log does not have yet.
-    fn append(&self, log: &mut Log, batches: &Bytes) -> Result<(), Error> {
-        for batch in BatchIter::new(batches) {
-            let batch = batch.map_err(Error::failed)?;
-            if batch.header.next_offset() > log.staged() {
-                let (bytes, header) = (batches.slice_ref(batch.bytes), batch.header);
-                let batch = CheckedBatch { bytes, header, unfinished: None };
-                log.stage_replicated(batch, self.now).map_err(Error::failed)?;
-            }
-        }
-        log.run_blocking().map_err(Error::failed)
     }
 }

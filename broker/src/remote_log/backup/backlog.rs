@@ -1,6 +1,6 @@
 //! The partitions of a core whose copies are behind their logs, in the order of their next steps.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use protocol_compat::ids::{PartitionIndex, TopicId};
@@ -12,6 +12,8 @@ pub(super) struct Backlog {
     /// Each partition, with the time at which its copy was last complete.
     queue: VecDeque<(Key, Instant)>,
     keys: BTreeSet<Key>,
+    /// The partitions that have changed since the last backup began, and wait for the next.
+    deferred: BTreeMap<Key, Instant>,
 }
 
 impl Backlog {
@@ -19,6 +21,17 @@ impl Backlog {
     pub(super) fn push(&mut self, key: Key, complete_at: Instant) {
         if self.keys.insert(key) {
             self.queue.push_back((key, complete_at));
+        }
+    }
+
+    pub(super) fn defer(&mut self, key: Key, complete_at: Instant) {
+        self.deferred.entry(key).or_insert(complete_at);
+    }
+
+    /// Begins a backup.
+    pub(super) fn admit_deferred(&mut self) {
+        for (key, complete_at) in std::mem::take(&mut self.deferred) {
+            self.push(key, complete_at);
         }
     }
 

@@ -1,8 +1,9 @@
 //! Reads the partitions that a core leads, for the backup.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -17,8 +18,8 @@ use protocol_compat::batch::BatchIter;
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::log::{Log, LogSlice};
 
-use super::CONCURRENT_COPIES;
 use super::backlog::{Backlog, Key};
+use super::{CONCURRENT_COPIES, retained_since, schemas};
 use crate::core::Core;
 use crate::partition::{Partition, reader};
 use crate::remote_log::{RemoteStorage, may_write};
@@ -29,6 +30,10 @@ const CHUNK_BYTES: usize = 2 << 20;
 const READ_BYTES: u32 = 1 << 20;
 /// The partitions that are visited before the core serves requests again.
 const STEP_PARTITIONS: usize = 1_024;
+/// The idle copies of a core whose objects are checked in one visit of all partitions.
+const CHECKS_MAX: usize = 8;
+/// A worker leaves the rest of the backlog to the next round after this many failures.
+const FAILURES_MAX: usize = 4;
 
 type Term = (Key, LeaderEpoch);
 
@@ -37,9 +42,13 @@ type Term = (Key, LeaderEpoch);
 pub(in crate::remote_log) struct Copies {
     copiers: RefCell<BTreeMap<Key, (LeaderEpoch, Copier)>>,
     backlog: RefCell<Backlog>,
+    /// The copy whose objects were checked last.
+    checked: Cell<Option<Key>>,
+    /// Held during a step of the schemas, which two tasks copy.
+    schemas: tokio::sync::Mutex<()>,
 }
 
-fn open_partition(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
+pub(super) fn open_partition(core: &Core, (topic, index): Key) -> Option<Rc<Partition>> {
     core.partitions.topic_by_id(topic)?.place(index).here().cloned()
 }
 
@@ -51,14 +60,14 @@ fn term(partition: &Partition) -> Option<Term> {
 }
 
 /// Returns the positions of the leaders that have changed since the survey at `last`, or with
-/// `visits_all` of all leaders. The compacted partitions among them join the backlog.
+/// `visits_all` of all leaders. The copied partitions among them wait for the next backup.
 pub(super) async fn survey(
     core: &Core,
     image: &MetadataImage,
     last: Instant,
     visits_all: bool,
 ) -> Positions {
-    let Copies { copiers, backlog } = &core.remote_logs.copies;
+    let Copies { copiers, backlog, .. } = &core.remote_logs.copies;
     let mut partitions = core.partitions.take_changed();
     if visits_all {
         partitions = core.partitions.all();
@@ -79,7 +88,7 @@ pub(super) async fn survey(
             if has_records && defaults.is_copied(image.configs(), &topic.name)
                 || copiers.borrow().contains_key(&key)
             {
-                backlog.borrow_mut().push(key, last);
+                backlog.borrow_mut().defer(key, last);
             }
         }
         tokio::task::yield_now().await;
@@ -87,14 +96,29 @@ pub(super) async fn survey(
     positions
 }
 
-/// Gives the partitions of the backlog steps in turn, until the deadline. Returns the time of the
-/// oldest copy that is still incomplete. A failed partition does not stop the others.
+/// Has the next few copies compared with their objects, so that lost ones are replaced in time.
+pub(super) fn request_checks(core: &Core) {
+    let Copies { copiers, checked, .. } = &core.remote_logs.copies;
+    let (mut copiers, after) = (copiers.borrow_mut(), checked.take());
+    let next = copiers.iter_mut().filter(|(key, _)| Some(**key) > after).take(CHECKS_MAX);
+    for (count, (key, (_, copier))) in (1..).zip(next) {
+        copier.request_check();
+        checked.set((count == CHECKS_MAX).then_some(*key));
+    }
+}
+
+/// Gives the partitions of the backlog steps in turn, until the deadline. With `begins`, those that
+/// have changed join it first. Returns the time of the oldest copy that is still incomplete. A failed
+/// partition does not stop the others.
 pub(super) async fn copy(
     core: &Rc<Core>,
     image: &MetadataImage,
-    deadline: Instant,
+    (deadline, begins): (Instant, bool),
 ) -> Result<Option<Instant>, Error> {
     let backlog = &core.remote_logs.copies.backlog;
+    if begins {
+        backlog.borrow_mut().admit_deferred();
+    }
     let (defaults, next) =
         (Defaults::of(core.config(), image.configs()), || backlog.borrow_mut().pop());
     let work = async |_| {
@@ -106,7 +130,7 @@ pub(super) async fn copy(
                 Ok(false) => backlog.borrow_mut().push(key, time),
                 Err(error) => failed.push((key, time, error)),
             }
-            if monotonic() >= deadline {
+            if monotonic() >= deadline || failed.len() == FAILURES_MAX {
                 break;
             }
         }
@@ -122,9 +146,14 @@ pub(super) async fn copy(
 }
 
 /// Returns whether the partition needs no further step from this broker.
-async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<bool, Error> {
-    let storage = core.shared.remote_storage.as_deref().ok_or(Error::Cancelled)?;
+pub(super) async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<bool, Error> {
+    let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
     let copiers = &core.remote_logs.copies.copiers;
+    // The other copies wait for the schemas while they hold their slots.
+    let _turn = match schemas::key(core) == Some(key) {
+        true => (Some(core.remote_logs.copies.schemas.lock().await), None),
+        false => (None, Some(storage.backup.slots.acquire().await)),
+    };
     let known = copiers.borrow_mut().remove(&key);
     let leader = open_partition(core, key).and_then(|it| Some((term(&it)?, Rc::downgrade(&it))));
     let Some((term, partition)) = leader else { return Ok(true) };
@@ -137,7 +166,7 @@ async fn step(core: &Rc<Core>, key: Key, is_copied: bool) -> Result<bool, Error>
 /// A partition for as long as this broker leads it in one epoch and holds its lease.
 struct Leader<'a> {
     core: &'a Rc<Core>,
-    storage: &'a RemoteStorage,
+    storage: &'a Arc<RemoteStorage>,
     partition: Weak<Partition>,
     term: Term,
     is_copied: bool,
@@ -145,18 +174,18 @@ struct Leader<'a> {
 
 impl Leader<'_> {
     async fn step(&self, slot: &mut Option<Copier>) -> Result<bool, Error> {
-        let _permit = self.storage.backup.slots.acquire().await;
         self.with_log(|_| ())?;
         let (store, (key, epoch)) = (self.storage.store(), self.term);
         let copier = match slot {
             Some(copier) => copier,
             None => slot.insert(Copier::open(store, key, epoch, self.now()).await?),
         };
+        copier.set_owner(&self.storage.backup.owner().ok_or(Error::Cancelled)?);
         if self.is_copied {
             return copier.step(self).await;
         }
         copier.clear(self).await?;
-        *slot = None;
+        slot.take_if(|copier| copier.is_empty());
         Ok(true)
     }
 
@@ -209,6 +238,16 @@ impl Source for Leader<'_> {
 
     fn now(&self) -> Timestamp {
         self.core.wall_clock()
+    }
+
+    fn retained_since(&self) -> Timestamp {
+        retained_since(self.core, self.storage).unwrap_or(Timestamp(i64::MAX))
+    }
+
+    async fn await_dependencies(&self) {
+        if schemas::key(self.core) != Some(self.term.0) {
+            schemas::await_stored(self.core, self.storage).await;
+        }
     }
 }
 

@@ -2,39 +2,36 @@
 //! formats and the rules.
 
 mod backlog;
+mod lease;
 mod logs;
 mod round;
+pub(super) mod schemas;
 
 use std::rc::Rc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kelda_backup::Error;
-use kelda_backup::owner::{LEASE_MAX, Owner};
+use kelda_backup::owner::Owner;
 use kelda_exposition::text::Text;
-use kelda_tiered::layout::{self, Kind};
-use kelda_tiered::record::TOPIC;
+use protocol_compat::ids::Timestamp;
+use storage::mutation::Protection;
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub(super) use self::logs::Copies;
+use super::handle::Handle;
 use super::limits::Rate;
 use super::{RemoteStorage, lock};
 use crate::core::Core;
 use crate::core::shared::Shared;
 use crate::runtime::clock::monotonic;
-use crate::runtime::log_limiter::Quiet;
 
-/// A lease lasts for this many renewal intervals.
-const RENEWALS: u32 = 3;
-const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The budget of a broker for compacted partitions.
+const POSITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The budget of a broker for partitions that are not tiered.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 const CONCURRENT_COPIES: usize = 4;
-/// The segments that a broker looks for before it claims a prefix.
-const SAMPLES_MAX: usize = 8;
 
 /// The state that the cores share.
 #[derive(Debug)]
@@ -43,6 +40,9 @@ pub(super) struct Backup {
     lease: Mutex<Option<(Owner, Instant)>>,
     /// The time as of which the backup is complete.
     completed: Mutex<Instant>,
+    /// When the last round began that saved the positions.
+    surveyed: Mutex<Instant>,
+    schemas: tokio::sync::Mutex<schemas::Stored>,
     is_urgent: AtomicBool,
     /// The last renewal of the lease failed.
     is_refused: AtomicBool,
@@ -54,11 +54,22 @@ pub(super) struct Backup {
 
 impl Default for Backup {
     fn default() -> Self {
-        let (lease, is_urgent, is_refused, errors, bytes) = Default::default();
+        let (lease, schemas, is_urgent, is_refused, errors, bytes) = Default::default();
         let (rate, slots) = (Rate::default(), Semaphore::new(CONCURRENT_COPIES));
         rate.set(Some(BYTES_PER_SECOND));
-        let completed = Mutex::new(monotonic());
-        Self { lease, completed, is_urgent, is_refused, errors, bytes, rate, slots }
+        let [completed, surveyed] = [monotonic(); 2].map(Mutex::new);
+        Self {
+            lease,
+            completed,
+            surveyed,
+            schemas,
+            is_urgent,
+            is_refused,
+            errors,
+            bytes,
+            rate,
+            slots,
+        }
     }
 }
 
@@ -85,9 +96,9 @@ pub(crate) fn start(core: &Rc<Core>) {
     let Some(storage) = storage.filter(|it| !it.config().is_read_only) else { return };
     if let Some(interval) = storage.config().backup_interval {
         tokio::task::spawn_local(round::run(Rc::clone(core), storage.clone(), interval));
+        tokio::task::spawn_local(schemas::copy_promptly(Rc::clone(core)));
     }
-    let core = Rc::clone(core);
-    tokio::task::spawn_local(async move { hold_lease(&core, &storage).await });
+    tokio::task::spawn_local(lease::run(Rc::clone(core), storage));
 }
 
 /// Brings the next backup forward, so that a restore does not return records that a client deleted.
@@ -97,88 +108,29 @@ pub(crate) fn expedite(shared: &Shared) {
     }
 }
 
-async fn hold_lease(core: &Rc<Core>, storage: &RemoteStorage) {
-    let interval = storage.config().backup_interval.unwrap_or(LEASE_MAX);
-    let interval = interval.clamp(RENEWAL_INTERVAL_MIN, LEASE_MAX / RENEWALS);
-    let lines = Quiet::new(1, LOG_INTERVAL);
-    while !core.shared.is_stopping() {
-        let result = renew(core, storage, interval * RENEWALS).await;
-        storage.backup.is_refused.store(result.is_err(), Ordering::Relaxed);
-        if let Err(error) = &result
-            && lines.line(monotonic()).is_some()
-        {
-            let store = storage.store();
-            if matches!(error, Error::Foreign(_)) {
-                tracing::error!(%store, %error, "cannot write to the object store");
-            } else {
-                tracing::warn!(%store, %error, "cannot write to the object store: retrying");
-            }
-        }
-        let is_decided = matches!(result, Ok(true) | Err(Error::Foreign(_)));
-        sleep(if is_decided { interval } else { RENEWAL_INTERVAL_MIN }).await;
-    }
+/// The time of the oldest state that must stay restorable; `None` without a retention.
+pub(super) fn retained_since(core: &Core, storage: &RemoteStorage) -> Option<Timestamp> {
+    let retention_ms = Some(storage.config().backup_retention_ms).filter(|it| *it > 0)?;
+    let now = core.wall_clock().0.saturating_sub(core.known_clock_doubt_ms());
+    let since = Timestamp(now.saturating_sub(retention_ms));
+    Some(since).filter(|_| !Protection::RetainedStates.is_disabled())
 }
 
-async fn renew(
-    core: &Rc<Core>,
-    storage: &RemoteStorage,
-    duration: Duration,
-) -> Result<bool, Error> {
-    let owner = match storage.backup.owner() {
-        None => {
-            let (id, image) = (&core.shared.cluster_id, core.image());
-            match Owner::claim(storage.store(), id, &image, sample_segments(core, storage)).await {
-                Err(Error::Cancelled) => None,
-                result => result?,
-            }
-        }
-        known => known,
-    };
-    let Some(owner) = owner else { return Ok(false) };
-    let end = monotonic() + duration;
-    // A hung request must leave time for another attempt before the lease ends.
-    let renewal = owner.renew(storage.store(), core.shared.node_id(), duration);
-    let is_held = timeout(LEASE_MAX / RENEWALS, renewal).await;
-    let is_held = is_held.map_err(|_| Error::Failed("the lease renewal timed out".into()))??;
-    let had_lease = storage.backup.has_lease();
-    *lock(&storage.backup.lease) = is_held.then_some((owner, end));
-    if is_held && !had_lease {
-        // Idle partitions may have uploads that waited for the lease.
-        for id in core.shared.placement.cores() {
-            core.shared.mailbox(id).answer(|core| {
-                let all = core.partitions.all();
-                let tiered = all.iter().filter(|it| it.topic.tiered.get().is_enabled);
-                tiered.for_each(|partition| core.partitions.activate(partition));
-            });
-        }
+/// Waits until the backup has the partition's current position, unless it keeps deleted objects.
+pub(super) async fn await_positions(handle: &Handle) -> Result<(), super::error::Error> {
+    let (start, config) = (monotonic(), handle.storage.config());
+    if config.backup_interval.is_none() || config.backup_retention_ms > 0 {
+        return Ok(());
     }
-    Ok(is_held)
-}
-
-/// The manifest keys of a few partitions' newest segments, wherever their replicas are.
-async fn sample_segments(core: &Rc<Core>, storage: &RemoteStorage) -> Result<Vec<String>, Error> {
-    if !core.shared.state.has_recovered() {
-        return Err(Error::Cancelled);
-    }
-    let (image, mut keys, mut failure) = (core.image(), Vec::new(), None);
-    let Some(topic) = image.topics().by_name(TOPIC) else { return Ok(keys) };
-    for (index, _) in topic.partitions() {
-        let shard = storage.metadata.shard(topic.id(), index);
-        if let Err(error) = shard.sync(core).await {
-            failure = Some(Error::Failed(error.to_string()));
-            continue;
+    expedite(&handle.core.shared);
+    while *lock(&handle.storage.backup.surveyed) <= start {
+        handle.leader()?;
+        if !super::may_write(&handle.core) {
+            return Err(super::error::Error::Cancelled);
         }
-        let newest = shard.catalogs().into_iter().filter_map(|catalog| {
-            let (name, segment) = (catalog.partition(), catalog.finished().next_back()?);
-            image.topics().by_id(name.topic_id)?;
-            Some(layout::key(storage.store().prefix(), name, &segment, Kind::Manifest))
-        });
-        keys.extend(newest.take(SAMPLES_MAX - keys.len()));
-        if keys.len() == SAMPLES_MAX {
-            break;
-        }
+        sleep(POSITIONS_POLL_INTERVAL).await;
     }
-    failure.filter(|_| keys.is_empty()).map_or(Ok(keys), Err)
+    Ok(())
 }
 
 pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {
@@ -206,7 +158,7 @@ pub(crate) fn write_metrics(text: &mut Text, storage: &RemoteStorage) {
     );
     text.counter(
         "kelda_backup_uploaded_bytes_total",
-        "Bytes of compacted partitions that the backup sent to the store.",
+        "Bytes that the backup sent to the store for partitions that are not tiered.",
         backup.bytes.load(Ordering::Relaxed),
     );
 }

@@ -1,6 +1,5 @@
-//! One backup: the metadata, then the positions, then the compacted partitions of each core.
+//! One backup: the metadata, then the positions, then the copied partitions of each core.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use controller::MetadataImage;
 use futures_util::future::join_all;
+use kelda_backup::deleted::{self, Collector};
 use kelda_backup::metadata::Snapshot;
+use kelda_backup::owner::Owner;
 use kelda_backup::positions::Positions;
-use kelda_backup::{Error, copy};
-use protocol_compat::ids::TopicId;
+use kelda_backup::{Error, states};
+use protocol_compat::ids::Timestamp;
 
-use super::LOG_INTERVAL;
-use super::logs;
+use super::{LOG_INTERVAL, logs, retained_since};
 use crate::core::Core;
 use crate::remote_log::{RemoteStorage, lock, may_write};
 use crate::runtime::background::Background;
@@ -24,54 +24,69 @@ use crate::runtime::log_limiter::Quiet;
 const TICK: Duration = Duration::from_secs(1);
 /// After this time a round stops copying, so that the next one can save the metadata.
 const COPY_TIME_MAX: Duration = Duration::from_secs(30);
-/// The least time between two rounds after a deletion, a change of topics or a failure.
+/// The least time between two rounds after a deletion, a change of topics or a failure. It doubles
+/// with each further failure.
 const URGENT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a round also visits the idle partitions, to replace objects that were lost.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// How often a round also visits the idle partitions, and deletes expired states.
 const FULL_INTERVAL: Duration = Duration::from_secs(3_600);
 
 struct Job {
     core: Rc<Core>,
     storage: Arc<RemoteStorage>,
+    interval: Duration,
     /// The image of the last round.
     image: Arc<MetadataImage>,
     snapshot: Option<Snapshot>,
-    /// The saved positions, and when they were loaded. Without them a round visits all partitions.
-    positions: Option<(Positions, Instant)>,
-    /// When the last round that surveyed all cores began.
-    surveyed: Instant,
-    /// The last deleted topic when objects were last pruned.
-    pruned: Option<Option<TopicId>>,
+    /// The saved positions. Without them a round visits all partitions.
+    positions: Option<Positions>,
+    /// When the last backup began. Further rounds may be needed to finish its copies.
+    begun: Option<Instant>,
+    is_unfinished: bool,
+    /// When all partitions were last visited, and when expired objects were last deleted.
+    visited: Option<Instant>,
+    pruned: Option<Instant>,
+    collector: Collector,
+    /// When the objects of a deleted topic are next due.
+    collect_at: Option<Timestamp>,
 }
 
 pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: Duration) {
-    let (image, snapshot, positions, pruned) = Default::default();
-    let surveyed = *lock(&storage.backup.completed);
-    let mut job =
-        Job { core, storage: Arc::clone(&storage), image, snapshot, positions, surveyed, pruned };
+    let (image, snapshot, positions, begun, is_unfinished) = Default::default();
+    let (visited, pruned, collector, collect_at) = Default::default();
+    let mut job = Job {
+        core,
+        storage: Arc::clone(&storage),
+        interval,
+        image,
+        snapshot,
+        positions,
+        begun,
+        is_unfinished,
+        visited,
+        pruned,
+        collector,
+        collect_at,
+    };
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
-    let (mut last_round, mut last_complete) = (None, None);
+    let (mut last_round, mut failures) = (None, 0_u32);
     while !job.core.shared.is_stopping() {
         tokio::time::sleep(interval.min(TICK)).await;
+        let pause = interval.min(URGENT_INTERVAL) * (1 << failures.saturating_sub(1).min(12));
         let now = monotonic();
-        let has_passed =
-            |time, since: Option<Instant>| since.is_none_or(|since| now - since >= time);
-        if !may_write(&job.core) || !has_passed(interval.min(URGENT_INTERVAL), last_round) {
+        if !may_write(&job.core) || !has_passed(pause.min(BACKOFF_MAX), last_round, now) {
             continue;
         }
-        let is_due = has_passed(interval, last_complete);
-        if !(backup.is_urgent.swap(false, Ordering::Relaxed) || is_due || job.topics_have_changed())
-        {
+        let is_urgent = backup.is_urgent.swap(false, Ordering::Relaxed);
+        if !(is_urgent || failures > 0 || job.has_work(now)) {
             continue;
         }
         last_round = Some(now);
-        match job.round(now, is_due.then(|| now + interval.min(COPY_TIME_MAX))).await {
-            Ok(Some(time)) => {
-                (last_complete, *lock(&backup.completed)) = ((time == now).then_some(now), time);
-            }
-            Ok(None) => {}
-            Err(Error::Cancelled) => last_complete = None,
+        match job.round(now).await {
+            Ok(()) => failures = 0,
+            Err(Error::Cancelled) => failures = failures.max(1),
             Err(error) => {
-                last_complete = None;
+                failures = failures.saturating_add(1);
                 backup.errors.fetch_add(1, Ordering::Relaxed);
                 if let Some(held_back) = lines.line(now) {
                     tracing::warn!(%error, held_back, "failed to back up the cluster: retrying");
@@ -81,7 +96,18 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
     }
 }
 
+fn has_passed(time: Duration, since: Option<Instant>, now: Instant) -> bool {
+    since.is_none_or(|since| now - since >= time)
+}
+
 impl Job {
+    fn has_work(&self, now: Instant) -> bool {
+        self.is_unfinished
+            || has_passed(self.interval, self.begun, now)
+            || self.collect_at.is_some_and(|at| at <= self.earliest_now())
+            || self.topics_have_changed()
+    }
+
     fn topics_have_changed(&self) -> bool {
         let (old, new) = (&self.image, self.core.image());
         old.offset() != new.offset()
@@ -90,37 +116,78 @@ impl Job {
                 || old.configs() != new.configs())
     }
 
-    /// Copies compacted partitions only with a deadline, and then returns the time as of which the
-    /// backup is complete.
-    async fn round(
-        &mut self,
-        now: Instant,
-        deadline: Option<Instant>,
-    ) -> Result<Option<Instant>, Error> {
-        let positions = self.positions.take().filter(|(_, loaded)| now - *loaded < FULL_INTERVAL);
-        let visits_all = positions.is_none() || self.topics_have_changed();
-        self.image = self.core.image();
-        self.save_metadata().await?;
-        let (store, node) = (self.storage.store(), self.core.shared.node_id());
-        let (mut positions, loaded) = match positions {
-            Some(known) => known,
-            None => (Positions::load(store, node).await?, now),
-        };
-        self.save_positions(&mut positions, visits_all).await?;
-        (self.positions, self.surveyed) = (Some((positions, loaded)), now);
-        let Some(deadline) = deadline else { return Ok(None) };
-        let copies = self.core.shared.placement.cores().map(async |id| {
-            let image = Arc::clone(&self.image);
-            let copy = move |core| async move { logs::copy(&core, &image, deadline).await };
-            self.core.on_core_async(id, copy).await.map_err(|_| Error::Cancelled)?
-        });
-        let results = join_all(copies).await;
-        self.prune().await?;
-        results.into_iter().try_fold(now, |time, it| Ok(it?.unwrap_or(now).min(time))).map(Some)
+    /// The wall clock, less the amount by which it may be ahead.
+    fn earliest_now(&self) -> Timestamp {
+        Timestamp(self.core.wall_clock().0.saturating_sub(self.core.known_clock_doubt_ms()))
     }
 
-    async fn save_metadata(&mut self) -> Result<(), Error> {
-        let owner = self.storage.backup.owner().ok_or(Error::Cancelled)?;
+    /// Expired objects stay for up to a tenth of the retention.
+    fn full_interval(&self) -> Duration {
+        match self.storage.config().backup_retention_ms.unsigned_abs() {
+            0 => FULL_INTERVAL,
+            ms => Duration::from_millis(ms / 10).min(FULL_INTERVAL),
+        }
+    }
+
+    async fn round(&mut self, now: Instant) -> Result<(), Error> {
+        let (owner, time) = (self.storage.backup.owner(), self.core.wall_clock());
+        let owner = owner.ok_or(Error::Cancelled)?;
+        let begins = has_passed(self.interval, self.begun, now);
+        let is_full = begins && has_passed(self.full_interval(), self.visited, now);
+        let (positions, have_changed) = (self.positions.take(), self.topics_have_changed());
+        let visits_all = positions.is_none() || have_changed || is_full;
+        let before = std::mem::replace(&mut self.image, self.core.image());
+        let (store, topics) = (self.storage.store().clone(), self.image.topics());
+        if positions.is_none()
+            || have_changed && before.topics().iter().any(|it| topics.by_id(it.id()).is_none())
+        {
+            deleted::record(&store, &owner, &self.image, time).await?;
+            self.collect_at = Some(Timestamp(0));
+        }
+        self.save_metadata(&owner, time).await?;
+        let mut positions = match positions {
+            Some(known) => known,
+            None => Positions::load(&store, self.core.shared.node_id()).await?,
+        };
+        self.save_positions(&mut positions, visits_all, (&owner, time)).await?;
+        (self.positions, *lock(&self.storage.backup.surveyed)) = (Some(positions), now);
+        if is_full {
+            self.visited = Some(now);
+        }
+        let mut copied = Ok(None);
+        if begins || self.is_unfinished {
+            copied = self.copy(now, begins, is_full).await.map(Some);
+        }
+        self.prune(&owner, now).await?;
+        if let Some(time) = copied? {
+            *lock(&self.storage.backup.completed) = time;
+        }
+        Ok(())
+    }
+
+    /// Returns the time as of which the backup is complete.
+    async fn copy(&mut self, now: Instant, begins: bool, checks: bool) -> Result<Instant, Error> {
+        let begun = self.begun.filter(|_| !begins).unwrap_or(now);
+        (self.begun, self.is_unfinished) = (Some(begun), true);
+        let deadline = now + self.interval.min(COPY_TIME_MAX);
+        let copies = self.core.shared.placement.cores().map(async |id| {
+            let image = Arc::clone(&self.image);
+            let copy = move |core: Rc<Core>| async move {
+                if checks {
+                    logs::request_checks(&core);
+                }
+                logs::copy(&core, &image, (deadline, begins)).await
+            };
+            self.core.on_core_async(id, copy).await.map_err(|_| Error::Cancelled)?
+        });
+        let results = join_all(copies).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let oldest = results.into_iter().flatten().min();
+        self.is_unfinished = oldest.is_some();
+        Ok(oldest.map_or(begun, |it| it.min(begun)))
+    }
+
+    async fn save_metadata(&mut self, owner: &Owner, now: Timestamp) -> Result<(), Error> {
+        let owner = owner.clone();
         let (shared, image) = (&self.core.shared, Arc::clone(&self.image));
         let config = Arc::clone(&shared.config);
         let has_security = self.storage.config().backup_includes_security;
@@ -133,6 +200,10 @@ impl Job {
             .await
             .map_err(|_| Error::Cancelled)?;
         self.check_lease()?;
+        let snapshot = match retained_since(&self.core, &self.storage) {
+            Some(since) => snapshot.retaining(now, since),
+            None => snapshot,
+        };
         self.snapshot.insert(snapshot).save(self.storage.store(), last).await
     }
 
@@ -140,34 +211,50 @@ impl Job {
         &self,
         positions: &mut Positions,
         visits_all: bool,
+        (owner, now): (&Owner, Timestamp),
     ) -> Result<(), Error> {
-        let (core, last) = (&self.core, self.surveyed);
+        let (core, last) = (&self.core, *lock(&self.storage.backup.surveyed));
         for id in core.shared.placement.cores() {
             let image = Arc::clone(&self.image);
             let survey = move |core: Rc<Core>| async move {
                 logs::survey(&core, &image, last, visits_all).await
             };
-            positions.merge(core.on_core_async(id, survey).await.map_err(|_| Error::Cancelled)?);
+            let mut changed = core.on_core_async(id, survey).await.map_err(|_| Error::Cancelled)?;
+            changed.stamp(owner, now);
+            positions.merge(changed);
         }
         self.check_lease()?;
-        positions
-            .save(self.storage.store(), core.shared.node_id(), &self.image, core.wall_clock())
-            .await
+        if self.storage.config().backup_retention_ms > 0 {
+            positions.keep_states();
+        }
+        positions.save(self.storage.store(), core.shared.node_id(), &self.image, now).await
     }
 
-    /// A topic that is merely absent may have been lost with the metadata, so its copy stays.
-    async fn prune(&mut self) -> Result<(), Error> {
-        let (store, topics) = (self.storage.store(), self.image.topics());
-        self.check_lease()?;
-        if let Some(owner) = self.storage.backup.owner().filter(|_| self.pruned.is_none()) {
-            owner.prune(store).await?;
+    /// Deletes what neither the cluster nor a retained state needs.
+    async fn prune(&mut self, owner: &Owner, now: Instant) -> Result<(), Error> {
+        let (core, store) = (&self.core, self.storage.store());
+        let check_lease = || may_write(core).then_some(()).ok_or(Error::Cancelled);
+        let since = retained_since(core, &self.storage);
+        if has_passed(self.full_interval(), self.pruned, now) {
+            check_lease()?;
+            if self.pruned.is_none() {
+                owner.prune(store).await?;
+            }
+            states::prune(store, since, check_lease).await?;
+            // Another broker may have written a tombstone.
+            (self.pruned, self.collect_at) = (Some(now), Some(Timestamp(0)));
         }
-        let last = topics.deleted().last();
-        if last != self.pruned.flatten() {
-            let deleted = topics.deleted().filter(|id| topics.by_id(*id).is_none());
-            copy::delete_topics(store, &BTreeSet::from_iter(deleted)).await?;
+        let time = self.earliest_now();
+        if self.collect_at.is_some_and(|at| at <= time) {
+            let retention_ms = since.map_or(0, |_| self.storage.config().backup_retention_ms);
+            let collect = self.collector.collect(
+                (store, owner),
+                &self.image,
+                (time, retention_ms),
+                check_lease,
+            );
+            self.collect_at = collect.await?;
         }
-        self.pruned = Some(last);
         Ok(())
     }
 

@@ -38,6 +38,16 @@ pub(crate) fn file_system() -> Arc<dyn FileSystem> {
     Arc::new(PlainFs)
 }
 
+/// Identifies a directory within one boot of this machine. A copy of it has another value.
+pub(crate) fn directory_instance(path: &std::path::Path) -> Option<protocol_compat::ids::Uuid> {
+    use std::os::unix::fs::MetadataExt;
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+    let file = std::fs::metadata(path).ok()?;
+    let place = u128::from(file.dev()) << 64 | u128::from(file.ino());
+    Some(protocol_compat::ids::Uuid::from_u128(boot ^ place))
+}
+
 /// The object store of tiered storage, behind its cache.
 pub(crate) fn object_store(store: &StoreConfig, cache: &CacheConfig) -> io::Result<Cache> {
     Ok(Cache::open(Store::open(store)?, cache))

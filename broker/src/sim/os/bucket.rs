@@ -70,6 +70,12 @@ pub(in crate::sim) struct Bucket {
     objects: BTreeMap<String, (Bytes, i64)>,
     pub segments: BTreeMap<TopicIdPartition, BTreeMap<SegmentId, Segment>>,
     pub deletions: u64,
+    /// The only site that may write, if a run has several.
+    pub owner: Option<u8>,
+    /// The machines whose requests are denied.
+    pub revoked: BTreeSet<u8>,
+    /// How often each machine has saved its positions.
+    pub backups: BTreeMap<u8, u64>,
     faults: BTreeMap<Fault, Condition>,
     cut_keys: BTreeSet<String>,
 }
@@ -93,6 +99,20 @@ impl Bucket {
     pub(in crate::sim) fn explains(&self, line: &str) -> bool {
         (line.contains("is shorter") || line.contains("is damaged"))
             && self.cut_keys.iter().any(|key| line.contains(key))
+    }
+
+    pub(in crate::sim) fn remove_below(&mut self, prefix: &str) {
+        self.objects.retain(|key, _| !key.starts_with(prefix));
+    }
+
+    /// Call before a node changes an object.
+    fn check_writer(&self, key: &str) {
+        let is_lease = key.contains("/owners/") || key.contains("/leases/");
+        let process = Process::try_current().filter(|it| it.is_alive() && it.machine.id > 0);
+        if let Some((process, owner)) = process.zip(self.owner).filter(|_| !is_lease) {
+            let site = (process.machine.id - 1) / 3;
+            assert!(site == owner, "a second copy writes to the bucket: site {site} changes {key}");
+        }
     }
 
     fn segment(&mut self, key: &str) -> Option<(&mut Segment, Kind)> {
@@ -132,12 +152,15 @@ impl Bucket {
     }
 }
 
+pub(in crate::sim) fn store() -> Store {
+    Store::with_backend(Arc::new(Connection))
+}
+
 pub(crate) fn object_store(store: &StoreConfig, cache: &CacheConfig) -> io::Result<Cache> {
     if !is_simulated() {
         return system::object_store(store, cache);
     }
-    let store = Store::with_backend(Arc::new(Connection));
-    Ok(Cache::in_memory(store, random::pick(&[16 << 10, 1 << 20])))
+    Ok(Cache::in_memory(self::store(), random::pick(&[16 << 10, 1 << 20])))
 }
 
 fn unavailable(key: &str) -> Error {
@@ -154,6 +177,11 @@ async fn request<T: Send + 'static>(
 ) -> Result<T, Error> {
     if Process::try_current().is_some_and(|process| !process.is_alive()) {
         return Err(unavailable(key));
+    }
+    let machine = Process::try_current().map_or(0, |process| process.machine.id);
+    if BUCKET.with_borrow(|bucket| bucket.revoked.contains(&machine)) {
+        travel().await;
+        return Err(Error::new(ErrorKind::Denied, key, "the simulated key is revoked"));
     }
     trace::record(key.as_bytes());
     let key = key.to_owned();
@@ -187,12 +215,16 @@ impl Backend for Connection {
         tracing::debug!(key, "SIM put");
         let bytes = payload.to_bytes().map_err(|_| unavailable(key))?;
         BUCKET.with_borrow_mut(|bucket| {
+            bucket.check_writer(key);
             if let Some((segment, Kind::Log)) = bucket.segment(key) {
                 segment.read(&bytes);
                 segment.node = Process::current().machine.id;
             }
         });
         request(key, move |bucket, key| bucket.put(key, bytes, mode)).await?;
+        if let Some(process) = Process::try_current().filter(|_| key.contains("/positions/")) {
+            BUCKET.with_borrow_mut(|it| *it.backups.entry(process.machine.id).or_default() += 1);
+        }
         acknowledge(key)
     }
 
@@ -228,6 +260,7 @@ impl Backend for Connection {
 
     async fn delete(&self, keys: &[String]) -> Result<(), Error> {
         tracing::debug!(?keys, "SIM delete");
+        BUCKET.with_borrow(|bucket| keys.iter().for_each(|key| bucket.check_writer(key)));
         // Two requests, so that a deletion can fail halfway.
         for half in keys.chunks(keys.len().div_ceil(2)) {
             let half = half.to_vec();

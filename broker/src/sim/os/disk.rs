@@ -7,6 +7,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use protocol_compat::ids::Uuid;
 use storage::disk::sim::Latency;
 use storage::disk::{Completion, Engine, EngineSetting, FileSystem, Op, Ticket};
 
@@ -22,6 +23,12 @@ const DISK_BYTES: u64 = 1 << 40;
 pub(crate) fn file_system() -> Arc<dyn FileSystem> {
     Process::try_current()
         .map_or_else(system::file_system, |process| Arc::new(process.disk.clone()))
+}
+
+pub(crate) fn directory_instance(path: &Path) -> Option<Uuid> {
+    let Some(process) = Process::try_current() else { return system::directory_instance(path) };
+    let machine = &process.machine;
+    Some(Uuid::from_u128(u128::from(machine.id) << 64 | u128::from(machine.boots.get())))
 }
 
 pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {

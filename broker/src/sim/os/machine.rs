@@ -88,6 +88,8 @@ pub(in crate::sim) struct Machine {
     pub capacity: Cell<Option<u64>>,
     /// A process exited with an error because of a slip.
     pub has_refused: Cell<bool>,
+    /// How often the machine has lost its power.
+    pub boots: Cell<u64>,
 }
 
 impl Machine {
@@ -102,6 +104,7 @@ impl Machine {
             unfinished_runs: Cell::new(0),
             capacity: Cell::new(None),
             has_refused: Cell::new(false),
+            boots: Cell::new(0),
         })
     }
 

@@ -76,7 +76,7 @@ pub(super) async fn faulty_store() -> usize {
     finish(&workload).await
 }
 
-async fn store_fault() {
+pub(super) async fn store_fault() {
     use Fault::{CutBodies, Delays, Errors, LostResponses, Outage};
     random::pause(0..4000).await;
     let fault = random::pick(&[Outage, Errors, Delays, CutBodies, LostResponses]);

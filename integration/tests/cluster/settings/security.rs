@@ -7,7 +7,7 @@ use std::fs;
 use integration::harness::repository;
 
 /// For each file, lines of the form `TEST: SETTING...`.
-const TESTS: [(&str, &[&str]); 22] = [
+const TESTS: [(&str, &[&str]); 23] = [
 ("integration/tests/tiered/restore/schemas.rs", &["schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost:
             kelda.schema.registry.listener"]),
 ("integration/tests/console/schemas.rs", &["both_kinds_of_registry_decode_records_and_follow_the_acls:
@@ -61,6 +61,16 @@ const TESTS: [(&str, &[&str]); 22] = [
                 kelda.backup.include.security",
             "a_copy_of_many_small_objects_is_replaced_by_a_few_large_ones:
                 kelda.backup.interval.ms",
+        ],
+    ),
+    (
+        "integration/tests/tiered/restore/states.rs",
+        &[
+            "a_node_goes_back_to_the_time_before_a_mistake:
+                kelda.backup.include.all.topics
+                kelda.backup.retention.ms",
+            "a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_served:
+                kelda.restore.plan",
         ],
     ),
     (

@@ -6,6 +6,7 @@ mod node;
 mod owner;
 mod released;
 mod schemas;
+mod states;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -110,7 +110,7 @@ fn a_restore_keeps_deletions_and_retention_and_reports_what_is_missing() -> Resu
     await_backup(&it.cluster)?;
     let counts =
         ["plans", "owners", "leases", "metadata"].map(|name| it.backup_objects(name).len());
-    assert_eq!(counts, [0, 1, 1, 2]);
+    assert_eq!(counts, [0, 2, 1, 2], "the owners are one generation and its terms");
     Ok(())
 }
 

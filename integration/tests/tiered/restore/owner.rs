@@ -74,7 +74,7 @@ fn a_node_that_starts_empty_with_the_same_cluster_id_leaves_the_backup_alone() -
     let before = objects(&it);
     for has_owner_object in [true, false] {
         if !has_owner_object {
-            fs::remove_file(&it.backup_objects("owners")[0])?;
+            fs::remove_dir_all(it.bucket.root().join("kelda-backup/owners"))?;
         }
         it.node().clear_log();
         it.cluster.start_all();
@@ -108,7 +108,7 @@ fn a_broker_with_remote_records_uploads_nothing_to_an_unmounted_store() -> Resul
 }
 
 #[test]
-fn older_directories_fail_the_backup_until_they_are_marked_as_restored() -> Result<()> {
+fn older_directories_write_nothing_until_they_are_marked_and_take_the_prefix_over() -> Result<()> {
     let mut it = with_records()?;
     it.node().stop();
     let (data, copy) = (it.node().data(), it.bucket.root().with_extension("copy"));
@@ -120,11 +120,15 @@ fn older_directories_fail_the_backup_until_they_are_marked_as_restored() -> Resu
     it.back_up_and_destroy()?;
     run(Command::new("cp").arg("-aT").args([&copy, &data]), LIMIT)?;
     it.node().start_again();
-    await_line(&mut it.cluster, "is ahead of this broker's metadata")?;
+    await_line(&mut it.cluster, "another copy of this cluster owns the prefix")?;
 
     it.node().stop();
     run(Command::new(build_kelda()).args(["log", "mark-restored"]).arg(&data), LIMIT)?;
     it.node().start_again();
+    await_line(&mut it.cluster, "the original still owns the prefix")?;
+    assert_has(&restore(it.node(), &["--take-over"])?, "Nothing was changed");
+    assert_eq!(it.cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
+    restore(it.node(), &["--take-over", "--apply"])?;
     let mut client = it.node().connect();
     fill(&mut client, "events", 204)?;
     await_uploads(&mut client, "events", 200)?;
@@ -148,6 +152,23 @@ fn a_restored_log_starts_after_the_segments_that_were_deleted_since_the_copy() -
     super::destroy(&mut it.cluster);
     run(Command::new("cp").arg("-aT").args([&copy, &data]), LIMIT)?;
     run(Command::new(build_kelda()).args(["log", "mark-restored"]).arg(&data), LIMIT)?;
+    restore(it.node(), &["--take-over", "--apply"])?;
     it.node().start_again();
     expect(&mut it.node().connect(), "events", 30..104)
+}
+
+#[test]
+fn a_copy_of_a_running_node_is_fenced_and_deletes_nothing() -> Result<()> {
+    let mut it = with_records()?;
+    await_local_start(&mut it.node().connect(), "events", 70)?;
+    let mut staging = one_node(&it.bucket.settings(&[]));
+    it.node().freeze();
+    run(Command::new("cp").arg("-aT").args([&it.node().data(), &staging.node(1).data()]), LIMIT)?;
+    it.node().thaw();
+    staging.start_all();
+    retry_write(|| router(&staging).delete("events"))?;
+    await_lockout(&mut staging)?;
+    assert_has(&refusal(staging.node(1), &["--take-over", "--apply"]), "a live cluster owns");
+    await_backup(&it.cluster)?;
+    expect(&mut it.node().connect(), "events", 0..104)
 }

@@ -2,23 +2,27 @@
 //!
 //! A conditional put creates each generation of the owner object, and the highest one counts. A broker
 //! writes its lease and then checks the generation. A restore takes the next generation only after
-//! all leases have stayed unchanged for their duration.
+//! all leases have stayed unchanged for their duration. [`Holder`] tells the copies of a cluster apart.
 
-use std::collections::BTreeMap;
+mod holder;
+mod leases;
+
 use std::time::Duration;
 
-use bytes::Bytes;
 use controller::MetadataImage;
 use kelda_objects::Store;
 use protocol_compat::ids::{BrokerId, Uuid};
 use protocol_compat::wire::structures;
-use tokio::time::Instant;
 
+pub use self::holder::{Holder, Host};
+use self::leases::Lease;
+pub(crate) use self::leases::Leases;
 use crate::{Error, format, metadata};
 
 /// The longest lease that a broker may take.
 pub const LEASE_MAX: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The file of the metadata directory with the token of a generation that is reserved for this node.
+pub(crate) const TICKET_FILE: &str = ".kelda_take_over";
 
 structures! {
     /// The content of an owner object.
@@ -28,12 +32,10 @@ structures! {
         /// One of the cluster's [`tokens`].
         token: Uuid,
         is_restore: bool,
-    }
-
-    struct Lease {
-        duration_ms: i64,
-        /// Makes each renewal differ from the last.
-        nonce: Uuid,
+        /// The generation that began the current timeline.
+        @0 branch: i32,
+        /// Tells a copy that has taken the prefix over from its original.
+        @1 restore_epoch: i32,
     }
 }
 
@@ -48,10 +50,31 @@ pub(crate) fn key(store: &Store, generation: i32) -> String {
     format::key(store, &format!("owners/{generation:010}"))
 }
 
-/// The generations of the owner objects, ascending.
-pub(crate) async fn generations(store: &Store) -> Result<Vec<i32>, Error> {
-    let objects = store.list(&format::key(store, "owners/")).await?;
-    Ok(objects.iter().filter_map(|it| it.key.rsplit('/').next()?.parse().ok()).collect())
+fn restore_epoch(image: &MetadataImage) -> i32 {
+    controller::history::restore_epoch(image).map_or(0, |epoch| epoch.0)
+}
+
+/// The generations of the owner objects and the terms, both ascending.
+pub(crate) struct Owners {
+    pub(crate) generations: Vec<i32>,
+    terms: Vec<(i32, i64)>,
+}
+
+impl Owners {
+    pub(crate) async fn list(store: &Store) -> Result<Self, Error> {
+        let objects = store.list(&format::key(store, "owners/")).await?;
+        let generations = objects.iter().filter_map(|it| it.key.rsplit('/').next()?.parse().ok());
+        let terms = objects.iter().filter_map(|it| format::numbers(&it.key));
+        Ok(Self { generations: generations.collect(), terms: terms.collect() })
+    }
+
+    pub(crate) fn generation(&self) -> Option<i32> {
+        self.generations.last().copied()
+    }
+
+    fn term(&self, generation: i32) -> Option<i64> {
+        self.terms.iter().rfind(|it| it.0 == generation).map(|it| it.1)
+    }
 }
 
 /// Fails unless the store has one of the cluster's `segments`, or the operator has declared it new.
@@ -90,9 +113,15 @@ impl Owner {
         let check = |claim: Claim| {
             let is_own =
                 claim.cluster_id == cluster_id && tokens(image).any(|it| it == claim.token);
-            if is_own { Ok(claim) } else { Err(Error::Foreign(claim.cluster_id)) }
+            if !is_own || claim.restore_epoch > restore_epoch(image) {
+                Err(Error::Foreign(claim.cluster_id))
+            } else if (1..restore_epoch(image)).contains(&claim.restore_epoch) {
+                Err(Error::Restored)
+            } else {
+                Ok(claim)
+            }
         };
-        let claim = match generations(store).await?.pop() {
+        let claim = match Owners::list(store).await?.generation() {
             Some(generation) => format::get(store, &key(store, generation)).await?,
             None => {
                 // The loss of the owner object must not let a new cluster replace the backup.
@@ -104,7 +133,7 @@ impl Owner {
                             generation: 1,
                             cluster_id: cluster_id.into(),
                             token,
-                            is_restore: false,
+                            ..Claim::default()
                         }
                     }
                 };
@@ -114,7 +143,8 @@ impl Owner {
         Ok(Some(Self(check(claim)?)))
     }
 
-    /// Returns whether the broker may write for `duration`, counted from before the call.
+    /// Returns whether the broker may write for `duration`, counted from before the call. Unlike
+    /// [`Holder::renew`], this does not exclude another copy of the cluster.
     ///
     /// # Errors
     /// A request failed.
@@ -124,10 +154,8 @@ impl Owner {
         broker: BrokerId,
         duration: Duration,
     ) -> Result<bool, Error> {
-        let generation = self.0.generation;
-        let duration_ms = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
-        let lease = format::key(store, &format!("leases/{generation:010}-{broker}"));
-        format::put(store, &lease, &Lease { duration_ms, nonce: Uuid::new_v4() }).await?;
+        let lease = Lease::lasting(duration);
+        format::put(store, &lease.key(store, self.0.generation, broker), &lease).await?;
         self.is_current(store).await
     }
 
@@ -137,11 +165,11 @@ impl Owner {
     /// A request failed.
     pub async fn is_current(&self, store: &Store) -> Result<bool, Error> {
         let generation = self.0.generation;
-        Ok(generations(store).await?.pop() == Some(generation)
+        Ok(Owners::list(store).await?.generation() == Some(generation)
             && format::get::<Claim>(store, &key(store, generation)).await? == self.0)
     }
 
-    /// Deletes the leases of earlier owners, and the plan from which this cluster was restored.
+    /// Deletes the plan from which this cluster was restored.
     ///
     /// # Errors
     /// A request failed.
@@ -149,10 +177,6 @@ impl Owner {
         if !self.0.is_restore {
             return Ok(());
         }
-        let leases = store.list(&format::key(store, "leases/")).await?.into_iter().map(|it| it.key);
-        let old =
-            leases.filter(|key| format::numbers(key).is_some_and(|it| it.0 < self.0.generation));
-        store.delete(&Vec::from_iter(old)).await?;
         format::delete_large(store, &self.0.plan_key(store)).await
     }
 }
@@ -160,56 +184,5 @@ impl Owner {
 impl Claim {
     pub(crate) fn plan_key(&self, store: &Store) -> String {
         format::key(store, &format!("plans/{}", self.token))
-    }
-}
-
-/// The content of every lease.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Leases(BTreeMap<String, Bytes>);
-
-impl Leases {
-    pub(crate) async fn read(store: &Store) -> Result<Self, Error> {
-        let mut leases = BTreeMap::new();
-        for object in store.list(&format::key(store, "leases/")).await? {
-            let content = store.get(&object.key, None).await?;
-            leases.insert(object.key, content);
-        }
-        Ok(Self(leases))
-    }
-
-    /// The highest generation whose brokers have run.
-    pub(crate) fn generation(&self) -> Option<i32> {
-        self.0.keys().filter_map(|key| Some(format::numbers(key)?.0)).max()
-    }
-
-    /// The time for which the leases must stay unchanged. Their age proves nothing, because the
-    /// clocks of the store and of this host may disagree.
-    pub(crate) fn duration(&self) -> Duration {
-        let durations =
-            self.0.iter().map(|(key, content)| match format::decode::<Lease>(key, content) {
-                Ok(lease) => Duration::from_millis(lease.duration_ms.unsigned_abs()).min(LEASE_MAX),
-                Err(_) => LEASE_MAX,
-            });
-        durations.max().unwrap_or_default()
-    }
-
-    /// Fails as soon as a lease is renewed within `duration`.
-    pub(crate) async fn watch(&self, store: &Store, duration: Duration) -> Result<(), Error> {
-        let end = Instant::now() + duration;
-        loop {
-            let is_last = Instant::now() >= end;
-            let current = Self::read(store).await?;
-            if let Some((key, _)) = current.0.iter().find(|(key, it)| self.0.get(*key) != Some(it))
-            {
-                return Err(Error::Failed(format!(
-                    "a live cluster owns {store}: a broker has just renewed {key}. To add this node \
-                     to that cluster, start it with empty log directories"
-                )));
-            }
-            if is_last {
-                return Ok(());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 }

@@ -1,0 +1,204 @@
+//! Turns the plan of one log into the steps that write it.
+//!
+//! A log is a fixed sequence of batches. After an interruption it is recovered as after a crash, and
+//! continues from its end. Downloads run ahead of the writes, and only [`Step::apply`] blocks.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use kelda_objects::Store;
+use kelda_tiered::{EpochEntry, Manifest};
+use protocol_compat::batch::produce::CheckedBatch;
+use protocol_compat::batch::{BatchHeader, BatchIter, PREFIX_BYTES};
+use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use storage::format::producer_snapshot;
+use storage::log::{Log, RemotePart};
+
+use super::plan::{LogPlan, Span};
+use crate::{Error, copy};
+
+const CONCURRENT_READS: usize = 4;
+const READ_BYTES: u64 = 2 << 20;
+
+/// The records that the bucket has for one log.
+#[derive(Debug)]
+pub struct Fill {
+    pub(super) store: Store,
+    pub(super) plan: LogPlan,
+    /// The leader epoch of the plan's new batches.
+    pub(super) epoch: LeaderEpoch,
+    /// The log belongs to a new topic. All its batches get `epoch`, and its replicas commit them.
+    pub(super) is_new_topic: bool,
+    pub(super) lines: Vec<String>,
+    pub(super) now: Timestamp,
+}
+
+/// One change of a log.
+#[derive(Debug)]
+pub struct Step(Change, Timestamp);
+
+#[derive(Debug)]
+enum Change {
+    Restart(RemotePart),
+    /// Batches, of which those up to an offset count, and a leader epoch for them.
+    Append(Bytes, Offset, Option<LeaderEpoch>),
+    /// The log start, and whether all records count as committed.
+    Finish(Offset, bool),
+}
+
+impl Fill {
+    /// What the log will lack, and why.
+    #[must_use]
+    pub fn findings(&self) -> &[String] {
+        &self.lines
+    }
+
+    /// The offset after the last restored record.
+    #[must_use]
+    pub fn end_offset(&self) -> Offset {
+        self.plan.end
+    }
+
+    /// Whether the bucket has records that `log` lacks, and that continue the log's history.
+    #[must_use]
+    pub fn extends(&self, log: &Log) -> bool {
+        let (plan, last) = (&self.plan, Offset(log.written().0 - 1));
+        let stored = plan.epochs.iter().rfind(|it| it.1 <= last).map(|it| it.0);
+        let agrees =
+            stored.zip(log.leader_epoch_at(last)).is_none_or(|(theirs, own)| theirs == own);
+        self.is_new_topic || plan.log_start < plan.end && log.written() <= plan.end && agrees
+    }
+
+    /// Passes `apply` the steps that complete a log which ends at `from`.
+    ///
+    /// # Errors
+    /// A request failed, an object is damaged, or `apply` failed.
+    pub async fn run(
+        &self,
+        from: Offset,
+        mut apply: impl AsyncFnMut(Step) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (store, plan) = (&self.store, &self.plan);
+        let mut apply = async |change| apply(Step(change, self.now)).await;
+        if plan.local_start.0 > 0 && from <= plan.local_start {
+            apply(Change::Restart(remote_part(plan)?)).await?;
+        }
+        let epoch = self.is_new_topic.then_some(self.epoch);
+        for span in plan.spans.iter().filter(|it| it.last >= from) {
+            let append = async |bytes| apply(Change::Append(bytes, span.last, epoch)).await;
+            read_segment(store, span, append).await?;
+        }
+        let directory = &copy::directory(store, plan.topic_id, plan.index);
+        let chunks = stream::iter(plan.chunks.iter().filter(|it| it.end > from));
+        let reads = chunks.map(|chunk| copy::read_chunk(store, directory, chunk));
+        let mut reads = pin!(reads.buffered(CONCURRENT_READS));
+        while let Some(bytes) = reads.next().await {
+            apply(Change::Append(bytes?, Offset(i64::MAX), epoch)).await?;
+        }
+        let (mut tail, mut next) = (Vec::new(), plan.end);
+        for batch in &plan.tail {
+            let header = BatchHeader::parse(batch).map_err(Error::failed)?;
+            tail.extend([&header.prefix(next, self.epoch)[..], &batch[PREFIX_BYTES..]].concat());
+            next.0 += i64::from(header.records_count);
+        }
+        apply(Change::Append(tail.into(), next, None)).await?;
+        apply(Change::Finish(plan.log_start, !self.is_new_topic)).await
+    }
+}
+
+fn remote_part(plan: &LogPlan) -> Result<RemotePart, Error> {
+    let epochs =
+        plan.epochs.iter().map(|&(epoch, start_offset)| EpochEntry { epoch, start_offset });
+    let producers = match &plan.producers[..] {
+        [] => Vec::new(),
+        snapshot => producer_snapshot::parse(snapshot).map_err(Error::failed)?,
+    };
+    Ok(RemotePart::new(plan.log_start, plan.local_start, &Vec::from_iter(epochs), producers))
+}
+
+/// Passes on the verified batches of a remote segment.
+async fn read_segment(
+    store: &Store,
+    span: &Span,
+    mut append: impl AsyncFnMut(Bytes) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let damaged = |reason: &dyn std::fmt::Display| Error::damaged(&span.records, reason);
+    let manifest = Manifest::parse(&store.get(&span.manifest, None).await?);
+    let manifest = &manifest.map_err(|error| Error::damaged(&span.manifest, error))?;
+    let size = manifest.segment_size();
+    let reads = stream::iter((0..size).step_by(READ_BYTES as usize)).map(async |start| {
+        let range = start..size.min(start + READ_BYTES);
+        let stored = store.get(&span.records, Some(manifest.object_range(range.clone()))).await?;
+        manifest.decompress(range, stored).map_err(|error| damaged(&error))
+    });
+    let (mut reads, mut rest) = (pin!(reads.buffered(CONCURRENT_READS)), Vec::new());
+    while let Some(bytes) = reads.next().await {
+        rest.extend_from_slice(&bytes?);
+        let (mut start, mut end) = (0, 0);
+        for batch in BatchIter::new(&rest) {
+            let batch = batch.map_err(|error| damaged(&error))?;
+            if !batch.header.crc_matches(batch.bytes) {
+                return Err(damaged(&"a batch has a wrong checksum"));
+            }
+            end += batch.bytes.len();
+            if batch.header.next_offset() <= span.first {
+                start = end;
+            }
+        }
+        let incomplete = rest.split_off(end);
+        append(Bytes::from(std::mem::replace(&mut rest, incomplete)).slice(start..)).await?;
+    }
+    if rest.is_empty() { Ok(()) } else { Err(damaged(&"its last batch is incomplete")) }
+}
+
+impl Step {
+    /// The bytes that the step adds to the disk, at most.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        if let Change::Append(bytes, ..) = &self.0 { bytes.len() } else { 0 }
+    }
+
+    /// Changes the log, and waits for the disk.
+    ///
+    /// # Errors
+    /// The log rejected a batch, or its disk failed.
+    pub fn apply(self, log: &mut Log) -> Result<(), Error> {
+        match self.0 {
+            Change::Restart(part) => log.restart_after_remote(part),
+            Change::Append(batches, last, epoch) => append(log, &batches, last, epoch, self.1)?,
+            Change::Finish(start, is_committed) => {
+                log.request_sync();
+                log.run_blocking().map_err(Error::failed)?;
+                log.advance_high_watermark(if is_committed { log.written() } else { start });
+                log.advance_log_start(start);
+            }
+        }
+        log.run_blocking().map_err(Error::failed)
+    }
+}
+
+/// Stages the batches that the log does not have yet.
+fn append(
+    log: &mut Log,
+    batches: &Bytes,
+    last: Offset,
+    epoch: Option<LeaderEpoch>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    for batch in BatchIter::new(batches) {
+        let batch = batch.map_err(Error::failed)?;
+        let (mut bytes, mut header) = (batches.slice_ref(batch.bytes), batch.header);
+        if header.next_offset() <= log.staged() || header.base_offset > last {
+            continue;
+        }
+        if let Some(epoch) = epoch.filter(|it| *it != header.partition_leader_epoch) {
+            let prefix = header.prefix(header.base_offset, epoch);
+            bytes = [&prefix[..], &bytes[PREFIX_BYTES..]].concat().into();
+            header.partition_leader_epoch = epoch;
+        }
+        let batch = CheckedBatch { bytes, header, unfinished: None };
+        log.stage_replicated(batch, now).map_err(Error::failed)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Finds the records in the bucket that a replica needs before it goes online.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kelda_backup::Error;
+use kelda_backup::metadata::Defaults;
+use kelda_backup::restore::topic::{self, PLAN_CONFIG};
+use kelda_backup::restore::{Fill, State};
+use kelda_tiered::TopicIdPartition;
+use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
+use storage::mutation::Protection;
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+
+use super::{RemoteStorage, metadata};
+use crate::core::Core;
+use crate::partition::Topic;
+use crate::runtime::clock::monotonic;
+
+const CONCURRENT: usize = 4;
+/// The replicas of a replaced disk share one reading of the positions for this long.
+const STATE_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Refills {
+    turns: Semaphore,
+    state: Mutex<Option<(Arc<State>, Instant)>>,
+}
+
+impl Default for Refills {
+    fn default() -> Self {
+        Self { turns: Semaphore::new(CONCURRENT), state: Mutex::default() }
+    }
+}
+
+fn plan_id(core: &Core, topic: &Topic) -> Option<String> {
+    Some(core.image().configs().of_topic(&topic.name)?.get(PLAN_CONFIG)?.to_string())
+}
+
+impl RemoteStorage {
+    /// Whether the bucket may have records for a replica. `has_lost_log` says that the replica's
+    /// disk was replaced, and that no other replica has its records.
+    pub(crate) fn may_have_records(&self, core: &Core, topic: &Topic, has_lost_log: bool) -> bool {
+        let is_copied = || {
+            let image = core.image();
+            self.config().backup_interval.is_some()
+                && Defaults::of(core.config(), image.configs())
+                    .is_copied(image.configs(), &topic.name)
+        };
+        plan_id(core, topic).is_some()
+            || has_lost_log
+                && (topic.tiered.get().is_enabled || is_copied())
+                && !Protection::Refill.is_disabled()
+    }
+
+    /// Limits the replicas that download at the same time.
+    pub(crate) async fn refill_turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.refills.turns.acquire().await.ok()
+    }
+
+    /// Those records. `epoch` is the partition's leader epoch.
+    pub(crate) async fn find_records(
+        &self,
+        core: &Rc<Core>,
+        topic: &Topic,
+        (index, epoch): (PartitionIndex, LeaderEpoch),
+        has_lost_log: bool,
+    ) -> Result<Option<Fill>, Error> {
+        if let Some(id) = plan_id(core, topic) {
+            let fill =
+                topic::open(self.store(), &id, (&topic.name, index), core.wall_clock()).await?;
+            if fill.is_some() {
+                return Ok(fill);
+            }
+            tracing::warn!(topic = %topic.name, "the bucket lacks the plan that {PLAN_CONFIG} names: delete that config");
+        }
+        if !has_lost_log {
+            return Ok(None);
+        }
+        let name = TopicIdPartition::new(Arc::clone(&topic.name), topic.id, index);
+        let mut segments = None;
+        if topic.tiered.get().is_enabled {
+            let failed = |error: super::error::Error| Error::Failed(error.to_string());
+            metadata::sync(core, self, &name).await.map_err(failed)?;
+            let catalog = metadata::catalog(core, self, &name).map_err(failed)?;
+            segments = Some(BTreeSet::from_iter(catalog.finished().map(|it| it.id)));
+        }
+        self.backup_state(core).await?.refill(&name, epoch, segments.as_ref()).await.map(Some)
+    }
+
+    async fn backup_state(&self, core: &Core) -> Result<Arc<State>, Error> {
+        let mut known = self.refills.state.lock().await;
+        known.take_if(|(_, read)| monotonic() - *read > STATE_LIFETIME);
+        if let Some((state, _)) = &*known {
+            return Ok(Arc::clone(state));
+        }
+        let state = Arc::new(State::newest(self.store(), core.wall_clock()).await?);
+        Ok(Arc::clone(&known.insert((state, monotonic())).0))
+    }
+}

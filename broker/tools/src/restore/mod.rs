@@ -1,0 +1,196 @@
+//! `kelda restore`: rebuilds a node of a lost cluster, or one topic, from the backup in the bucket.
+
+mod topic;
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use controller::bootstrap::{BootstrapConfig, ScramUser};
+use kelda_backup::restore::{self, Event, Options};
+use kelda_client::connect::ConnectArgs;
+use kelda_client::error::CliError;
+use kelda_client::escape;
+use kelda_config::BrokerConfig;
+use kelda_config::bootstrap::bootstrap_config;
+use protocol_compat::ids::{BrokerId, Timestamp};
+
+use crate::new_node::FirstVoters;
+use crate::node_config::load;
+use crate::{owner, say, scram, time};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The flags that concern only the restore of a node.
+const NODE_FLAGS: [&str; 4] = ["brokers", "new_plan", "users", "FirstVoters"];
+
+/// The arguments of `kelda restore`.
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// The server.properties of the new node, or of any broker. Default: the settings of the environment.
+    file: Option<PathBuf>,
+    /// Override a setting of the file or the environment. Repeatable.
+    #[arg(long = "override", value_name = "NAME=VALUE")]
+    overrides: Vec<String>,
+    /// Carry the plan out. For a node, take the bucket over and write its log directories. Default:
+    /// only show the plan.
+    #[arg(long)]
+    apply: bool,
+    /// The ids of all new brokers, separated by commas. Default: those of the backup.
+    #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+    brokers: Vec<i32>,
+    /// Restore although objects are missing or damaged.
+    #[arg(long)]
+    accept_damage: bool,
+    /// Replace the plan of a restore in progress. Every node must then be restored again.
+    #[arg(long)]
+    new_plan: bool,
+    /// Add a SCRAM credential to a new plan, as for `kelda format`. Repeatable.
+    #[arg(long = "add-scram", short = 'S', value_name = "USER", value_parser = scram::user)]
+    users: Vec<ScramUser>,
+    /// Restore the state of this time instead of the newest: a date and time in UTC, or milliseconds
+    /// since 1970.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<i64>,
+    /// List the earlier states and the deleted topics that the bucket keeps.
+    #[arg(long, conflicts_with_all = ["apply", "at", "topic", "take_over", "accept_damage"])]
+    #[arg(conflicts_with_all = NODE_FLAGS)]
+    list: bool,
+    /// Restore only this topic, into the running cluster.
+    #[arg(long, short, value_name = "NAME", conflicts_with_all = NODE_FLAGS)]
+    topic: Option<String>,
+    /// Give the restored topic another name.
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    new_name: Option<String>,
+    /// Give the prefix to this node's cluster, which was restored from copies of log directories.
+    #[arg(long, conflicts_with_all = ["at", "topic", "accept_damage"], conflicts_with_all = NODE_FLAGS)]
+    take_over: bool,
+    #[command(flatten)]
+    voters: FirstVoters,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn parse_time(text: &str) -> Result<i64, String> {
+    // Fewer digits are more likely a year, or seconds.
+    text.parse().ok().filter(|_| text.len() >= 12).map_or_else(|| time::parse(text), Ok)
+}
+
+/// Runs the requests of a command.
+fn block_on<T>(work: impl Future<Output = Result<T, kelda_backup::Error>>) -> Result<T, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| CliError::Failed(error.to_string()))?;
+    runtime.block_on(work).map_err(|error| CliError::Failed(error.to_string()))
+}
+
+fn list(config: &BrokerConfig, now: Timestamp) -> Result<(), CliError> {
+    let history = block_on(restore::history(config, now))?;
+    let Some((first, last)) = history.times.first().zip(history.times.last()) else {
+        say!("The bucket keeps no earlier state: set kelda.backup.retention.ms on all brokers.");
+        return Ok(());
+    };
+    let (count, first, last) = (history.times.len(), time::format(first.0), time::format(last.0));
+    say!("States: {count}, from {first} to {last} UTC. Pass any time in between to --at.");
+    if !history.deleted.is_empty() {
+        say!("Deleted topics, with the time of their last state:");
+    }
+    for (name, time) in history.deleted {
+        say!("  {}  {}", time::format(time.0), escape::line(&name));
+    }
+    Ok(())
+}
+
+impl Restore {
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The restore was refused or interrupted.
+    pub fn run(self) -> Result<(), CliError> {
+        let config = load(self.file.as_deref(), &self.overrides)?;
+        let mut options = Options::default();
+        options.applies = self.apply;
+        options.accepts_damage = self.accept_damage;
+        options.replans = self.new_plan;
+        options.brokers = self.brokers.into_iter().map(BrokerId).collect();
+        options.users = self.users;
+        options.at = self.at.map(Timestamp);
+        let (now, printed) =
+            (Timestamp(jiff::Timestamp::now().as_millisecond()), Cell::new(Instant::now()));
+        if let Some(at) = options.at.filter(|at| *at > now) {
+            return Err(CliError::Usage(format!(
+                "--at: {} UTC is in the future",
+                time::format(at.0)
+            )));
+        }
+        let observer = |event: Event<'_>| print(event, &printed);
+        if self.list {
+            return list(&config, now);
+        }
+        if let Some(name) = &self.topic {
+            let plan = block_on(restore::topic::plan(&config, name, &options, now, &observer))?;
+            if !self.apply {
+                say!("Nothing was changed. To restore the topic, run this command with --apply.");
+                return Ok(());
+            }
+            return topic::restore(
+                plan,
+                self.new_name.as_ref().unwrap_or(name),
+                &self.connect.load()?,
+            );
+        }
+
+        let formats = self.apply && !self.take_over;
+        let initial_controllers = if formats { self.voters.of(&config)? } else { None };
+        let node = BootstrapConfig { initial_controllers, ..bootstrap_config(&config) };
+        if let Some(dir) = config.log_dirs.first().filter(|_| owner::is_shared_by(&config.log_dirs))
+        {
+            owner::switch_to(dir)?;
+        }
+        if self.take_over {
+            block_on(restore::take_over(&config, &node, &options, now, &observer))?;
+            if self.apply {
+                say!("The prefix goes to this cluster as soon as node {} runs.", config.node_id);
+            } else {
+                say!(
+                    "Nothing was changed. To take the prefix over, run this command with --apply."
+                );
+            }
+            return Ok(());
+        }
+        block_on(restore::run(&config, &node, &options, now, &observer))?;
+        if self.apply {
+            say!(
+                "Restored node {}. Start the nodes once all of them are restored.",
+                config.node_id
+            );
+        } else {
+            say!("Nothing was changed. To restore, run this command with --apply on every node.");
+        }
+        Ok(())
+    }
+}
+
+/// The plan goes to stdout, and progress to stderr.
+fn print(event: Event<'_>, printed: &Cell<Instant>) {
+    match event {
+        Event::Step(step) => eprintln!("{step}"),
+        Event::Progress(what, done, all)
+            if done == all || printed.get().elapsed() >= PROGRESS_INTERVAL =>
+        {
+            printed.set(Instant::now());
+            eprintln!("{what} {done} of {all} partitions");
+        }
+        Event::Plan(cluster, brokers, backup) => {
+            let brokers = Vec::from_iter(brokers.iter().map(ToString::to_string)).join(", ");
+            say!("Cluster {cluster}, on brokers {brokers}");
+            if backup.0 > 0 {
+                say!("Last backup: {} UTC. Later losses cannot be listed.", time::format(backup.0));
+            }
+        }
+        Event::Section(heading, lines) => {
+            say!("{heading}:");
+            lines.iter().for_each(|line| say!("  {line}"));
+        }
+        _ => {}
+    }
+}

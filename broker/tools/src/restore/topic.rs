@@ -1,0 +1,138 @@
+//! Creates a restored topic in a running cluster, and waits until its replicas have its records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kelda_backup::restore::topic::{PLAN_CONFIG, TopicPlan};
+use kelda_client::admin::{Cluster, Committer, Resource};
+use kelda_client::client::text;
+use kelda_client::connect::Connect;
+use kelda_client::consumer::LATEST;
+use kelda_client::error::CliError;
+use kelda_client::escape;
+use kelda_client::refusal::check;
+
+use super::block_on;
+use crate::say;
+use crate::topic::create_topic;
+
+const CREATE_TIMEOUT_MS: i32 = 30_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Can be repeated after an interruption.
+pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect(connect)?;
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let metadata = cluster.call_any(&request)?;
+    let cluster_id = metadata.cluster_id.as_deref().unwrap_or_default();
+    if cluster_id != plan.cluster_id {
+        return Err(CliError::Failed(format!(
+            "the backup is of cluster {}, but the bootstrap server belongs to cluster {}",
+            plan.cluster_id,
+            escape::line(cluster_id)
+        )));
+    }
+    let id = match cluster.topic_configs([name], &[PLAN_CONFIG])?.remove(name) {
+        Some(configs) => {
+            let id = configs.get(PLAN_CONFIG).and_then(|it| it.value.clone()).ok_or_else(|| {
+                CliError::Failed(format!("topic {name} exists: pass --as with another name"))
+            })?;
+            eprintln!("continuing the restore in progress");
+            block_on(plan.resume(&id, name))?;
+            id
+        }
+        None => create(&mut cluster, &plan, name, metadata.brokers.len())?,
+    };
+    await_records(&mut cluster, &plan, name)?;
+    commit_offsets(&mut cluster, &plan, name)?;
+    cluster.alter_configs(Resource::Topic(name), &[(PLAN_CONFIG, None)])?;
+    block_on(plan.withdraw(&id))?;
+    say!("Restored topic {name}.");
+    Ok(())
+}
+
+/// Returns the id of the plan.
+fn create(
+    cluster: &mut Cluster,
+    plan: &TopicPlan,
+    name: &str,
+    brokers: usize,
+) -> Result<String, CliError> {
+    let id = block_on(plan.publish(name))?;
+    let configs = plan.configs.iter().map(|(name, value)| (&**name, &**value));
+    let configs = configs.chain([(PLAN_CONFIG, &*id)]).map(|(name, value)| {
+        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+    });
+    if brokers < plan.replication_factor {
+        eprintln!(
+            "kelda: only {brokers} brokers are running, so the topic gets that many replicas"
+        );
+    }
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text(name)))
+        .with_num_partitions(plan.end_offsets.len().try_into().unwrap_or(i32::MAX))
+        .with_replication_factor(
+            plan.replication_factor.min(brokers).try_into().unwrap_or(i16::MAX),
+        )
+        .with_configs(configs.collect());
+    let result = create_topic(cluster.bootstrap()?, topic, CREATE_TIMEOUT_MS)?;
+    if let Err(error) = check(result.error_code, result.error_message.as_deref()) {
+        // After a timeout the topic may exist, and need its plan.
+        if result.error_code != protocol_compat::ErrorCode::RequestTimedOut.code() {
+            block_on(plan.withdraw(&id))?;
+        }
+        return Err(error.into());
+    }
+    Ok(id)
+}
+
+/// A partition is complete once its high watermark has reached the end of its plan.
+fn await_records(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<(), CliError> {
+    let (topics, mut printed) = (BTreeSet::from([name.to_owned()]), Instant::now());
+    loop {
+        // A replica that is still downloading responds with a retriable error.
+        let leaders = cluster.leaders(&topics);
+        let ends = leaders.and_then(|it| cluster.offsets_at(&it, LATEST)).unwrap_or_default();
+        let is_complete = |(index, end): &(i32, &protocol_compat::ids::Offset)| {
+            ends.get(&(name.to_owned(), *index)) >= Some(&end.0)
+        };
+        if (0..).zip(&plan.end_offsets).all(|it| is_complete(&it)) {
+            return Ok(());
+        }
+        if printed.elapsed() >= PROGRESS_INTERVAL {
+            printed = Instant::now();
+            if !cluster.topic_configs([name], &[PLAN_CONFIG])?.contains_key(name) {
+                return Err(CliError::Failed(format!(
+                    "topic {name} was deleted during its restore"
+                )));
+            }
+            eprintln!("the brokers are downloading topic {name}: their logs name any failure");
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// A group with members rejects the commit, and keeps what it has.
+fn commit_offsets(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<(), CliError> {
+    for (group, offsets) in &plan.groups {
+        let offsets = offsets.iter().map(|(index, it)| ((name.to_owned(), index.0), it.0));
+        let offsets = BTreeMap::from_iter(offsets);
+        let failure = match cluster.commit(group, &Committer::default(), &offsets) {
+            Ok(rejected) => rejected.into_iter().next().map(|(_, reason)| reason),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(reason) = failure {
+            let offsets = Vec::from_iter(offsets.iter().map(|(at, it)| format!("{}:{it}", at.1)));
+            eprintln!(
+                "kelda: group {} did not get its offsets ({}): {}",
+                escape::line(group),
+                offsets.join(", "),
+                escape::line(&reason)
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Earlier states of the backup, and the restore of one topic into a running cluster.
+
+use anyhow::{Context, Result, ensure};
+use integration::harness::{Cluster, eventually, retry_write};
+use integration::wire::batch::{Record, now_ms};
+use integration::wire::transactions::{self, Generation, Transactional};
+
+use super::{
+    COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, put, refusal, restore,
+    router, values,
+};
+use crate::tiered::tiers::{Bucket, EARLIEST, TIERED, expect, fill, offset};
+
+const RETAINED: [(&str, &str); 2] =
+    [("kelda.backup.retention.ms", "3600000"), ("kelda.backup.include.all.topics", "true")];
+
+#[test]
+fn a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_served() -> Result<()>
+{
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::start(&bucket.settings(&[&FREQUENT[..], &RETAINED].concat()));
+    let (router, address) = (router(&cluster), cluster.node(1).address());
+    for (topic, configs) in [("plain", &[][..]), ("tiered", &TIERED[..4]), ("other", &[])] {
+        router.create(topic, &[&[1, 2, 3]], configs)?;
+        cluster.await_metadata()?;
+    }
+    let mut leader = eventually(|| router.leader("plain", 0))?;
+    let mut coordinator = eventually(|| router.coordinator(1, "pay"))?;
+    let mut producer = Transactional::named(&mut coordinator, "pay", Generation::Second, 600_000);
+    for number in 0..21 {
+        for topic in ["plain", "tiered"] {
+            let mut batch = producer.batch(topic, 0, "");
+            batch.records = vec![Record::value(&format!("{number:0200}"))];
+            retry_write(|| {
+                let response =
+                    transactions::produce(&mut leader, 12, Some("pay"), topic, 0, &batch);
+                integration::wire::router::success("Produce", response.error_code)
+            })?;
+        }
+        // The last transaction is still open when the topics are deleted.
+        if number < 20 {
+            producer.end(&mut coordinator, number % 2 == 0);
+        }
+    }
+    let committed = Vec::from_iter((0..20).step_by(2).map(|number| format!("{number:0200}")));
+    assert_eq!(leader.delete_records("plain", 0, 4), (0, 4));
+    retry_write(|| router.commit("readers", "plain", 12))?;
+    await_uploads(&mut leader, "tiered", 20)?;
+    let before = leader.try_read("plain", 0, true)?.1;
+    await_backup(&cluster)?;
+    router.delete("plain")?;
+    router.delete("tiered")?;
+    await_backup(&cluster)?;
+
+    let node = cluster.node(1);
+    let listed = restore(node, &["--list"])?;
+    assert!(listed.contains("  plain") && listed.contains("  tiered"), "{listed}");
+    assert_has(&restore(node, &["--topic", "plain"])?, "Open transactions to abort");
+    assert!(router.partition("plain", 0).is_err());
+    restore(node, &["--topic", "plain", "--apply", "-b", &address])?;
+    put(&mut leader, "other", "k", Some("served"))?;
+    let mut client = router.leader("plain", 0)?;
+    let after = client.try_read("plain", 0, true)?.1;
+    assert_eq!(format!("{after:?}"), format!("{before:?}"));
+    assert_eq!(offset(&mut client, "plain", EARLIEST)?, 4);
+    assert_eq!(eventually(|| router.committed("readers"))?, Some(12));
+    put(&mut client, "plain", "k", Some("new"))?;
+    assert_eq!(values(&router, "plain")?.last().context("no record")?, "new");
+    assert_has(&refusal(node, &["--topic", "plain", "--apply", "-b", &address]), "pass --as");
+    assert_has(&refusal(node, &["--topic", "unknown"]), "--list");
+
+    restore(node, &["--topic", "tiered", "--as", "copy", "--apply", "-b", &address])?;
+    let copied = values(&router, "copy")?;
+    assert!(copied.len() >= 5 && committed.starts_with(&copied), "{copied:?}");
+    eventually(|| router.all_in_sync())
+}
+
+#[test]
+fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
+    let mut it = Single::start(&RETAINED);
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 104)?;
+    fill(&mut it.create("plain", &[("retention.ms", "-1")])?, "plain", 10)?;
+    put(&mut it.create("table", &COMPACTED)?, "table", "k", Some("right"))?;
+    // With all topics in the backup, the active segment is uploaded too.
+    await_uploads(&mut client, "events", 104)?;
+    await_backup(&it.cluster)?;
+    let time = now_ms().to_string();
+    await_backup(&it.cluster)?;
+    put(&mut client, "table", "k", Some("wrong"))?;
+    fill(&mut client, "events", 204)?;
+    await_uploads(&mut client, "events", 204)?;
+    assert_eq!(client.delete_records("events", 0, 150), (0, 150));
+    it.router.delete("plain")?;
+    it.back_up_and_destroy()?;
+
+    assert_has(&refusal(it.node(), &["--at", "2020-01-01"]), "no state of that time");
+    it.restore(&["--at", &time])?;
+    for _ in 0..2 {
+        let mut client = it.node().connect();
+        expect(&mut client, "events", 0..104)?;
+        expect(&mut client, "plain", 0..10)?;
+        assert_eq!(values(&it.router, "table")?, ["right"]);
+        // A second restore follows the new timeline.
+        it.back_up_and_destroy()?;
+        it.restore(&[])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_objects_of_a_deleted_topic_go_once_the_retention_has_passed() -> Result<()> {
+    let mut it = Single::start(&[("kelda.backup.retention.ms", "1500")]);
+    let mut client = it.create("events", &TIERED)?;
+    fill(&mut client, "events", 104)?;
+    await_uploads(&mut client, "events", 100)?;
+    put(&mut it.create("table", &COMPACTED)?, "table", "k", Some("v"))?;
+    await_backup(&it.cluster)?;
+    assert_eq!(it.copies(".chunk").len(), 1);
+    it.router.delete("events")?;
+    it.router.delete("table")?;
+    eventually(|| {
+        let left = [it.copies(""), it.bucket.objects("events", "")].concat();
+        ensure!(left.is_empty(), "{left:?}");
+        ensure!(it.backup_objects("metadata").len() <= 2, "old metadata");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_only_replica_comes_back_from_the_bucket_after_its_disk_is_replaced() -> Result<()> {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::start(&bucket.settings(&FREQUENT));
+    let router = router(&cluster);
+    let alone = [("min.insync.replicas", "1")];
+    router.create("events", &[&[3]], &[&TIERED[..], &alone].concat())?;
+    router.create("table", &[&[3]], &[&COMPACTED[..], &alone].concat())?;
+    cluster.await_metadata()?;
+    let mut client = cluster.node(3).connect();
+    fill(&mut client, "events", 104)?;
+    await_uploads(&mut client, "events", 100)?;
+    put(&mut client, "table", "old", Some("old"))?;
+    await_backup(&cluster)?;
+
+    let node = cluster.node(3);
+    node.kill();
+    node.lose_disk();
+    node.start_again();
+    node.stop();
+    for partition in ["events-0", "table-0"] {
+        std::fs::create_dir(node.data().join(partition))?;
+    }
+    node.start_again();
+    let mut client = node.connect();
+    retry_write(|| put(&mut client, "table", "new", Some("new")))?;
+    assert_eq!(values(&router, "table")?, ["old", "new"]);
+    expect(&mut client, "events", 0..100)?;
+    fill(&mut client, "events", 204)?;
+    await_uploads(&mut client, "events", 200)?;
+    expect(&mut client, "events", 0..204)
+}
