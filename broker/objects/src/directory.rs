@@ -4,10 +4,10 @@
 //! root. A missing root means that the store is unavailable, as when a file system is unmounted.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
@@ -21,8 +21,12 @@ use storage::disk::bulk;
 use crate::backend::{all_pages, checked_length};
 use crate::pacer::Pacer;
 use crate::payload::read_exact_at;
+use crate::traffic::{Request, Traffic};
 use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, lock};
 
+/// The modes of a log directory: the group may read, and other users may not.
+const FILE_MODE: u32 = 0o640;
+pub(crate) const DIRECTORY_MODE: u32 = 0o750;
 /// The directory of unfinished puts, which listings omit.
 const UPLOADS: &str = ".kelda-uploads";
 /// An unfinished put that has not grown for this long was left by a crash.
@@ -38,6 +42,7 @@ const SCAN_BYTES: usize = 256 << 10;
 pub(crate) struct Directory {
     root: Arc<Root>,
     pacer: Pacer,
+    traffic: Arc<Traffic>,
 }
 
 struct Root {
@@ -62,9 +67,28 @@ impl Drop for Upload {
 }
 
 impl Directory {
-    pub(crate) fn new(path: PathBuf, may_create: bool, pacer: Pacer) -> Self {
+    pub(crate) fn new(
+        path: PathBuf,
+        may_create: bool,
+        pacer: Pacer,
+        traffic: Arc<Traffic>,
+    ) -> Self {
         let root = Root { path, may_create, first_use: Once::new(), swept_at: Mutex::new(None) };
-        Self { root: Arc::new(root), pacer }
+        Self { root: Arc::new(root), pacer, traffic }
+    }
+
+    /// Counts a call as one request.
+    async fn counted<T>(
+        &self,
+        request: Request,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.traffic.count(request);
+        call.await.inspect_err(|error| {
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) {
+                self.traffic.count_error(request);
+            }
+        })
     }
 
     async fn blocking<T: Send + 'static>(
@@ -81,11 +105,8 @@ impl Directory {
             Err(Error::new(ErrorKind::Unavailable, key, "the file operation ended unexpectedly"))
         })
     }
-}
 
-#[async_trait]
-impl Backend for Directory {
-    async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
+    async fn write(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
         let begin = |root: &Root, key: &str| root.begin().map_err(|error| root.failed(key, &error));
         let mut upload = self.blocking(key, begin).await?;
         for start in (0..payload.len()).step_by(STEP_BYTES as usize) {
@@ -96,21 +117,32 @@ impl Backend for Directory {
                 Err(error) => Err(root.failed(key, &error)),
             };
             upload = self.blocking(key, step).await?;
+            self.traffic.count_bytes(Request::Put, end - start);
         }
         self.blocking(key, move |root, key| root.publish(&upload, key, mode)).await
     }
+}
+
+#[async_trait]
+impl Backend for Directory {
+    async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
+        self.counted(Request::Put, self.write(key, payload, mode)).await
+    }
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {
-        self.blocking(key, move |root, key| root.read(key, range)).await
+        let read = self.blocking(key, move |root, key| root.read(key, range));
+        let bytes = self.counted(Request::Get, read).await?;
+        self.traffic.count_bytes(Request::Get, bytes.len() as u64);
+        Ok(bytes)
     }
 
     async fn head(&self, key: &str) -> Result<Object, Error> {
-        self.blocking(key, |root, key| match fs::metadata(root.path.join(key)) {
+        let lookup = self.blocking(key, |root, key| match fs::metadata(root.path.join(key)) {
             Ok(metadata) if metadata.is_file() => Ok(object(key.to_owned(), &metadata)),
             Ok(_) => Err(Error::not_found(key)),
             Err(error) => Err(root.lookup_failed(key, &error)),
-        })
-        .await
+        });
+        self.counted(Request::Head, lookup).await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
@@ -118,15 +150,15 @@ impl Backend for Directory {
     }
 
     async fn list_page(&self, prefix: &str, token: Option<String>) -> Result<Page, Error> {
-        self.blocking(prefix, move |root, prefix| {
+        let page = self.blocking(prefix, move |root, prefix| {
             root.page(prefix, &token.unwrap_or_default(), PAGE_OBJECTS)
-        })
-        .await
+        });
+        self.counted(Request::List, page).await
     }
 
     async fn delete(&self, keys: &[String]) -> Result<(), Error> {
         let keys = keys.to_vec();
-        self.blocking("", move |root, _| root.delete(&keys)).await
+        self.counted(Request::Delete, self.blocking("", move |root, _| root.delete(&keys))).await
     }
 }
 
@@ -150,7 +182,8 @@ impl Upload {
 impl Root {
     /// Creates the root for a new user. A failure shows in the operation that follows.
     fn create(&self) {
-        if self.may_create && !self.path.is_dir() && fs::create_dir_all(&self.path).is_ok() {
+        let create = || DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.path);
+        if self.may_create && !self.path.is_dir() && create().is_ok() {
             for directory in self.path.ancestors().skip(1) {
                 let _ = sync(directory);
             }
@@ -161,9 +194,32 @@ impl Root {
         let uploads = self.path.join(UPLOADS);
         self.sweep(&uploads);
         let path = uploads.join(uuid::Uuid::new_v4().to_string());
-        let file =
-            despite_removals(|| create_dir(&uploads).and_then(|()| File::create_new(&path)))?;
+        let file = despite_removals(|| {
+            self.create_dir(&uploads)?;
+            File::options().read(true).write(true).create_new(true).mode(FILE_MODE).open(&path)
+        })?;
+        if let Some(owner) = self.other_owner() {
+            let _ = fchown(&file, Some(owner.uid()), Some(owner.gid()));
+        }
         Ok(Upload { file, path })
+    }
+
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            created => created?,
+        }
+        if let Some(owner) = self.other_owner() {
+            let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+        }
+        Ok(())
+    }
+
+    /// The root's metadata, if the superuser writes to another user's store. That user gets the new
+    /// files, because the broker could not read them otherwise.
+    fn other_owner(&self) -> Option<Metadata> {
+        let metadata = rustix::process::geteuid().is_root().then(|| fs::metadata(&self.path))?;
+        metadata.ok().filter(|it| (it.uid(), it.gid()) != (0, 0))
     }
 
     fn sweep(&self, uploads: &Path) {
@@ -194,7 +250,7 @@ impl Root {
 
     fn rename(&self, from: &Path, key: &str, mode: PutMode) -> io::Result<()> {
         for parent in parents(key).rev() {
-            create_dir(&self.path.join(parent))?;
+            self.create_dir(&self.path.join(parent))?;
         }
         let to = self.path.join(key);
         match mode {
@@ -338,13 +394,6 @@ fn parents(key: &str) -> impl DoubleEndedIterator<Item = &str> {
     key.rmatch_indices('/').map(|(at, _)| &key[..at])
 }
 
-fn create_dir(path: &Path) -> io::Result<()> {
-    match fs::create_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        created => created,
-    }
-}
-
 fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
@@ -361,7 +410,7 @@ mod tests {
     use super::*;
 
     fn directory(path: &Path) -> Directory {
-        Directory::new(path.to_owned(), true, Pacer::new(None))
+        Directory::new(path.to_owned(), true, Pacer::new(None), Arc::default())
     }
 
     #[tokio::test]
@@ -384,6 +433,31 @@ mod tests {
                 assert_eq!(listed, expected, "prefix {prefix:?} in pages of {limit}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn other_users_cannot_open_what_the_store_creates() {
+        let parent = tempfile::tempdir().unwrap();
+        let store = directory(&parent.path().join("root"));
+        store.put("a/b/key", vec![1].into(), PutMode::Create).await.unwrap();
+        for path in ["root", "root/a", "root/a/b", "root/a/b/key"] {
+            let mode = fs::metadata(parent.path().join(path)).unwrap().mode();
+            assert_eq!(mode & 0o027, 0, "{path} has the mode {mode:o}");
+        }
+    }
+
+    #[tokio::test]
+    async fn each_call_counts_as_one_request_of_its_kind() {
+        let root = tempfile::tempdir().unwrap();
+        let store = directory(root.path());
+        store.put("key", vec![1; 7].into(), PutMode::Create).await.unwrap();
+        store.get("key", Some(1..4)).await.unwrap();
+        store.get("key", Some(1..9)).await.unwrap_err();
+        store.head("other").await.unwrap_err();
+        store.list("").await.unwrap();
+        store.delete(&["key".to_owned()]).await.unwrap();
+        let counts = store.traffic.stats().into_iter().map(|it| [it.requests, it.errors, it.bytes]);
+        assert_eq!(Vec::from_iter(counts), [[2, 1, 3], [1, 0, 0], [1, 0, 7], [1, 0, 0], [1, 0, 0]]);
     }
 
     #[tokio::test]

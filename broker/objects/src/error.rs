@@ -32,6 +32,8 @@ pub enum Mistake {
     Region,
     /// This machine's clock.
     Clock,
+    /// The trusted certificates, or the server's own.
+    Certificate,
 }
 
 /// A failed call. The message names the object or the setting, and contains no secret.
@@ -54,6 +56,7 @@ impl Error {
         let kind = match mistake {
             Mistake::Credentials | Mistake::Clock => ErrorKind::Denied,
             Mistake::Bucket | Mistake::Region => ErrorKind::Invalid,
+            Mistake::Certificate => ErrorKind::Unavailable,
         };
         Self { mistake: Some(mistake), ..Self::new(kind, key, detail) }
     }

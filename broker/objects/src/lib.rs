@@ -5,6 +5,8 @@
 //!     │
 //!   Store (store.rs)  checks keys and ranges, and runs each call on the `objects` thread
 //!     │
+//!   long_keys.rs      splits the keys that are too long for a file name
+//!     │
 //!   Backend           directory.rs, or cloud/ for S3, GCS and Azure; chosen by config/
 //! ```
 //!
@@ -17,10 +19,12 @@ mod cloud;
 mod config;
 mod directory;
 mod error;
+mod long_keys;
 mod pacer;
 mod payload;
 pub mod probe;
 mod store;
+mod traffic;
 
 pub use async_trait::async_trait;
 pub use backend::{Backend, Object, Page, PutMode};
@@ -29,6 +33,7 @@ pub use config::StoreConfig;
 pub use error::{Error, ErrorKind, Mistake};
 pub use payload::Payload;
 pub use store::Store;
+pub use traffic::RequestStats;
 
 /// Locks a mutex whose data stays consistent if a holder panics.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -17,6 +17,8 @@ pub struct Passed {
     pub operations: Vec<&'static str>,
     /// Whether the store refuses to overwrite in a conditional put; `None` if that was not tried.
     pub has_conditional_put: Option<bool>,
+    /// Whether the store refuses a damaged upload; `None` if that was not tried.
+    pub verifies_checksums: Option<bool>,
     /// How far the store's clock is ahead of this machine's, to about a second.
     pub clock_ahead_ms: Option<i64>,
 }
@@ -59,7 +61,12 @@ pub async fn reads(store: &Store) -> Result<Passed, Failed> {
             Err(error) => return Err(during("range get")(error)),
         }
     }
-    Ok(Passed { operations, has_conditional_put: None, clock_ahead_ms: None })
+    Ok(Passed {
+        operations,
+        has_conditional_put: None,
+        verifies_checksums: None,
+        clock_ahead_ms: None,
+    })
 }
 
 /// Writes, reads, lists and deletes one small object under the store's prefix.
@@ -73,6 +80,8 @@ pub async fn all(store: &Store) -> Result<Passed, Failed> {
     store.put(&key, content.clone(), PutMode::Overwrite).await.map_err(during("put"))?;
     let written = before..now_ms().max(before);
     let used = use_object(store, &key, &content).await;
+    let damaged = if used.is_ok() { store.put_damaged(&key, content).await } else { None };
+    let verifies_checksums = damaged.map(|put| put.is_err());
     let deleted = store.delete(&[&key]).await.map_err(during("delete"));
     let (modified_ms, has_conditional_put) = used?;
     deleted?;
@@ -82,9 +91,11 @@ pub async fn all(store: &Store) -> Result<Passed, Failed> {
     }
     let mut operations = vec!["put", "get", "range get", "list", "conditional put", "delete"];
     operations.retain(|it| has_conditional_put || *it != "conditional put");
+    operations.extend((verifies_checksums == Some(true)).then_some("checksum"));
     Ok(Passed {
         operations,
         has_conditional_put: Some(has_conditional_put),
+        verifies_checksums,
         clock_ahead_ms: Some(
             modified_ms.saturating_sub(modified_ms.clamp(written.start, written.end)),
         ),
@@ -100,7 +111,7 @@ async fn use_object(store: &Store, key: &str, content: &Bytes) -> Result<(i64, b
     let listed = store.list(key).await.map_err(during("list"))?;
     let modified_ms = listed.iter().find(|it| it.key == key).map(|it| it.modified_ms);
     expect(modified_ms.is_some(), "list", key, "a new object is missing from the listing")?;
-    let has_conditional_put = match store.put(key, content.clone(), PutMode::Create).await {
+    let has_conditional_put = match store.put_conditional(key, content.clone()).await {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => true,
         Err(error) if error.kind() != ErrorKind::Invalid => {
             return Err(during("conditional put")(error));

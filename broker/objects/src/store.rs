@@ -10,12 +10,15 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use crate::backend::{is_valid_key, is_valid_prefix};
+use crate::cloud::{self, Cloud};
 use crate::config::Location;
 use crate::directory::Directory;
+use crate::long_keys::LongKeys;
 use crate::pacer::Pacer;
-use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, StoreConfig, cloud};
+use crate::traffic::{RequestStats, Traffic};
+use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode, StoreConfig};
 
-/// Threads for file operations and name lookups. They start on demand and end when idle.
+/// Threads for file operations, checksums and name lookups. They start on demand and end when idle.
 const BLOCKING_THREADS: usize = 16;
 
 /// An object store. Its methods can be awaited on any runtime, and dropping a future cancels its
@@ -27,6 +30,9 @@ pub struct Store {
     prefix: Arc<str>,
     description: Arc<str>,
     is_directory: bool,
+    /// The bucket behind `backend`, which the probe tests directly.
+    cloud: Option<Arc<Cloud>>,
+    traffic: Arc<Traffic>,
 }
 
 struct Thread {
@@ -62,25 +68,32 @@ impl Store {
     /// Starts the `objects` thread. Sends no request, so it succeeds while the store is down.
     ///
     /// # Errors
-    /// The credentials cannot be parsed, or the thread cannot start.
+    /// The credentials or certificates cannot be read, or the thread cannot start.
     pub fn open(config: &StoreConfig) -> Result<Self, Error> {
-        let pacer = Pacer::new(config.upload_rate);
-        let backend: Arc<dyn Backend> = match &config.location {
+        let (pacer, traffic) = (Pacer::new(config.upload_rate), Arc::<Traffic>::default());
+        let (backend, cloud) = match &config.location {
             Location::Directory(root) => {
-                Arc::new(Directory::new(root.clone(), !config.is_read_only, pacer))
+                let directory =
+                    Directory::new(root.clone(), !config.is_read_only, pacer, traffic.clone());
+                (LongKeys::of_directory(Arc::new(directory)), None)
             }
-            Location::Bucket(bucket) => cloud::open(bucket, pacer)?,
+            Location::Bucket(bucket) => {
+                let cloud = cloud::open(bucket, pacer, &traffic)?;
+                (LongKeys::of_bucket(cloud.clone()), Some(cloud))
+            }
         };
         let thread = Thread::start().map_err(|error| {
             let detail = format!("cannot start the objects thread: {error}");
             Error::new(ErrorKind::Unavailable, "", detail)
         })?;
         Ok(Self {
-            backend,
+            backend: Arc::new(backend),
             thread: Some(Arc::new(thread)),
             prefix: config.prefix().into(),
             description: config.to_string().into(),
             is_directory: config.root().is_some(),
+            cloud,
+            traffic,
         })
     }
 
@@ -88,7 +101,8 @@ impl Store {
     #[must_use]
     pub fn with_backend(backend: Arc<dyn Backend>) -> Self {
         let (prefix, description) = ("".into(), "a custom object store".into());
-        Self { backend, thread: None, prefix, description, is_directory: false }
+        let (thread, cloud, traffic) = Default::default();
+        Self { backend, thread, prefix, description, is_directory: false, cloud, traffic }
     }
 
     /// The same store with another [`Self::prefix`].
@@ -187,6 +201,28 @@ impl Store {
         let Some(first) = owned.first().cloned() else { return Ok(()) };
         let backend = self.backend.clone();
         self.run(&first, async move { backend.delete(&owned).await }).await
+    }
+
+    /// The totals of each kind of request since the store was opened. A store from
+    /// [`Self::with_backend`] counts nothing.
+    #[must_use]
+    pub fn requests(&self) -> Vec<RequestStats> {
+        self.traffic.stats()
+    }
+
+    /// As a put with [`PutMode::Create`], without the safeguard for stores that ignore the condition.
+    pub(crate) async fn put_conditional(&self, key: &str, content: Bytes) -> Result<(), Error> {
+        let Some(cloud) = self.cloud.clone() else {
+            return self.put(key, content, PutMode::Create).await;
+        };
+        let owned = checked(key)?;
+        self.run(key, async move { cloud.put_conditional(&owned, content.into()).await }).await
+    }
+
+    /// Sends a put that does not match its checksum. `None` unless the store is a bucket.
+    pub(crate) async fn put_damaged(&self, key: &str, content: Bytes) -> Option<Result<(), Error>> {
+        let (cloud, owned) = (self.cloud.clone()?, key.to_owned());
+        Some(self.run(key, async move { cloud.put_damaged(&owned, content.into()).await }).await)
     }
 
     /// Whether reads come from files, which the kernel caches.

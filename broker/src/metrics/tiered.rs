@@ -1,6 +1,7 @@
 //! The metrics of tiered storage. A broker without it has none of them.
 
 use kelda_exposition::text::{Kind, Labels, Text};
+use kelda_objects::RequestStats;
 
 use super::view::ask_cores;
 use crate::core::shared::Shared;
@@ -37,6 +38,14 @@ const GAUGES: [Gauge; 6] = [
     ("remotedeletelagsegments", "Remote segments to delete.", |it| it.delete_lag.segments),
     ("remotelogsizebytes", "Bytes in remote storage.", |it| it.remote.bytes),
     ("remotelogmetadatacount", "Segments in remote storage.", |it| it.remote.segments),
+];
+
+type RequestCounter = (&'static str, &'static str, fn(&RequestStats) -> u64);
+
+const REQUEST_COUNTERS: [RequestCounter; 3] = [
+    ("kelda_remote_storage_requests_total", "Requests to the object store.", |it| it.requests),
+    ("kelda_remote_storage_errors_total", "Failed requests to the object store.", |it| it.errors),
+    ("kelda_remote_storage_bytes_total", "Bytes to and from the object store.", |it| it.bytes),
 ];
 
 /// `None` without tiered storage.
@@ -83,6 +92,13 @@ pub(super) fn write_own(text: &mut Text, shared: &Shared, stats: &Stats) {
         &topics,
         |it| it.pending_age_ms as f64 / 1e3,
     );
+    let requests = storage.store().requests();
+    for (name, help, value) in REQUEST_COUNTERS {
+        let mut family = text.family(name, Kind::Counter, help);
+        for stats in &requests {
+            family.sample(&Labels::new(&[("kind", stats.kind)]), value(stats));
+        }
+    }
     let cache = storage.cache().stats();
     let mut family =
         text.family("kelda_remote_cache_reads_total", Kind::Counter, "Reads of cached parts.");

@@ -4,12 +4,24 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection};
 
 use crate::stores::Stores;
+use crate::trust::Trust;
 use crate::verifier::{Keys, ServerVerifier};
 use crate::{CertificateInfo, Error, Fingerprint, Settings, Side};
+
+/// A configuration for HTTPS that trusts exactly these certificates, and checks the host name. It
+/// ignores the certificates that it cannot parse, as a system's trust store may have some.
+pub fn client_config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let trust = Arc::new(Trust::new(trusted, &provider));
+    let verifier = Arc::new(ServerVerifier { trust, verify_host_name: true });
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
 
 /// Loaded TLS settings for outbound connections. Cheap to clone.
 #[derive(Clone)]

@@ -22,7 +22,7 @@ mod trust;
 mod verifier;
 
 pub use certificate::{CertificateInfo, Store};
-pub use client::Client;
+pub use client::{Client, client_config};
 pub use explain::{Side, explain, explain_io, looks_like_tls};
 pub use java::java_property;
 pub use rustls;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::aws::{self, AmazonS3Builder};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
@@ -11,14 +11,14 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use super::Client;
 use super::credentials::{self, GcsKey, Reloading};
 use super::failure::Failures;
-use crate::config::{AwsCredentials, Azure, Bucket, GcsCredentials, S3, Service};
+use super::requests::{Connector, Signer};
+use super::transport::Transport;
+use crate::config::{AwsCredentials, Azure, Bucket, Checksum, GcsCredentials, S3, Service};
+use crate::traffic::Traffic;
 use crate::{Error, ErrorKind};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a read, a deletion or a small put may receive nothing.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one attempt may take.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);
 /// A call starts no new attempt after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -31,16 +31,14 @@ pub(super) enum Purpose {
 pub(super) fn build(
     bucket: &Bucket,
     purpose: Purpose,
-    failures: &Failures,
+    transport: &Transport,
+    traffic: &Arc<Traffic>,
 ) -> Result<Box<dyn Client>, Error> {
-    let is_plain = bucket.endpoint.as_ref().is_some_and(|it| it.starts_with("http://"));
-    let mut options = ClientOptions::new()
-        .with_allow_http(is_plain)
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        .with_timeout(ATTEMPT_TIMEOUT);
-    if purpose == Purpose::Reads {
-        options = options.with_read_timeout(SILENCE_TIMEOUT);
-    }
+    let options = ClientOptions::new().with_allow_http(bucket.is_plain());
+    let transport = match purpose {
+        Purpose::Reads => transport.with_silence_timeout(SILENCE_TIMEOUT),
+        Purpose::Writes => transport.clone(),
+    };
     let retry = RetryConfig {
         backoff: BackoffConfig {
             init_backoff: Duration::from_millis(50),
@@ -51,62 +49,75 @@ pub(super) fn build(
         max_retries: if purpose == Purpose::Reads { 4 } else { 6 },
         retry_timeout: RETRY_TIMEOUT,
     };
+    let failed = |error| {
+        let cause = Failures::new(bucket).cause(&error);
+        Error::new(
+            ErrorKind::Invalid,
+            "",
+            format!("cannot create the object store client: {cause}"),
+        )
+    };
+    let connector = |signer| Connector {
+        transport: transport.clone(),
+        signer: (bucket.checksum == Checksum::Md5).then_some(signer),
+        traffic: traffic.clone(),
+    };
+    // A first client supplies the credentials, so that requests for tokens bypass the connector.
     let built = match &bucket.service {
         Service::S3(s3) => {
-            // An image without a trust store can still reach a server without TLS.
-            let needs_tls = !is_plain || matches!(s3.credentials, AwsCredentials::Environment(_));
-            let options = options.with_no_system_certificates(!needs_tls);
-            s3_builder(bucket, s3, options, retry)?.build().map(boxed)
+            let builder = s3_builder(bucket, s3, retry)?.with_client_options(options);
+            let first = builder.clone().with_http_connector(transport.clone()).build();
+            let credentials = first.map_err(failed)?.credentials().clone();
+            let signer = Signer::S3 { credentials: credentials.clone(), region: s3.region.clone() };
+            let builder = builder.with_credentials(credentials);
+            builder.with_http_connector(connector(signer)).build().map(boxed)
         }
-        Service::Gcs(credentials) => gcs_builder(bucket, credentials)?
-            .with_client_options(options)
-            .with_retry(retry)
-            .build()
-            .map(boxed),
-        Service::Azure(azure) => azure_builder(bucket, azure)
-            .with_client_options(options)
-            .with_retry(retry)
-            .build()
-            .map(boxed),
+        Service::Gcs(credentials) => {
+            let builder =
+                gcs_builder(bucket, credentials)?.with_client_options(options).with_retry(retry);
+            let first = builder.clone().with_http_connector(transport.clone()).build();
+            let builder = builder.with_credentials(first.map_err(failed)?.credentials().clone());
+            builder.with_http_connector(connector(Signer::Token)).build().map(boxed)
+        }
+        Service::Azure(azure) => {
+            let builder =
+                azure_builder(bucket, azure).with_client_options(options).with_retry(retry);
+            let first = builder.clone().with_http_connector(transport.clone()).build();
+            let credentials = first.map_err(failed)?.credentials().clone();
+            let signer =
+                Signer::Azure { credentials: credentials.clone(), account: azure.account.clone() };
+            let builder = builder.with_credentials(credentials);
+            builder.with_http_connector(connector(signer)).build().map(boxed)
+        }
     };
-    built.map_err(|error| {
-        let detail = format!("cannot create the object store client: {}", failures.cause(&error));
-        Error::new(ErrorKind::Invalid, "", detail)
-    })
+    built.map_err(failed)
 }
 
 fn boxed(client: impl Client) -> Box<dyn Client> {
     Box::new(client)
 }
 
-fn s3_builder(
-    bucket: &Bucket,
-    s3: &S3,
-    options: ClientOptions,
-    retry: RetryConfig,
-) -> Result<AmazonS3Builder, Error> {
-    let options = options
-        .with_allow_invalid_certificates(!s3.checks_certificate)
-        .with_timeout(s3.attempt_timeout.or(s3.call_timeout).unwrap_or(ATTEMPT_TIMEOUT));
+fn s3_builder(bucket: &Bucket, s3: &S3, retry: RetryConfig) -> Result<AmazonS3Builder, Error> {
     // Amazon's certificate does not cover a host name with a dotted bucket.
     let path_style =
         s3.path_style.unwrap_or_else(|| bucket.endpoint.is_some() || bucket.name.contains('.'));
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(&bucket.name)
         .with_region(&s3.region)
-        .with_client_options(options)
         .with_retry(RetryConfig {
             retry_timeout: s3.call_timeout.unwrap_or(RETRY_TIMEOUT),
             ..retry
         })
         .with_virtual_hosted_style_request(!path_style)
-        // SHA-256 of every byte would cost about as much CPU time as the rest of the broker.
-        .with_unsigned_payload(!s3.sends_checksums)
+        // A signature over the payload would need a second hash of every byte.
+        .with_unsigned_payload(bucket.checksum != Checksum::Sha256)
         // Not every compatible server has the bulk request.
         .with_disable_bulk_delete(true);
-    if s3.sends_checksums {
-        builder = builder.with_checksum_algorithm(Checksum::SHA256);
-    }
+    builder = match bucket.checksum {
+        Checksum::Sha256 => builder.with_checksum_algorithm(aws::Checksum::SHA256),
+        Checksum::Crc64Nvme => builder.with_checksum_algorithm(aws::Checksum::CRC64NVME),
+        Checksum::Md5 | Checksum::None => builder,
+    };
     if let Some(endpoint) = &bucket.endpoint {
         let with_bucket = endpoint.replacen("://", &format!("://{}.", bucket.name), 1);
         if !path_style && url::Url::parse(&with_bucket).is_err() {

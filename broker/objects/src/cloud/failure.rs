@@ -7,6 +7,9 @@ use crate::config::{Bucket, Secret, Service};
 use crate::{Error, ErrorKind, Mistake};
 
 const MAX_QUOTED_CHARS: usize = 200;
+/// The codes with which a store refuses a body that does not match its checksum.
+const MISMATCHES: [&str; 4] =
+    ["BadDigest", "Md5Mismatch", "XAmzContentChecksumMismatch", "XAmzContentSHA256Mismatch"];
 
 pub(super) struct Failures {
     bucket: String,
@@ -39,6 +42,9 @@ impl Failures {
             object_store::Error::AlreadyExists { .. } if code != "ConditionalRequestConflict" => {
                 return Error::already_exists(key);
             }
+            _ if MISMATCHES.contains(&code) => {
+                (ErrorKind::Unavailable, format!("was damaged on its way to {}", self.server))
+            }
             _ => match status(&text) {
                 Some(401 | 403) => {
                     (ErrorKind::Denied, format!("access to the bucket {} is denied", self.bucket))
@@ -50,6 +56,12 @@ impl Failures {
                 Some(_) => (ErrorKind::Unavailable, format!("{} failed the request", self.server)),
                 None => {
                     let cause = self.cause(error);
+                    if let Some((_, reason)) = cause.split_once("invalid peer certificate: ") {
+                        let reason = reason.replace("UnknownIssuer", "its issuer is not trusted");
+                        let detail =
+                            format!("the certificate of {} is refused: {reason}", self.server);
+                        return Error::of_mistake(Mistake::Certificate, key, detail);
+                    }
                     // The TLS library's name for a response that is no TLS record.
                     let hint = match cause.contains("InvalidContentType") {
                         true => " (the server does not use TLS: the endpoint may need http://)",

@@ -4,6 +4,8 @@ mod clients;
 mod credentials;
 mod failure;
 mod multipart;
+mod requests;
+mod transport;
 mod watchdog;
 
 use std::ops::Range;
@@ -21,10 +23,13 @@ use tokio::sync::Semaphore;
 
 use self::clients::Purpose;
 use self::failure::Failures;
+use self::requests::Damage;
+use self::transport::Transport;
 use self::watchdog::Watchdog;
 use crate::backend::{all_pages, checked_length, is_valid_key};
 use crate::config::{Bucket, Service};
 use crate::pacer::Pacer;
+use crate::traffic::Traffic;
 use crate::{Backend, Error, ErrorKind, Object, Page, Payload, PutMode};
 
 /// The memory for the parts of all uploads, unless two parts need more.
@@ -40,7 +45,7 @@ trait Client: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Client for T {}
 
-struct Cloud {
+pub(crate) struct Cloud {
     /// Gives up on a silent connection early. Also sends deletions and small puts.
     reads: Box<dyn Client>,
     /// Waits longer: the server is silent while it receives a part or searches a bucket.
@@ -56,24 +61,28 @@ struct Cloud {
     failures: Failures,
 }
 
-pub(crate) fn open(bucket: &Bucket, pacer: Pacer) -> Result<Arc<dyn Backend>, Error> {
+pub(crate) fn open(
+    bucket: &Bucket,
+    pacer: Pacer,
+    traffic: &Arc<Traffic>,
+) -> Result<Arc<Cloud>, Error> {
     let mut attributes = Attributes::new();
     if let Service::S3(s3) = &bucket.service
         && let Some(class) = &s3.storage_class
     {
         attributes.insert(Attribute::StorageClass, class.clone().into());
     }
-    let failures = Failures::new(bucket);
+    let transport = Transport::new(bucket)?;
     Ok(Arc::new(Cloud {
-        reads: clients::build(bucket, Purpose::Reads, &failures)?,
-        writes: clients::build(bucket, Purpose::Writes, &failures)?,
+        reads: clients::build(bucket, Purpose::Reads, &transport, traffic)?,
+        writes: clients::build(bucket, Purpose::Writes, &transport, traffic)?,
         watchdog: Arc::new(Watchdog::new(bucket.part_bytes)),
         attributes,
         listing_omits_prefix: matches!(bucket.service, Service::Azure(_)),
         part_bytes: bucket.part_bytes,
         parts: Arc::new(Semaphore::new((UPLOAD_MEMORY_BYTES / bucket.part_bytes).max(2) as usize)),
         pacer,
-        failures,
+        failures: Failures::new(bucket),
     }))
 }
 
@@ -85,25 +94,36 @@ fn object(meta: ObjectMeta) -> Object {
     Object::new(meta.location, meta.size, meta.last_modified.timestamp_millis())
 }
 
-#[async_trait]
-impl Backend for Cloud {
-    async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
-        let mode = match mode {
-            PutMode::Overwrite if payload.len() > self.part_bytes => {
-                return multipart::put(self, key, &payload).await;
+impl Cloud {
+    /// Sends a conditional put, and relies on the store alone to refuse it.
+    pub(crate) async fn put_conditional(&self, key: &str, payload: Payload) -> Result<(), Error> {
+        self.put_whole(key, payload, object_store::PutMode::Create.into()).await.map_err(|error| {
+            if error.kind() != ErrorKind::Invalid || error.mistake().is_some() {
+                return error;
             }
-            PutMode::Overwrite => object_store::PutMode::Overwrite,
-            PutMode::Create if payload.len() > MAX_CONDITIONAL_BYTES => {
-                let detail = "is too large for a conditional put";
-                return Err(Error::new(ErrorKind::Invalid, key, detail));
-            }
-            PutMode::Create => object_store::PutMode::Create,
-        };
+            let detail = format!("{}; the store may have no conditional put", error.detail());
+            Error::new(ErrorKind::Invalid, key, detail)
+        })
+    }
+
+    /// Sends a put with a flipped bit, which a store that verifies the checksum refuses.
+    pub(crate) async fn put_damaged(&self, key: &str, payload: Payload) -> Result<(), Error> {
+        let mut options = PutOptions::default();
+        options.extensions.insert(Damage);
+        self.put_whole(key, payload, options).await
+    }
+
+    /// Writes an object with one request.
+    async fn put_whole(
+        &self,
+        key: &str,
+        payload: Payload,
+        options: PutOptions,
+    ) -> Result<(), Error> {
         let _permit = if payload.is_in_memory() { None } else { self.parts.acquire().await.ok() };
         self.pacer.admit(payload.len()).await;
         let bytes = payload.part(key, 0..payload.len()).await?;
-        let options =
-            PutOptions { mode, attributes: self.attributes.clone(), ..Default::default() };
+        let options = PutOptions { attributes: self.attributes.clone(), ..options };
         let (path, size) = (path(key)?, payload.len());
         let put = if size <= SMALL_PUT_BYTES {
             self.reads.put_opts(&path, bytes.into(), options).await
@@ -111,6 +131,28 @@ impl Backend for Cloud {
             self.watchdog.run(size, self.writes.put_opts(&path, bytes.into(), options)).await
         };
         put.map(drop).map_err(|error| self.failures.of_write(key, &error))
+    }
+}
+
+#[async_trait]
+impl Backend for Cloud {
+    async fn put(&self, key: &str, payload: Payload, mode: PutMode) -> Result<(), Error> {
+        match mode {
+            PutMode::Overwrite if payload.len() > self.part_bytes => {
+                multipart::put(self, key, &payload).await
+            }
+            PutMode::Overwrite => self.put_whole(key, payload, PutOptions::default()).await,
+            PutMode::Create if payload.len() > MAX_CONDITIONAL_BYTES => {
+                Err(Error::new(ErrorKind::Invalid, key, "is too large for a conditional put"))
+            }
+            // Some stores ignore the condition. With this lookup, only a race overwrites there.
+            PutMode::Create => match self.head(key).await {
+                Ok(_) => Err(Error::already_exists(key)),
+                Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+                // The response to a put explains a denial, which that to a lookup cannot.
+                Err(_) => self.put_conditional(key, payload).await,
+            },
+        }
     }
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, Error> {

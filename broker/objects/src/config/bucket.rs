@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::source::Source;
-use super::url::{Kind, Url, is_name};
+use super::url::{Checksum, Kind, URL, Url, is_name};
 use crate::{Error, ErrorKind};
 
 const ENVIRONMENT_CREDENTIALS: &str = "kelda.remote.storage.environment.credentials";
+pub(crate) const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const DEFAULT_PART_BYTES: u64 = 8 << 20;
 const MIN_PART_BYTES: u64 = 5 << 20;
 const DAY_MS: u64 = 86_400_000;
@@ -44,6 +45,7 @@ pub(crate) struct Bucket {
     /// The server's URL without a final slash, if it is not the provider's.
     pub(crate) endpoint: Option<String>,
     pub(crate) part_bytes: u64,
+    pub(crate) checksum: Checksum,
     pub(crate) service: Service,
 }
 
@@ -59,8 +61,9 @@ pub(crate) struct S3 {
     pub(crate) region: String,
     pub(crate) path_style: Option<bool>,
     pub(crate) storage_class: Option<String>,
-    pub(crate) sends_checksums: bool,
     pub(crate) checks_certificate: bool,
+    /// A PEM file with certificates that are trusted in addition to the system's.
+    pub(crate) ca_bundle: Option<PathBuf>,
     pub(crate) attempt_timeout: Option<Duration>,
     pub(crate) call_timeout: Option<Duration>,
     pub(crate) credentials: AwsCredentials,
@@ -120,8 +123,14 @@ impl Bucket {
             name: url.name.clone(),
             endpoint: url.endpoint.clone().or(endpoint).map(checked_endpoint).transpose()?,
             part_bytes: part_bytes.unwrap_or(DEFAULT_PART_BYTES).max(MIN_PART_BYTES),
+            checksum: checksum(url, source)?,
             service,
         })
+    }
+
+    /// Whether the endpoint uses no TLS.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.endpoint.as_ref().is_some_and(|it| it.starts_with("http://"))
     }
 
     /// The texts that no message may contain.
@@ -134,6 +143,20 @@ impl Bucket {
             Service::Azure(azure) => azure.credentials.iter().map(|it| it.1.clone()).collect(),
             Service::S3(_) | Service::Gcs(_) => Vec::new(),
         }
+    }
+}
+
+fn checksum(url: &Url, source: &Source<'_>) -> Result<Checksum, Error> {
+    let setting = "storage.aws.checksum.check.enabled";
+    let is_enabled = if url.kind == Kind::S3 { source.flag(setting)? } else { None };
+    match (url.checksum, is_enabled) {
+        (Some(checksum), Some(is_enabled)) if is_enabled == (checksum == Checksum::None) => {
+            Err(source.error(setting, format!("disagrees with {URL}")))
+        }
+        (Some(checksum), _) => Ok(checksum),
+        (None, Some(true)) => Ok(Checksum::Sha256),
+        (None, Some(false)) => Ok(Checksum::None),
+        (None, None) => Ok(Checksum::Md5),
     }
 }
 
@@ -178,8 +201,8 @@ fn s3(url: &Url, source: &Source<'_>, may_ask: bool) -> Result<S3, Error> {
         region,
         path_style: source.flag("storage.s3.path.style.access.enabled")?,
         storage_class,
-        sends_checksums: source.flag("storage.aws.checksum.check.enabled")?.unwrap_or(false),
         checks_certificate: source.flag("storage.aws.certificate.check.enabled")?.unwrap_or(true),
+        ca_bundle: source.variable(&[CA_BUNDLE]).map(PathBuf::from),
         attempt_timeout: timeout("storage.s3.api.call.attempt.timeout")?,
         call_timeout: timeout("storage.s3.api.call.timeout")?,
         credentials: aws_credentials(source, may_ask)?,

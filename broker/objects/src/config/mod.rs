@@ -11,8 +11,11 @@ use std::path::{Path, PathBuf};
 
 use kelda_config::{Settings, tiered};
 
-pub(crate) use self::bucket::{AwsCredentials, Azure, Bucket, GcsCredentials, S3, Secret, Service};
+pub(crate) use self::bucket::{
+    AwsCredentials, Azure, Bucket, CA_BUNDLE, GcsCredentials, S3, Secret, Service,
+};
 use self::source::Source;
+pub(crate) use self::url::Checksum;
 use self::url::{Kind, URL, Url};
 use crate::backend::is_valid_prefix;
 use crate::{CacheConfig, Error};

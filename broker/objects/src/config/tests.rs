@@ -74,6 +74,29 @@ fn the_plugins_settings_work_unchanged_and_override_the_environment() {
 }
 
 #[test]
+fn uploads_have_a_checksum_unless_a_setting_turns_it_off() {
+    let (url, flag) = (format!("{URL}=s3://data"), "rsm.config.storage.aws.checksum.check.enabled");
+    for (words, expected) in [
+        (url.clone(), Some(Checksum::Md5)),
+        (format!("{URL}=gs://data GOOGLE_SERVICE_ACCOUNT_KEY=hush"), Some(Checksum::Md5)),
+        (format!("{url} {flag}=true"), Some(Checksum::Sha256)),
+        (format!("{url} {flag}=false"), Some(Checksum::None)),
+        (format!("{url}?checksum=none"), Some(Checksum::None)),
+        (format!("{url}?checksum=crc64nvme {flag}=true"), Some(Checksum::Crc64Nvme)),
+        (format!("{url}?checksum=none {flag}=true"), None),
+        (format!("{url}?checksum=md5 {flag}=false"), None),
+        (format!("{url}?checksum=crc"), None),
+        (format!("{URL}=gs://data?checksum=sha256 GOOGLE_SERVICE_ACCOUNT_KEY=hush"), None),
+    ] {
+        let words = format!("{words} {KEYS}");
+        match expected {
+            Some(expected) => assert_eq!(bucket(&words).checksum, expected, "{words}"),
+            None => assert!(parse(&words).unwrap_err().to_string().contains("checksum"), "{words}"),
+        }
+    }
+}
+
+#[test]
 fn the_plugins_settings_may_have_another_prefix() {
     let config = config(
         "remote.log.storage.manager.impl.prefix=x. x.storage.root=data \

@@ -56,6 +56,27 @@ impl Kind {
     }
 }
 
+/// The checksum that each upload carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Checksum {
+    None,
+    Md5,
+    Crc64Nvme,
+    Sha256,
+}
+
+impl Checksum {
+    fn parse(kind: Kind, name: &str) -> Result<Self, &'static str> {
+        match (name, kind) {
+            ("none", _) => Ok(Self::None),
+            ("md5", _) => Ok(Self::Md5),
+            ("crc64nvme", Kind::S3) => Ok(Self::Crc64Nvme),
+            ("sha256", Kind::S3) => Ok(Self::Sha256),
+            _ => Err("the checksum must be md5 or none, or for S3 also crc64nvme or sha256"),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Url {
     pub(super) kind: Kind,
@@ -65,6 +86,7 @@ pub(super) struct Url {
     pub(super) endpoint: Option<String>,
     pub(super) region: Option<String>,
     pub(super) account: Option<String>,
+    pub(super) checksum: Option<Checksum>,
 }
 
 impl Url {
@@ -72,7 +94,8 @@ impl Url {
         if kind != Kind::Directory && !is_name(&name) {
             return Err("the bucket's name must consist of letters, digits, '.', '-' and '_'");
         }
-        Ok(Self { kind, name, prefix: String::new(), endpoint: None, region: None, account: None })
+        let (prefix, endpoint, region, account, checksum) = Default::default();
+        Ok(Self { kind, name, prefix, endpoint, region, account, checksum })
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
@@ -104,11 +127,15 @@ impl Url {
             let (field, value) = match (kind, parameter.split_once('=')) {
                 (Kind::Directory, _) => return Err("a directory takes no parameters"),
                 (_, Some(("endpoint", value))) => (&mut url.endpoint, value),
+                (_, Some(("checksum", value))) => {
+                    url.checksum = Some(Checksum::parse(kind, value)?);
+                    continue;
+                }
                 (Kind::S3, Some(("region", value))) => (&mut url.region, value),
                 (Kind::Azure, Some(("account", value))) => (&mut url.account, value),
                 _ => {
                     return Err(
-                        "the only parameters are endpoint, region (S3) and account (Azure)",
+                        "the only parameters are endpoint, checksum, region (S3) and account (Azure)",
                     );
                 }
             };

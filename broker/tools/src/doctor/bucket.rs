@@ -66,9 +66,18 @@ fn absent_directory(root: &Path) -> Finding {
 fn observations(store: &Store, passed: &Passed) -> Vec<Finding> {
     let mut findings = vec![BUCKET.ok(format!("{store} passed: {}", passed.operations.join(", ")))];
     if passed.has_conditional_put == Some(false) {
+        findings.push(BUCKET.fail(
+            format!(
+                "{store} rejects or ignores a conditional put, which a cluster needs to claim its \
+                 prefix"
+            ),
+            "upgrade the object store, or use one that supports If-None-Match on a put",
+        ));
+    }
+    if passed.verifies_checksums == Some(false) {
         findings.push(BUCKET.warn(
-            format!("{store} has no conditional put, so two clusters could claim its prefix"),
-            "upgrade the object store, or make sure that no other cluster has this URL",
+            format!("{store} accepted an upload that was damaged on its way"),
+            "set a checksum that the store verifies as ?checksum= in kelda.remote.storage.url",
         ));
     }
     let difference_ms = passed.clock_ahead_ms.map_or(0, i64::unsigned_abs);
@@ -91,6 +100,14 @@ fn fix(config: &StoreConfig, failed: &Failed) -> &'static str {
              rsm.config.storage.s3.region"
         }
         (Some(Mistake::Clock), _) => FIX_CLOCK,
+        (Some(Mistake::Certificate), _) => {
+            "name a PEM file with the store's CA or its self-signed certificate in SSL_CERT_FILE or, \
+             for S3, in AWS_CA_BUNDLE; the certificate must be current and name the endpoint's host"
+        }
+        (_, ErrorKind::Invalid) if failed.operation == "put" => {
+            "check the endpoint; if the store rejects the checksum, set another one or none as \
+             ?checksum= in kelda.remote.storage.url"
+        }
         (_, ErrorKind::Denied) => {
             "check the credentials, and allow them to put, get, list and delete under the prefix"
         }
