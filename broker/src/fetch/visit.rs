@@ -16,6 +16,7 @@ use crate::core::Core;
 use crate::partition::each_partition::{check_epoch, refusal};
 use crate::partition::read_error::report;
 use crate::partition::{Partition, Place, reader};
+use crate::remote_log::read::demand::Demand;
 use crate::remote_log::read::windows::{self, Served, Wanted};
 use crate::replica::Replica;
 use crate::replica::waiters::{FollowerSession, PollRef};
@@ -69,6 +70,7 @@ pub(super) async fn visit_all(
 ) -> Vec<(Read, State)> {
     // Other cores use the same budget, so this is only an upper bound.
     let mut budget = ResponseBudget::new(rules.max_bytes);
+    let mut demand = Demand::new(rules.max_bytes);
     let (mut results, mut cold) = (Vec::with_capacity(parts.len()), None);
     for (at, part) in parts.iter().enumerate() {
         let partition = match open(core, part, rules) {
@@ -83,7 +85,7 @@ pub(super) async fn visit_all(
             let _ = partition.high_watermark_known().await;
         }
         let max_bytes = part.grant.or_else(|| budget.offer(limit(&part.asked)));
-        let (read, state) = visit(core, &partition, part, max_bytes, rules, watch);
+        let (read, state) = visit(core, &partition, part, max_bytes, rules, watch, &mut demand);
         if let Some(slice) = &read.slice {
             budget.take(slice, limit(&part.asked));
         }
@@ -97,6 +99,7 @@ pub(super) async fn visit_all(
             results.push((read, state));
         }
     }
+    demand.start_loads(core);
     while let Some(cold) = &mut cold
         && let Some(joined) = cold.join_next().await
     {
@@ -132,8 +135,9 @@ fn visit(
     max_bytes: Option<u32>,
     rules: ReadRules,
     watch: Option<&Watch>,
+    demand: &mut Demand,
 ) -> (Read, State) {
-    let attempt = |max_bytes| read_once(core, partition, part, max_bytes, rules, watch);
+    let mut attempt = |max_bytes| read_once(core, partition, part, max_bytes, rules, watch, demand);
     let result = match attempt(max_bytes) {
         Ok((read, _)) if read.slice.as_ref().is_some_and(reader::is_evicted) => attempt(None),
         Err(ReadError::Cold(_)) => attempt(None),
@@ -171,7 +175,9 @@ async fn read_cold(
     drop(partition);
     let mut is_reloaded = false;
     let attempt = |partition: &Partition| {
-        let (read, _) = read_once(core, partition, part, part.grant, rules, watch)?;
+        let mut demand = Demand::new(rules.max_bytes);
+        let (read, _) = read_once(core, partition, part, part.grant, rules, watch, &mut demand)?;
+        demand.start_loads(core);
         reader::reload_once(
             partition.replica.borrow().log(),
             read.slice.as_ref(),
@@ -201,6 +207,7 @@ fn read_once(
     max_bytes: Option<u32>,
     rules: ReadRules,
     watch: Option<&Watch>,
+    demand: &mut Demand,
 ) -> Result<(Read, State), ReadError> {
     let is_throttled = is_throttled(core, partition, rules);
     let mut replica = partition.replica.borrow_mut();
@@ -228,9 +235,12 @@ fn read_once(
         let (limit, read_committed) = (limit(asked).min(rules.max_bytes), rules.read_committed);
         let wanted =
             |max_bytes| Wanted { from, end, max_bytes, limit, read_committed, local_start, cuts };
-        match max_bytes.filter(|_| from < end).map(|it| windows::read(core, partition, wanted(it)))
-        {
-            None if from < end => state = State::Deferred,
+        let max_bytes = max_bytes.filter(|_| from < end);
+        match max_bytes.map(|it| windows::read(core, partition, wanted(it), demand)) {
+            None if from < end => {
+                windows::defer(core, partition, &wanted(0), demand);
+                state = State::Deferred;
+            }
             None => {}
             Some(Served::Records(slice, aborted)) => {
                 (read.slice, read.has_commits) = (Some(slice), true);

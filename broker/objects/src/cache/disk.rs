@@ -1,37 +1,36 @@
-//! The parts on disk: one file without a name, divided into places of one part each.
+//! The parts on disk: one file without a name, divided into blocks.
 //!
 //! The file disappears with the process, so nothing is recovered, synced or cleaned up. Checksums
 //! in memory protect its content.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rustix::fs::{Mode, OFlags};
 
-use super::PartId;
+use super::parts::Parts;
+use crate::directory::DIRECTORY_MODE;
 use crate::lock;
-use crate::payload::read_exact_at;
 
-/// The unit of checksums and reads.
-const BLOCK_BYTES: usize = 64 << 10;
+/// The unit of allocation, checksums and reads, unless parts are smaller.
+pub(super) const MAX_BLOCK_BYTES: u64 = 64 << 10;
 /// The file does not grow while the disk has less free space than this, or than a tenth of its size.
 const RESERVED_BYTES: u64 = 4 << 30;
 
-/// A place in the file. It becomes free when it is dropped, so never under a reader.
+/// Blocks of the file. They become free when this is dropped, so never under a reader.
 pub(super) struct Place {
-    index: u64,
+    blocks: Vec<u64>,
     free: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        lock(&self.free).push(self.index);
+        lock(&self.free).extend(self.blocks.iter().rev());
     }
 }
 
@@ -44,89 +43,46 @@ pub(super) struct Slot {
 
 /// The index of the file. It does no I/O.
 pub(super) struct Slots {
+    /// How many blocks the file may have, and how many it has.
     capacity: u64,
-    /// How many places the file has.
     created: u64,
     free: Arc<Mutex<Vec<u64>>>,
-    slots: BTreeMap<PartId, (Arc<Slot>, u64)>,
-    /// The parts by the time of their last use.
-    order: BTreeMap<u64, PartId>,
-    clock: u64,
-    bytes: u64,
+    pub(super) parts: Parts<Arc<Slot>>,
 }
 
 impl Slots {
     pub(super) fn new(capacity: u64) -> Self {
-        let (free, slots, order) = Default::default();
-        Self { capacity, created: 0, free, slots, order, clock: 0, bytes: 0 }
+        Self { capacity, created: 0, free: Arc::default(), parts: Parts::new() }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    pub(super) fn contains(&self, id: &PartId) -> bool {
-        self.slots.contains_key(id)
-    }
-
-    pub(super) fn get(&mut self, id: &PartId) -> Option<Arc<Slot>> {
-        let (slot, used_at) = self.slots.get_mut(id)?;
-        self.order.remove(used_at);
-        self.clock += 1;
-        *used_at = self.clock;
-        self.order.insert(self.clock, id.clone());
-        Some(slot.clone())
-    }
-
-    /// A free place, a new one, or that of the least recently used part.
-    pub(super) fn allocate(&mut self, may_grow: bool) -> Option<Place> {
-        loop {
-            let mut index = lock(&self.free).pop();
-            if index.is_none() && may_grow && self.created < self.capacity {
-                index = Some(self.created);
+    /// Takes free blocks, new ones, or those of the parts that are next to leave.
+    pub(super) fn allocate(&mut self, blocks: usize, may_grow: bool) -> Option<Place> {
+        let mut place = Place { blocks: Vec::with_capacity(blocks), free: self.free.clone() };
+        while place.blocks.len() < blocks {
+            let free = lock(&self.free).pop();
+            if let Some(block) = free {
+                place.blocks.push(block);
+            } else if may_grow && self.created < self.capacity {
+                place.blocks.push(self.created);
                 self.created += 1;
+            } else {
+                self.parts.evict()?;
             }
-            if let Some(index) = index {
-                return Some(Place { index, free: self.free.clone() });
-            }
-            let (_, oldest) = self.order.pop_first()?;
-            self.remove(&oldest);
         }
-    }
-
-    pub(super) fn insert(&mut self, id: PartId, slot: Slot) {
-        self.remove(&id);
-        self.clock += 1;
-        self.bytes += slot.length as u64;
-        self.order.insert(self.clock, id.clone());
-        self.slots.insert(id, (Arc::new(slot), self.clock));
-    }
-
-    pub(super) fn remove(&mut self, id: &PartId) {
-        if let Some((slot, used_at)) = self.slots.remove(id) {
-            self.order.remove(&used_at);
-            self.bytes -= slot.length as u64;
-        }
-    }
-
-    pub(super) fn remove_object(&mut self, key: &str) {
-        for (_, (slot, used_at)) in self.slots.extract_if(PartId::all(key), |_, _| true) {
-            self.order.remove(&used_at);
-            self.bytes -= slot.length as u64;
-        }
+        Some(place)
     }
 }
 
 /// The file. Every method blocks.
 pub(super) struct Disk {
     directory: PathBuf,
-    part_bytes: u64,
+    block_bytes: usize,
     file: Mutex<Option<Arc<File>>>,
 }
 
 impl Disk {
-    pub(super) fn new(directory: PathBuf, part_bytes: u64) -> Self {
-        Self { directory, part_bytes, file: Mutex::new(None) }
+    pub(super) fn new(directory: PathBuf, block_bytes: u64) -> Self {
+        Self { directory, block_bytes: block_bytes as usize, file: Mutex::new(None) }
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<File>> {
@@ -138,7 +94,7 @@ impl Disk {
     }
 
     fn create(&self) -> io::Result<File> {
-        fs::create_dir_all(&self.directory)?;
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.directory)?;
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         if let Ok(file) = rustix::fs::open(&self.directory, flags, Mode::RUSR | Mode::WUSR) {
             return Ok(file.into());
@@ -157,22 +113,31 @@ impl Disk {
         Ok(bytes(disk.f_bavail) >= RESERVED_BYTES.min(bytes(disk.f_blocks) / 10))
     }
 
+    pub(super) fn blocks_for(&self, part: &[u8]) -> usize {
+        part.len().div_ceil(self.block_bytes)
+    }
+
     pub(super) fn write(&self, place: Place, part: &[u8]) -> io::Result<Slot> {
-        self.file()?.write_all_at(part, place.index * self.part_bytes)?;
-        let checksums = part.chunks(BLOCK_BYTES).map(crc32c::crc32c).collect();
+        let file = self.file()?;
+        for (bytes, block) in part.chunks(self.block_bytes).zip(&place.blocks) {
+            file.write_all_at(bytes, block * self.block_bytes as u64)?;
+        }
+        let checksums = part.chunks(self.block_bytes).map(crc32c::crc32c).collect();
         Ok(Slot { place, length: part.len(), checksums })
     }
 
     /// Reads and verifies the blocks around a range of a part.
     pub(super) fn read(&self, slot: &Slot, range: Range<usize>) -> io::Result<Bytes> {
-        let first = range.start / BLOCK_BYTES;
-        let (start, end) = (first * BLOCK_BYTES, range.end.next_multiple_of(BLOCK_BYTES));
-        let position = slot.place.index * self.part_bytes + start as u64;
-        let blocks = read_exact_at(&*self.file()?, position, end.min(slot.length) - start)?;
-        let mut pairs = blocks.chunks(BLOCK_BYTES).zip(&slot.checksums[first..]);
-        if pairs.any(|(block, &checksum)| crc32c::crc32c(block) != checksum) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
+        let (file, size) = (self.file()?, self.block_bytes);
+        let first = range.start / size;
+        let mut bytes = vec![0; range.end.next_multiple_of(size).min(slot.length) - first * size];
+        let stored = slot.place.blocks.iter().zip(&slot.checksums).skip(first);
+        for (buffer, (block, &checksum)) in bytes.chunks_mut(size).zip(stored) {
+            file.read_exact_at(buffer, block * size as u64)?;
+            if crc32c::crc32c(buffer) != checksum {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
+            }
         }
-        Ok(blocks.slice(range.start - start..range.end - start))
+        Ok(Bytes::from(bytes).slice(range.start - first * size..range.end - first * size))
     }
 }

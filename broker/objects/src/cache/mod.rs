@@ -1,19 +1,21 @@
-//! A bounded cache of immutable objects, in parts of a fixed size.
+//! A bounded cache of immutable objects, in parts of any size up to a limit.
+//!
+//! A read downloads exactly the bytes that the cache lacks, and `scans.rs` sizes the read-ahead.
 //!
 //! A download runs in a task of its own, so concurrent readers share it and it outlives them. Its
 //! part goes to memory. A part that leaves memory is written to disk in the background, unless a
-//! long scan has passed it or the disk is busy. No reader waits for that write, and a failure of the
+//! scan has passed it or the disk is busy. No reader waits for that write, and a failure of the
 //! disk only causes another download.
 
 mod disk;
-mod memory;
+mod parts;
 mod scans;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -21,9 +23,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::{Semaphore, watch};
 
-use self::disk::{Disk, Slot, Slots};
-use self::memory::Memory;
-use self::scans::Scans;
+use self::disk::{Disk, MAX_BLOCK_BYTES, Slot, Slots};
+use self::parts::{PartId, Parts};
+use self::scans::{Plan, Scans};
 use crate::backend::checked_length;
 use crate::{Error, ErrorKind, Store, lock};
 
@@ -31,9 +33,8 @@ const MAX_PART_BYTES: u64 = 4 << 20;
 const MIN_PART_BYTES: u64 = 1 << 10;
 /// Memory holds at least this many parts; a small cache has smaller parts.
 const MIN_PARTS: u64 = 16;
-const MAX_READ_AHEAD_PARTS: u64 = 8;
-/// A reader that has read this many parts in sequence is not expected to return to them.
-const LONG_SCAN_PARTS: u64 = 4;
+/// Downloads and writes are limited in units of which the largest part has this many.
+const PART_UNITS: u64 = 4;
 /// The most downloads that may wait for the store.
 const MAX_DOWNLOADS: usize = 4096;
 
@@ -74,21 +75,6 @@ pub struct CacheStats {
     pub disk_bytes: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct PartId {
-    key: Arc<str>,
-    object_size: u64,
-    index: u64,
-}
-
-impl PartId {
-    /// The ids of all parts of an object.
-    fn all(key: &str) -> RangeInclusive<Self> {
-        let id = |bound| Self { key: key.into(), object_size: bound, index: bound };
-        id(0)..=id(u64::MAX)
-    }
-}
-
 type Download = watch::Receiver<Option<Result<Bytes, Error>>>;
 
 /// Where a read finds a part.
@@ -104,25 +90,34 @@ pub struct Cache(Arc<Shared>);
 
 struct Shared {
     store: Store,
+    /// The size of the largest part.
     part_bytes: u64,
-    /// How many parts fit in memory, with those being downloaded or written.
-    parts: u64,
-    /// One permit for each running download.
+    /// The memory for parts that are kept or being downloaded.
+    memory_bytes: u64,
+    disk_bytes: u64,
+    /// The most units that are being written to disk.
+    max_writes: u64,
+    /// No read-ahead starts while this many units are being downloaded, so that some downloads
+    /// remain for readers that wait.
+    max_ahead: u64,
+    /// One permit for each unit of a running download.
     running: Semaphore,
     disk: Option<Disk>,
     state: Mutex<State>,
 }
 
 struct State {
-    memory: Memory,
+    memory: Parts<Bytes>,
     slots: Slots,
     scans: Scans,
     downloads: BTreeMap<PartId, Download>,
     /// Parts that have left memory and are being written to disk.
     spilling: BTreeMap<PartId, Bytes>,
+    /// The units of the downloads that run or wait.
+    pending: u64,
     /// The memory of running downloads.
     running_bytes: u64,
-    /// The writes in progress, including those of parts that were invalidated since.
+    /// The units of the writes in progress, including those of parts that were invalidated since.
     writes: u64,
     stats: CacheStats,
 }
@@ -134,13 +129,19 @@ impl Cache {
         let part_bytes = (config.memory_bytes / MIN_PARTS).clamp(MIN_PART_BYTES, MAX_PART_BYTES);
         let part_bytes = 1 << part_bytes.ilog2();
         let parts = (config.memory_bytes / part_bytes).clamp(MIN_PARTS, 1 << 20);
-        let slots = config.disk_bytes / part_bytes;
+        let block_bytes = MAX_BLOCK_BYTES.min(part_bytes / PART_UNITS);
+        let disk_bytes = if config.disk_bytes < part_bytes { 0 } else { config.disk_bytes };
+        let written_parts = if disk_bytes > 0 { parts / 8 } else { 0 };
+        let memory_bytes = (parts - written_parts) * part_bytes;
+        let running = (parts / 2).min(64) * PART_UNITS;
         let state = State {
-            memory: Memory::default(),
-            slots: Slots::new(slots),
-            scans: Scans::default(),
+            memory: Parts::new(),
+            slots: Slots::new(disk_bytes / block_bytes),
+            // The other half holds the parts that are being read, so scans evict no unread part.
+            scans: Scans::new(part_bytes, memory_bytes / 2),
             downloads: BTreeMap::new(),
             spilling: BTreeMap::new(),
+            pending: 0,
             running_bytes: 0,
             writes: 0,
             stats: CacheStats::default(),
@@ -148,9 +149,12 @@ impl Cache {
         Self(Arc::new(Shared {
             store,
             part_bytes,
-            parts,
-            running: Semaphore::new((parts / 2).min(64) as usize),
-            disk: (slots > 0).then(|| Disk::new(config.directory.clone(), part_bytes)),
+            memory_bytes,
+            disk_bytes,
+            max_writes: written_parts * PART_UNITS,
+            max_ahead: running * 3 / 4,
+            running: Semaphore::new(running as usize),
+            disk: (disk_bytes > 0).then(|| Disk::new(config.directory.clone(), block_bytes)),
             state: Mutex::new(state),
         }))
     }
@@ -183,53 +187,55 @@ impl Cache {
         if length == 0 || self.0.store.is_directory() {
             return self.0.store.get(key, Some(range)).await;
         }
-        let (key, part_bytes) = (Arc::<str>::from(key), self.0.part_bytes);
-        let id = |index| PartId { key: key.clone(), object_size, index };
-        let wanted = range.start / part_bytes..range.end.div_ceil(part_bytes);
-        let mut pieces = Vec::new();
-        // A read that is large for this cache proceeds in steps, so that it pins few parts.
-        for first in wanted.clone().step_by(MIN_PARTS as usize / 4) {
-            let step = first..wanted.end.min(first + MIN_PARTS / 4);
+        let read = PartId { key: key.into(), object_size, start: range.start, end: range.end };
+        let (mut pieces, mut position, mut is_recorded) = (Vec::new(), read.start, false);
+        while position < read.end {
+            // A read that is large for this cache proceeds in steps, so that it pins few parts.
+            let end = read.end.min(position.saturating_add(MIN_PARTS / 4 * self.0.part_bytes));
+            let step = read.with(position..end);
             let found = {
                 let mut state = lock(&self.0.state);
-                let found = step.clone().map(|index| self.find(&mut state, &id(index)));
-                let found = found.collect::<Result<Vec<_>, _>>()?;
-                if step.end == wanted.end {
-                    self.follow(&mut state, &id(wanted.start), &range);
+                let found = self.find_all(&mut state, &step)?;
+                if end == read.end && !std::mem::replace(&mut is_recorded, true) {
+                    let plan = state.scans.record(&read);
+                    self.follow(&mut state, &read, &plan);
                 }
                 found
             };
-            let reads = step.zip(found).map(|(index, found)| {
-                let start = index * part_bytes;
-                let within = range.start.saturating_sub(start)..(range.end - start).min(part_bytes);
-                self.piece(id(index), found, within.start as usize..within.end as usize)
-            });
-            pieces.extend(try_join_all(reads).await?);
+            let reads = found.into_iter().map(|(id, found)| self.piece(id, found, &step));
+            let found: Option<Vec<_>> = try_join_all(reads).await?.into_iter().collect();
+            if let Some(found) = found {
+                pieces.extend(found);
+                position = end;
+            }
         }
-        Ok(match pieces.as_slice() {
-            // A small slice would keep its whole part in memory after the part was evicted.
-            [piece] if length as u64 >= part_bytes / 8 => piece.clone(),
-            _ => pieces.concat().into(),
-        })
+        Ok(if let [piece] = pieces.as_slice() { piece.clone() } else { pieces.concat().into() })
     }
 
     /// Starts to download a range that will be read soon, such as the start of a scan's next
     /// segment. It downloads no more than a scan's read-ahead, and nothing if the cache is busy.
     pub fn prefetch(&self, key: &str, object_size: u64, range: Range<u64>) {
-        if self.0.store.is_directory() {
-            return;
+        let (start, end) = (range.start, range.end.min(object_size));
+        if start < end && !self.0.store.is_directory() {
+            let range = PartId { key: key.into(), object_size, start, end };
+            let mut state = lock(&self.0.state);
+            let plan = state.scans.announce(&range);
+            self.follow(&mut state, &range, &plan);
         }
-        let mut state = lock(&self.0.state);
-        let first = PartId { key: key.into(), object_size, index: range.start / self.0.part_bytes };
-        let parts = range.end.div_ceil(self.0.part_bytes).saturating_sub(first.index);
-        self.read_ahead(&mut state, &first, parts);
+    }
+
+    /// Whether so many scans use the cache that a part may be gone before its scan's next read.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        let capacity = self.0.memory_bytes.saturating_add(self.0.disk_bytes);
+        lock(&self.0.state).scans.round_bytes() > capacity / 2
     }
 
     /// Forgets an object whose content failed a check, so that the next read downloads it again.
     pub fn invalidate(&self, key: &str) {
         let mut state = lock(&self.0.state);
         state.memory.remove_object(key);
-        state.slots.remove_object(key);
+        state.slots.parts.remove_object(key);
         state.downloads.extract_if(PartId::all(key), |_, _| true).for_each(drop);
         state.spilling.extract_if(PartId::all(key), |_, _| true).for_each(drop);
     }
@@ -240,108 +246,104 @@ impl Cache {
         let state = lock(&self.0.state);
         let spilling: u64 = state.spilling.values().map(|part| part.len() as u64).sum();
         let memory_bytes = state.memory.bytes() + state.running_bytes + spilling;
-        CacheStats { memory_bytes, disk_bytes: state.slots.bytes(), ..state.stats }
+        CacheStats { memory_bytes, disk_bytes: state.slots.parts.bytes(), ..state.stats }
     }
 
-    fn find(&self, state: &mut State, id: &PartId) -> Result<Found, Error> {
-        if let Some(part) = state.memory.get(id).or_else(|| state.spilling.get(id).cloned()) {
+    /// The parts that cover a range. Starts the downloads of those that are missing.
+    fn find_all(&self, state: &mut State, range: &PartId) -> Result<Vec<(PartId, Found)>, Error> {
+        let (mut found, mut position) = (Vec::new(), range.start);
+        while position < range.end {
+            let most = self.0.part_bytes.min(range.end - position);
+            let (id, _) = state.part_at(range, position, most);
+            position = id.end;
+            found.push((id.clone(), self.find(state, id)?));
+        }
+        Ok(found)
+    }
+
+    fn find(&self, state: &mut State, id: PartId) -> Result<Found, Error> {
+        if let Some(part) = state.memory.get(&id).or_else(|| state.spilling.get(&id).cloned()) {
             state.stats.memory_hits += 1;
             return Ok(Found::Memory(part));
         }
-        if let Some(slot) = state.slots.get(id) {
+        if let Some(slot) = state.slots.parts.get(&id) {
             return Ok(Found::Disk(slot));
         }
         state.stats.misses += 1;
-        match state.downloads.get(id) {
+        match state.downloads.get(&id) {
             Some(download) => Ok(Found::Download(download.clone())),
             None if state.downloads.len() >= MAX_DOWNLOADS => {
                 let detail = "too many downloads are waiting for the store";
                 Err(Error::new(ErrorKind::Unavailable, &*id.key, detail))
             }
-            None => Ok(Found::Download(self.start_download(state, id.clone()))),
+            None => Ok(Found::Download(self.start_download(state, id))),
         }
     }
 
-    /// The bytes `within` a part.
+    /// The bytes of a part that lie in `range`. `None` if the disk has lost the part.
     async fn piece(
         &self,
         id: PartId,
-        mut found: Found,
-        within: Range<usize>,
-    ) -> Result<Bytes, Error> {
-        loop {
-            match found {
-                Found::Memory(part) => return Ok(part.slice(within)),
-                Found::Download(mut download) => {
-                    let result = download.wait_for(Option::is_some).await;
-                    let part = result.ok().and_then(|it| it.clone()).unwrap_or_else(|| {
-                        let detail = "the download ended unexpectedly";
-                        Err(Error::new(ErrorKind::Unavailable, &*id.key, detail))
-                    });
-                    return Ok(part?.slice(within));
-                }
-                Found::Disk(slot) => {
-                    let (shared, within) = (self.0.clone(), within.clone());
-                    let read = move || shared.disk.as_ref().map(|disk| disk.read(&slot, within));
-                    let read = self.0.store.runtime().spawn_blocking(read).await;
-                    let mut state = lock(&self.0.state);
-                    match read {
-                        Ok(Some(Ok(bytes))) => {
-                            state.stats.disk_hits += 1;
-                            return Ok(bytes);
-                        }
-                        Ok(Some(Err(error))) => state.disk_failed(&error),
-                        Ok(None) | Err(_) => {}
+        found: Found,
+        range: &PartId,
+    ) -> Result<Option<Bytes>, Error> {
+        let offset = |position: u64| (position.clamp(id.start, id.end) - id.start) as usize;
+        let within = offset(range.start)..offset(range.end);
+        let part = match found {
+            Found::Memory(part) => part,
+            Found::Download(mut download) => {
+                let result = download.wait_for(Option::is_some).await;
+                result.ok().and_then(|it| it.clone()).unwrap_or_else(|| {
+                    let detail = "the download ended unexpectedly";
+                    Err(Error::new(ErrorKind::Unavailable, &*id.key, detail))
+                })?
+            }
+            Found::Disk(slot) => {
+                let shared = self.0.clone();
+                let read = move || shared.disk.as_ref().map(|disk| disk.read(&slot, within));
+                let read = self.0.store.runtime().spawn_blocking(read).await;
+                let mut state = lock(&self.0.state);
+                match read {
+                    Ok(Some(Ok(bytes))) => {
+                        state.stats.disk_hits += 1;
+                        return Ok(Some(bytes));
                     }
-                    state.slots.remove(&id);
-                    found = self.find(&mut state, &id)?;
+                    Ok(Some(Err(error))) => state.disk_failed(&error),
+                    Ok(None) | Err(_) => {}
                 }
+                state.slots.parts.remove(&id);
+                return Ok(None);
             }
-        }
+        };
+        // A small slice would keep its whole part in memory after the part was evicted.
+        let is_small = within.len() < part.len() / 8;
+        Ok(Some(if is_small { Bytes::copy_from_slice(&part[within]) } else { part.slice(within) }))
     }
 
-    /// Records a read that starts in the part `first`, and reads ahead if it continues a scan.
-    fn follow(&self, state: &mut State, first: &PartId, range: &Range<u64>) {
-        let part_bytes = self.0.part_bytes;
-        let scan = state.scans.record(&first.key, range, part_bytes);
-        let next = range.end.div_ceil(part_bytes);
-        let long = LONG_SCAN_PARTS * part_bytes;
-        if scan.bytes >= long {
-            let was_long = scan.bytes - (range.end - range.start).min(scan.bytes) >= long;
-            let start =
-                if was_long { scan.previous_start } else { range.end.saturating_sub(scan.bytes) };
-            let end = if range.end == first.object_size { next } else { first.index };
-            for index in start / part_bytes..end {
-                state.memory.mark_passed(&PartId { index, ..first.clone() });
-            }
-        }
-        if range.end == first.object_size {
-            return state.scans.finish();
-        }
-        // The window opens as the scan proceeds: one part for each eighth of a part that was read.
-        let window = scan.bytes / (part_bytes / 8);
-        self.read_ahead(state, &PartId { index: next, ..first.clone() }, window);
-    }
-
-    fn read_ahead(&self, state: &mut State, first: &PartId, parts: u64) {
-        // Scans share half of the memory, so that they do not evict each other's unread parts.
-        let share = self.0.parts / 2 / state.scans.longer_than(self.0.part_bytes / 8).max(1);
-        let end = first.index + parts.min(share).min(MAX_READ_AHEAD_PARTS);
-        for index in first.index..end.min(first.object_size.div_ceil(self.0.part_bytes)) {
-            // Some downloads remain for readers that wait.
-            if state.downloads.len() as u64 >= (self.0.parts * 3 / 8).min(48) {
-                return;
-            }
-            let id = PartId { index, ..first.clone() };
-            if !state.has(&id) {
+    fn follow(&self, state: &mut State, object: &PartId, plan: &Plan) {
+        let passed = object.with(plan.passed.clone());
+        state.memory.mark_passed(&passed);
+        state.slots.parts.mark_passed(&passed);
+        let (mut position, end) = (plan.ahead.start, plan.ahead.end.min(object.object_size));
+        while position < end && state.pending < self.0.max_ahead {
+            let most = plan.step.min(object.object_size - position);
+            let (id, exists) = state.part_at(object, position, most);
+            position = id.end;
+            // A shorter request would waste a round trip.
+            if !exists && id.end <= end {
                 self.start_download(state, id);
             }
         }
     }
 
+    fn units(&self, id: &PartId) -> u64 {
+        id.len().div_ceil(self.0.part_bytes / PART_UNITS)
+    }
+
     fn start_download(&self, state: &mut State, id: PartId) -> Download {
         let (result, download) = watch::channel(None);
         state.downloads.insert(id.clone(), download.clone());
+        state.pending += self.units(&id);
         let (cache, own) = (self.clone(), download.clone());
         self.0.store.runtime().spawn(async move {
             let part = cache.download(&id, &own).await;
@@ -351,17 +353,17 @@ impl Cache {
     }
 
     async fn download(&self, id: &PartId, own: &Download) -> Result<Bytes, Error> {
-        let _permit = self.0.running.acquire().await;
-        let start = id.index * self.0.part_bytes;
-        let length = self.0.part_bytes.min(id.object_size - start);
+        let (units, length) = (self.units(id), id.len());
+        let _permit = self.0.running.acquire_many(units as u32).await;
         {
             let mut state = lock(&self.0.state);
             state.running_bytes += length;
             self.make_room(&mut state);
         }
-        let part = self.0.store.get(&id.key, Some(start..start + length)).await;
+        let part = self.0.store.get(&id.key, Some(id.start..id.end)).await;
         let mut state = lock(&self.0.state);
         state.running_bytes -= length;
+        state.pending -= units;
         state.stats.downloaded_bytes += part.as_ref().map_or(0, |_| length);
         // After `invalidate`, the entry is absent or belongs to a newer download.
         if state.downloads.get(id).is_some_and(|current| current.same_channel(own)) {
@@ -376,13 +378,11 @@ impl Cache {
 
     /// Evicts parts until the memory holds them, the running downloads and the writes to disk.
     fn make_room(&self, state: &mut State) {
-        let max_writes = if self.0.disk.is_some() { self.0.parts / 8 } else { 0 };
-        let limit = (self.0.parts - max_writes) * self.0.part_bytes;
-        while state.memory.bytes() + state.running_bytes > limit
+        while state.memory.bytes() + state.running_bytes > self.0.memory_bytes
             && let Some((id, part, is_passed)) = state.memory.evict()
         {
-            if !is_passed && state.writes < max_writes {
-                state.writes += 1;
+            if !is_passed && state.writes + self.units(&id) <= self.0.max_writes {
+                state.writes += self.units(&id);
                 state.spilling.insert(id.clone(), part.clone());
                 let cache = self.clone();
                 self.0.store.runtime().spawn_blocking(move || cache.spill(id, &part));
@@ -394,18 +394,18 @@ impl Cache {
     fn spill(&self, id: PartId, part: &Bytes) {
         let written = self.0.disk.as_ref().map_or(Ok(None), |disk| {
             let may_grow = disk.may_grow()?;
-            let place = lock(&self.0.state).slots.allocate(may_grow);
+            let place = lock(&self.0.state).slots.allocate(disk.blocks_for(part), may_grow);
             place.map(|place| disk.write(place, part)).transpose()
         });
         let mut state = lock(&self.0.state);
-        state.writes -= 1;
+        state.writes -= self.units(&id);
         // After `invalidate`, the entry is absent or belongs to a newer part.
         let is_current = state.spilling.get(&id).is_some_and(|it| it.as_ptr() == part.as_ptr());
         if is_current {
             state.spilling.remove(&id);
         }
         match written {
-            Ok(Some(slot)) if is_current => state.slots.insert(id, slot),
+            Ok(Some(slot)) if is_current => state.slots.parts.insert(id, Arc::new(slot)),
             Ok(_) => {}
             Err(error) => state.disk_failed(&error),
         }
@@ -413,11 +413,22 @@ impl Cache {
 }
 
 impl State {
-    fn has(&self, id: &PartId) -> bool {
-        self.memory.contains(id)
-            || self.downloads.contains_key(id)
-            || self.spilling.contains_key(id)
-            || self.slots.contains(id)
+    /// The part that has or will have the byte at `position`, and whether it exists. A new part
+    /// has at most `most` bytes.
+    fn part_at(&self, object: &PartId, position: u64, most: u64) -> (PartId, bool) {
+        let following = [
+            self.memory.first_after(object, position),
+            self.slots.parts.first_after(object, position),
+            object.first_after(&self.downloads, position),
+            object.first_after(&self.spilling, position),
+        ];
+        match following.into_iter().flatten().min() {
+            Some(id) if id.start <= position => (id, true),
+            next => {
+                let end = next.map_or(u64::MAX, |it| it.start).min(position + most);
+                (object.with(position..end), false)
+            }
+        }
     }
 
     fn disk_failed(&mut self, error: &std::io::Error) {

@@ -78,10 +78,10 @@ impl Rig {
         }
     }
 
-    /// Reads a little of each of these parts, backwards so that it is no scan.
+    /// Reads these parts, backwards so that it is no scan.
     async fn touch(&self, parts: Range<u64>) {
         for part in parts.rev() {
-            self.read("a", part * PART + 5..part * PART + 50).await;
+            self.read("a", part * PART..(part + 1) * PART).await;
         }
     }
 
@@ -123,7 +123,7 @@ async fn readers_share_a_download_that_outlives_them() {
 }
 
 #[tokio::test]
-async fn a_scan_waits_once_downloads_each_part_once_and_spares_the_disk() {
+async fn a_scan_soon_stops_waiting_downloads_each_byte_once_and_spares_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let rig = Rig::new(directory.path(), 200);
     // Each read repeats the end of the one before, as a Fetch does after a partial batch.
@@ -131,29 +131,62 @@ async fn a_scan_waits_once_downloads_each_part_once_and_spares_the_disk() {
         rig.read("a", start..start + 1000).await;
     }
     let stats = rig.cache.stats();
-    assert_eq!((rig.gets(), stats.misses, stats.disk_bytes), (101, 1, 0));
+    assert_eq!((stats.downloaded_bytes, stats.misses, stats.disk_bytes), (SIZE, 2, 0));
+    assert!(rig.gets() <= 110, "{} downloads", rig.gets());
 }
 
 #[tokio::test]
 async fn earlier_point_reads_do_not_stop_the_read_ahead_of_a_scan() {
     let rig = Rig::new("", 0);
-    rig.touch(0..50).await;
+    for part in (0..50).rev() {
+        rig.read("a", part * PART..part * PART + 50).await;
+    }
     for start in (0..SIZE).step_by(1000) {
         rig.read("b", start..start + 1000).await;
     }
-    assert_eq!(rig.cache.stats().misses, 51);
+    assert_eq!(rig.cache.stats().misses, 52);
 }
 
 #[tokio::test]
-async fn more_scans_than_fit_in_memory_continue_from_the_disk() {
+async fn any_number_of_scans_downloads_little_more_than_it_reads() {
     let directory = tempfile::tempdir().unwrap();
-    let rig = Rig::new(directory.path(), 200);
-    for start in (0..8 * PART).step_by(1024) {
-        for object in 0..30 {
-            rig.read(&object.to_string(), start..start + 1024).await;
+    for (scans, disk_parts) in [(1, 0), (3, 0), (10, 0), (30, 0), (30, 200), (100, 20), (2000, 0)] {
+        let rig = Rig::new(directory.path(), disk_parts);
+        let reads = (4000 / scans).clamp(4, 200);
+        for start in (0..reads).map(|read| read * 1000) {
+            for object in 0..scans {
+                rig.read(&object.to_string(), start..start + 1024).await;
+            }
         }
+        let (read, downloaded) = (scans * reads * 1000, rig.cache.stats().downloaded_bytes);
+        assert!(downloaded * 100 <= read * 115, "{scans} scans: {downloaded} for {read} bytes");
+        assert_eq!(rig.cache.is_crowded(), scans >= 100, "{scans} scans");
     }
-    assert!(rig.gets() <= 30 * 9, "{} downloads", rig.gets());
+}
+
+#[tokio::test]
+async fn a_reader_that_leaves_early_causes_little_read_ahead() {
+    for reads in 1..20 {
+        let rig = Rig::new("", 0);
+        for start in (0..reads).map(|read| read * 1000) {
+            rig.read("a", start..start + 1000).await;
+        }
+        let most = if reads == 1 { 1000 } else { 3000 * reads };
+        assert!(rig.cache.stats().downloaded_bytes <= most, "{reads} reads");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scans_that_have_stopped_give_up_their_share() {
+    let rig = Rig::new("", 0);
+    for object in 0..100 {
+        rig.read(&object.to_string(), 0..1000).await;
+    }
+    rig.cache.prefetch("a", SIZE, 0..PART);
+    assert_eq!(lock(&rig.cache.0.state).pending, 0);
+    tokio::time::advance(std::time::Duration::from_secs(61)).await;
+    rig.cache.prefetch("a", SIZE, 0..PART);
+    assert_eq!(lock(&rig.cache.0.state).pending, PART_UNITS);
 }
 
 #[tokio::test]

@@ -2,12 +2,16 @@
 //!
 //! ```text
 //!   windows.rs   Fetch: verified batches in memory, loaded in the background
+//!   demand.rs    which windows a request loads
+//!   memory.rs    which windows give up their memory
 //!   offsets.rs   ListOffsets
 //!   aborted.rs   the aborted transactions of a segment
 //!   segment.rs   the objects of one segment
 //! ```
 
 mod aborted;
+pub(crate) mod demand;
+mod memory;
 pub(crate) mod offsets;
 pub(super) mod segment;
 pub(crate) mod windows;

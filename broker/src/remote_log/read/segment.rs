@@ -338,6 +338,20 @@ impl Cursor {
         bytes.max(least).max(needed.try_into().unwrap_or(u32::MAX))
     }
 
+    /// The length of a read of about `bytes`. A batch at which a read ends halfway is read again,
+    /// so the read ends where a batch would if the next ones have the size of the first.
+    fn read_length(&self, bytes: u32, is_crowded: bool) -> usize {
+        // A direct read covers whole blocks, which must fit a buffer of `bytes`.
+        let most = self.memory_for(bytes.saturating_sub(BLOCK_BYTES)) as usize;
+        let batch = self.needed_bytes;
+        if batch <= BATCH_OVERHEAD_BYTES || self.objects.manifest.is_compressed() {
+            return most;
+        }
+        // A wrong guess about large batches costs much if the cache cannot keep the rest.
+        let count = if is_crowded && batch > most / 4 { 1 } else { (most / batch).max(1) };
+        most.min(count * batch + BATCH_OVERHEAD_BYTES)
+    }
+
     /// Reads about `bytes`. `None` if they complete no wanted batch.
     pub(super) async fn read_once(
         &mut self,
@@ -355,11 +369,10 @@ impl Cursor {
         {
             return Err(Error::damaged(key, format!("a batch claims to have {needed} bytes")));
         }
-        // A direct read covers whole blocks, which must fit a buffer of `bytes`.
-        let length = self.memory_for(bytes.saturating_sub(BLOCK_BYTES));
+        let length = self.read_length(bytes, handle.storage.cache.is_crowded()) as u64;
         let attempt = async || {
             let mut walk = self.walk;
-            let bytes = objects.read(handle, walk.position, length.into()).await?;
+            let bytes = objects.read(handle, walk.position, length).await?;
             let step = walk.step(&objects.segment, &bytes);
             step.map(|step| (walk, step)).map_err(|reason| Error::damaged(key, reason))
         };

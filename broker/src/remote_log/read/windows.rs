@@ -1,27 +1,30 @@
 //! Serves Fetch requests from windows: runs of verified remote batches in memory.
 //!
-//! A request never waits here. If no window has its offset, a task loads one and then fires the
-//! replica's watches. A window outlives the request that asked for it. When a reader reaches the end
-//! of one, the next is loaded ahead.
+//! A request never waits here. It notes the windows that it lacks, and those that follow its own, in
+//! its [`Demand`]. A task loads a window and then fires the replica's watches. A window outlives the
+//! request that asked for it. One that has released its records still knows their positions, so that
+//! its reader continues without the segment's manifest and indexes.
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kelda_objects::ErrorKind;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::fetch_response::AbortedTransaction;
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
 use storage::disk::File;
 use storage::log::LogSlice;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::sleep;
 
 use super::aborted::{self, Aborted};
+use super::demand::Demand;
+use super::memory::{self, permits_for, window_bytes};
 use super::segment::{Batches, Cursor};
 use super::{Located, is_deleted, locate};
 use crate::core::Core;
@@ -34,14 +37,12 @@ use crate::remote_log::stats::{Count, count};
 use crate::runtime::budget::{Kind, LocalCharge};
 use crate::runtime::clock::monotonic;
 
-const WINDOW_BYTES: std::ops::RangeInclusive<u32> = 256 << 10..=8 << 20;
 /// The windows of one partition.
 const WINDOWS_MAX: usize = 64;
-/// A window that no request has asked for is dropped after this time, or after the shorter one if
-/// another reader waits for memory.
-const IDLE: Duration = Duration::from_secs(10);
-const IDLE_UNDER_PRESSURE: Duration = Duration::from_secs(1);
-const EVICTION_PAUSE: Duration = Duration::from_millis(20);
+/// A window that no request has asked for in this time stops loading, and yields its memory to any
+/// other. It is dropped after the longer time, which is a consumer's default `max.poll.interval.ms`.
+pub(super) const IDLE: Duration = Duration::from_secs(10);
+const ABANDONED: Duration = Duration::from_secs(300);
 /// A failed read is reported only after this time, so that a client does not retry in a loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -75,6 +76,8 @@ pub(super) struct Window {
     from: Offset,
     read_committed: bool,
     cuts: u64,
+    /// About how many bytes it loads.
+    bytes: u32,
     wanted_at: Cell<Instant>,
     /// A reader has got its last batch.
     is_spent: Cell<bool>,
@@ -89,7 +92,10 @@ struct Content {
     next: Offset,
     /// `None` if the remote segments had no batch left.
     reader: Option<Reader>,
-    _memory: (OwnedSemaphorePermit, LocalCharge),
+    /// The reader as it was before it read these batches.
+    first_reader: Option<Reader>,
+    /// `None` once the batches are released.
+    memory: Option<(OwnedSemaphorePermit, LocalCharge)>,
 }
 
 /// What one window passes on to the next.
@@ -145,25 +151,70 @@ impl Content {
 impl Window {
     fn has(&self, from: Offset, read_committed: bool) -> bool {
         match &*self.content.borrow() {
-            Some(Ok(content)) => (self.from..content.end(read_committed)).contains(&from),
+            Some(Ok(content)) => {
+                content.memory.is_some() && (self.from..content.end(read_committed)).contains(&from)
+            }
             Some(Err(_)) | None => self.from == from && self.read_committed == read_committed,
         }
     }
 
-    fn is_loading(&self) -> bool {
+    pub(super) fn is_loading(&self) -> bool {
         self.content.borrow().is_none()
     }
 
-    /// Its reader, if the next window starts at `offset`.
+    fn has_failed(&self) -> bool {
+        matches!(*self.content.borrow(), Some(Err(_)))
+    }
+
+    pub(super) fn holds_records(&self) -> bool {
+        matches!(*self.content.borrow(), Some(Ok(Content { memory: Some(_), .. })))
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.is_spent.get()
+    }
+
+    pub(super) fn unserved_bytes(&self) -> u32 {
+        if self.is_spent() { 0 } else { self.bytes }
+    }
+
+    pub(super) fn idle(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.wanted_at.get())
+    }
+
+    /// Gives up the records and their memory, if it has any.
+    pub(super) fn release(&self) {
+        if let Some(Ok(content)) = &mut *self.content.borrow_mut() {
+            (content.batches, content.memory) = (Batches::default(), None);
+        }
+    }
+
+    /// The reader for a new window that starts at `offset`.
     fn reader_at(&self, offset: Offset) -> Option<Reader> {
         let content = self.content.borrow();
         let content = content.as_ref()?.as_ref().ok()?;
+        if self.from == offset && content.memory.is_none() {
+            return content.first_reader.clone();
+        }
         content.reader.clone().filter(|_| content.next == offset)
     }
 }
 
-/// Serves remote records from memory, or starts to load them. Does not borrow the replica.
-pub(crate) fn read(core: &Rc<Core>, partition: &Partition, mut wanted: Wanted) -> Served {
+/// A window that could be loaded.
+#[derive(Debug)]
+pub(super) struct Load {
+    handle: Handle,
+    wanted: Wanted,
+    reader: Option<Reader>,
+}
+
+/// Serves remote records from memory, or notes that they are missing. Does not borrow the replica.
+pub(crate) fn read(
+    core: &Rc<Core>,
+    partition: &Partition,
+    mut wanted: Wanted,
+    demand: &mut Demand,
+) -> Served {
     let place = partition.topic.place(partition.index);
     let Some(partition) = place.here() else {
         return Served::Failed(ErrorCode::NotLeaderOrFollower);
@@ -177,12 +228,15 @@ pub(crate) fn read(core: &Rc<Core>, partition: &Partition, mut wanted: Wanted) -
     loop {
         let found = windows.iter().filter(|it| it.has(wanted.from, wanted.read_committed));
         let window = found.min_by_key(|it| it.is_loading()).cloned();
-        let reader = windows.iter().find_map(|it| it.reader_at(wanted.from));
-        windows.retain(|it| !it.is_spent.get() || it.reader_at(wanted.from).is_none());
+        let is_passed = |it: &Window| it.is_spent() && it.reader_at(wanted.from).is_some();
         let Some(window) = window else {
-            start(&handle, windows, wanted, reader, None);
+            windows.iter().filter(|it| is_passed(it)).for_each(|it| it.release());
+            let reader = windows.iter().find_map(|it| it.reader_at(wanted.from));
+            demand.note_missing(Load { handle, wanted, reader });
             return Served::Loading;
         };
+        windows.retain(|it| !is_passed(it));
+        demand.note_window(&window);
         window.wanted_at.set(core.now());
         let content = window.content.borrow();
         match &*content {
@@ -202,18 +256,31 @@ pub(crate) fn read(core: &Rc<Core>, partition: &Partition, mut wanted: Wanted) -
             Some(Ok(it)) => {
                 let (served, is_last) = it.serve(&wanted);
                 window.is_spent.set(window.is_spent.get() || is_last);
-                let ahead = Wanted { from: it.next, ..wanted };
-                let bytes = window_bytes(core, wanted.limit);
-                let bytes = it.reader.as_ref().map_or(bytes, |it| it.cursor.memory_for(bytes));
-                if it.next < wanted.local_start.min(wanted.end)
-                    && !windows.iter().any(|it| it.has(ahead.from, ahead.read_committed))
-                    && let Some(memory) = spare_memory(core, bytes)
-                {
-                    start(&handle, windows, ahead, it.reader.clone(), Some(memory));
+                if let Served::Records(slice, _) = &served {
+                    demand.note_served(slice.len);
+                }
+                match windows.iter().find(|next| next.has(it.next, wanted.read_committed)) {
+                    Some(next) => demand.note_window(next),
+                    None if it.next < wanted.local_start.min(wanted.end) => {
+                        let wanted = Wanted { from: it.next, ..wanted };
+                        demand.note_ahead(Load { handle, wanted, reader: it.reader.clone() });
+                    }
+                    None => {}
                 }
                 return served;
             }
         }
+    }
+}
+
+/// Notes the windows of a partition for which the response has no room.
+pub(crate) fn defer(core: &Core, partition: &Partition, wanted: &Wanted, demand: &mut Demand) {
+    let all = core.remote_logs.reads.windows.borrow();
+    let windows = all.get(&(partition.topic.id, partition.index)).into_iter().flatten();
+    for window in windows.filter(|it| it.has(wanted.from, wanted.read_committed)) {
+        // An earlier response had no room for it either.
+        window.is_spent.set(false);
+        demand.note_window(window);
     }
 }
 
@@ -226,7 +293,11 @@ pub(crate) fn is_loading(core: &Core, key: (TopicId, PartitionIndex), from: Offs
 /// Drops the windows that readers have left. A load ends with its window.
 pub(crate) fn tick(core: &Core) {
     evict(core, |window| {
-        core.now().saturating_duration_since(window.wanted_at.get()) >= IDLE && !window.is_loading()
+        let idle = window.idle(core.now());
+        if idle >= IDLE && window.is_spent() {
+            window.release();
+        }
+        !window.is_loading() && idle >= if window.has_failed() { IDLE } else { ABANDONED }
     });
 }
 
@@ -237,71 +308,49 @@ fn evict(core: &Core, is_needless: impl Fn(&Window) -> bool) {
     });
 }
 
-/// Windows get half of the core's read-ahead share, so that local cold reads keep the other half.
-fn memory(core: &Core) -> &(Arc<Semaphore>, u32) {
-    core.remote_logs.reads.memory.get_or_init(|| {
-        let bytes = core.shared.memory.limit(Kind::ReadAhead) / 2 / core.shared.placement.count();
-        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).clamp(64, 1 << 20);
-        (Arc::new(Semaphore::new(kib as usize)), kib)
-    })
-}
+impl Load {
+    /// The memory that the window needs, as far as that is known.
+    pub(super) fn bytes(&self) -> u32 {
+        let bytes = window_bytes(&self.handle.core, self.wanted.limit);
+        self.reader.as_ref().map_or(bytes, |it| it.cursor.memory_for(bytes))
+    }
 
-fn window_bytes(core: &Core, limit: u32) -> u32 {
-    limit.clamp(*WINDOW_BYTES.start(), *WINDOW_BYTES.end()).min(memory(core).1 << 8)
-}
-
-/// Memory for reading ahead, which leaves a quarter for readers that wait.
-fn spare_memory(core: &Core, bytes: u32) -> Option<OwnedSemaphorePermit> {
-    let (free, total) = memory(core);
-    let is_spare = free.available_permits() >= ((bytes >> 10) + total / 4) as usize;
-    is_spare.then(|| Arc::clone(free).try_acquire_many_owned(bytes >> 10).ok())?
-}
-
-/// A window that exceeds all the memory is loaded alone.
-fn permits_for(core: &Core, bytes: u32) -> u32 {
-    (bytes >> 10).min(memory(core).1)
-}
-
-async fn take_memory(core: &Core, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
-    let _first_in_line = core.remote_logs.reads.memory_queue.lock().await;
-    let (free, _) = memory(core);
-    let mut acquire = pin!(Arc::clone(free).acquire_many_owned(permits_for(core, bytes)));
-    let mut pause = Duration::ZERO;
-    loop {
-        if let Ok(permit) = timeout(pause, &mut acquire).await {
-            return permit.map_err(|_| Error::Cancelled);
+    /// Starts the task that loads the window. Without `memory`, the task waits for some.
+    pub(super) fn start(self, memory: Option<OwnedSemaphorePermit>) {
+        let (bytes, Self { handle, wanted, reader }) = (self.bytes(), self);
+        let mut all = handle.core.remote_logs.reads.windows.borrow_mut();
+        let windows = all.entry((handle.name.topic_id, handle.name.partition)).or_default();
+        if windows
+            .iter()
+            .any(|it| it.cuts == wanted.cuts && it.has(wanted.from, wanted.read_committed))
+        {
+            return;
         }
-        let now = monotonic();
-        evict(core, |window| {
-            let idle = now.saturating_duration_since(window.wanted_at.get());
-            window.is_spent.get() || (!window.is_loading() && idle >= IDLE_UNDER_PRESSURE)
+        windows.retain(|it| it.holds_records() || it.reader_at(wanted.from).is_none());
+        if windows.len() >= WINDOWS_MAX {
+            let loaded = (0..windows.len()).filter(|at| !windows[*at].is_loading());
+            let rank = |at: &usize| (windows[*at].holds_records(), windows[*at].wanted_at.get());
+            let Some(oldest) = loaded.min_by_key(rank) else { return };
+            windows.swap_remove(oldest);
+        }
+        let window = Rc::new(Window {
+            from: wanted.from,
+            read_committed: wanted.read_committed,
+            cuts: wanted.cuts,
+            bytes,
+            wanted_at: Cell::new(handle.core.now()),
+            is_spent: Cell::new(false),
+            content: RefCell::new(None),
         });
-        pause = EVICTION_PAUSE;
+        tokio::task::spawn_local(fill(
+            handle.clone(),
+            Rc::downgrade(&window),
+            wanted,
+            reader,
+            memory,
+        ));
+        windows.push(window);
     }
-}
-
-fn start(
-    handle: &Handle,
-    windows: &mut Vec<Rc<Window>>,
-    wanted: Wanted,
-    reader: Option<Reader>,
-    memory: Option<OwnedSemaphorePermit>,
-) {
-    if windows.len() >= WINDOWS_MAX {
-        let loaded = (0..windows.len()).filter(|at| !windows[*at].is_loading());
-        let Some(oldest) = loaded.min_by_key(|at| windows[*at].wanted_at.get()) else { return };
-        windows.swap_remove(oldest);
-    }
-    let window = Rc::new(Window {
-        from: wanted.from,
-        read_committed: wanted.read_committed,
-        cuts: wanted.cuts,
-        wanted_at: Cell::new(handle.core.now()),
-        is_spent: Cell::new(false),
-        content: RefCell::new(None),
-    });
-    tokio::task::spawn_local(fill(handle.clone(), Rc::downgrade(&window), wanted, reader, memory));
-    windows.push(window);
 }
 
 /// Loads a window. While the store is unavailable, it retries for as long as requests ask for it.
@@ -309,19 +358,15 @@ async fn fill(
     handle: Handle,
     window: Weak<Window>,
     wanted: Wanted,
-    reader: Option<Reader>,
-    mut memory: Option<OwnedSemaphorePermit>,
+    mut reader: Option<Reader>,
+    mut reserved: Option<OwnedSemaphorePermit>,
 ) {
     let (core, name) = (&handle.core, &handle.name);
-    let is_wanted = || {
-        window
-            .upgrade()
-            .is_some_and(|it| monotonic().saturating_duration_since(it.wanted_at.get()) < IDLE)
-    };
+    let is_wanted = || window.upgrade().is_some_and(|it| it.idle(monotonic()) < IDLE);
     let mut backoff = Backoff::default();
     let content = loop {
-        let permit = match memory.take() {
-            None => take_memory(core, window_bytes(core, wanted.limit)).await.ok(),
+        let permit = match reserved.take() {
+            None => memory::take(core, window_bytes(core, wanted.limit)).await.ok(),
             permit => permit,
         };
         let Some(permit) = permit.filter(|_| is_wanted()) else { break None };
@@ -329,6 +374,13 @@ async fn fill(
         let error = match load(&handle, wanted, reader.clone(), permit).await {
             Ok(content) => break Some(Ok(content)),
             Err(Error::Cancelled) => break None,
+            // Another segment may have replaced the one in which the reader paused.
+            Err(Error::Object(error))
+                if error.kind() == ErrorKind::NotFound && reader.is_some() =>
+            {
+                reader = None;
+                continue;
+            }
             Err(error) => error,
         };
         if !error.is_transient() && is_deleted(&handle, wanted.from).await {
@@ -364,12 +416,13 @@ async fn load(
 ) -> Result<Content, Error> {
     let (core, mut next) = (&handle.core, wanted.from);
     let bytes = window_bytes(core, wanted.limit);
-    let (batches, reader) = loop {
+    let has_continued = reader.is_some();
+    let (batches, first_reader, reader) = loop {
         let mut current = match reader.take().filter(|it| !it.cursor.is_done()) {
             Some(reader) => reader,
             None => {
                 let Located::Remote(found) = locate(handle, next).await? else {
-                    break (Batches::default(), None);
+                    break (Batches::default(), None, None);
                 };
                 let mut cursor =
                     Cursor::open(handle, found.segment, Offset(found.last.0 + 1)).await?;
@@ -381,8 +434,9 @@ async fn load(
         if permit.num_permits() < permits_for(core, needed) as usize {
             // Two readers that kept their permits could wait for each other.
             drop(permit);
-            permit = take_memory(core, needed).await?;
+            permit = memory::take(core, needed).await?;
         }
+        let cursor = current.cursor.clone();
         let batches = current.cursor.read_once(handle, bytes).await?;
         if batches.is_none() && !current.cursor.is_done() {
             reader = Some(current);
@@ -396,13 +450,16 @@ async fn load(
         if wanted.read_committed && batches.is_transactional && !is_known {
             current.aborted = Some(aborted::find(handle, &current.cursor).await?);
         }
-        if current.cursor.is_near_end() && !std::mem::replace(&mut current.has_prefetched, true) {
+        if has_continued
+            && current.cursor.is_near_end()
+            && !std::mem::replace(&mut current.has_prefetched, true)
+        {
             tokio::task::spawn_local(prefetch(handle.clone(), current.cursor.end()));
         }
-        break (batches, Some(current));
+        break (batches, Some(Reader { cursor, ..current.clone() }), Some(current));
     };
     let charge = core.memory.force(Kind::ReadAhead, batches.bytes.len());
-    Ok(Content { batches, next, reader, _memory: (permit, charge) })
+    Ok(Content { batches, next, reader, first_reader, memory: Some((permit, charge)) })
 }
 
 /// Fetches the manifest and the first records of the segment that starts at `offset`.
@@ -413,6 +470,7 @@ async fn prefetch(handle: Handle, offset: Offset) {
     if let Ok(Some(found)) = found
         && found.segment.start_offset == offset
         && handle.storage.config().fetch_bytes_per_second.is_none()
+        && !handle.storage.cache.is_crowded()
         && let Ok(cursor) = Cursor::open(&handle, found.segment, offset).await
     {
         cursor.prefetch(&handle);
