@@ -86,7 +86,7 @@ helm-test: $(if $(KELDA_BIN),,build) setup-packages setup-kubernetes ## Test the
 	KELDA_BIN="$(RELEASE_BIN)" integration/packages/chart.sh
 
 setup: ## Install the prerequisites of `verify` and `test` in advance
-	integration/setup.sh lint runner faults clients packages browser minio downloads
+	integration/setup.sh lint runner faults clients packages browser minio azurite downloads
 
 setup-faults setup-clients setup-packages setup-kubernetes: ## Install one group of prerequisites
 	integration/setup.sh $(@:setup-%=%)

@@ -24,6 +24,7 @@
 #   packages   what builds and tests the tarball, the .deb and the Helm chart
 #   kubernetes helm, etcd and the Kubernetes servers, from conda-forge
 #   minio      the S3 server of the tiered storage tests, from conda-forge
+#   azurite    the emulator of Azure Blob Storage, from npm
 #   seaweedfs  a second S3 server, in the same way
 #   browser    Chromium and its driver, for the tests of the web console
 #   clickhouse, debezium, quix
@@ -185,7 +186,7 @@ install_system_packages() {
     need javac default-jdk-headless
     need mvn maven
   fi
-  if wants oidc stock clients; then
+  if wants oidc azurite stock clients; then
     need node nodejs
     need npm npm
   fi
@@ -222,6 +223,7 @@ download() {
   if wants lint; then install_cargo_deny; fi
   if wants advisories; then CI=true install_cargo_deny; fi
   if wants minio; then install_s3_server minio minio minio-server=2025.01.20; fi
+  if wants azurite; then azurite/azurite.sh; fi
   if wants seaweedfs; then install_s3_server seaweedfs weed seaweedfs=4.18; fi
   if wants kubernetes; then install_kubernetes; fi
 }
@@ -237,7 +239,7 @@ only=
 case ${1:-} in --system | --downloads) only=$1; shift ;; esac
 wanted=" $* "
 known=" lint advisories runner faults java kafka releases apps stock kcat openssl kdc oidc samples clients"
-known+=" downloads gssapi packages kubernetes minio seaweedfs browser clickhouse debezium quix "
+known+=" downloads gssapi packages kubernetes minio azurite seaweedfs browser clickhouse debezium quix "
 for group in "$@"; do
   [[ $known = *" $group "* ]] || { echo "setup.sh: unknown group $group" >&2; exit 2; }
 done

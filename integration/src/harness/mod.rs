@@ -1,6 +1,7 @@
 //! Starts, stops and kills real brokers: the `kelda` binary of this tree or Apache Kafka, each as a process of its own.
 
 mod applied;
+pub mod azurite;
 mod broker;
 mod cluster;
 pub mod damage;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aws_lc_rs::{digest, hmac};
 use kelda_objects::{Store, StoreConfig};
+use kelda_tls::ca::Identity;
 use tempfile::TempDir;
 
 use super::http::{self, HttpAnswer};
@@ -45,14 +46,54 @@ impl S3Server {
             Ok("seaweedfs") => false,
             Ok(other) => panic!("KELDA_TEST_S3 is minio or seaweedfs, not {other}"),
         };
+        let mut server = Self::configured(is_minio);
+        server.start_again();
+        server
+    }
+
+    /// Starts MinIO with HTTPS and this certificate. [`Self::request`] cannot reach it.
+    ///
+    /// # Panics
+    /// It cannot be installed, or does not serve.
+    #[must_use]
+    pub fn start_tls(identity: &Identity) -> Self {
+        let mut server = Self::configured(true);
+        let folder = server.folder.path();
+        for directory in [folder.join("certs"), folder.join("data").join(BUCKET)] {
+            std::fs::create_dir(directory).expect("a directory");
+        }
+        for (name, pem) in
+            [("public.crt", &identity.certificate_pem), ("private.key", &identity.key_pem)]
+        {
+            std::fs::write(folder.join("certs").join(name), pem).expect("the file is written");
+        }
+        server.command.args(["--certs-dir", "certs"]);
+        server.child = Some(spawn_bound(&server.command).expect("the S3 server starts"));
+        let mut settings = server.tls_settings("127.0.0.1");
+        settings.push(("rsm.config.storage.aws.certificate.check.enabled", "false".to_owned()));
+        let store = open(&settings);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let is_ready = wait_for(LIMIT, || runtime.block_on(store.list("cluster/")).ok());
+        let log = || std::fs::read_to_string(server.folder.path().join("server.log"));
+        assert!(is_ready.is_some(), "the S3 server does not serve: {:?}", log());
+        server
+    }
+
+    /// The broker settings for a server with HTTPS, under a name or address of the loopback interface.
+    #[must_use]
+    pub fn tls_settings(&self, host: &str) -> Vec<(&'static str, String)> {
+        let mut settings = settings(&format!("{host}:{}", self.port));
+        settings[0].1 = settings[0].1.replace("http:", "https:");
+        settings
+    }
+
+    fn configured(is_minio: bool) -> Self {
         let (folder, port) = (super::broker::temporary(), free_port_pair());
         let mut command = if is_minio { minio(port) } else { seaweedfs(port) };
         std::fs::create_dir(folder.path().join("data")).expect("a data directory");
         command.current_dir(folder.path()).env("HOME", folder.path());
         command.env("KELDA_TEST_LOG", folder.path().join("server.log"));
-        let mut server = Self { is_minio, port, command, child: None, folder };
-        server.start_again();
-        server
+        Self { is_minio, port, command, child: None, folder }
     }
 
     /// Starts the server on its data and port, and waits until it stores objects.

@@ -107,6 +107,8 @@ pub enum Fault {
     Disconnect,
     /// Dates the request in the year 2001, as a client with a wrong clock would.
     OldDate,
+    /// Flips a bit in the request's body.
+    FlipBit,
 }
 
 impl Fault {
@@ -213,8 +215,11 @@ impl Shared {
         Some(fault)
     }
 
-    fn handle(&self, upstream: &str, request: Request) -> io::Result<Vec<u8>> {
+    fn handle(&self, upstream: &str, mut request: Request) -> io::Result<Vec<u8>> {
         let fault = self.admit(&request.line);
+        if let (Some(Fault::FlipBit), Some(byte)) = (fault, request.body.last_mut()) {
+            *byte ^= 1;
+        }
         let mut head = format!("{} HTTP/1.1\r\nconnection: close\r\n", request.line);
         for (name, value) in request.headers.iter().filter(|header| header.0 != "connection") {
             let is_old = fault == Some(Fault::OldDate) && name == "x-amz-date";

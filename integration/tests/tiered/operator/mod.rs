@@ -1,7 +1,9 @@
 //! What an operator meets: real object stores, and the commands and pages for tiered topics.
 
+mod replay;
 mod s3;
 mod sizes;
+mod stores;
 mod verify;
 
 use std::process::Command;
@@ -38,7 +40,13 @@ impl Run {
 
 /// Runs `kelda` with a command line that is split at spaces, and without environment variables.
 fn kelda(line: &str) -> Result<Run> {
-    let output = Command::new(build_kelda()).args(line.split_whitespace()).env_clear().output()?;
+    kelda_with(line, &[])
+}
+
+fn kelda_with(line: &str, variables: &[(String, String)]) -> Result<Run> {
+    let mut command = Command::new(build_kelda());
+    command.args(line.split_whitespace()).env_clear().envs(variables.iter().cloned());
+    let output = command.output()?;
     Ok(Run {
         code: output.status.code().with_context(|| format!("{output:?}"))?,
         out: String::from_utf8(output.stdout)?,
@@ -58,6 +66,8 @@ fn large_value(offset: usize) -> String {
 struct Node {
     broker: Broker,
     admin: String,
+    /// The environment of `kelda doctor`.
+    variables: Vec<(String, String)>,
 }
 
 impl Node {
@@ -70,7 +80,7 @@ impl Node {
             ("rlmm.config.remote.log.metadata.topic.num.partitions", "1"),
         ];
         settings.extend(store.iter().map(|(name, value)| (*name, value.as_ref())));
-        Self { broker: Broker::configured(Kind::Kelda, &settings), admin }
+        Self { broker: Broker::configured(Kind::Kelda, &settings), admin, variables: Vec::new() }
     }
 
     /// Starts the broker, and creates [`TOPIC`].
@@ -120,15 +130,26 @@ impl Node {
         self.kelda(&format!("cluster verify-bucket {} {options}", self.broker.settings().display()))
     }
 
-    /// The only finding of `kelda doctor` about the bucket, as `LEVEL TEXT FIX`.
-    fn doctor(&self, overrides: &[&str]) -> Result<String> {
+    /// The findings of `kelda doctor` about the bucket, each as `LEVEL TEXT FIX`.
+    fn findings(&self, overrides: &[&str]) -> Result<Vec<String>> {
         let overrides = Vec::from_iter(overrides.iter().map(|it| format!("--override {it}")));
         let file = self.broker.settings();
-        let run = kelda(&format!("doctor --json {} {}", file.display(), overrides.join(" ")))?;
+        let line = format!("doctor --json {} {}", file.display(), overrides.join(" "));
+        let run = kelda_with(&line, &self.variables)?;
         let findings = run.json()?;
         let own = Vec::from_iter(items(&findings).filter(|it| it["check"] == "bucket"));
-        ensure!(own.len() == 1 && (own[0]["level"] != "fail" || run.code == 6), "{run:?}");
-        Ok(["level", "text", "fix"].map(|it| own[0][it].as_str().unwrap_or_default()).join(" "))
+        ensure!(own.iter().all(|it| it["level"] != "fail") || run.code == 6, "{run:?}");
+        let words = |it: &Value| {
+            ["level", "text", "fix"].map(|name| it[name].as_str().unwrap_or_default()).join(" ")
+        };
+        Ok(own.into_iter().map(words).collect())
+    }
+
+    /// The only one of [`Self::findings`].
+    fn doctor(&self, overrides: &[&str]) -> Result<String> {
+        let mut findings = self.findings(overrides)?;
+        ensure!(findings.len() == 1, "{findings:?}");
+        Ok(findings.remove(0))
     }
 
     fn page(&self, path: &str) -> Result<String> {
