@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kelda_coordinator::marker::Transactional;
-use kelda_tiered::record::TOPIC as REMOTE_METADATA;
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::Api;
 use protocol_compat::batch::BatchError;
 use protocol_compat::batch::message_set::is_message_set;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check_framing};
 use protocol_compat::ids::PartitionIndex;
+use protocol_compat::system_topics::LowSpace;
 use storage::log::Appended;
 
 use crate::coordination::transactions::{Entry, verification};
@@ -257,8 +257,9 @@ fn take(
     acks: Acks,
     target: AppendTarget,
 ) {
-    // Uploads need their metadata to free the disk.
-    if partition.space.take(incoming.size_bytes()) || &*partition.topic.name == REMOTE_METADATA {
+    if partition.space.take(incoming.size_bytes())
+        || partition.topic.rules.low_space == LowSpace::RefusesNothing
+    {
         partition::append(core, partition, incoming, acks, target);
         return;
     }

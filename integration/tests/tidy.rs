@@ -8,6 +8,7 @@ use std::process::Command;
 use integration::compat::not_served;
 use integration::harness::repository;
 use protocol_compat::api_table::TABLE;
+use protocol_compat::system_topics;
 
 /// Files that are tracked, or would be if added now.
 fn tracked(endings: &[&str]) -> Vec<PathBuf> {
@@ -178,6 +179,29 @@ fn only_the_transport_opens_and_splits_sockets() {
         .into_iter()
         .filter(|(_, code)| calls.iter().any(|it| code.contains(it)));
     assert_eq!(users.map(|(path, _)| path.join("::")).collect::<Vec<_>>(), ["net::transport"]);
+}
+
+fn has_word(code: &str, word: &str) -> bool {
+    code.split(|c: char| !c.is_alphanumeric() && c != '_').any(|it| it == word)
+}
+
+#[test]
+fn only_their_table_names_the_system_topics() {
+    assert!(has_word("f(\"reading _schemas\")", "_schemas"));
+    assert!(!has_word("has_schemas()", "_schemas"));
+    let (root, mut found) = (repository(), Vec::new());
+    for manifest in tracked(&["toml"]).iter().filter(|path| path.ends_with("Cargo.toml")) {
+        let name = manifest.parent().and_then(|it| it.strip_prefix(&root).ok()?.to_str());
+        let Some(name) = name.filter(|it| !it.starts_with("integration")) else { continue };
+        for (path, code) in modules_of(name) {
+            if system_topics::TABLE.iter().any(|row| has_word(&code, row.name)) {
+                found.push(format!("{name}:{}", path.join("::")));
+            }
+        }
+    }
+    found.sort();
+    // `kelda-schema` has a released constant, and does not depend on the table's crate.
+    assert_eq!(found, ["broker/schema:lib", "protocol-compat:system_topics"]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ pub mod hot;
 pub mod ids;
 pub mod mentions;
 mod schema;
+pub mod system_topics;
 #[cfg(test)]
 mod testdata;
 pub mod wire;

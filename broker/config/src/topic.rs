@@ -10,13 +10,14 @@ use controller::image::configs::{ConfigMap, ConfigResource};
 use protocol_compat::batch::TimestampType;
 use protocol_compat::compression::{Codec, Compression};
 use protocol_compat::ids::BrokerId;
+use protocol_compat::system_topics::{self, Owner, Retention, TopicRules};
 use storage::log::{CleanupPolicy, Durability, LogConfig};
 
 use super::definition::{self, ResourceDefinition};
 use super::settings::Settings;
 use super::{BrokerConfig, valid};
 use crate::throttled::Throttled;
-use crate::tiered::{TOPIC_ENABLE, TieredTopic};
+use crate::tiered::{TOPIC_ENABLE, TieredConfig, TieredTopic};
 
 /// What one topic uses.
 #[derive(Clone, PartialEq, Debug)]
@@ -39,8 +40,6 @@ pub struct TopicConfig {
     pub throttled_followers: Throttled,
 }
 
-const COORDINATOR_TOPICS: [&str; 3] =
-    ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 /// A broker config that every log uses, although no topic config corresponds to it.
 const PRODUCER_ID_EXPIRATION: &str = "producer.id.expiration.ms";
 
@@ -53,6 +52,18 @@ pub fn is_retention_paused(broker: &BrokerConfig, configs: &ConfigsImage) -> boo
     value.and_then(valid::boolean).unwrap_or(false)
 }
 
+impl BrokerConfig {
+    /// Whether the feature that keeps its state in a system topic is enabled on this node.
+    #[must_use]
+    pub fn runs_owner_of(&self, topic: &TopicRules) -> bool {
+        match topic.owner {
+            Some(Owner::TieredStorage) => TieredConfig::of(&self.settings).is_some(),
+            Some(Owner::SchemaRegistry) => self.schema_registry_listener().is_some(),
+            owner => owner.is_some(),
+        }
+    }
+}
+
 /// Where a topic's values come from, strongest first.
 struct Sources<'a> {
     topic: Option<&'a ConfigMap>,
@@ -61,35 +72,17 @@ struct Sources<'a> {
     settings: &'a Settings,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Kind {
-    Ordinary,
-    Coordinator,
-    RemoteLogMetadata,
-    Schemas,
-}
-
-impl Kind {
-    fn of(topic: &str) -> Self {
-        match topic {
-            "__remote_log_metadata" => Self::RemoteLogMetadata,
-            storage::format::loss_record::SCHEMAS_TOPIC => Self::Schemas,
-            _ if COORDINATOR_TOPICS.contains(&topic) => Self::Coordinator,
-            _ => Self::Ordinary,
-        }
-    }
-}
-
 /// Everything about a topic that its effective config depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Key<'a> {
-    kind: Kind,
+    /// Empty for an ordinary topic.
+    system_topic: &'static str,
     overrides: Option<&'a ConfigMap>,
 }
 
 impl<'a> Key<'a> {
     fn of(configs: &'a ConfigsImage, topic: &str) -> Self {
-        Self { kind: Kind::of(topic), overrides: configs.of_topic(topic) }
+        Self { system_topic: system_topics::rules(topic).name, overrides: configs.of_topic(topic) }
     }
 }
 
@@ -134,19 +127,16 @@ impl TopicConfig {
         let is_default =
             sources.topic.is_none() && sources.broker.is_none() && sources.broker_default.is_none();
         let mut config = if is_default { broker.topic_defaults.clone() } else { sources.read() };
-        // The coordinators' topics have fixed configs, and their logs must stay short.
-        if is_retention_paused(broker, configs) && key.kind != Kind::Coordinator {
+        let rules = system_topics::rules(key.system_topic);
+        if is_retention_paused(broker, configs) && rules.retention != Retention::Always {
             (config.log.retention_ms, config.log.retention_bytes) = (None, None);
             config.log.min_compaction_lag_ms = i64::MAX;
         }
-        // Replicas delete their synced segments because of these records.
-        if key.kind == Kind::RemoteLogMetadata {
-            config.log.durability = Durability::Fsync;
+        if rules.retention == Retention::WhileDisabled && broker.runs_owner_of(rules) {
+            config.log.cleanup_policy.delete = false;
         }
-        // The records of other topics are unreadable without these.
-        if key.kind == Kind::Schemas {
+        if rules.is_always_synced {
             config.log.durability = Durability::Fsync;
-            config.log.cleanup_policy.delete &= broker.schema_registry_listener().is_none();
         }
         config
     }
@@ -165,9 +155,9 @@ impl TopicConfig {
         let settings = &broker.settings;
         let sources =
             Sources { topic: Some(overrides), broker: own, broker_default: all, settings };
-        let is_internal = matches!(Kind::of(topic), Kind::Coordinator | Kind::RemoteLogMetadata);
+        let may_be_tiered = system_topics::rules(topic).may_be_tiered;
         let tiered = sources.tiered(&self.log);
-        let is_enabled = tiered.is_enabled && !is_internal && !self.log.cleanup_policy.compact;
+        let is_enabled = tiered.is_enabled && may_be_tiered && !self.log.cleanup_policy.compact;
         let is_paused = is_retention_paused(broker, configs);
         TieredTopic {
             is_enabled,

@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use kelda_client::client::{name_of, refusal};
 use kelda_client::{CliError, ClientError, registry};
+use protocol_compat::system_topics::SCHEMAS;
 
 /// How the names of authorization errors end.
 pub(crate) const DENIED: &str = "_AUTHORIZATION_FAILED";
@@ -66,9 +67,10 @@ impl From<registry::Error> for Problem {
                 "The schema registry is unavailable",
                 format!(
                     "The request failed: {}. The built-in registry needs a leader for the topic \
-                     `_schemas`. For an external one, check `kelda.console.schema.registry.url` \
+                     `{}`. For an external one, check `kelda.console.schema.registry.url` \
                      and `kelda.console.schema.registry.config`.",
-                    detail.trim_end_matches('.')
+                    detail.trim_end_matches('.'),
+                    SCHEMAS.name
                 ),
             ),
         }

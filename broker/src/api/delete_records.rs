@@ -10,9 +10,9 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
-use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{Offset, PartitionIndex};
+use protocol_compat::system_topics;
 use tokio::time::sleep;
 
 use crate::core::Core;
@@ -45,9 +45,9 @@ pub async fn handle(
     });
     // All logs start their change before the first wait, so that the waits overlap.
     let started = map_partitions(topics, async |name, (index, offset)| {
-        let is_protected = is_internal(name) && &*context.client_id != "__admin_client"
-            || name.as_str() == kelda_schema::TOPIC && core.shared.schemas.is_some();
-        if is_protected {
+        let rules = system_topics::rules(name);
+        let is_enabled = || core.config().runs_owner_of(rules);
+        if !rules.delete_records.permits(Some(&*context.client_id), is_enabled) {
             return (index, Err(ErrorCode::InvalidTopicException));
         }
         (index, on_partition(core, name, index, offset, advance).await)

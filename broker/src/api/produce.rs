@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use controller::acl::AclOperation;
-use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::hot::produce::{
     ProducePartitionResponse, ProduceRequestView, ProduceResponse,
@@ -259,7 +258,7 @@ fn resolve(
         },
     };
     let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    if is_internal(&topic.name) && client_id != Some("__admin_client") {
+    if !topic.rules.produce.permits(client_id, || core.config().runs_owner_of(topic.rules)) {
         return Err(ProduceError {
             code: ErrorCode::InvalidTopicException,
             message: Some(Cow::Owned(format!("Cannot append to internal topic {}", topic.name))),

@@ -21,6 +21,7 @@ use kafka_protocol::messages::{
 use kelda_client::client::text;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::TopicId;
+use protocol_compat::system_topics::{self, Allow, TopicRules};
 
 use crate::core::Core;
 use crate::kraft::active::applied;
@@ -156,12 +157,24 @@ pub async fn delete(
     // As versions from 6 on have it: another node is asked in the newest.
     let names = std::mem::take(&mut request.topic_names).into_iter();
     request.topics.extend(names.map(|name| DeleteTopicState::default().with_name(Some(name))));
-    let schemas =
-        image.topics().by_name(kelda_schema::TOPIC).filter(|_| core.shared.schemas.is_some());
-    let protected = Vec::from_iter(request.topics.extract_if(.., |it| {
-        let is_named = it.name.as_ref().is_some_and(|name| name.as_str() == kelda_schema::TOPIC);
-        schemas.is_some_and(|topic| is_named || topic.id().0 == it.topic_id)
-    }));
+    let mut protected = Vec::new();
+    request.topics.retain(|it| {
+        let topic = match &it.name {
+            Some(name) => image.topics().by_name(name),
+            None => image.topics().by_id(TopicId(it.topic_id)),
+        };
+        let Some(message) = protection(core, context, topic, |rules| rules.delete_topic) else {
+            return true;
+        };
+        protected.push(
+            DeletableTopicResult::default()
+                .with_name(it.name.clone())
+                .with_topic_id(it.topic_id)
+                .with_error_code(ErrorCode::PolicyViolation.code())
+                .with_error_message(Some(text(&message))),
+        );
+        false
+    });
     let (asked, refused) = allowance.ask(core, &mut request.topics, |topic| match &topic.name {
         Some(name) => count(image.topics().by_name(name)),
         None => count(image.topics().by_id(TopicId(topic.topic_id))),
@@ -176,21 +189,32 @@ pub async fn delete(
             .with_error_code(REFUSED)
             .with_error_message(None)
     }));
-    response.responses.extend(protected.into_iter().map(|topic| {
-        let message = "The schema registry keeps its state in this topic: unset \
-            kelda.schema.registry.listener on every broker before you delete it.";
-        DeletableTopicResult::default()
-            .with_name(topic.name)
-            .with_topic_id(topic.topic_id)
-            .with_error_code(ErrorCode::PolicyViolation.code())
-            .with_error_message(Some(text(message)))
-    }));
+    response.responses.extend(protected);
     applied(core).await;
     for topic in response.responses.iter().filter(|topic| topic.error_code == 0) {
         changes::deleted(core, context, topic);
     }
     let wait = allowance.throttle_time_ms(response.responses.iter().map(|topic| topic.error_code));
     response.with_throttle_time_ms(wait)
+}
+
+/// Why this broker refuses a change of a system topic. The controller does not know which features
+/// the brokers run, so it refuses only what nobody may do.
+fn protection(
+    core: &Core,
+    context: &Context,
+    topic: Option<&Arc<TopicImage>>,
+    column: fn(&TopicRules) -> Allow,
+) -> Option<String> {
+    let rules = system_topics::rules(topic?.name());
+    let allow = Some(column(rules)).filter(|allow| *allow != Allow::Nobody)?;
+    let is_enabled = || core.config().runs_owner_of(rules);
+    (!allow.permits(Some(&*context.client_id), is_enabled)).then(|| {
+        format!(
+            "The brokers keep their own state in {}: {} on every broker before this change.",
+            rules.name, rules.to_disable
+        )
+    })
 }
 
 fn deletion_disabled(version: i16, request: DeleteTopicsRequest) -> DeleteTopicsResponse {

@@ -13,6 +13,7 @@ use protocol_compat::frame::RequestHeader;
 use protocol_compat::hot::TopicRef;
 use protocol_compat::hot::produce::ProduceRequestView;
 use protocol_compat::ids::TopicId;
+use protocol_compat::system_topics;
 
 use super::caller::logs_allowed_operations;
 use super::{Caller, Origin};
@@ -111,7 +112,8 @@ impl<'a> DataAccess<'a> {
             return true;
         }
         let is_allowed = self.decide(|caller| {
-            name == kelda_schema::TOPIC && caller.is_node() || caller.allows(operation, Topic, name)
+            system_topics::rules(name).is_open_to_brokers && caller.is_node()
+                || caller.allows(operation, Topic, name)
         });
         if is_allowed {
             grants.insert(version, operation, id);

@@ -31,7 +31,7 @@ impl<'a> TopicConfigs<'a> {
     }
 
     pub(super) fn set_validation(&self, topic: &Topic) {
-        topic.schema_ids.configure(&topic.name, self.image.configs().of_topic(&topic.name));
+        topic.schema_ids.configure(topic.rules, self.image.configs().of_topic(&topic.name));
     }
 
     /// Reconfigures the topics that the changes since `before` affect.

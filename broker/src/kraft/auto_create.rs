@@ -5,8 +5,10 @@ use std::rc::Rc;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kelda_client::client::text;
-use kelda_coordinator::topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_TOPIC};
 use protocol_compat::ErrorCode;
+use protocol_compat::system_topics::{
+    self, OFFSETS, Owner, SCHEMAS, SHARE_STATE, TRANSACTIONS, TopicRules,
+};
 
 use super::active::{BRIEF_PATIENCE, applied};
 use super::changes;
@@ -31,20 +33,12 @@ pub(crate) async fn create_for(
     names: impl Iterator<Item = &TopicName>,
 ) {
     let topics: Vec<CreatableTopic> = names
-        .map(|name| {
-            if &***name == OFFSETS_TOPIC {
-                return offsets_topic(core);
-            }
-            if &***name == SHARE_STATE_TOPIC {
-                return share_state_topic(core);
-            }
-            if &***name == TRANSACTION_TOPIC {
-                return transaction_topic(core);
-            }
-            if &***name == kelda_schema::TOPIC && core.shared.schemas.is_some() {
-                return schemas_topic(core);
-            }
-            topic_of_defaults(core, name.clone())
+        .map(|name| match system_topics::rules(name).owner {
+            Some(Owner::GroupCoordinator) => offsets_topic(core),
+            Some(Owner::ShareCoordinator) => share_state_topic(core),
+            Some(Owner::TransactionCoordinator) => transaction_topic(core),
+            Some(Owner::SchemaRegistry) if core.shared.schemas.is_some() => schemas_topic(core),
+            _ => topic_of_defaults(core, name.clone()),
         })
         .collect();
     // The client retries, and the requests behind this one must not wait for a controller.
@@ -80,19 +74,28 @@ pub(crate) async fn try_create_dead_letter_topic(
     create_as(core, None, None, vec![topic]).await
 }
 
-/// Creates a topic of the brokers' own with these partitions, replicas and configs.
+/// Creates a system topic with these partitions and replicas, and `configs` beside those of its row.
 pub(crate) async fn create_with(
     core: &Rc<Core>,
-    name: &str,
-    (partitions, replicas): (i32, i16),
+    rules: &TopicRules,
+    shape: (i32, i16),
     configs: &[(&str, String)],
 ) -> Result<(), ErrorCode> {
-    let topic = CreatableTopic::default()
-        .with_name(TopicName(text(name)))
+    create_as(core, None, None, vec![system_topic(rules, shape, configs)]).await
+}
+
+fn system_topic(
+    rules: &TopicRules,
+    (partitions, replicas): (i32, i16),
+    configs: &[(&str, String)],
+) -> CreatableTopic {
+    let fixed = rules.configs.iter().map(|(name, value)| setting(name, value));
+    let configs = configs.iter().map(|(name, value)| setting(name, value));
+    CreatableTopic::default()
+        .with_name(TopicName(text(rules.name)))
         .with_num_partitions(partitions)
         .with_replication_factor(replicas)
-        .with_configs(configs.iter().map(|(name, value)| setting(name, value)).collect());
-    create_as(core, None, None, vec![topic]).await
+        .with_configs(fixed.chain(configs).collect())
 }
 
 /// Logs every failure, and returns the last one.
@@ -182,26 +185,17 @@ fn active_brokers(core: &Core) -> usize {
     core.image().brokers().filter(|broker| broker.is_active()).count()
 }
 
-/// Not compacted: each record of it says what has changed since the one before.
 fn share_state_topic(core: &Core) -> CreatableTopic {
     let settings = &core.config().settings;
     let partitions = settings.int("share.coordinator.state.topic.num.partitions");
     let segment_bytes = settings.int("share.coordinator.state.topic.segment.bytes");
     let replicas = own_replicas(core, "share.coordinator.state.topic.replication.factor");
-    CreatableTopic::default()
-        .with_name(TopicName(text(SHARE_STATE_TOPIC)))
-        .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(replicas)
-        .with_configs(vec![
-            setting(
-                "min.insync.replicas",
-                &own_min_isr(core, "share.coordinator.state.topic.min.isr", replicas),
-            ),
-            setting("cleanup.policy", "delete"),
-            setting("retention.ms", "-1"),
-            setting("segment.bytes", &segment_bytes.to_string()),
-            setting("compression.type", "producer"),
-        ])
+    let min_isr = own_min_isr(core, "share.coordinator.state.topic.min.isr", replicas);
+    system_topic(
+        &SHARE_STATE,
+        (i32::try_from(partitions).unwrap_or(i32::MAX), replicas),
+        &[("min.insync.replicas", min_isr), ("segment.bytes", segment_bytes.to_string())],
+    )
 }
 
 fn transaction_topic(core: &Core) -> CreatableTopic {
@@ -209,49 +203,28 @@ fn transaction_topic(core: &Core) -> CreatableTopic {
     let partitions = settings.int("transaction.state.log.num.partitions");
     let segment_bytes = settings.int("transaction.state.log.segment.bytes");
     let replicas = own_replicas(core, "transaction.state.log.replication.factor");
-    CreatableTopic::default()
-        .with_name(TopicName(text(TRANSACTION_TOPIC)))
-        .with_num_partitions(i32::try_from(partitions).unwrap_or(i32::MAX))
-        .with_replication_factor(replicas)
-        .with_configs(vec![
-            setting("cleanup.policy", "compact"),
-            setting("segment.bytes", &segment_bytes.to_string()),
-            setting("compression.type", "uncompressed"),
-            setting("unclean.leader.election.enable", "false"),
-            setting(
-                "min.insync.replicas",
-                &own_min_isr(core, "transaction.state.log.min.isr", replicas),
-            ),
-        ])
+    let min_isr = own_min_isr(core, "transaction.state.log.min.isr", replicas);
+    system_topic(
+        &TRANSACTIONS,
+        (i32::try_from(partitions).unwrap_or(i32::MAX), replicas),
+        &[("min.insync.replicas", min_isr), ("segment.bytes", segment_bytes.to_string())],
+    )
 }
 
 fn offsets_topic(core: &Core) -> CreatableTopic {
     let config = core.config();
-    CreatableTopic::default()
-        .with_name(TopicName(text(OFFSETS_TOPIC)))
-        .with_num_partitions(config.offsets_topic_num_partitions)
-        .with_replication_factor(own_replicas(core, "offsets.topic.replication.factor"))
-        .with_configs(vec![
-            setting("cleanup.policy", "compact"),
-            setting("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
-            setting("compression.type", "producer"),
-        ])
+    let replicas = own_replicas(core, "offsets.topic.replication.factor");
+    system_topic(
+        &OFFSETS,
+        (config.offsets_topic_num_partitions, replicas),
+        &[("segment.bytes", config.offsets_topic_segment_bytes.to_string())],
+    )
 }
 
 fn schemas_topic(core: &Core) -> CreatableTopic {
     let replicas = own_replicas(core, "offsets.topic.replication.factor");
-    CreatableTopic::default()
-        .with_name(TopicName(text(kelda_schema::TOPIC)))
-        .with_num_partitions(1)
-        .with_replication_factor(replicas)
-        .with_configs(vec![
-            setting("cleanup.policy", "compact"),
-            setting("compression.type", "producer"),
-            setting("max.message.bytes", "8388608"),
-            setting("min.insync.replicas", if replicas < 3 { "1" } else { "2" }),
-            setting("segment.bytes", "104857600"),
-            setting("unclean.leader.election.enable", "false"),
-        ])
+    let min_isr = if replicas < 3 { "1" } else { "2" };
+    system_topic(&SCHEMAS, (1, replicas), &[("min.insync.replicas", min_isr.to_owned())])
 }
 
 pub(crate) async fn create_schemas_topic(core: Rc<Core>) -> Result<(), ErrorCode> {

@@ -1,10 +1,11 @@
 //! Appends to `_schemas` that hold only if the log has not changed since their writer read it.
 
 use bytes::Bytes;
-use kelda_schema::{Condition, TOPIC};
+use kelda_schema::Condition;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchHeader, PREFIX_BYTES};
 use protocol_compat::ids::{LeaderEpoch, Offset};
+use protocol_compat::system_topics::Owner;
 
 use super::Partition;
 use crate::core::Core;
@@ -30,7 +31,7 @@ pub(crate) fn admit(
     partition: &Partition,
     records: Bytes,
 ) -> Result<Bytes, ErrorCode> {
-    if &*partition.topic.name != TOPIC {
+    if partition.topic.rules.owner != Some(Owner::SchemaRegistry) {
         return Ok(records);
     }
     let Ok(header) = BatchHeader::parse(&records) else { return Ok(records) };

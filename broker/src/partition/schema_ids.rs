@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use controller::image::configs::ConfigMap;
-use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::produce::{CheckedBatch, ProduceRules, check, check_accepting};
 use protocol_compat::batch::{BatchError, RecordError, RecordRef};
+use protocol_compat::system_topics::{SCHEMAS, TopicRules};
 
 use super::Topic;
 use crate::core::Core;
@@ -56,9 +56,8 @@ struct Confirmed {
 pub(crate) struct SchemaIds(RefCell<Option<Box<Confirmed>>>);
 
 impl SchemaIds {
-    pub(crate) fn configure(&self, topic: &str, overrides: Option<&ConfigMap>) {
-        let is_own = is_internal(topic)
-            || [kelda_schema::TOPIC, kelda_tiered::record::TOPIC].contains(&topic);
+    pub(crate) fn configure(&self, rules: &TopicRules, overrides: Option<&ConfigMap>) {
+        let is_own = rules.owner.is_some();
         let is_validated = CONFIGS.map(|name| {
             let value = overrides.and_then(|it| it.get(name));
             !is_own && value.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
@@ -186,7 +185,8 @@ impl UsedIds {
             )),
             Err(code) => {
                 let message = format!(
-                    "Schema ids cannot be validated: reading _schemas failed with {}",
+                    "Schema ids cannot be validated: reading {} failed with {}",
+                    SCHEMAS.name,
                     code.name()
                 );
                 Err(BatchError::new(ErrorCode::NotEnoughReplicas, message))

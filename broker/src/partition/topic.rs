@@ -9,6 +9,7 @@ use crate::core::Core;
 use kelda_config::tiered::TieredTopic;
 use kelda_config::topic::TopicConfig;
 use protocol_compat::ids::{PartitionIndex, TopicId, TopicPartition};
+use protocol_compat::system_topics::{self, TopicRules};
 use storage::log::LocalRetention;
 
 use super::Partition;
@@ -56,6 +57,8 @@ pub struct Topic {
     pub name: Arc<str>,
     /// Its id.
     pub id: TopicId,
+    /// Its row in the table of system topics.
+    pub(crate) rules: &'static TopicRules,
     /// What passed through it on this core.
     pub traffic: Traffic,
     config: RefCell<Rc<TopicConfig>>,
@@ -71,6 +74,7 @@ impl Topic {
     #[must_use]
     pub fn new(name: Arc<str>, id: TopicId, config: Rc<TopicConfig>) -> Self {
         Self {
+            rules: system_topics::rules(&name),
             name,
             id,
             traffic: Traffic::default(),

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use kelda_objects::ErrorKind;
+use kelda_tiered::record::TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
@@ -11,11 +12,11 @@ pub(super) enum Error {
     /// Names the object.
     #[error(transparent)]
     Object(#[from] kelda_objects::Error),
-    #[error("a request for __remote_log_metadata failed with {}", .0.name())]
+    #[error("a request for {TOPIC} failed with {}", .0.name())]
     Metadata(ErrorCode),
     #[error("a request to the partition's leader failed with {}", .0.name())]
     Leader(ErrorCode),
-    #[error("__remote_log_metadata has no segment for offset {0}")]
+    #[error("{TOPIC} has no segment for offset {0}")]
     NoSegment(Offset),
     #[error("the local segment at offset {0} cannot be read")]
     Local(Offset),

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
-use kelda_coordinator::topics::is_internal;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchHeader, RecordError};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
@@ -195,7 +194,7 @@ fn handed_over(core: &Core) -> Vec<Rc<Partition>> {
     let mut all = core.partitions.all();
     all.retain(|partition| {
         partition.isr_count.get() > 1
-            && !is_internal(&partition.topic.name)
+            && partition.topic.rules.is_handed_over
             && partition.replica.borrow().leads()
     });
     all

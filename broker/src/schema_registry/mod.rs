@@ -131,7 +131,7 @@ impl Registry {
 
     pub(crate) fn write_metrics(&self, text: &mut Text) {
         let (view, is_failing) = (self.view(), self.published.borrow().failure.is_some());
-        let help = "1 if the schema registry has loaded _schemas and its latest read succeeded.";
+        let help = "1 if the schema registry has loaded its topic and its latest read succeeded.";
         text.gauge("kelda_schema_registry_current", help, u8::from(view.is_some() && !is_failing));
         let state = &view.unwrap_or_default().state;
         let help = "Versions of all subjects, including soft-deleted ones.";
@@ -141,7 +141,7 @@ impl Registry {
         let skipped = self.skipped_records.load(Ordering::Relaxed);
         text.counter(
             "kelda_schema_registry_skipped_records_total",
-            "Invalid records in _schemas.",
+            "Invalid records in the topic of the schema registry.",
             skipped,
         );
         let help = "Responses of the schema registry.";

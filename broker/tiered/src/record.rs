@@ -9,7 +9,7 @@ use protocol_compat::wire::{self, Encoded, Reader, Writer};
 use crate::{EpochEntry, Error, Segment, SegmentId, State, TopicIdPartition};
 
 /// The name of the topic.
-pub const TOPIC: &str = "__remote_log_metadata";
+pub const TOPIC: &str = protocol_compat::system_topics::REMOTE_LOG_METADATA.name;
 
 const FRAME_VERSION: u32 = 1;
 const ADD: u32 = 0;

@@ -6,16 +6,11 @@ use kelda_client::client::Client;
 use kelda_client::connect::{name, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use kelda_tiered::record::TOPIC as REMOTE_LOG_METADATA;
+use protocol_compat::system_topics::{self, REMOTE_LOG_METADATA};
 
 fn content(topic: &str) -> &'static str {
-    match topic {
-        "__consumer_offsets" => "the committed offsets and the members of all groups",
-        "__transaction_state" => "the state of all transactions, so that open ones hang",
-        "__share_group_state" => "the progress of all share groups",
-        REMOTE_LOG_METADATA => "the list of all remote segments, so that they cannot be read",
-        _ => "state that the brokers keep in it",
-    }
+    let rules = system_topics::rules(topic);
+    rules.owner.map_or("state that the brokers keep in it", |_| rules.deletion_loses)
 }
 
 /// Warns about each internal topic among `names`. If `may_ask` and standard input is a terminal,
@@ -32,7 +27,7 @@ pub(crate) fn confirm_deletion(
     let mut internal = topics(client, &reserved)?;
     // Kafka does not mark the metadata of tiered storage as internal.
     internal.retain(|topic| {
-        (topic.is_internal || name(topic) == REMOTE_LOG_METADATA) && topic.error_code == 0
+        (topic.is_internal || name(topic) == REMOTE_LOG_METADATA.name) && topic.error_code == 0
     });
     for topic in internal.iter().map(name) {
         let (topic, content) = (escape::line(topic), content(topic));

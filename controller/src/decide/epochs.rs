@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use protocol_compat::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
-use storage::format::loss_record;
+use protocol_compat::system_topics::{SCHEMAS, TRANSACTIONS};
 
 use super::partitions::is_compared;
 use super::{Context, elections};
@@ -102,7 +102,7 @@ pub(crate) fn transaction_losses(
     image: &MetadataImage,
     records: &[MetadataRecord],
 ) -> Vec<MetadataRecord> {
-    let Some(topic) = image.topics().by_name(loss_record::TOPIC) else { return Vec::new() };
+    let Some(topic) = image.topics().by_name(TRANSACTIONS.name) else { return Vec::new() };
     // No other replica can have more records than a sole one, whatever the metadata says.
     let known = |id, index| {
         let partition = topic.partition(PartitionIndex(index));
@@ -127,7 +127,7 @@ pub(crate) fn transaction_losses(
 
 /// Whether `records` may remove committed records from `_schemas`.
 pub(crate) fn may_lose_schemas(image: &MetadataImage, records: &[MetadataRecord]) -> bool {
-    let topic = image.topics().by_name(loss_record::SCHEMAS_TOPIC).map(|it| it.id().0);
+    let topic = image.topics().by_name(SCHEMAS.name).map(|it| it.id().0);
     records.iter().any(|record| match record {
         MetadataRecord::PartitionChange(it) => {
             Some(it.topic_id) == topic && elections::is_unclean(record)
@@ -148,7 +148,7 @@ pub(super) fn unflushed_transactions(
     broker: BrokerId,
     unflushed: &BTreeSet<TopicId>,
 ) -> Vec<MetadataRecord> {
-    let topic = image.topics().by_name(loss_record::TOPIC);
+    let topic = image.topics().by_name(TRANSACTIONS.name);
     let Some(topic) = topic.filter(|it| unflushed.contains(&it.id())) else { return Vec::new() };
     let sole = topic.partitions().filter(|(_, it)| it.replicas == [broker]);
     sole.map(|(index, it)| {

@@ -8,6 +8,7 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 use protocol_compat::ErrorCode;
 use protocol_compat::ids::{BrokerId, DirectoryId, TopicId};
+use protocol_compat::system_topics::{self, Allow};
 
 use super::partition_change::{PartitionChange, Rules};
 use super::{Context, Decision, maintenance, placement, text};
@@ -18,13 +19,6 @@ use crate::log_report::sends_reports;
 
 /// Most partitions that one request may add.
 const PARTITIONS_MAX: usize = 10_000;
-
-/// Topics whose partition count must never change, with the state that they store.
-const COORDINATOR_TOPICS: [(&str, &str); 3] = [
-    ("__consumer_offsets", "groups and committed offsets"),
-    ("__transaction_state", "transactions"),
-    ("__share_group_state", "share partitions"),
-];
 
 /// A partition that does not exist yet.
 #[derive(Clone, Debug)]
@@ -224,12 +218,6 @@ fn create_one(
             format!("Topic already has {now} partition(s)."),
         ));
     }
-    if wanted > now && name == "__remote_log_metadata" {
-        return Err(refusal(
-            ErrorCode::InvalidPartitions,
-            "The partition count of __remote_log_metadata cannot change: brokers would no longer find the remote segments.",
-        ));
-    }
     if wanted < now {
         return Err(refusal(
             ErrorCode::InvalidPartitions,
@@ -239,12 +227,17 @@ fn create_one(
             ),
         ));
     }
-    if let Some((_, state)) = COORDINATOR_TOPICS.iter().find(|(topic, _)| *topic == name) {
+    let rules = system_topics::rules(name);
+    if rules.add_partitions == Allow::Nobody {
         return Err(refusal(
-            ErrorCode::InvalidTopicException,
+            if rules.is_internal {
+                ErrorCode::InvalidTopicException
+            } else {
+                ErrorCode::InvalidPartitions
+            },
             format!(
-                "Cannot add partitions to {name}: coordinators locate {state} by hashing over the \
-                 partition count, so the existing {state} would be lost."
+                "Cannot add partitions to {name}: brokers locate its records by hashing over the \
+                 partition count, so the existing state would be lost."
             ),
         ));
     }

@@ -11,13 +11,14 @@ use std::path::Path;
 use bytes::Bytes;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
+use protocol_compat::system_topics;
 
 use super::names::PartitionDirName;
 
 /// The transaction coordinator's topic.
-pub const TOPIC: &str = "__transaction_state";
+pub const TOPIC: &str = system_topics::TRANSACTIONS.name;
 /// The schema registry's topic.
-pub const SCHEMAS_TOPIC: &str = "_schemas";
+pub const SCHEMAS_TOPIC: &str = system_topics::SCHEMAS.name;
 /// The record's key: a record type far above those that Kafka assigns in sequence.
 pub const KEY: &[u8] = &19_269_i16.to_be_bytes();
 /// Version 0, without fields.
@@ -26,7 +27,7 @@ const VALUE: &[u8] = &[0, 0];
 /// Whether a partition directory's reader must learn of lost records.
 pub(crate) fn is_needed(dir: &Path) -> bool {
     let name = dir.file_name().and_then(|name| PartitionDirName::parse(name.to_str()?));
-    name.is_some_and(|name| [TOPIC, SCHEMAS_TOPIC].contains(&&*name.topic))
+    name.is_some_and(|name| system_topics::rules(&name.topic).has_loss_record)
 }
 
 /// A batch that covers `offsets` and holds only this record.

@@ -58,7 +58,7 @@ impl Retired {
             tracing::warn!(
                 partition = %self.partition,
                 producer_ids = self.ids.len(),
-                "__transaction_state may have lost records: fenced the producers from before the loss"
+                "{TRANSACTION_TOPIC} may have lost records: fenced the producers from before the loss"
             );
         }
     }

@@ -241,7 +241,7 @@ impl Shard {
                 }
                 Fetched::StartsAt(offset) => {
                     if position.offset > Offset(0) {
-                        tracing::warn!(partition = %self.index, from = %position.offset, to = %offset, "records of __remote_log_metadata were deleted before this broker read them");
+                        tracing::warn!(partition = %self.index, from = %position.offset, to = %offset, "records of {TOPIC} were deleted before this broker read them");
                     }
                     reader.position = Some(Position { offset, epoch: None });
                 }
@@ -249,7 +249,7 @@ impl Shard {
                     return Err(ErrorCode::OffsetOutOfRange);
                 }
                 Fetched::Truncated => {
-                    tracing::warn!(partition = %self.index, offset = %position.offset, "__remote_log_metadata was truncated: reading it from the start");
+                    tracing::warn!(partition = %self.index, offset = %position.offset, "{TOPIC} was truncated: reading it from the start");
                     let mut catalogs = lock(&self.catalogs);
                     self.is_loaded.store(false, Ordering::SeqCst);
                     catalogs.clear();
@@ -300,7 +300,7 @@ impl Shard {
             }
         }
         if let Some((offset, error)) = invalid {
-            tracing::warn!(partition = %self.index, %offset, %error, "skipped an invalid record of __remote_log_metadata");
+            tracing::warn!(partition = %self.index, %offset, %error, "skipped an invalid record of {TOPIC}");
         }
         Ok(count)
     }

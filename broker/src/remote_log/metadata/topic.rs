@@ -8,6 +8,7 @@ use kelda_tiered::record::TOPIC;
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use protocol_compat::ids::{Offset, PartitionIndex};
+use protocol_compat::system_topics::REMOTE_LOG_METADATA;
 use storage::log::Appended;
 
 use crate::core::Core;
@@ -47,15 +48,11 @@ pub(super) async fn create(
     }
     let min_isr = config.metadata_min_isr.unwrap_or(if replicas < 3 { 1 } else { 2 });
     let configs = [
-        ("cleanup.policy", "delete".to_owned()),
         ("retention.ms", config.metadata_retention_ms.to_string()),
-        ("retention.bytes", "-1".to_owned()),
         ("min.insync.replicas", min_isr.min(replicas).to_string()),
-        ("remote.storage.enable", "false".to_owned()),
-        // Replicas delete their segments because of these records.
-        ("unclean.leader.election.enable", "false".to_owned()),
     ];
-    auto_create::create_with(core, TOPIC, (config.metadata_partitions, replicas), &configs).await
+    let shape = (config.metadata_partitions, replicas);
+    auto_create::create_with(core, &REMOTE_LOG_METADATA, shape, &configs).await
 }
 
 /// Commits one batch, and returns the offset of its last record.

@@ -13,11 +13,11 @@ use kafka_protocol::messages::{
     BrokerId as WireId, ListOffsetsRequest, ListOffsetsResponse, TopicName,
 };
 use kelda_client::client::text;
-use kelda_coordinator::topics::is_internal;
 use protocol_compat::hot::replication::{
     Fetched, FollowerAnswer, FollowerFetch, Place as Key, VERSION,
 };
 use protocol_compat::ids::{BrokerEpoch, Offset};
+use protocol_compat::system_topics::LowSpace;
 use protocol_compat::{ErrorCode, codec};
 use storage::mutation::Protection;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -535,8 +535,7 @@ fn take_room(core: &Core, partition: &Partition, records: &[u8]) -> bool {
     let bytes = records.len();
     let is_refused = !partition.space.has_spare(bytes as u64) && is_being_added();
     (!is_refused && partition.space.take(bytes))
-        || is_internal(&partition.topic.name)
-        || &*partition.topic.name == kelda_tiered::record::TOPIC
+        || partition.topic.rules.low_space != LowSpace::RefusesAll
         || are_markers(records)
 }
 
