@@ -208,6 +208,9 @@ pub const SHARE_STATE: TopicRules = TopicRules {
 pub const REMOTE_LOG_METADATA: TopicRules = TopicRules {
     name: "__remote_log_metadata",
     owner: Some(Owner::TieredStorage),
+    // The topic is never compacted, so an operator may have to trim it.
+    delete_records: Allow::AdminClient,
+    delete_topic: Allow::WhileDisabled,
     add_partitions: Allow::Nobody,
     // Uploads need their metadata to free the disk.
     low_space: LowSpace::RefusesNothing,

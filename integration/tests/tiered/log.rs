@@ -537,8 +537,9 @@ fn committed_records_need_no_later_segment_once_their_transactions_have_ended() 
 fn lost_metadata_fails_reads_and_lookups_by_time() -> Result<()> {
     let mut node = Node::filled(&[])?;
     node.await_metric("remotecopylagsegments", |it| it == 0.0)?;
+    let mut admin = node.broker.connect().named("__admin_client");
     for index in 0..3 {
-        assert_eq!(node.client.delete_records(kelda_tiered::record::TOPIC, index, -1).0, 0);
+        assert_eq!(admin.delete_records(kelda_tiered::record::TOPIC, index, -1).0, 0);
     }
     node.broker.stop();
     node.start_again();
