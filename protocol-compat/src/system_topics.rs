@@ -235,6 +235,8 @@ pub const SCHEMAS: TopicRules = TopicRules {
     owner: Some(Owner::SchemaRegistry),
     delete_records: Allow::WhileDisabled,
     delete_topic: Allow::WhileDisabled,
+    // Registries read only partition 0, and Confluent's does not start with more.
+    add_partitions: Allow::WhileDisabled,
     is_open_to_brokers: true,
     has_loss_record: true,
     // The records of other topics are unreadable without these.

@@ -248,6 +248,20 @@ pub async fn create_partitions(
     let mut allowance = Allowance::of(limits, context.version >= 3);
     let is_change = !request.validate_only;
     let image = core.image();
+    let mut protected = Vec::new();
+    request.topics.retain(|it| {
+        let topic = image.topics().by_name(&it.name);
+        let Some(message) = protection(core, context, topic, |rules| rules.add_partitions) else {
+            return true;
+        };
+        protected.push(
+            CreatePartitionsTopicResult::default()
+                .with_name(it.name.clone())
+                .with_error_code(ErrorCode::PolicyViolation.code())
+                .with_error_message(Some(text(&message))),
+        );
+        false
+    });
     let (asked, refused) = allowance.ask(core, &mut request.topics, |topic| {
         let now = image.topics().by_name(&topic.name).map_or(0, |it| it.partition_count());
         (topic.name.clone(), usize::try_from(topic.count).unwrap_or(0).saturating_sub(now))
@@ -260,6 +274,7 @@ pub async fn create_partitions(
             .with_error_code(REFUSED)
             .with_error_message(None)
     }));
+    response.results.extend(protected);
     applied(core).await;
     for topic in response.results.iter().filter(|topic| is_change && topic.error_code == 0) {
         changes::altered(core, context, &topic.name);
