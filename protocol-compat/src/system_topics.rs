@@ -238,6 +238,7 @@ pub const SCHEMAS: TopicRules = TopicRules {
     // Registries read only partition 0, and Confluent's does not start with more.
     add_partitions: Allow::WhileDisabled,
     is_open_to_brokers: true,
+    low_space: LowSpace::RefusesProduce,
     has_loss_record: true,
     // The records of other topics are unreadable without these.
     is_always_synced: true,

@@ -39,6 +39,11 @@ fn a_follower_below_its_low_space_mark_stops_replicating() -> Result<()> {
     router.create("t", &[ALL], &[])?;
     let written = write(&router, "t", 0, "payload", 10)?;
     assert_eq!(find(&cluster.node(3).data(), "payload"), None);
+    for (topic, value) in [("_schemas", "a schema"), ("__remote_log_metadata", "a segment")] {
+        router.create(topic, &[ALL], &[])?;
+        write(&router, topic, 0, value, 1)?;
+        until("a system topic replicates", || Ok(find(&cluster.node(3).data(), value).is_some()))?;
+    }
 
     cluster.node(3).stop();
     cluster.node(3).set("kelda.low.space.bytes", "0");
