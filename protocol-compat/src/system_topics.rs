@@ -212,6 +212,7 @@ pub const REMOTE_LOG_METADATA: TopicRules = TopicRules {
     delete_records: Allow::AdminClient,
     delete_topic: Allow::WhileDisabled,
     add_partitions: Allow::Nobody,
+    is_open_to_brokers: true,
     // Uploads need their metadata to free the disk.
     low_space: LowSpace::RefusesNothing,
     // Replicas delete their synced segments because of these records.
