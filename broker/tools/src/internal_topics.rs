@@ -6,7 +6,7 @@ use kelda_client::client::Client;
 use kelda_client::connect::{name, topics};
 use kelda_client::error::CliError;
 use kelda_client::escape;
-use protocol_compat::system_topics::{self, REMOTE_LOG_METADATA};
+use protocol_compat::system_topics;
 
 fn content(topic: &str) -> &'static str {
     let rules = system_topics::rules(topic);
@@ -20,15 +20,15 @@ pub(crate) fn confirm_deletion(
     names: &[String],
     may_ask: bool,
 ) -> Result<(), CliError> {
-    let reserved: Vec<_> = names.iter().filter(|it| it.starts_with("__")).cloned().collect();
+    let has_row = |topic: &str| system_topics::rules(topic).owner.is_some();
+    let reserved = names.iter().filter(|it| it.starts_with("__") || has_row(it));
+    let reserved: Vec<_> = reserved.cloned().collect();
     if reserved.is_empty() {
         return Ok(());
     }
     let mut internal = topics(client, &reserved)?;
-    // Kafka does not mark the metadata of tiered storage as internal.
-    internal.retain(|topic| {
-        (topic.is_internal || name(topic) == REMOTE_LOG_METADATA.name) && topic.error_code == 0
-    });
+    // Metadata does not mark every system topic as internal.
+    internal.retain(|topic| (topic.is_internal || has_row(name(topic))) && topic.error_code == 0);
     for topic in internal.iter().map(name) {
         let (topic, content) = (escape::line(topic), content(topic));
         eprintln!("warning: {topic} is an internal topic: deleting it loses {content}");
