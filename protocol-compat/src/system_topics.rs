@@ -104,6 +104,9 @@ pub struct TopicRules {
     pub delete_topic: Allow,
     /// CreatePartitions.
     pub add_partitions: Allow,
+    /// Whom `allow.everyone.if.no.acl.found` lets create, write, alter and delete the topic. The
+    /// others need an ACL on it, or CLUSTER_ACTION.
+    pub change_without_acl: Allow,
     /// Whether CLUSTER_ACTION suffices for a broker's own Produce and Fetch requests.
     pub is_open_to_brokers: bool,
     /// The effect of the low-space mark.
@@ -137,6 +140,7 @@ pub const ORDINARY: TopicRules = TopicRules {
     delete_records: Allow::Anyone,
     delete_topic: Allow::Anyone,
     add_partitions: Allow::Anyone,
+    change_without_acl: Allow::Anyone,
     is_open_to_brokers: false,
     low_space: LowSpace::RefusesAll,
     is_handed_over: true,
@@ -156,6 +160,7 @@ const COORDINATOR: TopicRules = TopicRules {
     produce: Allow::AdminClient,
     delete_records: Allow::AdminClient,
     add_partitions: Allow::Nobody,
+    change_without_acl: Allow::Nobody,
     low_space: LowSpace::RefusesProduce,
     is_handed_over: false,
     // The logs must stay short, because a coordinator loads them whole.
@@ -212,6 +217,7 @@ pub const REMOTE_LOG_METADATA: TopicRules = TopicRules {
     delete_records: Allow::AdminClient,
     delete_topic: Allow::WhileDisabled,
     add_partitions: Allow::Nobody,
+    change_without_acl: Allow::Nobody,
     is_open_to_brokers: true,
     // Uploads need their metadata to free the disk.
     low_space: LowSpace::RefusesNothing,
@@ -238,6 +244,7 @@ pub const SCHEMAS: TopicRules = TopicRules {
     delete_topic: Allow::WhileDisabled,
     // Registries read only partition 0, and Confluent's does not start with more.
     add_partitions: Allow::WhileDisabled,
+    change_without_acl: Allow::WhileDisabled,
     is_open_to_brokers: true,
     low_space: LowSpace::RefusesProduce,
     has_loss_record: true,

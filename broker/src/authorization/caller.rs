@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller::MetadataImage;
-use controller::acl::{AclOperation, CLUSTER_NAME, Decision, Requester, ResourceType, host_text};
+use controller::acl::{
+    AclOperation, CLUSTER_NAME, Decision, Requester, ResourceType, host_text, needs_cluster_action,
+};
 use controller::image::{AclImage, TopicImage};
 use kelda_coordinator::group::consumer::TopicFilter;
 use protocol_compat::api_table::{self, ListenerKind};
 use protocol_compat::frame::RequestHeader;
 use protocol_compat::ids::{TopicId, Uuid};
+use protocol_compat::system_topics::TopicRules;
 use serde_json::json;
 use tracing::Level;
 
@@ -239,6 +242,25 @@ impl<'a> Caller<'a> {
         Some(self.newer_acls.as_ref().filter(|_| is_allowed).map_or(decision, decide))
     }
 
+    fn decide_by<'s>(
+        &'s self,
+        acls: &'s AclImage,
+        operation: AclOperation,
+        kind: ResourceType,
+        name: &str,
+    ) -> Decision<'s> {
+        let decision = acls.decide(self.requester(), operation, kind, name);
+        let is_enabled = |row: &TopicRules| self.authorizer.used_system_topics.contains(&row.name);
+        if decision == Decision::NoAcls
+            && self.authorizer.allows_without_acls
+            && needs_cluster_action(operation, kind, name, is_enabled)
+        {
+            let operation = AclOperation::ClusterAction;
+            return acls.decide(self.requester(), operation, ResourceType::Cluster, CLUSTER_NAME);
+        }
+        decision
+    }
+
     fn check(
         &self,
         operation: AclOperation,
@@ -246,7 +268,7 @@ impl<'a> Caller<'a> {
         name: &str,
         is_needed: bool,
     ) -> bool {
-        let decision = self.decide(|acls| acls.decide(self.requester(), operation, kind, name));
+        let decision = self.decide(|acls| self.decide_by(acls, operation, kind, name));
         let is_allowed =
             decision.is_none_or(|it| it.is_allowed(self.authorizer.allows_without_acls));
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
@@ -326,6 +348,7 @@ mod tests {
             allows_without_acls,
             creates_topics: true,
             deletes_topics: true,
+            used_system_topics: Vec::new(),
         };
         let newer = AclImage::from_iter([AccessControlEntry {
             resource_type: ResourceType::Topic.code(),

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use controller::image::AclImage;
 use kelda_config::BrokerConfig;
+use protocol_compat::system_topics;
 
 pub(crate) use self::caller::{Caller, Origin, SCHEMA_REGISTRY_API};
 pub(crate) use self::data_path::{DataAccess, UNREADABLE_IN_SESSION_MAX};
@@ -37,17 +38,21 @@ pub(crate) struct Authorizer {
     creates_topics: bool,
     /// `delete.topic.enable`.
     deletes_topics: bool,
+    /// The system topics whose owners run on this node.
+    used_system_topics: Vec<&'static str>,
 }
 
 impl Authorizer {
     /// `None` unless `authorizer.class.name` is set.
     pub(crate) fn of(config: &BrokerConfig) -> Option<Self> {
         let settings = config.authorizer()?;
+        let used = system_topics::TABLE.iter().filter(|row| config.runs_owner_of(row));
         Some(Self {
             super_users: settings.super_users.into_iter().collect(),
             allows_without_acls: settings.allow_everyone_if_no_acl_found,
             creates_topics: config.auto_create_topics_enable,
             deletes_topics: config.delete_topic_enable,
+            used_system_topics: used.map(|row| row.name).collect(),
         })
     }
 

@@ -11,6 +11,8 @@ mod kinds;
 
 use std::net::IpAddr;
 
+use protocol_compat::system_topics::{self, TopicRules};
+
 pub use filter::AclFilter;
 pub use host::host_text;
 pub use kinds::{AclOperation, PatternType, Permission, ResourceType};
@@ -31,6 +33,22 @@ pub struct Requester<'a> {
     pub principal: &'a str,
     /// The client's address.
     pub host: IpAddr,
+}
+
+/// Whether an operation on a system topic without ACLs needs CLUSTER_ACTION, although
+/// `allow.everyone.if.no.acl.found` is set. `is_enabled` tells whether the topic's owner runs.
+#[must_use]
+pub fn needs_cluster_action(
+    operation: AclOperation,
+    kind: ResourceType,
+    name: &str,
+    is_enabled: impl FnOnce(&TopicRules) -> bool,
+) -> bool {
+    use AclOperation::{Alter, AlterConfigs, Create, Delete, Write};
+    let rules = system_topics::rules(name);
+    kind == ResourceType::Topic
+        && matches!(operation, Write | Create | Delete | Alter | AlterConfigs)
+        && !rules.change_without_acl.permits(None, || is_enabled(rules))
 }
 
 /// The result of evaluating ACLs, with the entry that decided it.

@@ -31,6 +31,7 @@ mod share_groups;
 mod share_state;
 mod size_limits;
 mod streams_groups;
+mod system_topics;
 mod telemetry;
 mod transactional_logs;
 mod transactions;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use controller::acl::{
     AccessControlEntry, AclOperation, CLUSTER_NAME, Decision, PatternType, Requester, ResourceType,
-    WILDCARD, WILDCARD_PRINCIPAL,
+    WILDCARD, WILDCARD_PRINCIPAL, needs_cluster_action,
 };
 use controller::image::AclImage;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -25,6 +25,7 @@ use crate::say;
 
 const SUPER_USERS: &str = "super.users";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+const REGISTRY_LISTENER: &str = "kelda.schema.registry.listener";
 /// The `resource_type` of a broker in DescribeConfigs.
 const BROKER: i8 = 4;
 /// The `config_source` of a value that nobody has set.
@@ -54,6 +55,8 @@ pub(super) struct Explain {
 struct Settings {
     super_users: Option<Vec<String>>,
     allows_everyone: Option<bool>,
+    /// Of the optional owners of system topics, only the registry affects a decision.
+    has_registry: Option<bool>,
 }
 
 struct Verdict<'a> {
@@ -71,6 +74,7 @@ impl Settings {
         Self {
             super_users: value(SUPER_USERS).map(users),
             allows_everyone: value(ALLOW_EVERYONE).map(is_true),
+            has_registry: value(REGISTRY_LISTENER).map(|it| !it.trim().is_empty()),
         }
     }
 
@@ -88,7 +92,9 @@ impl Settings {
         let resource = DescribeConfigsResource::default()
             .with_resource_type(BROKER)
             .with_resource_name(text(&broker.node_id.0.to_string()))
-            .with_configuration_keys(Some(vec![text(SUPER_USERS), text(ALLOW_EVERYONE)]));
+            .with_configuration_keys(Some(
+                [SUPER_USERS, ALLOW_EVERYONE, REGISTRY_LISTENER].map(text).into(),
+            ));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
         let results = client_of(client, broker, TIMEOUT)?.call(&request)?.results;
         let Some(result) = results.first().filter(|result| result.error_code == 0) else {
@@ -125,7 +131,21 @@ impl Settings {
             let reason = format!("the principal is in {SUPER_USERS}");
             return Verdict { is_allowed: Some(true), reason, acl: None };
         }
-        let own = self.verdict(acls.decide(requester, operation, resource.kind, &resource.name));
+        let decision = acls.decide(requester, operation, resource.kind, &resource.name);
+        let mut own = self.verdict(decision);
+        let needs = |is_enabled| {
+            needs_cluster_action(operation, resource.kind, &resource.name, |_| is_enabled)
+        };
+        let action = AclOperation::ClusterAction;
+        if decision == Decision::NoAcls
+            && own.is_allowed != Some(false)
+            && needs(self.has_registry != Some(false))
+            && !acls.decide(requester, action, ResourceType::Cluster, CLUSTER_NAME).is_allowed(true)
+        {
+            own.is_allowed = needs(self.has_registry == Some(true)).then_some(false);
+            "Kelda requires an ACL on this system topic, or CLUSTER_ACTION"
+                .clone_into(&mut own.reason);
+        }
         // Brokers accept either of two permissions for these operations.
         let (other, permission) = match (operation, resource.kind) {
             (AclOperation::Create, ResourceType::Topic) => (

@@ -124,6 +124,8 @@ fn explanations_agree_with_the_broker() {
         ("near", true, "from 127.0.0.1"),
         ("far", false, "no ACL allows it"),
         ("open", true, "allow.everyone.if.no.acl.found is true"),
+        ("_schemas", true, "allow.everyone.if.no.acl.found is true"),
+        ("__remote_log_metadata", false, "an ACL on this system topic, or CLUSTER_ACTION"),
     ] {
         rig.admin(&format!("topic create {topic}"), "").ok();
         let code = Some(i32::from(!is_allowed));
