@@ -212,7 +212,8 @@ impl Loader<'_> {
             tracker.lower_checkpoints(recovery_point, end)?;
         }
         self.finish_indexes(&mut segments)?;
-        for segment in segments.iter_mut().filter(|it| it.size > 0 && it.max_timestamp.is_none()) {
+        let is_undated = |it: &Segment| it.max_timestamp.is_none_or(|max| max.0 > self.args.now);
+        for segment in segments.iter_mut().filter(|it| it.size > 0 && is_undated(it)) {
             let modified = self.fs.modified(&segment.files.path(LOG_SUFFIX));
             segment.modified = modified.map_or(self.args.now, |time| time.min(self.args.now));
         }

@@ -160,7 +160,13 @@ impl Log {
 
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
         let Some(retention_ms) = self.retention().ms else { return false };
-        self.expiry_time(now).0.saturating_sub(segment.newest().0) > retention_ms
+        // Local retention deletes only uploaded copies, so a timestamp in the future need not hold
+        // back this segment and all later ones.
+        let newest = match self.tiering {
+            Some(_) => segment.newest().min(segment.modified),
+            None => segment.newest(),
+        };
+        self.expiry_time(now).0.saturating_sub(newest.0) > retention_ms
     }
 
     fn drop_first(&mut self, count: usize) {

@@ -239,7 +239,8 @@ pub(super) struct Segment {
     pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     /// The wall clock when it was made or opened.
     pub(super) born: Timestamp,
-    /// The wall clock at its last append. After a restart, only known without `max_timestamp`.
+    /// The wall clock at its last append. After a restart, only known if `max_timestamp` is missing
+    /// or in the future.
     pub(super) modified: Timestamp,
     /// The wall clock at its first append, if this process made that.
     pub(super) first_append: Option<Timestamp>,

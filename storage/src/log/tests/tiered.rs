@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId};
+use protocol_compat::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
 
 use super::node::{
     Fallible, Harm, NOW, Node, ROOT, Stop, TOPIC, UNIQUE, config, files, formatted, open_dir,
@@ -12,7 +12,7 @@ use super::testkit::{Spec, batch, marker};
 use crate::disk::sim::{PowerLoss, SimDisk};
 use crate::format::names::{EPOCH_CHECKPOINT, LOG_START_CHECKPOINT, MANIFEST};
 use crate::format::producer_snapshot;
-use crate::log::{LocalRetention, Log, LogError, OfflineDir, ReadError, RemotePart};
+use crate::log::{LocalRetention, Log, LogConfig, LogError, OfflineDir, ReadError, RemotePart};
 
 const START: Offset = Offset(4);
 
@@ -85,6 +85,42 @@ fn local_retention_stops_at_what_is_remote() {
 }
 
 #[test]
+fn a_future_timestamp_delays_only_the_deletion_of_the_last_copy() {
+    let config = || LogConfig { retention_ms: Some(1), ..config() };
+    let later = Timestamp(NOW.0 + 2);
+    for restarts in [false, true] {
+        let mut node = Node::start(&formatted(2), config()).expect("started");
+        for timestamp in [i64::MAX].into_iter().chain([1000; 40]) {
+            node.append(batch(Spec { timestamp, ..Spec::default() }), 0).expect("appended");
+        }
+        if restarts {
+            node = Node::start(&node.stop(Stop::Clean), config()).expect("started");
+            node.commit().expect("committed");
+        }
+        let local_start = |log: &mut Log, now| {
+            log.start_retention(now);
+            log.run_blocking().expect("checked");
+            log.local_log_start_offset()
+        };
+        let log = &mut node.log;
+        assert_eq!(local_start(log, later), Offset(0), "the log is not tiered");
+        log.set_local_retention(Some(LocalRetention::new(Some(1), None)));
+        let uploaded = third(log);
+        if !restarts {
+            log.set_remote_end(uploaded);
+            assert_eq!(local_start(log, NOW), Offset(0), "the segment was written just now");
+            log.set_remote_end(Offset(0));
+        }
+        // A restart keeps the segment's age, which the simulated disk counts from 0.
+        let now = if restarts { NOW } else { later };
+        assert_eq!(local_start(log, now), Offset(0), "nothing is uploaded");
+        log.set_remote_end(uploaded);
+        assert_eq!(local_start(log, now), uploaded);
+        assert_eq!(log.log_start_offset(), Offset(0));
+    }
+}
+
+#[test]
 fn both_starts_and_the_epochs_survive_every_stop() {
     for stop in [Stop::Clean, Stop::Kill, Stop::PowerLoss] {
         let mut node = tiered();
@@ -148,7 +184,7 @@ fn a_lost_local_segment_is_still_damage() {
 fn without_tiering_retention_moves_the_log_start_past_the_remote_records() {
     let mut node = tiered();
     node.log.set_local_retention(None);
-    node.log.set_config(crate::log::LogConfig { retention_ms: Some(1), ..config() });
+    node.log.set_config(LogConfig { retention_ms: Some(1), ..config() });
     node.log.start_retention(NOW);
     node.log.run_blocking().expect("deleted");
     let end = node.log.written();
