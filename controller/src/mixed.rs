@@ -5,8 +5,10 @@
 
 use protocol_compat::ids::BrokerId;
 
+use crate::config_defs::is_unknown_to_kafka;
 use crate::decide::activation::keeps_controllers;
 use crate::image::cluster::SupportedLevels;
+use crate::image::configs::ConfigResourceKind;
 use crate::image::features::METADATA_VERSION;
 use crate::{MetadataImage, Timeouts};
 
@@ -85,6 +87,23 @@ pub fn check_joinable(
         }
     }
     Ok(())
+}
+
+/// The topic configs that another node of the cluster may drop because it runs Apache Kafka, each as
+/// `TOPIC:NAME=VALUE`.
+#[must_use]
+pub fn configs_that_kafka_drops(image: &MetadataImage, own: BrokerId) -> Vec<String> {
+    let brokers = image.brokers().map(|it| it.id);
+    let mut nodes = brokers.chain(image.cluster().controllers().map(|it| it.id));
+    if !nodes.any(|id| id != own && is_kafka(image, id)) {
+        return Vec::new();
+    }
+    let topics = image.configs().iter().filter(|(it, _)| it.kind == ConfigResourceKind::Topic);
+    let dropped = topics.flat_map(|(topic, configs)| {
+        let unknown = configs.iter().filter(|(name, _)| is_unknown_to_kafka(name));
+        unknown.map(move |(name, value)| format!("{}:{name}={value}", topic.name))
+    });
+    dropped.collect()
 }
 
 /// Checks that a node without tiered storage has no replica of a tiered topic.
@@ -170,6 +189,29 @@ mod tests {
         let error = check_joinable(&old, OWN, Some(KAFKA)).expect_err("Kafka 3.8");
         assert!(error.starts_with("broker 2 runs a Kafka release before 3.9"), "{error}");
         assert_eq!(check_joinable(&old, OWN, Some(KELDA)), Ok(()));
+    }
+
+    #[test]
+    fn only_another_kafka_node_endangers_keldas_topic_configs() {
+        let configs = [
+            ("confluent.value.schema.validation", "true"),
+            ("kelda.durability", "fsync"),
+            ("retention.ms", "1"),
+        ];
+        let records = configs.map(|(name, value)| {
+            MetadataRecord::Config(ConfigRecord {
+                resource_type: 2,
+                resource_name: "t".to_owned(),
+                name: name.to_owned(),
+                value: Some(value.to_owned()),
+            })
+        });
+        let image = cluster(21, records.into());
+        assert_eq!(
+            configs_that_kafka_drops(&image, KELDA),
+            ["t:confluent.value.schema.validation=true", "t:kelda.durability=fsync"]
+        );
+        assert_eq!(configs_that_kafka_drops(&image, KAFKA), [""; 0]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What every node does for the quorum: its listener, its links and its controller; and a node that is nothing but a controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,6 +128,7 @@ pub(super) fn join_with(
     // The controller holds the lock for as long as it holds its publisher.
     let lock = lock_metadata_dir(config, &controller, &*fs)?;
     let mut warn_if_unenforced = crate::authorization::unenforced_acl_warning(config);
+    let mut warn_of_dropped_configs = dropped_config_warning(config.node_id);
     let mut watch_secrets = crate::security::secrets::watch(controller.metadata_log_dir.clone());
     let dynamic = Arc::clone(security);
     let publisher = move |image: Arc<MetadataImage>, delta: Arc<MetadataDelta>| {
@@ -138,6 +139,7 @@ pub(super) fn join_with(
         }
         dynamic.reload_stores(&image, &delta);
         warn_if_unenforced(image.acls());
+        warn_of_dropped_configs(&image, &delta);
         watch_secrets(&image, &delta);
         publisher(image, delta);
     };
@@ -407,5 +409,32 @@ impl Links {
             security,
             super::controller_listener::run,
         )
+    }
+}
+
+/// Returns a function to call with each new image. It warns of each topic config that a Kafka node
+/// in the cluster may drop.
+fn dropped_config_warning(own: BrokerId) -> impl FnMut(&MetadataImage, &MetadataDelta) + Send {
+    /// The configs that one line names.
+    const NAMED_MAX: usize = 100;
+    let mut known = BTreeSet::new();
+    move |image, delta| {
+        let is_unchanged = delta.changed_configs.is_empty()
+            && delta.changed_brokers.is_empty()
+            && delta.changed_controllers.is_empty();
+        if is_unchanged && !delta.from_start {
+            return;
+        }
+        let all = BTreeSet::from_iter(controller::mixed::configs_that_kafka_drops(image, own));
+        let new: Vec<&str> = all.difference(&known).map(String::as_str).collect();
+        if !new.is_empty() {
+            tracing::warn!(
+                count = new.len(),
+                configs = new[..new.len().min(NAMED_MAX)].join(" "),
+                "the cluster has Apache Kafka nodes, and Kafka 4.4 drops these topic configs from \
+                 its metadata: set them again once every node runs Kelda"
+            );
+        }
+        known = all;
     }
 }

@@ -131,6 +131,12 @@ pub fn is_topic_config(name: &str, value: &str) -> bool {
     find(TOPIC, name).is_some_and(|def| parse(def, value).is_ok())
 }
 
+/// Whether this is a topic config of Kelda that Apache Kafka does not know. Kafka 4.4 skips its
+/// records, so its snapshots lack it.
+pub(crate) fn is_unknown_to_kafka(name: &str) -> bool {
+    (name.starts_with("kelda.") || name.starts_with("confluent.")) && find(TOPIC, name).is_some()
+}
+
 /// Where a value comes from; the numbers are those of `DescribeConfigs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(i8)]

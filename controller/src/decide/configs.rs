@@ -218,7 +218,10 @@ fn alter_one(
     for (name, change) in changes.iter() {
         let value = changed_value(context, resource, name, before.get(name), change)?;
         // Broker configs are written even when equal: brokers reload files that they name (KAFKA-14136).
-        if before.get(name) != value.as_ref() || resource.kind == ConfigResourceKind::Broker {
+        // So are those that a node lacks if it has started from a snapshot that Kafka wrote.
+        let is_rewritten = resource.kind == ConfigResourceKind::Broker
+            || resource.kind == ConfigResourceKind::Topic && config_defs::is_unknown_to_kafka(name);
+        if before.get(name) != value.as_ref() || is_rewritten {
             altered.push((name.clone(), value.clone()));
         }
         match value {

@@ -7,3 +7,4 @@ pub(crate) mod differential;
 mod handover;
 mod metadata_handover;
 mod metrics;
+mod own_configs;
