@@ -9,9 +9,9 @@ use controller::image::{ConfigsImage, snapshot_io};
 use controller::records::MetadataRecord;
 use kelda_config::tiered::{TOPIC_ENABLE, TieredConfig};
 use kelda_config::{BrokerConfig, TopicConfig, describe, dynamic};
-use kelda_coordinator::topics::{TRANSACTION_TOPIC, is_internal};
 use kelda_objects::{ErrorKind, Object, PutMode, Store};
 use protocol_compat::ids::{BrokerId, Timestamp, TopicId};
+use protocol_compat::system_topics;
 use protocol_compat::wire::structures;
 
 use crate::owner::{Claim, Owner};
@@ -86,10 +86,12 @@ impl Defaults {
         let own = |name| configs.of_topic(topic).and_then(|it| it.get(name)).map(|it| &**it);
         let policy = own(CLEANUP_POLICY).or(self.values.get(CLEANUP_POLICY).map(String::as_str));
         let is_tiered = own(TOPIC_ENABLE).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
-        ![TRANSACTION_TOPIC, kelda_tiered::record::TOPIC].contains(&topic)
-            && (is_internal(topic)
-                || policy.is_some_and(|it| it.contains("compact"))
-                || self.has_all_topics && !is_tiered)
+        match system_topics::rules(topic).backup {
+            system_topics::Backup::ByConfig => {
+                policy.is_some_and(|it| it.contains("compact")) || self.has_all_topics && !is_tiered
+            }
+            rule => rule == system_topics::Backup::Always,
+        }
     }
 }
 

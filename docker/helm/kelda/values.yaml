@@ -57,6 +57,12 @@ tiered:
   # Use the cloud identity of `serviceAccountName` or of the machine instead of keys.
   environmentCredentials: false
 
+# Runs `kelda restore` in every pod instead of the broker, and then waits. See docs/kubernetes.md.
+restore:
+  enabled: false
+  # Further arguments. Without --apply, the pods only log the plan.
+  arguments: []
+
 # An existing ServiceAccount. Default: that of the namespace.
 serviceAccountName: ""
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use controller::MetadataImage;
 use kelda_config::TopicConfig;
-use kelda_coordinator::topics::TRANSACTION_TOPIC;
 use kelda_tiered::record::{TOPIC, partition_for};
 use kelda_tiered::{Record, State, TopicIdPartition};
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
+use protocol_compat::system_topics;
 
 use super::partitions::{self, Storage, Surveyed};
 use super::plan::{Draft, Findings, Plan};
@@ -177,7 +177,9 @@ impl Restore<'_> {
         let mut listings = tiered::list(&self.store, self.store.prefix()).await?;
         let (mut wanted, mut used) = (Vec::new(), BTreeMap::new());
         let names = image.topics().iter().map(|topic| &**topic.name());
-        for name in names.filter(|name| ![TOPIC, TRANSACTION_TOPIC].contains(name)) {
+        for name in
+            names.filter(|name| system_topics::rules(name).backup != system_topics::Backup::Never)
+        {
             let storage = self.storage(image, defaults, name);
             if storage == Storage::Nowhere {
                 notes.push(format!(

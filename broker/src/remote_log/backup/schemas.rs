@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use kelda_backup::metadata::Defaults;
 use kelda_backup::{Error, copy};
 use protocol_compat::ids::{Offset, PartitionIndex, TopicId};
+use protocol_compat::system_topics;
 use storage::mutation::Protection;
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +21,7 @@ use crate::remote_log::limits::Backoff;
 use crate::remote_log::{RemoteStorage, may_write};
 use crate::runtime::clock::monotonic;
 
-const TOPIC: &str = "_schemas";
+const TOPIC: &str = system_topics::SCHEMAS.name;
 const INDEX: PartitionIndex = PartitionIndex(0);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Uploads wait this long for the schemas, and then go on without them for a while. The plan of a

@@ -108,10 +108,18 @@ if [ "$id" -lt {{ int .Values.controllers }} ]; then
   roles=broker,controller
   listeners=$listeners,CONTROLLER://:9093
 fi
+{{- if (.Values.restore).enabled }}
+kelda restore /etc/kelda/config/server.properties {{- range .Values.restore.arguments }} {{ squote . }}{{ end }} \
+{{- else }}
 exec kelda serve /etc/kelda/config/server.properties \
+{{- end }}
   --override "node.id=$id" \
   --override "process.roles=$roles" \
   --override "listeners=$listeners" \
   --override "advertised.listeners=CLIENT://$host:9092,INTERNAL://$host:9091" \
   --override kelda.admin.listener=0.0.0.0:9404
+{{- if (.Values.restore).enabled }} || echo "kelda restore failed"
+trap exit TERM
+while :; do sleep 1; done
+{{- end }}
 {{- end -}}
