@@ -159,7 +159,9 @@ async fn any_number_of_scans_downloads_little_more_than_it_reads() {
             }
         }
         let (read, downloaded) = (scans * reads * 1000, rig.cache.stats().downloaded_bytes);
-        assert!(downloaded * 100 <= read * 115, "{scans} scans: {downloaded} for {read} bytes");
+        // The scans stop before the ends of their objects, so their read-ahead remains unread.
+        let most = read * 105 / 100 + MEMORY / 2;
+        assert!(downloaded <= most, "{scans} scans: {downloaded} for {read} bytes");
         assert_eq!(rig.cache.is_crowded(), scans >= 100, "{scans} scans");
     }
 }
@@ -242,7 +244,7 @@ async fn errors_name_the_object_and_are_not_cached() {
             (ErrorKind::NotFound, "missing", attempt)
         );
     }
-    let error = rig.cache.read("a", SIZE + 1, SIZE - 1..SIZE).await.unwrap_err();
+    let error = rig.cache.read("a", SIZE + 1, SIZE - 1..SIZE + 1).await.unwrap_err();
     assert_eq!((error.kind(), error.key()), (ErrorKind::Corrupt, "a"));
     let error = rig.cache.read("a", u64::MAX, 0..u64::MAX).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corrupt);
