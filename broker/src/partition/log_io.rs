@@ -32,7 +32,7 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         return;
     }
     replica.announce();
-    let written = replica.log().written();
+    let (written, was_cleaning) = (replica.log().written(), replica.log().is_cleaning());
     let may_defer = core.partitions.blocking_jobs.get() >= host::blocking_jobs_max();
     core.journals.buffer(partition, replica.log_mut(), may_defer);
     let ticket = |kind: u16| Ticket(u64::from(partition.slot) << KIND_BITS | u64::from(kind));
@@ -79,7 +79,12 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     }
     let has_advanced = replica.log().written() > written;
     let is_buffered = has_advanced && partition.in_flight.get() == 0;
+    // A cleaning that is stopped between two jobs ends without a completion.
+    let has_stopped_cleaning = was_cleaning && !replica.log().is_cleaning();
     drop(replica);
+    if has_stopped_cleaning {
+        partition.stepped.notify_waiters();
+    }
     if is_buffered {
         pacing.note_write(writes, 0);
     }

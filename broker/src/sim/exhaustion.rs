@@ -1,4 +1,4 @@
-//! Scripted runs in which nodes run short of file descriptors or disk space.
+//! Scripted runs in which nodes run short of file descriptors or disk space, or stop their work.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use storage::checkpointer::Pace;
 use storage::disk::sim::{Call, Fault};
 use storage::disk::{FileSystem, OpenMode};
-use tokio::time::sleep;
+use storage::log::CleaningOrder;
+use tokio::time::{sleep, timeout};
 
 use super::checks::{self, eventually};
 use super::client::{Outcome, ensure};
@@ -14,7 +15,8 @@ use super::cluster::Cluster;
 use super::model::LogModel;
 use super::node::{DiskFault, Node, Stop};
 use super::scenario::{await_health, start_workload};
-use super::workload::{BULK, QUIET, Workload};
+use super::workload::{BULK, COMPACTED, QUIET, Workload};
+use crate::core::Core;
 
 /// Stops all nodes while they cannot open the files that their deferred appends need.
 pub(super) async fn shutdown_without_descriptors() -> usize {
@@ -58,6 +60,45 @@ pub(super) async fn shutdown_without_descriptors() -> usize {
     await_health(cluster).await;
     workload.share(Rc::clone(&log));
     eventually("replicas are wrong", async || checks::replicas_are_equal(&workload).await).await;
+    log.committed_count()
+}
+
+/// Stops a cleaning before its first job, as a shutdown or the deletion of its topic can.
+pub(super) async fn cleaning_stopped_between_jobs() -> usize {
+    let cluster = Cluster::start_configured(&["log.cleaner.enable=false"]);
+    let workload = start_workload(&cluster, false).await;
+    let log = workload.logs_of(&[COMPACTED]).remove(0);
+    eventually("no cleaning starts", async || {
+        let process = leader(&cluster, &log).process().ok_or("no process")?;
+        let place = |core: &Rc<Core>| {
+            core.partitions.topic_by_id(log.topic_id).map(|it| it.place(log.index))
+        };
+        let cores = process.cores.borrow().clone();
+        let mut owned = cores.iter().filter_map(|core| Some((core, place(core)?.here()?.clone())));
+        let (core, partition) = owned.next().ok_or("no replica")?;
+        let order = CleaningOrder {
+            now: core.wall_clock(),
+            map_bytes: 65_536,
+            map_load: 0.9,
+            buffer_bytes: 65_536,
+            secret: 0,
+            pace: core.shared.cleaner.clone(),
+        };
+        // Any other completion would wake the waiter too.
+        let _ = workload.stop();
+        sleep(Duration::from_secs(5)).await;
+        let has_started = partition.replica.borrow_mut().log_mut().start_cleaning(order);
+        if !has_started {
+            workload.produce(&log, 40).await;
+            return Err("nothing is dirty".into());
+        }
+        partition.replica.borrow_mut().log_mut().stop_cleaning();
+        core.partitions.mark_dirty(core, &partition);
+        let ended = timeout(Duration::from_millis(50), partition.cleaned()).await;
+        assert!(ended.is_ok(), "nothing wakes the task that waits for a stopped cleaning");
+        Ok(())
+    })
+    .await;
     log.committed_count()
 }
 

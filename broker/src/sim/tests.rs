@@ -5,7 +5,9 @@ use kelda_coordinator::group::testkit::seeds;
 use super::backup::operated_backup;
 use super::cluster::Durability;
 use super::coverage::Case;
-use super::exhaustion::{checkpoints_with_low_space, shutdown_without_descriptors};
+use super::exhaustion::{
+    checkpoints_with_low_space, cleaning_stopped_between_jobs, shutdown_without_descriptors,
+};
 use super::isolation::bystander_beside_parties;
 use super::peer_clock::wrong_clock_of_the_only_peer;
 use super::runner::Runner;
@@ -241,6 +243,11 @@ fn a_power_failure_of_all_is_noticed_where_records_are_in_the_page_cache() {
 #[test]
 fn a_shutdown_without_descriptors_ends_and_keeps_deferred_appends() {
     Runner::new(shutdown_without_descriptors).run(0, None).expect("no violation");
+}
+
+#[test]
+fn a_cleaning_that_is_stopped_between_its_jobs_lets_its_log_close() {
+    Runner::new(cleaning_stopped_between_jobs).run(0, None).expect("no violation");
 }
 
 #[test]
