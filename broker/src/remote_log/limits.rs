@@ -1,7 +1,7 @@
 //! The limits on remote work: quotas, concurrency and the pauses between retries.
 
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use protocol_compat::ids::Uuid;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -13,6 +13,7 @@ use crate::runtime::clock::monotonic;
 
 /// The unused time that a quota may catch up with, and how often a waiter checks for a new quota.
 const WINDOW: Duration = Duration::from_secs(1);
+const RETRIES_PER_SECOND: u64 = 10;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
@@ -44,6 +45,39 @@ impl Rate {
             bucket.charge(now, bytes as f64);
         }
         Some(wait).filter(|wait| !wait.is_zero())
+    }
+}
+
+/// The broker's budget for retries of requests that the store has failed, however many partitions
+/// have one. It does not apply while retries succeed, so that the end of an outage frees them all.
+#[derive(Debug)]
+pub(super) struct Retries {
+    rate: Rate,
+    succeeded: Mutex<Option<Instant>>,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        let rate = Rate::default();
+        rate.set(Some(RETRIES_PER_SECOND));
+        Self { rate, succeeded: Mutex::default() }
+    }
+}
+
+impl Retries {
+    pub(super) async fn take(&self) {
+        while let Some(wait) = self.try_take() {
+            sleep(wait.min(WINDOW)).await;
+        }
+    }
+
+    fn try_take(&self) -> Option<Duration> {
+        let is_recovering = lock(&self.succeeded).is_some_and(|at| monotonic() - at < WINDOW * 2);
+        if is_recovering { None } else { self.rate.try_take(1) }
+    }
+
+    pub(super) fn note_success(&self) {
+        *lock(&self.succeeded) = Some(monotonic());
     }
 }
 
@@ -116,6 +150,15 @@ mod tests {
         assert!(third.is_some() && take().is_none());
         slots.resize(2);
         assert!(take().is_some());
+    }
+
+    #[test]
+    fn retries_wait_for_their_budget_until_one_succeeds() {
+        let retries = Retries::default();
+        retries.rate.try_take(1_000_000);
+        assert!(retries.try_take().is_some());
+        *lock(&retries.succeeded) = Some(monotonic() + Duration::from_secs(3_600));
+        assert_eq!(retries.try_take(), None);
     }
 
     #[test]

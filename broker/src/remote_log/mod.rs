@@ -51,7 +51,7 @@ use kelda_config::tiered::{STORAGE_URL, TieredConfig};
 use kelda_objects::{Cache, Store, StoreConfig};
 
 pub(crate) use self::deletion::clean_up_deleted_topics;
-use self::limits::{Rate, Slots};
+use self::limits::{Rate, Retries, Slots};
 use self::metadata::Metadata;
 pub(crate) use self::replicas::RemoteLogs;
 use crate::core::Core;
@@ -74,6 +74,7 @@ pub(crate) struct RemoteStorage {
     uploads: Slots,
     copy_rate: Rate,
     fetch_rate: Rate,
+    retries: Retries,
     lingering: deletion::Lingering,
     refills: refill::Refills,
 }
@@ -97,6 +98,7 @@ impl RemoteStorage {
             uploads: Slots::default(),
             copy_rate: Rate::default(),
             fetch_rate: Rate::default(),
+            retries: Retries::default(),
             lingering: deletion::Lingering::default(),
             refills: refill::Refills::default(),
         };

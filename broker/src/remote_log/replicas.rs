@@ -242,8 +242,14 @@ pub(super) async fn retry<T>(
     mut step: impl AsyncFnMut() -> Result<T, Error>,
 ) -> Option<T> {
     let (mut backoff, mut failures) = (Backoff::default(), 0_u32);
+    let mut has_store_failed = false;
     loop {
-        match step().await {
+        let result = step().await;
+        if has_store_failed && result.is_ok() {
+            handle.storage.retries.note_success();
+        }
+        has_store_failed = matches!(result, Err(Error::Object(_)));
+        match result {
             Ok(value) => return Some(value),
             Err(Error::Cancelled) => return None,
             // An election, a new topic or retention can make the first attempts fail.
@@ -253,6 +259,9 @@ pub(super) async fn retry<T>(
         }
         failures = failures.saturating_add(1);
         backoff.pause().await;
+        if has_store_failed {
+            handle.storage.retries.take().await;
+        }
     }
 }
 

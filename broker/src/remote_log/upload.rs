@@ -83,6 +83,8 @@ struct Upload {
     started: Option<Segment>,
     /// The quota for the next put was charged, in this attempt or in one that failed before its put.
     has_quota: bool,
+    /// The store has the records, so a retry puts only the other objects.
+    has_records: bool,
     is_stored: bool,
 }
 
@@ -92,7 +94,14 @@ async fn upload_all(handle: &Handle, tiered: &Tiered, segments: Vec<SealedSegmen
     let copy = async |local| {
         let id = SegmentId::from(Uuid::new_v4());
         tiered.uploads.borrow_mut().insert(id);
-        let mut upload = Upload { local, id, started: None, has_quota: false, is_stored: false };
+        let mut upload = Upload {
+            local,
+            id,
+            started: None,
+            has_quota: false,
+            has_records: false,
+            is_stored: false,
+        };
         let attempt = async || match is_cancelled.get() {
             true => Err(Error::Cancelled),
             false => upload.attempt(handle).await,
@@ -189,7 +198,7 @@ impl Upload {
         let Handle { core, storage, name, .. } = handle;
         let size = u64::from(self.local.size_bytes());
         // This comes first, so that the oldest segment asks for the quota first.
-        if !std::mem::replace(&mut self.has_quota, true) {
+        if !self.has_records && !std::mem::replace(&mut self.has_quota, true) {
             storage.copy_rate.take(size).await;
         }
         let files = self.read(handle, SealedSegment::read_indexes).await?;
@@ -219,15 +228,21 @@ impl Upload {
         let joined = indexes.join();
         drop(indexes);
         self.has_quota = false;
-        let (records, joined) = tokio::join!(
-            store.put(&records_key, records, PutMode::Overwrite),
-            store.put(&indexes_key, joined, PutMode::Overwrite),
-        );
+        let put_records = async {
+            if self.has_records {
+                Ok(())
+            } else {
+                store.put(&records_key, records, PutMode::Overwrite).await
+            }
+        };
+        let (records, joined) =
+            tokio::join!(put_records, store.put(&indexes_key, joined, PutMode::Overwrite),);
         // A truncation may have changed the file while the store was reading it.
         self.check(handle)?;
         if let Some(cause) = lock(&failure).take() {
             return self.fail(handle, cause);
         }
+        self.has_records = records.is_ok();
         records.and(joined)?;
         store.put(&manifest_key, manifest, PutMode::Overwrite).await?;
         tracing::debug!(partition = %name, key = records_key, "uploaded a segment");

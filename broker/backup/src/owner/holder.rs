@@ -145,7 +145,14 @@ impl Holder {
         }
         tenure.members = members(&image);
         let (count, members) = (tenure.count, tenure.members.clone());
-        let lease = Lease { term, number, count, members, ..Lease::lasting(duration) };
+        let lease = Lease {
+            term,
+            number,
+            count,
+            members,
+            token: tenure.owner.0.token,
+            ..Lease::lasting(duration)
+        };
         format::put(store, &lease.key(store, generation, broker), &lease).await?;
         let owners = Owners::list(store).await?;
         let is_current = owners.generation() == Some(generation)
@@ -184,7 +191,9 @@ impl Holder {
             }
             None => None,
         };
-        let all = Vec::from_iter(leases.of(generation));
+        // A request of a former owner may have arrived after the prefix was emptied.
+        let is_own = |(_, it): &(i64, Lease)| it.token.is_nil() || it.token == owner.0.token;
+        let all = Vec::from_iter(leases.of(generation).filter(is_own));
         let is_unguarded = Protection::ExclusivePrefix.is_disabled();
         let is_restored = match &stored {
             Some((_, term)) => term.restore_epoch != restored,

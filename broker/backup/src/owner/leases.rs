@@ -26,6 +26,8 @@ structures! {
         @2 count: i64,
         /// The incarnation ids of the brokers that the holder's metadata has.
         @3 members: Vec<Uuid>,
+        /// The token of the owner.
+        @4 token: Uuid,
     }
 }
 

@@ -12,6 +12,7 @@ use controller::records::metadata::{
 use kelda_config::tiered::TieredConfig;
 use kelda_tiered::record::TOPIC;
 use protocol_compat::ids::{BrokerId, LeaderEpoch, Offset, TopicId, Uuid};
+use protocol_compat::system_topics::REMOTE_LOG_METADATA;
 
 use crate::Error;
 use crate::metadata::Defaults;
@@ -93,13 +94,10 @@ pub(super) fn new_metadata_topic(
     }));
     let min_isr = config.metadata_min_isr.unwrap_or(if count < 3 { 1 } else { 2 }).min(count);
     let configs = [
-        ("cleanup.policy", "delete"),
-        ("retention.ms", &config.metadata_retention_ms.to_string()),
-        ("retention.bytes", "-1"),
+        ("retention.ms", &*config.metadata_retention_ms.to_string()),
         ("min.insync.replicas", &min_isr.to_string()),
-        ("remote.storage.enable", "false"),
-        ("unclean.leader.election.enable", "false"),
     ];
+    let configs = REMOTE_LOG_METADATA.configs.iter().copied().chain(configs);
     records.extend(configs.map(|(name, value)| topic_config(TOPIC, name, value)));
     records
 }

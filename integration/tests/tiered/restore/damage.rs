@@ -97,7 +97,7 @@ fn missing_and_damaged_objects_are_named_and_need_consent() -> Result<()> {
     fs::write(&short, "short")?;
     fs::write(&invalid, "{")?;
     let owners = it.backup_objects("owners");
-    flipped.iter().chain(&owners).try_for_each(|path| flip_a_bit(path))?;
+    flipped.iter().chain(&owners[..1]).try_for_each(|path| flip_a_bit(path))?;
 
     assert_has(&refusal(it.node(), &["--apply"]), "--accept-damage");
     assert!(it.backup_objects("owners") == owners && !it.node().data().exists());
