@@ -3,7 +3,7 @@
 //! The broker that first saves metadata without a topic writes a tombstone before. That proof
 //! outlives the cluster's own, so any broker can delete the topic's objects after the retention.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use controller::MetadataImage;
 use kelda_objects::Store;
@@ -52,26 +52,53 @@ pub async fn record(
         .await
 }
 
-/// The name of each deleted topic, and the time of its last state, oldest first.
-pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, Timestamp)>, Error> {
-    let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
-    for object in store.list(&format::key(store, "deleted/")).await? {
-        let tombstone = format::get::<Tombstone>(store, &object.key).await;
-        let Some(Tombstone { time, topics, .. }) = intact(tombstone, &mut Vec::new())? else {
-            continue;
-        };
-        // Several brokers may have noticed a deletion.
-        let first = topics.into_iter().filter(|(id, _)| seen.insert(*id));
-        all.extend(first.map(|(_, name)| (name, Timestamp(time.0.saturating_sub(1)))));
+/// The intact tombstones by their keys, which sort by time.
+type Tombstones = BTreeMap<String, Tombstone>;
+
+/// Reads the tombstones that are not known yet.
+async fn refresh(store: &Store, known: &mut Tombstones) -> Result<(), Error> {
+    let objects = store.list(&format::key(store, "deleted/")).await?;
+    known.retain(|key, _| objects.binary_search_by(|it| it.key.cmp(key)).is_ok());
+    for key in objects.into_iter().map(|it| it.key) {
+        if !known.contains_key(&key) {
+            let tombstone = intact(format::get(store, &key).await, &mut Vec::new())?;
+            known.extend(tombstone.map(|it| (key, it)));
+        }
     }
+    Ok(())
+}
+
+/// The generation, the time and the name of each topic's last deletion. Several brokers may notice a
+/// deletion, and a topic that a restore has brought back can be deleted again.
+fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (i32, Timestamp, String)> {
+    let mut all = BTreeMap::<_, (i32, _, _)>::new();
+    for Tombstone { generation, time, topics } in tombstones.values() {
+        for (id, name) in topics {
+            if all.get(id).is_none_or(|known| known.0 < *generation) {
+                all.insert(*id, (*generation, *time, name.clone()));
+            }
+        }
+    }
+    all
+}
+
+/// The name of each deleted topic, and a time just before its deletion was saved, oldest first.
+pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, Timestamp)>, Error> {
+    let mut tombstones = Tombstones::new();
+    refresh(store, &mut tombstones).await?;
+    let all = deletions(&tombstones).into_values();
+    let mut all =
+        Vec::from_iter(all.map(|(_, time, name)| (name, Timestamp(time.0.saturating_sub(1)))));
+    all.sort_by_key(|it| it.1);
     Ok(all)
 }
 
 /// Deletes the objects of deleted topics once their retention has passed.
 #[derive(Debug, Default)]
 pub struct Collector {
-    /// The topics that have had their first pass, and those that have had their last.
-    passes: BTreeSet<(TopicId, bool)>,
+    tombstones: Tombstones,
+    /// The deletions that have had their first pass, and those that have had their last.
+    passes: BTreeSet<(TopicId, Timestamp, bool)>,
 }
 
 impl Collector {
@@ -87,49 +114,39 @@ impl Collector {
         (now, retention_ms): (Timestamp, i64),
         may_write: impl Fn() -> Result<(), Error>,
     ) -> Result<Option<Timestamp>, Error> {
-        let (mut due, mut pages, mut known) = (None::<i64>, 0, BTreeSet::new());
-        for object in store.list(&format::key(store, "deleted/")).await? {
-            let name = object.key.rsplit_once("deleted/").and_then(|it| it.1.split_once('-'));
-            let Some(time) = name.and_then(|it| it.0.parse::<i64>().ok()) else { continue };
-            let [first, last] =
-                [retention_ms, retention_ms.max(LINGER_MS)].map(|it| time.saturating_add(it));
-            let is_last = now.0 >= last;
-            let is_early = retention_ms > 0 && now.0 < first;
-            if !is_last {
-                let next = if is_early { first } else { last };
-                due = Some(due.map_or(next, |due| due.min(next)));
-            }
-            let id = name.and_then(|it| it.1.parse().ok());
-            known.extend(id);
-            if is_early || id.is_some_and(|id| self.passes.contains(&(id, is_last))) && !is_last {
+        refresh(store, &mut self.tombstones).await?;
+        let deletions = deletions(&self.tombstones);
+        self.passes.retain(|(id, ..)| deletions.contains_key(id));
+        let (mut due, mut pages, mut open) = (Vec::new(), 0, BTreeSet::new());
+        for (id, (generation, time, name)) in deletions {
+            if image.topics().by_id(id).is_some() {
+                // A restore has brought the topic back, or this broker lags.
+                open.extend((generation >= owner.0.generation).then_some(id));
                 continue;
             }
-            let tombstone = format::get::<Tombstone>(store, &object.key).await;
-            let Some(tombstone) = intact(tombstone, &mut Vec::new())? else { continue };
-            let mut is_done = is_last;
-            // The key names the first topic, so its pass must end last.
-            for (id, name) in tombstone.topics.iter().rev() {
-                known.insert(*id);
-                if image.topics().by_id(*id).is_some() {
-                    // A restore has brought the topic back, or this broker lags.
-                    is_done &= tombstone.generation < owner.0.generation;
-                } else if !self.passes.contains(&(*id, is_last)) {
-                    let segments = format!("{}{name}-{id}/", store.prefix());
-                    for prefix in [format::key(store, &format!("logs/{id}/")), segments] {
-                        if !delete_below(store, &prefix, &mut pages, &may_write).await? {
-                            return Ok(Some(now));
-                        }
-                    }
-                    self.passes.insert((*id, is_last));
+            let [first, last] = [retention_ms, retention_ms.max(LINGER_MS)]
+                .map(|it| Timestamp(time.0.saturating_add(it)));
+            let (is_early, is_last) = (retention_ms > 0 && now < first, now >= last);
+            if !is_last {
+                open.insert(id);
+                due.push(if is_early { first } else { last });
+            }
+            if is_early || self.passes.contains(&(id, time, is_last)) {
+                continue;
+            }
+            let segments = format!("{}{name}-{id}/", store.prefix());
+            for prefix in [format::key(store, &format!("logs/{id}/")), segments] {
+                if !delete_below(store, &prefix, &mut pages, &may_write).await? {
+                    return Ok(Some(now));
                 }
             }
-            if is_done {
-                may_write()?;
-                store.delete(&[object.key]).await?;
-            }
+            self.passes.insert((id, time, is_last));
         }
-        self.passes.retain(|(id, _)| known.contains(id));
-        Ok(due.map(Timestamp))
+        let is_done = |it: &Tombstone| it.topics.iter().all(|(id, _)| !open.contains(id));
+        let done = self.tombstones.iter().filter(|(_, it)| is_done(it)).map(|(key, _)| key);
+        may_write()?;
+        store.delete(&Vec::from_iter(done)).await?;
+        Ok(due.into_iter().min())
     }
 }
 

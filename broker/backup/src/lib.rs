@@ -50,8 +50,8 @@ pub enum Error {
     Foreign(String),
     /// The cluster was restored from copies of its directories, and has not taken the prefix over.
     #[error(
-        "this cluster was restored from copies of its log directories, and the original still owns \
-         the prefix: see \"Taking a prefix over\" in docs/backup.md"
+        "this cluster was marked as restored from copies of its log directories, and has not taken the \
+         prefix over since: see \"Taking a prefix over\" in docs/backup.md"
     )]
     Restored,
     /// Another copy of this cluster is running, or has run since this copy was made.
@@ -63,6 +63,9 @@ pub enum Error {
     /// The broker no longer leads the partition, or may no longer write.
     #[error("the broker no longer leads the partition or holds no lease")]
     Cancelled,
+    /// The backup lacks the topic or the state.
+    #[error("{0}")]
+    NotFound(String),
     /// Any other reason.
     #[error("{0}")]
     Failed(String),

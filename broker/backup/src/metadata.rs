@@ -57,7 +57,7 @@ impl Backup {
 #[derive(Debug)]
 pub struct Defaults {
     pub(crate) values: BTreeMap<String, String>,
-    has_all_topics: bool,
+    pub(crate) has_all_topics: bool,
 }
 
 impl Defaults {
@@ -198,7 +198,8 @@ impl Snapshot {
             };
             if content == self.bytes {
                 self.stored = Some(newest.clone());
-                return self.prune(store, &objects, &newest.key).await;
+                self.prune(store, &objects, &newest.key).await;
+                return Ok(());
             }
             if newest.key > key {
                 self.later = Some(newest.key.clone());
@@ -214,17 +215,19 @@ impl Snapshot {
             }
         }
         store.put(&key, self.bytes.clone(), PutMode::Overwrite).await?;
-        self.prune(store, &objects, &key).await
+        self.prune(store, &objects, &key).await;
+        Ok(())
     }
 
     /// Deletes the objects before `newest` that neither a retained state nor the fallback needs.
-    async fn prune(&self, store: &Store, objects: &[Object], newest: &str) -> Result<(), Error> {
+    async fn prune(&self, store: &Store, objects: &[Object], newest: &str) {
         let older = Vec::from_iter(objects.iter().map(|it| &*it.key).filter(|it| *it < newest));
         let mut count = older.len().saturating_sub(KEPT - 1);
         if let Some((_, since)) = self.retention {
             count = count.min(older.iter().rposition(|it| time_of(it) <= since).unwrap_or(0));
         }
-        Ok(store.delete(&older[..count]).await?)
+        // A store that denies deletions must still get the backup. The next one tries again.
+        let _ = store.delete(&older[..count]).await;
     }
 }
 

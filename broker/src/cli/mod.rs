@@ -32,7 +32,7 @@ enum Command {
     Schema(kelda_tools::Schemas),
     /// Save the connection settings of clusters under names, for --profile.
     Profile(kelda_tools::Profiles),
-    /// Rebuild a node of a lost cluster from the bucket of its tiered storage.
+    /// Restore a node of a lost cluster, or one topic, from the backup in the object store.
     Restore(kelda_tools::Restore),
     /// Print a shell completion script: `source <(kelda completions bash)`.
     Completions {

@@ -6,10 +6,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use controller::history;
 use controller::image::PartitionImage;
-use controller::image::topics::{DIRECTORY_WITHDRAWN, is_directory};
+use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_directory};
 use kelda_backup::Error;
-use kelda_backup::restore::Step;
+use kelda_backup::restore::{BROKER_EPOCH, Fill, Step};
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
 use storage::log::Log;
 
@@ -17,19 +18,33 @@ use super::Topic;
 use super::reopen::Attempt;
 use crate::core::Core;
 use crate::health::replicas::{Cause, Offline};
+use crate::kraft::assignments;
 use crate::replica::eligibility;
 
 pub(super) const REASON: &str = "its records are being restored from the object store";
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// After the failures that lead to this backoff, the replica lets the others go on without it.
+const YIELD_AFTER: Duration = Duration::from_secs(8);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Whether an operator has created the replica's directory on a disk that replaced its own.
+/// Whether no other replica has the records of a log that this broker lacks: an operator has created
+/// its directory on a disk that replaced its own, or has left this node out of a restore.
 fn has_lost_log(core: &Core, topic: &Topic, index: PartitionIndex, image: &PartitionImage) -> bool {
     let (me, directories) = (core.shared.node_id(), &core.shared.directories);
-    let assigned = image.directory(me).filter(|id| is_directory(*id) && *id != DIRECTORY_WITHDRAWN);
-    assigned.is_some_and(|id| directories.is_gone(id))
-        && directories.found_in(topic.id, index).is_some()
-        && !eligibility::may_replicate_again(me, image)
+    let is_lost = match image.directory(me) {
+        Some(DIRECTORY_LOST | DIRECTORY_WITHDRAWN) => false,
+        Some(id) if is_directory(id) => {
+            directories.is_gone(id) && directories.found_in(topic.id, index).is_some()
+        }
+        _ => {
+            let metadata = core.image();
+            image.replicas.len() == 1
+                && history::restore_epoch(&metadata).is_some_and(|it| image.leader_epoch >= it)
+                && directories.previous_broker_epoch() != Some(BROKER_EPOCH)
+                && assignments::are_supported(&metadata)
+        }
+    };
+    is_lost && !eligibility::may_replicate_again(me, image)
 }
 
 pub(super) fn is_needed(
@@ -55,19 +70,35 @@ pub(super) struct Restoring<'a> {
 impl Restoring<'_> {
     /// Retries until the log is complete. Returns `None` if the attempt was cancelled.
     pub(super) async fn run(&self, log: Log) -> Option<Log> {
-        let (mut log, mut backoff) = (Some(log), BACKOFF_MIN);
+        let (mut log, mut plan, mut backoff) = (Some(log), None, BACKOFF_MIN);
         self.report(REASON.to_owned());
-        while let Err(error) = self.fill(&mut log).await {
+        while let Err(error) = self.fill(&mut log, &mut plan).await {
             if log.is_none() || self.attempt.is_cancelled() || self.core.shared.is_stopping() {
                 return None;
             }
             let partition = self.topic.partition_name(self.index);
             tracing::warn!(%partition, %error, "failed to restore a replica from the object store: retrying");
             self.report(format!("{REASON}: {error}"));
+            if backoff >= YIELD_AFTER && self.yields() && plan.is_some() {
+                // The leader has the records, and may have committed later ones.
+                break;
+            }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
         log
+    }
+
+    /// Leaves the ISR if the partition can do without this replica. Returns whether it has, and
+    /// another replica leads.
+    fn yields(&self) -> bool {
+        let (shared, metadata) = (&self.core.shared, self.core.image());
+        let (me, key) = (shared.node_id(), (self.topic.id, self.index));
+        let Some(image) = metadata.topics().partition(key.0, key.1) else { return false };
+        if eligibility::is_dispensable(me, image, self.topic.config().min_insync_replicas) {
+            shared.assignments.queue(&metadata, key, DIRECTORY_WITHDRAWN);
+        }
+        image.leader.is_some_and(|leader| leader != me) && !image.isr.contains(&me)
     }
 
     fn report(&self, reason: String) {
@@ -78,14 +109,22 @@ impl Restoring<'_> {
         }
     }
 
-    async fn fill(&self, slot: &mut Option<Log>) -> Result<(), Error> {
+    /// `plan` keeps the plan of a new topic, so that the loss of its config cannot end the restore.
+    async fn fill(&self, slot: &mut Option<Log>, plan: &mut Option<Rc<Fill>>) -> Result<(), Error> {
         let Self { core, topic, index, directory, attempt } = *self;
         let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
         let _turn = storage.refill_turn().await;
         let metadata = core.image();
         let image = metadata.topics().partition(topic.id, index).ok_or(Error::Cancelled)?;
         let is_lost = has_lost_log(core, topic, index, image);
-        let found = storage.find_records(core, topic, (index, image.leader_epoch), is_lost).await?;
+        let found = match plan.clone() {
+            None => storage
+                .find_records(core, topic, (index, image.leader_epoch), is_lost)
+                .await?
+                .map(Rc::new),
+            known => known,
+        };
+        *plan = found.clone().filter(|it| it.is_new_topic());
         let log = slot.as_ref().ok_or(Error::Cancelled)?;
         let Some(fill) = found.filter(|it| it.extends(log)) else { return Ok(()) };
         let (space, from) = (core.shared.directories.space(directory), log.staged());

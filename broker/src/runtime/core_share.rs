@@ -1,4 +1,4 @@
-//! Limits huge requests to half of a core's time.
+//! Limits huge requests to less than half of a core's time.
 //!
 //! Such a request keeps its core busy for many milliseconds at once. Back to back, a few clients
 //! would leave the others only the moments in between.
@@ -20,7 +20,7 @@ thread_local! {
     static NEXT_START: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Runs a huge request once the core has been free of such work for as long as the last took.
+/// Runs a huge request once the core has been free of such work for longer than the last took.
 pub(crate) async fn limited<T>(request: impl Future<Output = T>) -> T {
     while let Some(wait) = NEXT_START.get().and_then(|it| it.checked_duration_since(monotonic())) {
         if wait.is_zero() {
@@ -35,7 +35,7 @@ pub(crate) async fn limited<T>(request: impl Future<Output = T>) -> T {
         let end = monotonic();
         let owed =
             NEXT_START.get().map_or(Duration::ZERO, |it| it.saturating_duration_since(start));
-        NEXT_START.set(Some(end + (owed + (end - start)).min(REST_MAX)));
+        NEXT_START.set(Some(end + (owed + (end - start) * 3 / 2).min(REST_MAX)));
         poll
     })
     .await

@@ -22,6 +22,8 @@ use crate::{Error, format, intact};
 
 /// The chunks that a chain gains in one step, so that a large partition does not delay the others.
 const STEP_CHUNKS: usize = 16;
+/// The keys that one listing request returns.
+const PAGE_KEYS: usize = 1_000;
 const INDEX: &str = ".index";
 const CHUNK: &str = ".chunk";
 
@@ -124,6 +126,8 @@ pub struct Copier {
     sequence: i64,
     index: Index,
     is_saved: bool,
+    /// The saves until the objects are listed again. A large copy needs several requests for that.
+    unlisted_saves: usize,
     /// The owner's generation, and the one that began its timeline.
     generation: i32,
     branch: i32,
@@ -149,6 +153,7 @@ impl Copier {
             sequence: now.0.max(0).saturating_mul(1_000),
             index: Index::default(),
             is_saved: false,
+            unlisted_saves: 0,
             generation: 0,
             branch: 0,
             removals: None,
@@ -168,7 +173,13 @@ impl Copier {
 
     /// Makes the next step compare the objects with the index, even if the log has not changed.
     pub fn request_check(&mut self) {
-        self.is_saved = false;
+        (self.is_saved, self.unlisted_saves) = (false, 0);
+    }
+
+    /// The offset up to which a restore would have the records.
+    #[must_use]
+    pub fn end_offset(&self) -> Offset {
+        self.index.chains.first().map_or(Offset(0), |chain| chain.end)
     }
 
     /// Whether the index lists no chunk, not even for an earlier state.
@@ -278,6 +289,10 @@ impl Copier {
     async fn save(&mut self, source: &impl Source) -> Result<(), Error> {
         source.await_dependencies().await;
         self.put(INDEX, format::encode(&self.index)).await?;
+        if let Some(left) = self.unlisted_saves.checked_sub(1) {
+            (self.unlisted_saves, self.is_saved) = (left, true);
+            return Ok(());
+        }
         let mut unused = BTreeMap::new();
         for object in self.store.list(&self.directory).await? {
             let Some((epoch, _)) = format::numbers(&object.key) else { continue };
@@ -289,6 +304,7 @@ impl Copier {
             }
             unused.insert(object.key, object.size);
         }
+        self.unlisted_saves = unused.len() / PAGE_KEYS;
         for chain in self.index.chains.iter_mut().chain(&mut self.index.retired) {
             for chunk in &chain.chunks {
                 let size = unused.remove(&format!("{}{}", self.directory, chunk.name));
@@ -300,7 +316,8 @@ impl Copier {
             unused.keys().partition(|it| it.ends_with(INDEX));
         keys.extend(indexes.into_iter().rev().skip(2));
         source.with_log(|_| ())?;
-        self.store.delete(&keys).await?;
+        // A store that denies deletions must still get the backup. The next listing tries again.
+        let _ = self.store.delete(&keys).await;
         self.is_saved = true;
         Ok(())
     }

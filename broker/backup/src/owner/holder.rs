@@ -4,7 +4,8 @@
 //! the current term if a holder lists its incarnation id, or if it held the term before with the same
 //! directory in the same boot. Otherwise it needs a new term, and may create one only if
 //!
-//! - its disk has recorded its last lease, so that no other copy has run since, and
+//! - its disk has recorded its last lease, and no broker of its cluster reports a disk that has not,
+//!   so that no other copy has run since, and
 //! - all leases have stayed unchanged for their duration, so that no other copy is running.
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::{Error, format, metadata};
 const PROOF_FILE: &str = ".kelda_lease";
 /// A broker waits at least this long for a holder to list it, before it reports that it is fenced.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const ATTEMPTS_MAX: usize = 256;
 
 structures! {
     struct Term {
@@ -32,6 +34,8 @@ structures! {
         restore_epoch: i32,
         /// The incarnation ids that may join at once. Only a generation's first term has any.
         members: Vec<Uuid>,
+        /// The term that the creator's disk still names, if that disk could not be written.
+        @0 unrecorded_after: Vec<Uuid>,
     }
 
     /// The content of [`PROOF_FILE`], which a broker writes before each lease.
@@ -40,8 +44,8 @@ structures! {
         count: i64,
         /// See [`Host::directory_instance`].
         instance: Uuid,
-        /// A term that the broker may have created.
-        next: Uuid,
+        /// The terms that the broker may have created. A failed put can still take effect.
+        attempts: Vec<Uuid>,
     }
 }
 
@@ -90,6 +94,7 @@ pub struct Holder {
     waits_since: Option<Instant>,
     /// The leases of rivals, and since when they have been unchanged.
     watched: Option<(Leases, Instant)>,
+    has_objected: bool,
 }
 
 fn members(image: &MetadataImage) -> Vec<Uuid> {
@@ -104,8 +109,8 @@ impl Holder {
     /// A holder without a lease.
     #[must_use]
     pub fn new(store: Store) -> Self {
-        let (proof, tenure, seen_term, waits_since, watched) = Default::default();
-        Self { store, proof, tenure, seen_term, waits_since, watched }
+        let (proof, tenure, seen_term, waits_since, watched, has_objected) = Default::default();
+        Self { store, proof, tenure, seen_term, waits_since, watched, has_objected }
     }
 
     /// Whether a broker has registered that the last lease does not list, and may be waiting for that.
@@ -138,7 +143,7 @@ impl Holder {
         let (generation, number, term) = (tenure.owner.0.generation, tenure.number, tenure.term.id);
         let instance = host.directory_instance().unwrap_or_default();
         let count = tenure.count.saturating_add(1);
-        self.proof = Proof { term, count, instance, next: Uuid::nil() };
+        self.proof = Proof { term, count, instance, attempts: Vec::new() };
         // A full disk must not end the lease, because uploads free that disk.
         if host.write(PROOF_FILE, format::encode(&self.proof)).await {
             tenure.count = count;
@@ -185,7 +190,8 @@ impl Holder {
         let (generation, restored) = (owner.0.generation, restore_epoch(&image));
         // In this order, no lease is of a later term than the one that is read.
         let leases = Leases::read(&store).await?;
-        let stored = match Owners::list(&store).await?.term(generation) {
+        let owners = Owners::list(&store).await?;
+        let stored = match owners.term(generation) {
             Some(at) => {
                 Some((at, format::get::<Term>(&store, &term_key(&store, generation, at)).await?))
             }
@@ -220,6 +226,13 @@ impl Holder {
             let (owner, members) = (owner.clone(), Vec::new());
             Some(Tenure { owner, number, term, count, members, not_before, is_pruned: false })
         };
+        let is_unrecorded = |(_, term): &(i64, Term)| {
+            term.unrecorded_after.contains(&self.proof.term) && held().all(|(_, it)| it.count == 0)
+        };
+        let may_succeed = current.is_none()
+            || has_recorded
+            || self.proof.attempts.contains(&id)
+            || stored.as_ref().is_some_and(is_unrecorded);
         if let Some((_, term)) = stored {
             let mut listed = held().flat_map(|(_, it)| &it.members).chain(&term.members);
             if is_original || listed.any(|it| *it == incarnation) || is_unguarded {
@@ -232,25 +245,49 @@ impl Holder {
             (self.waits_since, self.watched) = (None, None);
         }
         let rivals = leases.rivals(generation, broker);
-        let may_succeed = current.is_none() || has_recorded || self.proof.next == id;
+        if current.is_some() && self.proof.term == id && !has_recorded && !self.has_objected {
+            // A broker that was down when this copy was made cannot tell by its own disk.
+            format::put(&store, &Owners::objection_key(&store, incarnation), &id).await?;
+            self.has_objected = true;
+        }
+        let may_succeed =
+            may_succeed && !members(&image).iter().any(|it| owners.has_objection(*it));
         if !is_original && !self.has_waited(host, rivals, may_succeed).await? {
             return Ok(None);
         }
-        let members = if current.is_none() { members(&image) } else { Vec::new() };
-        let own = Term { id: Uuid::new_v4(), restore_epoch: restored, members };
-        self.proof.next = own.id;
-        host.write(PROOF_FILE, format::encode(&self.proof)).await;
         let number = number.saturating_add(1);
-        let term = format::create(&store, &term_key(&store, generation, number), own).await?;
-        if term.id != self.proof.next {
+        let Some(term) = self.create_term(host, (generation, number), current.is_none()).await?
+        else {
             return Ok(None);
-        }
+        };
         // A broker of the previous term may have renewed its lease just before.
         let rivals = Leases::read(&store).await?.rivals(generation, broker);
         let is_renewed = |(earlier, _): &(Leases, _)| rivals.renewed_since(earlier).is_some();
         let must_wait = current.is_some() && self.watched.as_ref().is_some_and(is_renewed);
         let wait = if must_wait { rivals.duration() } else { Duration::ZERO };
         Ok(tenure(number, term, 0, Instant::now() + wait))
+    }
+
+    /// `None` if another broker, or an earlier attempt, has created the term.
+    async fn create_term(
+        &mut self,
+        host: &impl Host,
+        (generation, number): (i32, i64),
+        is_first: bool,
+    ) -> Result<Option<Term>, Error> {
+        let (image, id) = (host.image(), Uuid::new_v4());
+        let attempts = &mut self.proof.attempts;
+        attempts.drain(..attempts.len().saturating_sub(ATTEMPTS_MAX));
+        attempts.push(id);
+        let is_recorded = host.write(PROOF_FILE, format::encode(&self.proof)).await;
+        let own = Term {
+            id,
+            restore_epoch: restore_epoch(&image),
+            members: if is_first { members(&image) } else { Vec::new() },
+            unrecorded_after: Vec::from_iter((!is_recorded).then_some(self.proof.term)),
+        };
+        let key = term_key(&self.store, generation, number);
+        Ok(Some(format::create(&self.store, &key, own).await?).filter(|term| term.id == id))
     }
 
     /// Whether the broker may create a term, because its rivals have been silent for long enough.
@@ -319,6 +356,7 @@ async fn prune(
     let claims = owners.generations.iter().filter(|it| **it < generation);
     let mut keys = Vec::from_iter(terms.map(|it| term_key(store, it.0, it.1)));
     keys.extend(claims.map(|it| super::key(store, *it)));
+    keys.extend(owners.objections.iter().cloned());
     for object in store.list(&format::key(store, "leases/")).await? {
         let Some((of, holder)) = format::numbers(&object.key) else { continue };
         let is_earlier = match format::suffix(&object.key) {

@@ -107,7 +107,8 @@ impl Leases {
             if let Some(key) = Self::read(store).await?.renewed_since(self) {
                 return Err(Error::Failed(format!(
                     "a live cluster owns {store}: a broker has just renewed {key}. To add this node \
-                     to that cluster, start it with empty log directories"
+                     to that cluster, start it with empty log directories and the \
+                     cluster's kelda.cluster.id"
                 )));
             }
             if is_last {

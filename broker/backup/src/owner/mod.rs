@@ -23,6 +23,7 @@ use crate::{Error, format, metadata};
 pub const LEASE_MAX: Duration = Duration::from_secs(60);
 /// The file of the metadata directory with the token of a generation that is reserved for this node.
 pub(crate) const TICKET_FILE: &str = ".kelda_take_over";
+const OBJECTION: &str = ".outdated";
 
 structures! {
     /// The content of an owner object.
@@ -58,6 +59,8 @@ fn restore_epoch(image: &MetadataImage) -> i32 {
 pub(crate) struct Owners {
     pub(crate) generations: Vec<i32>,
     terms: Vec<(i32, i64)>,
+    /// The keys with which brokers have reported that their disks are outdated copies.
+    objections: Vec<String>,
 }
 
 impl Owners {
@@ -65,7 +68,18 @@ impl Owners {
         let objects = store.list(&format::key(store, "owners/")).await?;
         let generations = objects.iter().filter_map(|it| it.key.rsplit('/').next()?.parse().ok());
         let terms = objects.iter().filter_map(|it| format::numbers(&it.key));
-        Ok(Self { generations: generations.collect(), terms: terms.collect() })
+        let objections = objects.iter().map(|it| &it.key).filter(|it| it.ends_with(OBJECTION));
+        let objections = objections.cloned().collect();
+        Ok(Self { generations: generations.collect(), terms: terms.collect(), objections })
+    }
+
+    fn objection_key(store: &Store, incarnation: Uuid) -> String {
+        format::key(store, &format!("owners/terms/{}{OBJECTION}", incarnation.simple()))
+    }
+
+    fn has_objection(&self, incarnation: Uuid) -> bool {
+        let name = format!("/{}{OBJECTION}", incarnation.simple());
+        self.objections.iter().any(|key| key.ends_with(&name))
     }
 
     pub(crate) fn generation(&self) -> Option<i32> {

@@ -19,7 +19,7 @@ use crate::metadata::Defaults;
 
 /// The epoch of each broker's registration and of its clean shutdown. A broker that was not restored
 /// cannot name it, so the controller does not elect its empty replicas.
-pub(super) const BROKER_EPOCH: i64 = 1;
+pub const BROKER_EPOCH: i64 = 1;
 
 pub(super) fn decode(records: &[Bytes]) -> Result<Vec<MetadataRecord>, Error> {
     records.iter().map(|it| MetadataRecord::decode(it).map_err(Error::failed)).collect()

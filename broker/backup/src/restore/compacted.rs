@@ -44,6 +44,7 @@ pub(super) async fn plan(
         ));
     }
     let mut chain = chain.unwrap_or_default();
+    draft.has_lost_records = chain.has_lost_records;
     if let Some(later) = chain.chunks.iter().position(|it| at.is_some_and(|at| it.time > at)) {
         chain.end = chain.chunks[later].start;
         chain.chunks.truncate(later);

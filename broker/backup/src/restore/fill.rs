@@ -3,6 +3,7 @@
 //! A log is a fixed sequence of batches. After an interruption it is recovered as after a crash, and
 //! continues from its end. Downloads run ahead of the writes, and only [`Step::apply`] blocks.
 
+use std::ops::Range;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use kelda_objects::Store;
 use kelda_tiered::{EpochEntry, Manifest};
 use protocol_compat::batch::produce::CheckedBatch;
-use protocol_compat::batch::{BatchHeader, BatchIter, PREFIX_BYTES};
+use protocol_compat::batch::{BatchHeader, BatchIter, PREFIX_BYTES, crc32c};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::format::producer_snapshot;
 use storage::log::{Log, RemotePart};
@@ -19,6 +20,12 @@ use super::plan::{LogPlan, Span};
 use crate::{Error, copy};
 
 const CONCURRENT_READS: usize = 4;
+/// Where a batch has its CRC, what the CRC covers, and its producer id.
+const CRC: Range<usize> = 17..21;
+const PRODUCER_ID: Range<usize> = 43..51;
+/// Set in the producer ids of a new topic. A producer that is still running would otherwise find its
+/// old sequence numbers there, and have new batches taken for duplicates.
+const RETIRED_PRODUCER: i64 = 1 << 62;
 const READ_BYTES: u64 = 2 << 20;
 
 /// The records that the bucket has for one log.
@@ -41,7 +48,7 @@ pub struct Step(Change, Timestamp);
 #[derive(Debug)]
 enum Change {
     Restart(RemotePart),
-    /// Batches, of which those up to an offset count, and a leader epoch for them.
+    /// Batches, of which those up to an offset count, and their leader epoch in a new topic.
     Append(Bytes, Offset, Option<LeaderEpoch>),
     /// The log start, and whether all records count as committed.
     Finish(Offset, bool),
@@ -58,6 +65,12 @@ impl Fill {
     #[must_use]
     pub fn end_offset(&self) -> Offset {
         self.plan.end
+    }
+
+    /// Whether the log belongs to a topic that `kelda restore` has created.
+    #[must_use]
+    pub fn is_new_topic(&self) -> bool {
+        self.is_new_topic
     }
 
     /// Whether the bucket has records that `log` lacks, and that continue the log's history.
@@ -102,7 +115,7 @@ impl Fill {
             tail.extend([&header.prefix(next, self.epoch)[..], &batch[PREFIX_BYTES..]].concat());
             next.0 += i64::from(header.records_count);
         }
-        apply(Change::Append(tail.into(), next, None)).await?;
+        apply(Change::Append(tail.into(), next, epoch)).await?;
         apply(Change::Finish(plan.log_start, !self.is_new_topic)).await
     }
 }
@@ -192,10 +205,17 @@ fn append(
         if header.next_offset() <= log.staged() || header.base_offset > last {
             continue;
         }
-        if let Some(epoch) = epoch.filter(|it| *it != header.partition_leader_epoch) {
-            let prefix = header.prefix(header.base_offset, epoch);
-            bytes = [&prefix[..], &bytes[PREFIX_BYTES..]].concat().into();
-            header.partition_leader_epoch = epoch;
+        if let Some(epoch) = epoch {
+            let mut copy =
+                [&header.prefix(header.base_offset, epoch)[..], &bytes[PREFIX_BYTES..]].concat();
+            if header.producer_id.0 >= 0 {
+                copy[PRODUCER_ID]
+                    .copy_from_slice(&(header.producer_id.0 | RETIRED_PRODUCER).to_be_bytes());
+                let crc = crc32c(&copy[CRC.end..]);
+                copy[CRC].copy_from_slice(&crc.to_be_bytes());
+            }
+            header = BatchHeader::parse(&copy).map_err(Error::failed)?;
+            bytes = copy.into();
         }
         let batch = CheckedBatch { bytes, header, unfinished: None };
         log.stage_replicated(batch, now).map_err(Error::failed)?;

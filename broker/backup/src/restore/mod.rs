@@ -30,6 +30,7 @@ use storage::disk::plain::PlainFs;
 use storage::format::meta_properties::MetaProperties;
 use storage::format::names;
 
+pub use self::cluster::BROKER_EPOCH;
 pub use self::fill::{Fill, Step};
 pub use self::partitions::State;
 use self::plan::{Findings, Plan};
@@ -127,7 +128,11 @@ pub async fn run(
 /// A request failed.
 pub async fn history(config: &BrokerConfig, now: Timestamp) -> Result<History, Error> {
     let options = Options::default();
-    let Restore { store, tiered, .. } = Restore::open(config, &options, now, &|_| ())?;
+    let restore = Restore::open(config, &options, now, &|_| ())?;
+    if metadata::newest_epoch(&restore.store).await?.is_none() {
+        return Err(Error::Failed(restore.explain_no_backup(&[]).await?));
+    }
+    let Restore { store, tiered, .. } = restore;
     let mut times = states::times(&store).await?;
     if tiered.backup_retention_ms > 0 {
         // The newest state stays for as long as no broker runs.

@@ -15,7 +15,7 @@ use super::groups::Groups;
 use super::plan::Draft;
 use super::{compacted, tiered};
 use crate::positions::{self, Known, Position};
-use crate::{Error, metadata};
+use crate::{Error, copy, metadata};
 
 const CONCURRENT_PARTITIONS: usize = 8;
 /// How often a partition is read again while its damage keeps changing.
@@ -173,6 +173,18 @@ impl State {
                 let epoch = position.leader_epoch.max(*epoch);
                 let source = tiered::Source { position, epoch, at: self.at };
                 segments = tiered::plan(&self.store, &mut draft, source, listing).await?;
+                // The copy of a topic that has just become tiered stays until its segments are uploaded.
+                let (key, state) = ((name.topic_id, name.partition), (self.at, branch));
+                let remote_end =
+                    if draft.spans.is_empty() { position.log_start } else { draft.log.end };
+                if remote_end < end && copy::end_offset(&self.store, key).await? > remote_end {
+                    let mut copied = Draft::empty(name.clone(), end, self.now);
+                    compacted::plan(&self.store, &mut copied, position, state, None).await?;
+                    if !copied.log.chunks.is_empty() && copied.log.end > remote_end {
+                        copied.epoch = copied.epoch.max(draft.epoch);
+                        (draft, segments) = (copied, Vec::new());
+                    }
+                }
             }
             Storage::Chunks => {
                 let state = (self.at, branch);

@@ -94,6 +94,8 @@ pub(super) struct Draft {
     pub(super) gaps: Vec<Range<Offset>>,
     /// Where the remote records of the log are.
     pub(super) spans: Vec<Span>,
+    /// The records are those that the bucket has kept after the log lost them.
+    pub(super) has_lost_records: bool,
     /// The highest leader epoch in the partition's objects.
     pub(super) epoch: LeaderEpoch,
     pub(super) now: Timestamp,
@@ -116,6 +118,7 @@ impl Draft {
             findings: Findings::default(),
             gaps: Vec::new(),
             spans: Vec::new(),
+            has_lost_records: false,
             epoch: LeaderEpoch(0),
             now,
         }

@@ -75,6 +75,10 @@ impl Restore<'_> {
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
         let (former, new) = (backup.former_defaults(), Defaults::of(self.config, image.configs()));
         let mut changes = cluster::keep_defaults(&image, (&former, &new), &mut findings.notes);
+        if former.has_all_topics && !new.has_all_topics {
+            let note = "this node lacks kelda.backup.include.all.topics=true, which the backup had";
+            findings.notes.push(note.to_owned());
+        }
         let metadata_topic = TopicId(controller::restore::new_id());
         changes.extend(cluster::new_metadata_topic(
             &image,
@@ -126,7 +130,7 @@ impl Restore<'_> {
         })
     }
 
-    async fn explain_no_backup(&self, damage: &[String]) -> Result<String, Error> {
+    pub(super) async fn explain_no_backup(&self, damage: &[String]) -> Result<String, Error> {
         let store = &self.store;
         if !damage.is_empty() {
             return Ok(format!(
@@ -240,8 +244,10 @@ impl Restore<'_> {
     }
 }
 
-fn no_state() -> Error {
-    Error::failed("the bucket has no state of that time: `kelda restore --list` shows those it has")
+pub(super) fn no_state() -> Error {
+    Error::NotFound(
+        "the bucket has no state of that time: `kelda restore --list` shows those it has".into(),
+    )
 }
 
 fn summarize(image: &MetadataImage, all: &[Surveyed], has_security: bool) -> Vec<String> {

@@ -4,32 +4,39 @@
 //! [`PLAN_CONFIG`]. Every replica writes the same batches to its log before it goes online. Once the
 //! leaders have committed them, the command removes the config and the plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use controller::MetadataImage;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kelda_config::BrokerConfig;
 use kelda_coordinator::topics::OFFSETS_TOPIC;
 use kelda_objects::{ErrorKind, Store};
 use protocol_compat::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, Uuid};
 use protocol_compat::wire::structures;
+use tokio::time::Instant;
 
 use super::fill::Fill;
 use super::partitions::{self, Storage};
 use super::plan::{Findings, LogPlan};
-use super::survey::Source;
+use super::survey::{Source, no_state};
 use super::{Event, Options, Restore, cluster};
 use crate::metadata::Defaults;
-use crate::{Error, deleted, format};
+use crate::{Error, copy, deleted, format};
 
 /// The topic config that names the plan of an unfinished restore.
 pub const PLAN_CONFIG: &str = "kelda.restore.plan";
 const CONCURRENT_REQUESTS: usize = 16;
+/// The command creates the topic long before this time has passed.
+const LEFTOVER_TIME: Duration = Duration::from_secs(1_800);
 
 structures! {
     struct PartitionPlan {
         /// The name of the new topic.
         topic: String,
         log: LogPlan,
+        /// The time that the operator chose, if any.
+        at: Timestamp,
     }
 }
 
@@ -49,6 +56,7 @@ pub struct TopicPlan {
     pub end_offsets: Vec<Offset>,
     store: Store,
     logs: Vec<LogPlan>,
+    at: Timestamp,
 }
 
 fn directory(store: &Store, id: Uuid) -> String {
@@ -93,12 +101,33 @@ pub async fn plan(
             groups.entry(group).or_default().extend(offset);
         }
     }
+    if state.at.is_some()
+        && state.positions.is_empty()
+        && !all.iter().any(|it| it.draft.has_lost_records)
+    {
+        return Err(no_state());
+    }
+    if state.at.is_none() && restore.tiered.backup_retention_ms == 0 {
+        findings.notes.push(
+            "without kelda.backup.retention.ms, the cluster may delete records during their restore".into(),
+        );
+    }
+    for (_, time) in deleted::read_all(&restore.store).await?.into_iter().filter(|it| it.0 == topic)
+    {
+        if Some(time) != state.at && restore.tiered.backup_retention_ms > 0 {
+            let note = format!(
+                "another topic of this name was deleted: restore that with --at {}",
+                time.0
+            );
+            findings.notes.push(note);
+        }
+    }
     let (time, older) = partitions::date(&all, restore.tolerance_ms());
     findings.older = older;
     let (mut logs, mut bytes) = (Vec::new(), 0);
     for surveyed in all {
         let mut log = surveyed.draft.log;
-        if storage == Storage::Segments {
+        if !surveyed.draft.spans.is_empty() {
             // A first batch may start before the log does.
             log.local_start = Offset(0);
             (log.epochs, log.producers) = Default::default();
@@ -136,9 +165,10 @@ pub async fn plan(
         replication_factor: first.map_or(1, |it| it.replicas.len() - it.adding_replicas.len()),
         configs: configs.filter(|it| it.0 != PLAN_CONFIG).collect(),
         groups,
-        end_offsets: logs.iter().map(|it| Offset(it.end.0 + it.tail.len() as i64)).collect(),
+        end_offsets: logs.iter().map(end_offset).collect(),
         store: restore.store,
         logs,
+        at: options.at.unwrap_or_default(),
     })
 }
 
@@ -160,7 +190,7 @@ impl Restore<'_> {
                 }
             }
         }
-        Err(Error::Failed(format!(
+        Err(Error::NotFound(format!(
             "the backup has no topic {topic:?}: `kelda restore --list` shows the deleted topics that \
              kelda.backup.retention.ms has kept"
         )))
@@ -176,27 +206,50 @@ impl TopicPlan {
         let id = Uuid::new_v4();
         let puts = stream::iter(&self.logs).map(async |log| {
             let key = format!("{}{}", directory(&self.store, id), log.index);
-            let plan = PartitionPlan { topic: topic.to_owned(), log: log.clone() };
+            let plan = PartitionPlan { topic: topic.to_owned(), log: log.clone(), at: self.at };
             format::put(&self.store, &key, &plan).await
         });
         puts.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<()>().await?;
         Ok(id.to_string())
     }
 
-    /// Takes the log end offsets from the plan `id`, which an interrupted command has stored.
+    /// Continues with the plan `id`, which an interrupted command has stored.
     ///
     /// # Errors
-    /// A request failed, or that plan is not one of `topic`.
+    /// A request failed, or that plan has another source or time.
     pub async fn resume(&mut self, id: &str, topic: &str) -> Result<(), Error> {
-        for (index, end) in (0..).map(PartitionIndex).zip(&mut self.end_offsets) {
-            let fill = open(&self.store, id, (topic, index), Timestamp(0)).await?;
-            let log =
-                fill.ok_or_else(|| Error::Failed(format!("the bucket has no plan {id:?}")))?.plan;
-            *end = Offset(log.end.0 + log.tail.len() as i64);
-            let offsets = self.groups.values_mut().filter_map(|it| it.get_mut(&index));
+        for (log, end) in self.logs.iter_mut().zip(&mut self.end_offsets) {
+            let stored = read(&self.store, id, (topic, log.index)).await?;
+            let stored = stored.filter(|it| (it.log.topic_id, it.at) == (log.topic_id, self.at));
+            *log = stored.map(|it| it.log).ok_or_else(|| {
+                Error::Failed(format!(
+                    "topic {topic} is being restored from another topic or time: repeat that \
+                     command, or delete the topic"
+                ))
+            })?;
+            *end = end_offset(log);
+            let offsets = self.groups.values_mut().filter_map(|it| it.get_mut(&log.index));
             offsets.for_each(|offset| *offset = log.end.min(*offset));
         }
         Ok(())
+    }
+
+    /// Looks for the oldest object of the first partitions, and returns the key of a missing one.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn find_missing(&self) -> Result<Option<String>, Error> {
+        for log in self.logs.iter().take(CONCURRENT_REQUESTS) {
+            let directory = copy::directory(&self.store, log.topic_id, log.index);
+            let chunk = log.chunks.first().map(|it| format!("{directory}{}", it.name));
+            let key = log.spans.first().map(|it| it.manifest.clone()).or(chunk);
+            if let Some(key) = key
+                && !self.store.exists(&key).await?
+            {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
     }
 
     /// Deletes the stored plan `id`.
@@ -220,13 +273,56 @@ pub async fn open(
     (topic, index): (&str, PartitionIndex),
     now: Timestamp,
 ) -> Result<Option<Fill>, Error> {
-    let Ok(id) = id.parse() else { return Ok(None) };
-    let key = format!("{}{index}", directory(store, id));
-    let stored = match format::get::<PartitionPlan>(store, &key).await {
-        Err(Error::Object(error)) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        result => result?,
-    };
+    let stored = read(store, id, (topic, index)).await?;
     let (store, epoch, lines) = (store.clone(), LeaderEpoch(0), Vec::new());
-    let fill = Fill { store, plan: stored.log, epoch, is_new_topic: true, lines, now };
-    Ok((stored.topic == topic).then_some(fill))
+    Ok(stored.map(|it| Fill { store, plan: it.log, epoch, is_new_topic: true, lines, now }))
+}
+
+async fn read(
+    store: &Store,
+    id: &str,
+    (topic, index): (&str, PartitionIndex),
+) -> Result<Option<PartitionPlan>, Error> {
+    let Ok(id) = id.parse() else { return Ok(None) };
+    match format::get::<PartitionPlan>(store, &format!("{}{index}", directory(store, id))).await {
+        Err(Error::Object(error)) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => Ok(Some(result?).filter(|it| it.topic == topic)),
+    }
+}
+
+/// Each batch of the tail is one marker.
+fn end_offset(log: &LogPlan) -> Offset {
+    Offset(log.end.0.saturating_add(log.tail.len() as i64))
+}
+
+/// The plans that no topic names, because their restores were given up.
+#[derive(Debug, Default)]
+pub struct Leftovers(BTreeMap<String, Instant>);
+
+impl Leftovers {
+    /// Deletes those that were already unused long before.
+    ///
+    /// # Errors
+    /// A request failed, or `may_write` did.
+    pub async fn prune(
+        &mut self,
+        store: &Store,
+        image: &MetadataImage,
+        may_write: impl Fn() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (prefix, now) = (format::key(store, "topics/"), Instant::now());
+        let objects = store.list(&prefix).await?;
+        let configs = image.topics().iter().filter_map(|it| image.configs().of_topic(it.name()));
+        let used = BTreeSet::from_iter(configs.filter_map(|it| Some(&**it.get(PLAN_CONFIG)?)));
+        let (earlier, mut keys) = (std::mem::take(&mut self.0), Vec::new());
+        for key in objects.iter().map(|it| &it.key) {
+            let id = key.strip_prefix(&prefix).and_then(|it| it.split('/').next());
+            let Some(id) = id.filter(|id| !used.contains(id)) else { continue };
+            let since = earlier.get(id).copied().unwrap_or(now);
+            self.0.insert(id.to_owned(), since);
+            keys.extend((now - since >= LEFTOVER_TIME).then_some(key));
+        }
+        may_write()?;
+        Ok(store.delete(&keys).await?)
+    }
 }

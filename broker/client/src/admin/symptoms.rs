@@ -124,7 +124,8 @@ const SYMPTOMS: [Symptom; 24] = [
         Area::Partitions,
         &[" is offline: ", "replicas are offline"],
         "if another replica leads, the broker repairs a damaged log itself; otherwise stop the \
-         broker, and restore the partition's directory or run `kelda log repair --apply` on it",
+         broker, and restore the partition's directory or run `kelda log repair --apply` on it; \
+         after a lost disk, see \"A disk was replaced\" in docs/runbook.md",
     ),
     degraded(Area::Disks, &[" is offline"], OFFLINE_LOG_DIR),
     degraded(

@@ -184,6 +184,10 @@ impl Leader<'_> {
         if self.is_copied {
             return copier.step(self).await;
         }
+        // The copy of a topic that has become tiered stays until its segments are uploaded.
+        if self.with_log(|log| log.is_tiered() && log.remote_end() < copier.end_offset())? {
+            return Ok(true);
+        }
         copier.clear(self).await?;
         slot.take_if(|copier| copier.is_empty());
         Ok(true)

@@ -11,6 +11,7 @@ use kelda_backup::deleted::{self, Collector};
 use kelda_backup::metadata::Snapshot;
 use kelda_backup::owner::Owner;
 use kelda_backup::positions::Positions;
+use kelda_backup::restore::topic::Leftovers;
 use kelda_backup::{Error, states};
 use protocol_compat::ids::Timestamp;
 
@@ -47,13 +48,14 @@ struct Job {
     visited: Option<Instant>,
     pruned: Option<Instant>,
     collector: Collector,
+    leftovers: Leftovers,
     /// When the objects of a deleted topic are next due.
     collect_at: Option<Timestamp>,
 }
 
 pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: Duration) {
     let (image, snapshot, positions, begun, is_unfinished) = Default::default();
-    let (visited, pruned, collector, collect_at) = Default::default();
+    let (visited, pruned, collector, leftovers, collect_at) = Default::default();
     let mut job = Job {
         core,
         storage: Arc::clone(&storage),
@@ -66,6 +68,7 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
         visited,
         pruned,
         collector,
+        leftovers,
         collect_at,
     };
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
@@ -158,11 +161,11 @@ impl Job {
         if begins || self.is_unfinished {
             copied = self.copy(now, begins, is_full).await.map(Some);
         }
-        self.prune(&owner, now).await?;
+        let pruned = self.prune(&owner, now).await;
         if let Some(time) = copied? {
             *lock(&self.storage.backup.completed) = time;
         }
-        Ok(())
+        pruned
     }
 
     /// Returns the time as of which the backup is complete.
@@ -241,6 +244,7 @@ impl Job {
                 owner.prune(store).await?;
             }
             states::prune(store, since, check_lease).await?;
+            self.leftovers.prune(store, &self.image, check_lease).await?;
             // Another broker may have written a tombstone.
             (self.pruned, self.collect_at) = (Some(now), Some(Timestamp(0)));
         }

@@ -72,6 +72,7 @@ pub struct Restore {
 }
 
 fn parse_time(text: &str) -> Result<i64, String> {
+    let text = text.strip_suffix(" UTC").unwrap_or(text);
     // Fewer digits are more likely a year, or seconds.
     text.parse().ok().filter(|_| text.len() >= 12).map_or_else(|| time::parse(text), Ok)
 }
@@ -80,7 +81,10 @@ fn parse_time(text: &str) -> Result<i64, String> {
 fn block_on<T>(work: impl Future<Output = Result<T, kelda_backup::Error>>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::Failed(error.to_string()))?;
-    runtime.block_on(work).map_err(|error| CliError::Failed(error.to_string()))
+    runtime.block_on(work).map_err(|error| match error {
+        kelda_backup::Error::NotFound(reason) => CliError::NotFound(reason),
+        error => CliError::Failed(error.to_string()),
+    })
 }
 
 fn list(config: &BrokerConfig, now: Timestamp) -> Result<(), CliError> {
@@ -92,7 +96,7 @@ fn list(config: &BrokerConfig, now: Timestamp) -> Result<(), CliError> {
     let (count, first, last) = (history.times.len(), time::format(first.0), time::format(last.0));
     say!("States: {count}, from {first} to {last} UTC. Pass any time in between to --at.");
     if !history.deleted.is_empty() {
-        say!("Deleted topics, with the time of their last state:");
+        say!("Deleted topics, each with the time for --at that selects its last state:");
     }
     for (name, time) in history.deleted {
         say!("  {}  {}", time::format(time.0), escape::line(&name));
@@ -127,16 +131,14 @@ impl Restore {
             return list(&config, now);
         }
         if let Some(name) = &self.topic {
+            let new_name = self.new_name.as_ref().unwrap_or(name);
+            controller::decide::names::validate(new_name).map_err(CliError::Usage)?;
             let plan = block_on(restore::topic::plan(&config, name, &options, now, &observer))?;
             if !self.apply {
                 say!("Nothing was changed. To restore the topic, run this command with --apply.");
                 return Ok(());
             }
-            return topic::restore(
-                plan,
-                self.new_name.as_ref().unwrap_or(name),
-                &self.connect.load()?,
-            );
+            return topic::restore(plan, new_name, &self.connect.load()?);
         }
 
         let formats = self.apply && !self.take_over;
@@ -149,7 +151,11 @@ impl Restore {
         if self.take_over {
             block_on(restore::take_over(&config, &node, &options, now, &observer))?;
             if self.apply {
-                say!("The prefix goes to this cluster as soon as node {} runs.", config.node_id);
+                say!(
+                    "The prefix goes to this cluster once `kelda log mark-restored` has run on each of its \
+                     nodes, and node {} has started.",
+                    config.node_id
+                );
             } else {
                 say!(
                     "Nothing was changed. To take the prefix over, run this command with --apply."

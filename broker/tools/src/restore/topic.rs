@@ -104,12 +104,23 @@ fn await_records(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<
         }
         if printed.elapsed() >= PROGRESS_INTERVAL {
             printed = Instant::now();
-            if !cluster.topic_configs([name], &[PLAN_CONFIG])?.contains_key(name) {
+            let configs = cluster.topic_configs([name], &[PLAN_CONFIG])?.remove(name);
+            if configs.and_then(|mut it| it.remove(PLAN_CONFIG)?.value).is_none() {
                 return Err(CliError::Failed(format!(
-                    "topic {name} was deleted during its restore"
+                    "topic {name} or its config {PLAN_CONFIG} was deleted during the restore: delete \
+                     the topic if it exists, and start again"
                 )));
             }
-            eprintln!("the brokers are downloading topic {name}: their logs name any failure");
+            match block_on(plan.find_missing()) {
+                Ok(Some(key)) => eprintln!(
+                    "kelda: {} has left the bucket meanwhile. If the brokers log that they lack it, \
+                     delete topic {name} and start again",
+                    escape::line(&key)
+                ),
+                _ => eprintln!(
+                    "the brokers are downloading topic {name}: their logs name any failure"
+                ),
+            }
         }
         std::thread::sleep(POLL_INTERVAL);
     }

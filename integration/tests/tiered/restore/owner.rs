@@ -125,7 +125,7 @@ fn older_directories_write_nothing_until_they_are_marked_and_take_the_prefix_ove
     it.node().stop();
     run(Command::new(build_kelda()).args(["log", "mark-restored"]).arg(&data), LIMIT)?;
     it.node().start_again();
-    await_line(&mut it.cluster, "the original still owns the prefix")?;
+    await_line(&mut it.cluster, "has not taken the prefix over")?;
     assert_has(&restore(it.node(), &["--take-over"])?, "Nothing was changed");
     assert_eq!(it.cluster.scrape(1).value("kelda_remote_storage_owned"), Some(0.0));
     restore(it.node(), &["--take-over", "--apply"])?;

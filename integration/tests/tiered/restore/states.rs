@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Cluster, eventually, retry_write};
-use integration::wire::batch::{Record, now_ms};
+use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::router::success;
 use integration::wire::transactions::{self, Generation, Transactional};
 
 use super::{
-    COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, put, refusal, restore,
-    router, values,
+    COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda, put,
+    refusal, restore, router, values,
 };
 use crate::tiered::tiers::{Bucket, EARLIEST, TIERED, expect, fill, offset};
 
@@ -34,7 +35,7 @@ fn a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_se
             retry_write(|| {
                 let response =
                     transactions::produce(&mut leader, 12, Some("pay"), topic, 0, &batch);
-                integration::wire::router::success("Produce", response.error_code)
+                success("Produce", response.error_code)
             })?;
         }
         // The last transaction is still open when the topics are deleted.
@@ -73,6 +74,57 @@ fn a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_se
     let copied = values(&router, "copy")?;
     assert!(copied.len() >= 5 && committed.starts_with(&copied), "{copied:?}");
     eventually(|| router.all_in_sync())
+}
+
+#[test]
+fn a_producer_that_outlives_the_restore_of_a_topic_loses_no_record() -> Result<()> {
+    let mut it = Single::start(&RETAINED[1..]);
+    let mut client = it.create("orders", &[])?;
+    let mut send = |topic: &str, value: &str| {
+        let batch = Batch::of(vec![Record::value(value).at(now_ms())]);
+        let batch = Batch { producer_id: 7, producer_epoch: 0, base_sequence: 0, ..batch };
+        retry_write(|| {
+            success("Produce", client.try_produce(9, topic, 0, -1, batch.bytes())?.error_code)
+        })
+    };
+    let before = now_ms().to_string();
+    send("orders", "old")?;
+    await_backup(&it.cluster)?;
+    let address = it.node().address();
+    let flags = ["--topic", "orders", "--as", "copy", "--apply", "-b", &address];
+    assert_has(&refusal(it.node(), &[&flags[..], &["--at", &before]].concat()), "no state");
+    restore(it.node(), &flags)?;
+    send("copy", "new")?;
+    assert_eq!(values(&it.router, "copy")?, ["old", "new"]);
+    Ok(())
+}
+
+#[test]
+fn a_topic_that_becomes_tiered_keeps_its_copy_until_its_segments_are_uploaded() -> Result<()> {
+    let mut it =
+        Single::start(&[RETAINED[1], ("remote.log.manager.copy.max.bytes.per.second", "1")]);
+    fill(&mut it.create("events", &[TIERED[1], TIERED[4]])?, "events", 104)?;
+    await_backup(&it.cluster)?;
+    kelda(it.node(), "topic alter events --config remote.storage.enable=true")?;
+    await_backup(&it.cluster)?;
+    it.back_up_and_destroy()?;
+    it.restore(&[])?;
+    expect(&mut it.node().connect(), "events", 0..104)
+}
+
+#[test]
+fn a_node_that_a_restore_left_out_gets_its_only_replicas_from_the_bucket() -> Result<()> {
+    let bucket = Bucket::new();
+    let mut cluster = Cluster::start(&bucket.settings(&[&FREQUENT[..], &RETAINED].concat()));
+    let router = router(&cluster);
+    router.create("sole", &[&[3]], &[("min.insync.replicas", "1"), ("retention.ms", "-1")])?;
+    cluster.await_metadata()?;
+    fill(&mut cluster.node(3).connect(), "sole", 10)?;
+    await_backup(&cluster)?;
+    destroy(&mut cluster);
+    (1..=2).try_for_each(|id| restore(cluster.node(id), &["--apply"]).map(drop))?;
+    cluster.start_all();
+    expect(&mut cluster.node(3).connect(), "sole", 0..10)
 }
 
 #[test]
