@@ -82,14 +82,14 @@ fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (i32, Timestamp, Stri
     all
 }
 
-/// The name of each deleted topic, and a time just before its deletion was saved, oldest first.
-pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, Timestamp)>, Error> {
+/// The name and the id of each deleted topic, and a time just before its deletion was saved, oldest
+/// first.
+pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, TopicId, Timestamp)>, Error> {
     let mut tombstones = Tombstones::new();
     refresh(store, &mut tombstones).await?;
-    let all = deletions(&tombstones).into_values();
-    let mut all =
-        Vec::from_iter(all.map(|(_, time, name)| (name, Timestamp(time.0.saturating_sub(1)))));
-    all.sort_by_key(|it| it.1);
+    let before = |(id, (_, time, name)): (_, (_, Timestamp, _))| (name, id, Timestamp(time.0.saturating_sub(1)));
+    let mut all = Vec::from_iter(deletions(&tombstones).into_iter().map(before));
+    all.sort_by_key(|it| it.2);
     Ok(all)
 }
 

@@ -232,8 +232,8 @@ fn resource(def: &ConfigDef) -> ResourceDefinition {
         default: def.default.or_else(|| broker?.default),
         valid: def.valid.into(),
         synonyms: def.synonyms.iter().map(|&(name, factor)| Synonym { name, factor }).collect(),
-        // CreateTopics responses omit Kelda's own configs, but DescribeConfigs lists them.
-        is_internal: def.internal && !def.name.starts_with("kelda."),
+        // CreateTopics responses omit this config, but DescribeConfigs lists it.
+        is_internal: def.internal && def.name != "kelda.durability",
         without_effect: reason_without_effect(def.name).or_else(|| broker?.without_effect),
     }
 }

@@ -101,7 +101,7 @@ impl TieredConfig {
                 .unwrap_or_default(),
             follower_skips_tiered: settings.flag("follower.fetch.last.tiered.offset.enable"),
             upload_max_age: millis("kelda.remote.upload.max.age.ms")
-                .or(backup_interval.filter(|_| backup_includes_all_topics)),
+                .or_else(|| backup_interval.filter(|_| backup_includes_all_topics)),
             is_read_only: settings.flag("kelda.remote.storage.read.only"),
             backup_interval,
             backup_includes_all_topics,

@@ -211,7 +211,7 @@ impl Holder {
         }
         // Leases outlive an operator's deletion of the owner objects.
         let leased = all.iter().map(|(_, it)| (it.number, it.term)).filter(|it| !it.1.is_nil());
-        let current = stored.as_ref().map(|(at, term)| (*at, term.id)).or(leased.max());
+        let current = stored.as_ref().map(|(at, term)| (*at, term.id)).or_else(|| leased.max());
         let (number, id) = current.unwrap_or_default();
         let held = || all.iter().filter(|(_, it)| it.term == id);
         let count = held().find(|it| it.0 == i64::from(broker.0)).map_or(0, |(_, it)| it.count);

@@ -139,7 +139,8 @@ pub async fn history(config: &BrokerConfig, now: Timestamp) -> Result<History, E
         let last = times.last().map_or(0, |it| it.0);
         times.retain(|it| it.0 >= last.saturating_sub(tiered.backup_retention_ms));
     }
-    let mut deleted = deleted::read_all(&store).await?;
+    let deleted = deleted::read_all(&store).await?.into_iter();
+    let mut deleted = Vec::from_iter(deleted.map(|(name, _, time)| (name, time)));
     deleted.retain(|(_, time)| times.first().is_some_and(|first| first <= time));
     Ok(History { times, deleted })
 }

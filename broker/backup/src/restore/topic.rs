@@ -112,13 +112,9 @@ pub async fn plan(
             "without kelda.backup.retention.ms, the cluster may delete records during their restore".into(),
         );
     }
-    for (_, time) in deleted::read_all(&restore.store).await?.into_iter().filter(|it| it.0 == topic)
-    {
-        if Some(time) != state.at && restore.tiered.backup_retention_ms > 0 {
-            let note = format!(
-                "another topic of this name was deleted: restore that with --at {}",
-                time.0
-            );
+    for (name, id, time) in deleted::read_all(&restore.store).await? {
+        if name == topic && id != wanted[0].name.topic_id && restore.tiered.backup_retention_ms > 0 {
+            let note = format!("another topic of this name was deleted: restore that with --at {}", time.0);
             findings.notes.push(note);
         }
     }
@@ -182,12 +178,12 @@ impl Restore<'_> {
             return Ok(source);
         }
         let last = deleted::read_all(&self.store).await?.into_iter().rfind(|it| it.0 == topic);
-        if let Some((_, before)) = last.filter(|_| self.options.at.is_none()) {
-            if crate::states::times(&self.store).await?.first().is_some_and(|it| *it <= before) {
-                let source = self.read_source(Some(before), findings).await?;
-                if has_topic(&source) {
-                    return Ok(source);
-                }
+        if let Some((_, _, before)) = last.filter(|_| self.options.at.is_none())
+            && crate::states::times(&self.store).await?.first().is_some_and(|it| *it <= before)
+        {
+            let source = self.read_source(Some(before), findings).await?;
+            if has_topic(&source) {
+                return Ok(source);
             }
         }
         Err(Error::NotFound(format!(

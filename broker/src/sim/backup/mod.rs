@@ -183,6 +183,11 @@ impl Operator {
     async fn clone_disks(&self) {
         let (site, staging) = (&self.site, Site::new(&self.settings, Some(&self.site)).await);
         let (is_marked, is_live) = (random::one_in(2), random::one_in(2));
+        // This node's own disk cannot tell that the others have run since the copy was made.
+        let mut absent = None;
+        if is_live && random::one_in(2) {
+            absent = Some(random::pick(&site.cluster.nodes).stop(Stop::Kill).await);
+        }
         if !is_live {
             site.stop(Stop::Terminate).await;
         }
@@ -198,7 +203,11 @@ impl Operator {
         }
         // A marked copy must not write even while the original is stopped.
         let starts_first = is_marked && !is_live;
-        if !starts_first {
+        if absent.is_some() {
+            sleep(Duration::from_secs(20)).await;
+            site.stop(Stop::Kill).await;
+            drop(absent);
+        } else if !starts_first {
             site.start().await;
             self.work().await;
             if random::one_in(2) {

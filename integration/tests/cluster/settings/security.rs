@@ -69,8 +69,6 @@ const TESTS: [(&str, &[&str]); 23] = [
             "a_node_goes_back_to_the_time_before_a_mistake:
                 kelda.backup.include.all.topics
                 kelda.backup.retention.ms",
-            "a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_served:
-                kelda.restore.plan",
         ],
     ),
     (

@@ -31,7 +31,7 @@ fn a_deleted_topic_returns_with_its_offsets_and_transactions_while_others_are_se
     for number in 0..21 {
         for topic in ["plain", "tiered"] {
             let mut batch = producer.batch(topic, 0, "");
-            batch.records = vec![Record::value(&format!("{number:0200}"))];
+            batch.records = vec![Record::value(&format!("{number:0200}")).at(now_ms())];
             retry_write(|| {
                 let response =
                     transactions::produce(&mut leader, 12, Some("pay"), topic, 0, &batch);
@@ -94,6 +94,10 @@ fn a_producer_that_outlives_the_restore_of_a_topic_loses_no_record() -> Result<(
     let flags = ["--topic", "orders", "--as", "copy", "--apply", "-b", &address];
     assert_has(&refusal(it.node(), &[&flags[..], &["--at", &before]].concat()), "no state");
     restore(it.node(), &flags)?;
+    assert!(!kelda(it.node(), "topic describe copy")?.contains("kelda.restore.plan"));
+    // Only a topic with that config counts as an interrupted restore.
+    kelda(it.node(), "topic alter copy --config kelda.restore.plan=unknown")?;
+    assert_has(&refusal(it.node(), &flags), "is being restored from another topic or time");
     send("copy", "new")?;
     assert_eq!(values(&it.router, "copy")?, ["old", "new"]);
     Ok(())
