@@ -87,7 +87,9 @@ fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (i32, Timestamp, Stri
 pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, TopicId, Timestamp)>, Error> {
     let mut tombstones = Tombstones::new();
     refresh(store, &mut tombstones).await?;
-    let before = |(id, (_, time, name)): (_, (_, Timestamp, _))| (name, id, Timestamp(time.0.saturating_sub(1)));
+    let before = |(id, (_, time, name)): (_, (_, Timestamp, _))| {
+        (name, id, Timestamp(time.0.saturating_sub(1)))
+    };
     let mut all = Vec::from_iter(deletions(&tombstones).into_iter().map(before));
     all.sort_by_key(|it| it.2);
     Ok(all)

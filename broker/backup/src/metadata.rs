@@ -84,7 +84,8 @@ impl Defaults {
     #[must_use]
     pub fn is_copied(&self, configs: &ConfigsImage, topic: &str) -> bool {
         let own = |name| configs.of_topic(topic).and_then(|it| it.get(name)).map(|it| &**it);
-        let policy = own(CLEANUP_POLICY).or_else(|| self.values.get(CLEANUP_POLICY).map(String::as_str));
+        let policy =
+            own(CLEANUP_POLICY).or_else(|| self.values.get(CLEANUP_POLICY).map(String::as_str));
         let is_tiered = own(TOPIC_ENABLE).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
         match system_topics::rules(topic).backup {
             system_topics::Backup::ByConfig => {

@@ -55,6 +55,8 @@ pub struct Positions {
     /// Whether each save also keeps a state, and whether the states have the current base.
     keeps_states: bool,
     has_kept_base: bool,
+    /// The next save does not vouch for the entries that have not changed.
+    is_incomplete: bool,
 }
 
 fn key(store: &Store, broker: BrokerId) -> String {
@@ -78,6 +80,12 @@ impl Positions {
     /// Makes each save keep the positions as an earlier state, too.
     pub fn keep_states(&mut self) {
         self.keeps_states = true;
+    }
+
+    /// Makes the next save keep the time of the last. A partition that has closed since then may
+    /// have had changes that no entry shows.
+    pub fn keep_time(&mut self) {
+        self.is_incomplete = true;
     }
 
     /// Records who saw the inserted entries, and when.
@@ -129,7 +137,9 @@ impl Positions {
     ) -> Result<(), Error> {
         let exists = |(topic, _): &Key, _: &mut Position| image.topics().by_id(*topic).is_some();
         let key = key(store, broker);
-        self.recent.time = now;
+        if !std::mem::take(&mut self.is_incomplete) {
+            self.recent.time = now;
+        }
         self.recent.partitions.retain(exists);
         // This object overrides the base, so it must never be the older one.
         format::put(store, &key, &self.recent).await?;
@@ -161,7 +171,10 @@ impl Known {
     /// in the metadata: a broker's later backups say nothing about a partition that it has left.
     pub(crate) fn get(&self, key: Key, epoch: LeaderEpoch) -> Option<(&Position, Timestamp)> {
         let (position, saved) = self.0.get(&key)?;
-        Some((position, if position.leader_epoch < epoch { position.time } else { *saved }))
+        Some((
+            position,
+            if position.leader_epoch < epoch { position.time } else { position.time.max(*saved) },
+        ))
     }
 
     pub(crate) fn epochs(&self) -> impl Iterator<Item = LeaderEpoch> {

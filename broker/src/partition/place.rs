@@ -263,7 +263,7 @@ pub(crate) async fn release(
     index: PartitionIndex,
     after: Place,
 ) -> Option<(DirectoryId, (TopicPartition, Option<Log>))> {
-    core.partitions.attempts.cancel((topic.id, index)).await;
+    core.partitions.attempts.cancel(core, (topic.id, index)).await;
     let (mut directory, mut log) = (None, None);
     let open = topic.place(index).here().map(Rc::clone);
     if let Some(partition) = open {

@@ -6,21 +6,23 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol_compat::hot::replication::Place as Key;
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
+use storage::log::Log;
 use storage::mutation::Protection;
 use tokio::sync::Mutex;
 
-use super::place::{self, Opened};
+use super::place;
 use super::repair::{History, Repair};
 use super::restoring::{self, Restoring};
 use super::{Place, Topic, offline};
 use crate::core::Core;
 use crate::health::replicas::Cause;
+use crate::log_dirs::{OpenError, OpenLog};
 
 /// The time between two attempts.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -34,6 +36,14 @@ pub(super) struct Attempt {
     is_cancelled: Arc<AtomicBool>,
     /// Held while a job works on the replica's files.
     job: Mutex<()>,
+    pub(super) opened: OpenedLog,
+}
+
+/// A log that an attempt has opened. Whoever cancels the attempt closes it.
+pub(super) type OpenedLog = Arc<std::sync::Mutex<Option<(OpenLog, DirectoryId, Log)>>>;
+
+pub(super) fn lock(log: &OpenedLog) -> MutexGuard<'_, Option<(OpenLog, DirectoryId, Log)>> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Attempt {
@@ -59,16 +69,22 @@ impl Attempt {
 
 impl Attempts {
     /// On return, no attempt touches the replica's files.
-    pub(crate) async fn cancel(&self, key: Key) {
+    pub(crate) async fn cancel(&self, core: &Core, key: Key) {
         let Some(attempt) = self.0.borrow_mut().remove(&key) else { return };
         attempt.is_cancelled.store(true, Ordering::Relaxed);
-        drop(attempt.job.lock().await);
+        let _no_job = attempt.job.lock().await;
+        let Some((request, directory, log)) = lock(&attempt.opened).take() else { return };
+        let directories = Arc::clone(&core.shared.directories);
+        let close = move || directories.close_log(directory, &request.topic, request.index, log);
+        if let Ok(Err(error)) = core.shared.pool.call(close).await {
+            core.shared.directory_failed(directory, &error);
+        }
     }
 
-    pub(crate) async fn cancel_all(&self) {
+    pub(crate) async fn cancel_all(&self, core: &Core) {
         let keys: Vec<Key> = self.0.borrow().keys().copied().collect();
         for key in keys {
-            self.cancel(key).await;
+            self.cancel(core, key).await;
         }
     }
 }
@@ -106,13 +122,14 @@ pub(super) async fn run(
         attempts.0.borrow_mut().remove(&key);
         let metadata = core.image();
         let Some(image) = metadata.topics().partition(topic.id, index) else { return };
-        if let Some(opened) = opened {
+        let log = lock(&attempt.opened).take().map(|(_, directory, log)| (directory, log));
+        if let Some(opened) = opened.and_then(|it| it.map(|()| log).transpose()) {
             return place::opened(&core, &topic, index, image, opened);
         }
     }
 }
 
-/// Returns `None` if the repair has to be tried again.
+/// Leaves the log in the attempt. Returns `None` if the repair has to be tried again.
 async fn open(
     core: &Rc<Core>,
     topic: &Rc<Topic>,
@@ -120,7 +137,7 @@ async fn open(
     directory: Option<DirectoryId>,
     attempt: &Attempt,
     history: &mut History,
-) -> Option<Opened> {
+) -> Option<Result<(), OpenError>> {
     let offline = core.shared.replicas.offline((topic.id, index));
     let directory = offline.as_ref().and_then(|it| it.directory).or(directory);
     let is_damaged = offline.is_some_and(|it| matches!(it.cause, Cause::Damaged(_)));
@@ -132,17 +149,18 @@ async fn open(
     let request = place::open_request(core, topic, index, directory);
     let directories = Arc::clone(&core.shared.directories);
     let is_tiered = topic.tiered.get().is_enabled;
-    let opened =
-        attempt.run(core, is_damaged, move |_| directories.open_log(&request, is_tiered)).await?;
+    let slot = Arc::clone(&attempt.opened);
+    let open = move |_: &_| {
+        let (directory, log) = directories.open_log(&request, is_tiered)?;
+        *lock(&slot) = Some((request, directory, log));
+        Ok(directory)
+    };
+    let opened = attempt.run(core, is_damaged, open).await?;
     let metadata = core.image();
-    let image = metadata.topics().partition(topic.id, index);
-    match opened {
-        Ok((directory, log))
-            if image.is_some_and(|it| restoring::is_needed(core, topic, index, it)) =>
-        {
-            let log = Restoring { core, topic, index, directory, attempt }.run(log).await?;
-            Some(Ok((directory, log)))
-        }
-        opened => Some(opened),
+    if let (Ok(directory), Some(image)) = (&opened, metadata.topics().partition(topic.id, index))
+        && restoring::is_needed(core, topic, index, image)
+    {
+        Restoring { core, topic, index, directory: *directory, attempt }.run().await;
     }
+    Some(opened.map(drop))
 }

@@ -4,6 +4,7 @@
 //! The metadata keeps the reason until the replica is online, so a restart continues the work.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller::history;
@@ -12,10 +13,9 @@ use controller::image::topics::{DIRECTORY_LOST, DIRECTORY_WITHDRAWN, is_director
 use kelda_backup::Error;
 use kelda_backup::restore::{BROKER_EPOCH, Fill, Step};
 use protocol_compat::ids::{DirectoryId, PartitionIndex};
-use storage::log::Log;
 
 use super::Topic;
-use super::reopen::Attempt;
+use super::reopen::{Attempt, lock};
 use crate::core::Core;
 use crate::health::replicas::{Cause, Offline};
 use crate::kraft::assignments;
@@ -68,13 +68,13 @@ pub(super) struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    /// Retries until the log is complete. Returns `None` if the attempt was cancelled.
-    pub(super) async fn run(&self, log: Log) -> Option<Log> {
-        let (mut log, mut plan, mut backoff) = (Some(log), None, BACKOFF_MIN);
+    /// Retries until the log is complete, or the attempt is cancelled.
+    pub(super) async fn run(&self) {
+        let (mut plan, mut backoff) = (None, BACKOFF_MIN);
         self.report(REASON.to_owned());
-        while let Err(error) = self.fill(&mut log, &mut plan).await {
-            if log.is_none() || self.attempt.is_cancelled() || self.core.shared.is_stopping() {
-                return None;
+        while let Err(error) = self.fill(&mut plan).await {
+            if self.attempt.is_cancelled() {
+                return;
             }
             let partition = self.topic.partition_name(self.index);
             tracing::warn!(%partition, %error, "failed to restore a replica from the object store: retrying");
@@ -86,7 +86,6 @@ impl Restoring<'_> {
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
-        log
     }
 
     /// Leaves the ISR if the partition can do without this replica. Returns whether it has, and
@@ -110,7 +109,7 @@ impl Restoring<'_> {
     }
 
     /// `plan` keeps the plan of a new topic, so that the loss of its config cannot end the restore.
-    async fn fill(&self, slot: &mut Option<Log>, plan: &mut Option<Rc<Fill>>) -> Result<(), Error> {
+    async fn fill(&self, plan: &mut Option<Rc<Fill>>) -> Result<(), Error> {
         let Self { core, topic, index, directory, attempt } = *self;
         let storage = core.shared.remote_storage.as_ref().ok_or(Error::Cancelled)?;
         let _turn = storage.refill_turn().await;
@@ -125,18 +124,19 @@ impl Restoring<'_> {
             known => known,
         };
         *plan = found.clone().filter(|it| it.is_new_topic());
-        let log = slot.as_ref().ok_or(Error::Cancelled)?;
-        let Some(fill) = found.filter(|it| it.extends(log)) else { return Ok(()) };
-        let (space, from) = (core.shared.directories.space(directory), log.staged());
+        let Some(fill) = found else { return Ok(()) };
+        // No job runs now, so the lock is free.
+        let from =
+            lock(&attempt.opened).as_ref().map(|(.., log)| fill.extends(log).then(|| log.staged()));
+        let Some(from) = from.ok_or(Error::Cancelled)? else { return Ok(()) };
+        let space = core.shared.directories.space(directory);
         let apply = async |step: Step| {
             if step.size_bytes() > 0 && !space.take(step.size_bytes()) {
                 return Err(Error::Failed("the log directory is low on space".to_owned()));
             }
-            let mut log = slot.take().ok_or(Error::Cancelled)?;
-            let job = move |_: &_| (step.apply(&mut log), log);
-            let (result, log) = attempt.run(core, true, job).await.ok_or(Error::Cancelled)?;
-            *slot = Some(log);
-            result
+            let slot = Arc::clone(&attempt.opened);
+            let job = move |_: &_| lock(&slot).as_mut().map(|(.., log)| step.apply(log));
+            attempt.run(core, true, job).await.flatten().ok_or(Error::Cancelled)?
         };
         fill.run(from, apply).await?;
         let partition = topic.partition_name(index);

@@ -475,7 +475,7 @@ async fn close_core(core: Rc<Core>, shutdown: Shutdown) {
     core.accepting.take().iter().for_each(AbortHandle::abort);
     // Logs that are being opened are closed, too.
     let _still = core.updates.hold().await;
-    core.partitions.attempts.cancel_all().await;
+    core.partitions.attempts.cancel_all(&core).await;
     for connection in core.connections.borrow().values() {
         connection.close();
     }

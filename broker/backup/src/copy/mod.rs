@@ -163,6 +163,10 @@ impl Copier {
         let used = objects.iter().filter_map(|it| format::numbers(&it.key));
         copier.sequence = used.fold(copier.sequence, |highest, it| highest.max(it.1));
         copier.index = read_index(store, &objects, &mut Vec::new()).await?;
+        if objects.iter().all(|it| !it.key.ends_with(INDEX) && !it.key.ends_with(CHUNK)) {
+            // A chunk without any index counts as damage.
+            copier.put(INDEX, format::encode(&copier.index)).await?;
+        }
         Ok(copier)
     }
 

@@ -12,7 +12,7 @@ use storage::mutation::Protection;
 
 use super::fill::Fill;
 use super::groups::Groups;
-use super::plan::Draft;
+use super::plan::{Draft, LogPlan};
 use super::{compacted, tiered};
 use crate::positions::{self, Known, Position};
 use crate::{Error, copy, metadata};
@@ -81,13 +81,22 @@ impl State {
         epoch: LeaderEpoch,
         segments: Option<&BTreeSet<SegmentId>>,
     ) -> Result<Fill, Error> {
-        let mut listing = None;
-        if let Some(segments) = segments {
-            let listed = listing.insert(tiered::list_partition(&self.store, name).await?);
-            listed.retain(|(_, id), _| segments.contains(id));
-        }
         let storage = if segments.is_some() { Storage::Segments } else { Storage::Chunks };
-        let draft = self.plan(&Wanted { name: name.clone(), epoch, storage }, listing).await?.draft;
+        let wanted = Wanted { name: name.clone(), epoch, storage };
+        let mut draft = self.plan(&wanted, None).await?.draft;
+        if let Some(segments) = segments.filter(|_| !draft.spans.is_empty()) {
+            // The broker can read only finished segments, so it downloads the records after them.
+            let mut listing = tiered::list_partition(&self.store, name).await?;
+            listing.retain(|(_, id), _| segments.contains(id));
+            let finished = self.plan(&wanted, Some(listing)).await?.draft;
+            let mut remote = LogPlan { log_start: draft.log.log_start, ..LogPlan::default() };
+            if !finished.spans.is_empty() {
+                remote = finished.log;
+            }
+            let LogPlan { log_start, local_start, epochs, producers, .. } = remote;
+            let spans = draft.spans.iter().filter(|it| it.last >= local_start).cloned().collect();
+            draft.log = LogPlan { log_start, local_start, epochs, producers, spans, ..draft.log };
+        }
         let lines =
             [draft.findings.damage, draft.findings.missing, draft.findings.aborted].concat();
         let (store, now) = (self.store.clone(), self.now);

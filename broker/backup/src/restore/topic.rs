@@ -113,8 +113,12 @@ pub async fn plan(
         );
     }
     for (name, id, time) in deleted::read_all(&restore.store).await? {
-        if name == topic && id != wanted[0].name.topic_id && restore.tiered.backup_retention_ms > 0 {
-            let note = format!("another topic of this name was deleted: restore that with --at {}", time.0);
+        if name == topic && id != wanted[0].name.topic_id && restore.tiered.backup_retention_ms > 0
+        {
+            let note = format!(
+                "another topic of this name was deleted: restore that with --at {}",
+                time.0
+            );
             findings.notes.push(note);
         }
     }

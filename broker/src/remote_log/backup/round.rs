@@ -227,6 +227,9 @@ impl Job {
             positions.merge(changed);
         }
         self.check_lease()?;
+        if !core.shared.controller.image().has_same_content(&self.image) {
+            positions.keep_time();
+        }
         if self.storage.config().backup_retention_ms > 0 {
             positions.keep_states();
         }
