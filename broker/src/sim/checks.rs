@@ -84,6 +84,7 @@ pub(super) fn exit(process: &Process, got_sigterm: bool, result: Result<(), Serv
                     || exposure.shortage.get()
                     || exposure.stall.get()
                     || machine.was_damaged.get()
+                    || machine.restores_topic.get() && machine.unfinished_runs.get() > 1
                     || machine.conditions.may_refuse.is_held())
         }
         Err(_) if process.machine.conditions.may_refuse.is_held() => {

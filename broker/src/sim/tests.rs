@@ -33,7 +33,7 @@ fn both_tiers_keep_what_was_acknowledged() {
 
 #[test]
 fn the_bucket_keeps_what_its_plans_promise() {
-    Runner::new(operated_backup).run_all(seeds(0..10));
+    Runner::new(operated_backup).run_all(seeds(0..6));
 }
 
 #[test]

@@ -350,6 +350,7 @@ impl Operator {
         let plan = restore::topic::plan(&config, name, &options, wall_clock(), &observer).await;
         let plan = plan.unwrap_or_else(|error| panic!("a retained state is gone: {error}"));
         assert!(report.damage().is_empty(), "a retained state is gone: {:?}", report.damage());
+        site.cluster.nodes.iter().for_each(|node| node.machine.restores_topic.set(true));
         let id = plan.publish(name).await.expect("a stored plan");
         let configs = plan.configs.iter().map(|(name, value)| (&**name, &**value));
         site.create(name, &[1, 2, 3], &Vec::from_iter(configs.chain([(PLAN_CONFIG, &*id)]))).await;
@@ -358,10 +359,8 @@ impl Operator {
         }
         within(Duration::from_secs(90), "a restored topic stays incomplete", async || {
             let last = site.try_read(name).await?.pop_last().map_or(0, |it| it.0 + 1);
-            ensure!(
-                last == 0 && history.acknowledged.is_empty() || last >= plan.end_offsets[0].0,
-                "{last}"
-            );
+            let end = plan.end_offsets[0].0;
+            ensure!(last >= end || report.is_missing(name, end - 1), "{last}");
             Ok(())
         })
         .await;

@@ -45,7 +45,7 @@ impl Report {
         age_s.filter(|_| !is_unknown).map_or(0, |age| *self.time.borrow() - age * 1_000)
     }
 
-    fn is_missing(&self, topic: &str, offset: i64) -> bool {
+    pub(super) fn is_missing(&self, topic: &str, offset: i64) -> bool {
         self.lines("Missing records", topic).iter().any(|line| {
             let mut bounds = line.split(' ').filter_map(|word| word.parse::<i64>().ok());
             bounds.next() <= Some(offset) && Some(offset) <= bounds.next()

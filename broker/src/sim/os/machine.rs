@@ -90,6 +90,8 @@ pub(in crate::sim) struct Machine {
     pub has_refused: Cell<bool>,
     /// How often the machine has lost its power.
     pub boots: Cell<u64>,
+    /// A replica here stays offline after each start, until it has checked the bucket.
+    pub restores_topic: Cell<bool>,
 }
 
 impl Machine {
@@ -105,6 +107,7 @@ impl Machine {
             capacity: Cell::new(None),
             has_refused: Cell::new(false),
             boots: Cell::new(0),
+            restores_topic: Cell::new(false),
         })
     }
 
