@@ -239,13 +239,14 @@ impl Sources<'_> {
     }
 
     fn topic(&self, own: Option<&ConfigMap>) -> Vec<ConfigEntry> {
-        // Kafka lacks the configs of schema id validation, so they appear only where they are set.
-        let is_validated = |name: &str| {
-            name.starts_with("confluent.") && own.is_some_and(|map| map.get(name).is_some())
+        // Kafka lacks these configs, so they appear only where they are set.
+        let is_set_extension = |name: &str| {
+            (name.starts_with("confluent.") || name.starts_with("kelda."))
+                && own.is_some_and(|map| map.get(name).is_some())
         };
         definition::topic()
             .iter()
-            .filter(|known| !known.is_internal || is_validated(known.name))
+            .filter(|known| !known.is_internal || is_set_extension(known.name))
             .map(|known| {
                 let set = own.and_then(|map| map.get(known.name)).map(ToString::to_string);
                 let behind = known.synonyms.first().map(|synonym| self.synonyms(synonym.name));

@@ -94,9 +94,11 @@ fn a_producer_that_outlives_the_restore_of_a_topic_loses_no_record() -> Result<(
     let flags = ["--topic", "orders", "--as", "copy", "--apply", "-b", &address];
     assert_has(&refusal(it.node(), &[&flags[..], &["--at", &before]].concat()), "no state");
     restore(it.node(), &flags)?;
+    it.cluster.await_metadata()?;
     assert!(!kelda(it.node(), "topic describe copy")?.contains("kelda.restore.plan"));
     // Only a topic with that config counts as an interrupted restore.
     kelda(it.node(), "topic alter copy --config kelda.restore.plan=unknown")?;
+    it.cluster.await_metadata()?;
     assert_has(&refusal(it.node(), &flags), "is being restored from another topic or time");
     send("copy", "new")?;
     assert_eq!(values(&it.router, "copy")?, ["old", "new"]);
