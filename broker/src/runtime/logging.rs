@@ -82,6 +82,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("broker::partition::offline", "broker::metadata::offline"),
     ("broker::partition::place", "broker::metadata::place"),
     ("broker::partition::read_error", "broker::fetch::read"),
+    ("broker::remote_log::backup::lease", "broker::remote_log::backup"),
     ("broker::replication::alter_partition", "broker::in_sync"),
     ("broker::replication::follow", "broker::follow"),
     ("broker::replication::handover", "broker::handover"),

@@ -25,7 +25,7 @@ use crate::log_dirs::Directory;
 use crate::server::ServerError;
 
 /// Longer than `replica.lag.time.max.ms` and the timeouts of requests between nodes.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
+pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(45);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn eventually(failure: &str, check: impl AsyncFnMut() -> Outcome) {

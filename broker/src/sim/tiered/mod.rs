@@ -12,7 +12,9 @@ use protocol_compat::ids::BrokerId;
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::checks::{deleted_data_is_gone, eventually, nodes_run, replicas_are_equal};
+use super::checks::{
+    RECOVERY_LIMIT, deleted_data_is_gone, eventually, nodes_run, replicas_are_equal, within,
+};
 use super::client::{Client, TIMEOUT_MS, ensure};
 use super::cluster::{Cluster, Durability};
 use super::coverage::Case;
@@ -156,9 +158,12 @@ async fn finish(workload: &Workload) -> usize {
     await_health(cluster).await;
     eventually("clients do not finish", async || workload.stop()).await;
     await_health(cluster).await;
-    eventually("the tiers do not settle", async || checks::tiers_are_settled(workload)).await;
+    let has_rebooted = cluster.nodes.iter().any(|node| node.machine.boots.get() > 0);
+    let limit = RECOVERY_LIMIT + if has_rebooted { LONG_OUTAGE } else { Duration::ZERO };
+    // After a reboot, a broker that no other admits waits for the end of all leases.
+    within(limit, "the tiers do not settle", async || checks::tiers_are_settled(workload)).await;
     eventually("replicas are wrong", async || replicas_are_equal(workload).await).await;
-    eventually("objects stay", async || checks::deleted_objects_are_gone(workload)).await;
+    within(limit, "objects stay", async || checks::deleted_objects_are_gone(workload)).await;
     eventually("deleted data stays", async || deleted_data_is_gone(workload)).await;
     checks::count_deleted(cluster);
     workload.logs().iter().map(|log| log.committed_count()).sum()
