@@ -63,15 +63,21 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
         partition.in_flight.update(|count| count + 1);
         match io {
             LogIo::Write { file, pos, chunks } => {
-                pacing.note_write(writes, chunks.iter().map(|chunk| chunk.len()).sum());
+                let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
+                pacing.note_write(writes, bytes);
                 partition.activity(core).writes.start();
-                core.submit(ticket(WRITE), Op::Write { file, pos, chunks });
+                let (ticket, op) = (ticket(WRITE), Op::Write { file, pos, chunks });
+                match pacing.delay(writes, bytes) {
+                    Some(delay) => submit_after(Rc::clone(core), delay, ticket, op),
+                    None => core.submit(ticket, op),
+                }
             }
             LogIo::Sync { file } => {
                 partition
                     .is_sync_awaited
                     .set(replica.log().config().durability == Durability::Fsync);
                 partition.sync_activity(core).start();
+                pacing.note_sync_start();
                 core.submit(ticket(SYNC), Op::SyncData { file });
             }
             LogIo::Job(job) => start_job(core, partition, job),
@@ -91,6 +97,14 @@ pub(super) fn start_io(core: &Rc<Core>, partition: &Rc<Partition>) {
     if has_advanced {
         progress(core, partition);
     }
+}
+
+fn submit_after(core: Rc<Core>, delay: Duration, ticket: Ticket, op: Op) {
+    tokio::task::spawn_local(async move {
+        tokio::time::sleep(delay).await;
+        core.submit(ticket, op);
+        core.turn.wake();
+    });
 }
 
 /// Keeps an offline replica from holding back the journal, once its other work has ended.
@@ -172,6 +186,7 @@ impl Partitions {
                 log.direct_write_done(id, result)
             } else if kind == u64::from(SYNC) {
                 partition.sync_activity(core).complete();
+                partition.pacing.note_sync_end();
                 log.sync_done(result)
             } else {
                 partition.activity(core).writes.complete();
