@@ -2,6 +2,7 @@
 //!
 //! The broker that first saves metadata without a topic writes a tombstone before. That proof
 //! outlives the cluster's own, so any broker can delete the topic's objects after the retention.
+//! A new timeline deletes the topics that only the abandoned one had.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,8 @@ use crate::{Error, format, intact, metadata};
 
 /// A tombstone stays at least this long, because a leader that lags may still put objects.
 const LINGER_MS: i64 = 600_000;
+/// The least time for which an operator can undo a takeover without losing a topic.
+const ABANDONED_MS: i64 = 7 * 24 * 3_600_000;
 /// The listings that one call of [`collect`] requests.
 const PAGES_MAX: usize = 64;
 
@@ -23,6 +26,8 @@ structures! {
         generation: i32,
         time: Timestamp,
         topics: Vec<(TopicId, String)>,
+        /// The topics were not deleted, but left behind on another timeline.
+        @0 is_abandoned: bool,
     }
 }
 
@@ -43,13 +48,16 @@ pub async fn record(
     let continues = backup.owner == owner.0
         && at < (own.epoch.0, own.offset.0)
         && controller::restore::epoch_floor(image).is_none_or(|floor| floor.0 <= at.0);
+    let is_abandoned = backup.owner.generation < owner.0.branch;
     let proven = BTreeSet::from_iter(topics.deleted());
     let mut gone = backup.topics();
-    gone.retain(|(id, _)| topics.by_id(*id).is_none() && (continues || proven.contains(id)));
+    gone.retain(|(id, _)| {
+        topics.by_id(*id).is_none() && (continues || is_abandoned || proven.contains(id))
+    });
     let Some((first, _)) = gone.first() else { return Ok(()) };
     let key = format::key(store, &format!("deleted/{:020}-{first}", now.0));
-    format::put(store, &key, &Tombstone { generation: owner.0.generation, time: now, topics: gone })
-        .await
+    let generation = owner.0.generation;
+    format::put(store, &key, &Tombstone { generation, time: now, topics: gone, is_abandoned }).await
 }
 
 /// The intact tombstones by their keys, which sort by time.
@@ -68,14 +76,14 @@ async fn refresh(store: &Store, known: &mut Tombstones) -> Result<(), Error> {
     Ok(())
 }
 
-/// The generation, the time and the name of each topic's last deletion. Several brokers may notice a
-/// deletion, and a topic that a restore has brought back can be deleted again.
-fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (i32, Timestamp, String)> {
-    let mut all = BTreeMap::<_, (i32, _, _)>::new();
-    for Tombstone { generation, time, topics } in tombstones.values() {
-        for (id, name) in topics {
-            if all.get(id).is_none_or(|known| known.0 < *generation) {
-                all.insert(*id, (*generation, *time, name.clone()));
+/// The name and the tombstone of each topic's last deletion. Several brokers may notice a deletion,
+/// and a topic that a restore has brought back can be deleted again.
+fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (&String, &Tombstone)> {
+    let mut all = BTreeMap::<_, (_, &Tombstone)>::new();
+    for tombstone in tombstones.values() {
+        for (id, name) in &tombstone.topics {
+            if all.get(id).is_none_or(|known| known.1.generation < tombstone.generation) {
+                all.insert(*id, (name, tombstone));
             }
         }
     }
@@ -87,8 +95,8 @@ fn deletions(tombstones: &Tombstones) -> BTreeMap<TopicId, (i32, Timestamp, Stri
 pub(crate) async fn read_all(store: &Store) -> Result<Vec<(String, TopicId, Timestamp)>, Error> {
     let mut tombstones = Tombstones::new();
     refresh(store, &mut tombstones).await?;
-    let before = |(id, (_, time, name)): (_, (_, Timestamp, _))| {
-        (name, id, Timestamp(time.0.saturating_sub(1)))
+    let before = |(id, (name, tombstone)): (_, (&String, &Tombstone))| {
+        (name.clone(), id, Timestamp(tombstone.time.0.saturating_sub(1)))
     };
     let mut all = Vec::from_iter(deletions(&tombstones).into_iter().map(before));
     all.sort_by_key(|it| it.2);
@@ -120,12 +128,13 @@ impl Collector {
         let deletions = deletions(&self.tombstones);
         self.passes.retain(|(id, ..)| deletions.contains_key(id));
         let (mut due, mut pages, mut open) = (Vec::new(), 0, BTreeSet::new());
-        for (id, (generation, time, name)) in deletions {
+        for (id, (name, &Tombstone { generation, time, is_abandoned, .. })) in deletions {
             if image.topics().by_id(id).is_some() {
                 // A restore has brought the topic back, or this broker lags.
                 open.extend((generation >= owner.0.generation).then_some(id));
                 continue;
             }
+            let retention_ms = retention_ms.max(if is_abandoned { ABANDONED_MS } else { 0 });
             let [first, last] = [retention_ms, retention_ms.max(LINGER_MS)]
                 .map(|it| Timestamp(time.0.saturating_add(it)));
             let (is_early, is_last) = (retention_ms > 0 && now < first, now >= last);
@@ -171,4 +180,33 @@ async fn delete_below(
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use kelda_objects::{PutMode, StoreConfig};
+    use protocol_compat::ids::Uuid;
+
+    use super::*;
+    use crate::owner::Claim;
+
+    #[tokio::test]
+    async fn the_objects_of_an_abandoned_topic_stay_for_a_week_without_a_retention() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(&StoreConfig::directory(root.path())).unwrap();
+        let (id, owner) = (TopicId(Uuid::from_u128(7)), Owner(Claim::default()));
+        let (topics, chunk) =
+            (vec![(id, "t".into())], format::key(&store, &format!("logs/{id}/0/a")));
+        let tombstone = Tombstone { topics, is_abandoned: true, ..Tombstone::default() };
+        format::put(&store, &format::key(&store, "deleted/0"), &tombstone).await.unwrap();
+        for key in [chunk, format!("t-{id}/0/a.log")] {
+            store.put(&key, bytes::Bytes::new(), PutMode::Overwrite).await.unwrap();
+        }
+        let (mut collector, image) = (Collector::default(), MetadataImage::default());
+        for (now, objects) in [(ABANDONED_MS - 1, 3), (ABANDONED_MS, 0)] {
+            let time = (Timestamp(now), 0);
+            collector.collect((&store, &owner), &image, time, || Ok(())).await.unwrap();
+            assert_eq!(store.list("").await.unwrap().len(), objects);
+        }
+    }
 }
