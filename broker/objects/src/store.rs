@@ -226,7 +226,8 @@ impl Store {
     }
 
     /// Whether reads come from files, which the kernel caches.
-    pub(crate) fn is_directory(&self) -> bool {
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
         self.is_directory
     }
 

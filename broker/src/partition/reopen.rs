@@ -98,8 +98,13 @@ pub(super) async fn run(
 ) {
     let (key, attempts) = ((topic.id, index), &core.partitions.attempts);
     let mut history = History::default();
+    // Such a replica has not failed.
+    let mut is_due =
+        core.shared.replicas.offline(key).is_some_and(|it| it.cause == Cause::Restoring);
     loop {
-        tokio::time::sleep(BACKOFF).await;
+        if !std::mem::take(&mut is_due) {
+            tokio::time::sleep(BACKOFF).await;
+        }
         let still = core.updates.hold().await;
         let is_offline = matches!(topic.place(index), Place::Offline);
         if core.shared.is_stopping() || !is_offline || attempts.0.borrow().contains_key(&key) {

@@ -138,7 +138,7 @@ impl Restoring<'_> {
             let job = move |_: &_| lock(&slot).as_mut().map(|(.., log)| step.apply(log));
             attempt.run(core, true, job).await.flatten().ok_or(Error::Cancelled)?
         };
-        fill.run(from, apply).await?;
+        fill.run(from, storage.refill_downloads(), apply).await?;
         let partition = topic.partition_name(index);
         for finding in fill.findings() {
             tracing::warn!(%partition, finding, "the restored replica differs from the lost one");

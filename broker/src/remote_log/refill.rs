@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kelda_backup::Error;
 use kelda_backup::metadata::Defaults;
 use kelda_backup::restore::topic::{self, PLAN_CONFIG};
-use kelda_backup::restore::{Fill, State};
+use kelda_backup::restore::{Downloads, Fill, State};
 use kelda_tiered::TopicIdPartition;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
 use storage::mutation::Protection;
@@ -26,12 +26,14 @@ const STATE_LIFETIME: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Refills {
     turns: Semaphore,
+    downloads: Downloads,
     state: Mutex<Option<(Arc<State>, Instant)>>,
 }
 
 impl Default for Refills {
     fn default() -> Self {
-        Self { turns: Semaphore::new(CONCURRENT), state: Mutex::default() }
+        let (downloads, state) = Default::default();
+        Self { turns: Semaphore::new(CONCURRENT), downloads, state }
     }
 }
 
@@ -58,6 +60,10 @@ impl RemoteStorage {
     /// Limits the replicas that download at the same time.
     pub(crate) async fn refill_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.refills.turns.acquire().await.ok()
+    }
+
+    pub(crate) fn refill_downloads(&self) -> &Downloads {
+        &self.refills.downloads
     }
 
     /// Those records. `epoch` is the partition's leader epoch.

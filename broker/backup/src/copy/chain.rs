@@ -4,6 +4,8 @@ use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use protocol_compat::wire::structures;
 use storage::log::Log;
 
+use super::contents::{Contents, Transactions};
+
 /// A smaller chunk counts as this large, which bounds the number of objects.
 const CHUNK_COST_MIN: u64 = 256 << 10;
 /// A chain may cost this much more than twice the size of the log.
@@ -21,6 +23,8 @@ structures! {
         @0 time: Timestamp,
         /// When the log start had passed the chunk.
         @1 expired: Timestamp,
+        /// Absent if the chain does not track its transactions.
+        @2 contents: Option<Contents>,
     }
 
     /// Consecutive chunks, from what was then the log start.
@@ -39,6 +43,8 @@ structures! {
         @1 retired: Timestamp,
         /// The chain has records that its own timeline's log has lost, so it may be their only copy.
         @2 has_lost_records: bool,
+        /// The transactions that are open at `end`. Absent if format 3 wrote a part of the chain.
+        @3 open: Option<Transactions>,
     }
 
     pub(crate) struct Index {
@@ -84,7 +90,8 @@ impl Index {
 
 impl Chain {
     pub(super) fn new(log: &Log, now: Timestamp) -> Self {
-        Self { end: log.local_log_start_offset(), synced: now, ..Self::default() }
+        let (end, open) = (log.local_log_start_offset(), Some(Transactions::new()));
+        Self { end, open, synced: now, ..Self::default() }
     }
 
     /// Whether the chain and the rest of the log together give the log's state. They do not if

@@ -6,6 +6,7 @@
 //! `.fence` before it reads the index, so its predecessor deletes no chunk that it takes over.
 
 mod chain;
+mod contents;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ use storage::log::Log;
 
 pub(crate) use self::chain::Chunk;
 use self::chain::{Chain, Index};
+pub(crate) use self::contents::{Contents, Transactions};
 use crate::owner::Owner;
 use crate::{Error, format, intact};
 
@@ -273,11 +275,14 @@ impl Copier {
             }
             let epoch = source.with_log(|log| log.leader_epoch_at(Offset(end.0 - 1)))?;
             let (size, crc) = (bytes.len() as i64, crc32c(&bytes).cast_signed());
+            let mut open = self.index.chains[at].open.clone();
+            let contents = open.as_mut().map(|it| Contents::scan(&bytes, start..end, it));
+            let contents = contents.transpose()?;
             let name = self.put(CHUNK, bytes).await?;
             let chain = &mut self.index.chains[at];
             let (time, expired) = (source.now(), Timestamp(0));
-            chain.chunks.push(Chunk { name, start, end, size, crc, time, expired });
-            (chain.end, chain.epoch, self.is_saved) = (end, epoch, false);
+            chain.chunks.push(Chunk { name, start, end, size, crc, time, expired, contents });
+            (chain.end, chain.epoch, chain.open, self.is_saved) = (end, epoch, open, false);
         }
         Ok(())
     }

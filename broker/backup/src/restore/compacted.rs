@@ -1,37 +1,49 @@
 //! Plans a partition from its copy. The log ends before the first damaged chunk, because
 //! that chunk may have held tombstones and transaction markers.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures_util::{StreamExt, stream};
-use kelda_objects::Store;
+use kelda_objects::Object;
 use protocol_compat::batch::BatchIter;
-use protocol_compat::ids::Timestamp;
+use protocol_compat::ids::Offset;
 
 use super::groups::Groups;
+use super::partitions::State;
 use super::plan::Draft;
+use crate::copy::{Chunk, Contents, Transactions};
 use crate::positions::Position;
 use crate::{Error, copy, format, intact};
 
 const CONCURRENT_READS: usize = 4;
 
-/// Verifies the copy as of `at` on the timeline `branch`, and completes the draft. `groups` gets
-/// every batch.
+/// The offset up to which the index tells a plan all that it needs: no transaction below it is open
+/// at the end. `None` unless every chunk is listed with its size.
+fn described_end(chunks: &[Chunk], directory: &str, objects: &[Object]) -> Option<Offset> {
+    let is_listed = |chunk: &Chunk| {
+        let key = format!("{directory}{}", chunk.name);
+        let found = objects.binary_search_by(|it| it.key.cmp(&key));
+        found.is_ok_and(|at| objects[at].size == chunk.size.unsigned_abs())
+    };
+    Some(chunks.last()?.contents.as_ref()?.stable).filter(|_| chunks.iter().all(is_listed))
+}
+
+/// Checks the copy as of `state`, and completes the draft. `groups` gets every batch.
 pub(super) async fn plan(
-    store: &Store,
+    state: &State,
     draft: &mut Draft,
     position: &Position,
-    (at, branch): (Option<Timestamp>, i32),
     mut groups: Option<&mut Groups>,
 ) -> Result<(), Error> {
+    let (store, at, branch) = (&state.store, state.at, state.branch());
     let directory = copy::directory(store, draft.name.topic_id, draft.name.partition);
     let objects = store.list(&directory).await?;
     let epochs = objects.iter().filter_map(|it| Some(format::numbers(&it.key)?.0));
     draft.epoch.0 = epochs.max().unwrap_or(0);
     let index = copy::read_index(store, &objects, &mut draft.findings.damage).await?;
     let chain = index.chain_at(at, branch).cloned();
-    if chain.is_none() && index.chains.iter().any(|it| !it.chunks.is_empty()) {
+    let is_empty = position.generation >= branch && position.high_watermark <= position.log_start;
+    if chain.is_none() && !is_empty && index.chains.iter().any(|it| !it.chunks.is_empty()) {
         draft.findings.damage.push(format!("{}: no backup has followed the takeover", draft.name));
     }
     for lost in index.retired.iter().filter(|it| it.has_lost_records && at.is_none()) {
@@ -49,28 +61,31 @@ pub(super) async fn plan(
         chain.end = chain.chunks[later].start;
         chain.chunks.truncate(later);
     }
-    let (mut end, mut open, mut chunks) = (position.log_start, BTreeMap::new(), Vec::new());
-    let reads = stream::iter(chain.chunks.into_iter().filter(|it| it.end > position.log_start))
-        .map(async |chunk| (copy::read_chunk(store, &directory, &chunk).await, chunk));
+    chain.chunks.retain(|it| it.end > position.log_start);
+    let described = described_end(&chain.chunks, &directory, &objects)
+        .filter(|_| !state.verifies_chunks && groups.is_none());
+    let reads = stream::iter(chain.chunks).map(async |chunk| {
+        let known = chunk.contents.clone().filter(|_| Some(chunk.end) <= described);
+        let bytes = match known {
+            Some(_) => Ok(<_>::default()),
+            None => copy::read_chunk(store, &directory, &chunk).await,
+        };
+        (bytes, known, chunk)
+    });
+    let (mut end, mut open, mut chunks) = (position.log_start, Transactions::new(), Vec::new());
     let mut reads = pin!(reads.buffered(CONCURRENT_READS));
-    while let Some((bytes, chunk)) = reads.next().await {
+    while let Some((bytes, known, chunk)) = reads.next().await {
         let Some(bytes) = intact(bytes, &mut draft.findings.damage)? else { break };
-        let mut start = chunk.start;
-        for batch in BatchIter::new(&bytes) {
-            let batch = batch.map_err(Error::failed)?;
-            let header = batch.header;
-            if header.attributes.is_control() {
-                open.remove(&header.producer_id);
-            } else if header.attributes.is_transactional() {
-                open.entry(header.producer_id)
-                    .or_insert((header.producer_epoch, header.base_offset));
+        let scan = || Contents::scan(&bytes, chunk.start..chunk.end, &mut open);
+        let Contents { first, next, .. } = known.map_or_else(scan, Ok)?;
+        if let Some(groups) = &mut groups {
+            for batch in BatchIter::new(&bytes) {
+                let batch = batch.map_err(Error::failed)?;
+                groups.replay(&batch.header, &bytes.slice_ref(batch.bytes))?;
             }
-            if let Some(groups) = &mut groups {
-                groups.replay(&header, &bytes.slice_ref(batch.bytes))?;
-            }
-            (start, end) = (start.min(header.base_offset), end.max(header.next_offset()));
         }
-        chunks.push((start, chunk));
+        end = end.max(next);
+        chunks.push((first, chunk));
     }
     if let Some((start, first)) = chunks.first().filter(|_| end > position.log_start) {
         let log = &mut draft.log;

@@ -4,29 +4,26 @@
 //! continues from its end. Downloads run ahead of the writes, and only [`Step::apply`] blocks.
 
 use std::ops::Range;
-use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use kelda_objects::Store;
-use kelda_tiered::{EpochEntry, Manifest};
+use kelda_tiered::EpochEntry;
 use protocol_compat::batch::produce::CheckedBatch;
 use protocol_compat::batch::{BatchHeader, BatchIter, PREFIX_BYTES, crc32c};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 use storage::format::producer_snapshot;
 use storage::log::{Log, RemotePart};
 
-use super::plan::{LogPlan, Span};
+use super::downloads::{Downloads, Joiner, Piece, write_all};
+use super::plan::LogPlan;
 use crate::{Error, copy};
 
-const CONCURRENT_READS: usize = 4;
 /// Where a batch has its CRC, what the CRC covers, and its producer id.
 const CRC: Range<usize> = 17..21;
 const PRODUCER_ID: Range<usize> = 43..51;
 /// Set in the producer ids of a new topic. A producer that is still running would otherwise find its
 /// old sequence numbers there, and have new batches taken for duplicates.
 const RETIRED_PRODUCER: i64 = 1 << 62;
-const READ_BYTES: u64 = 2 << 20;
 
 /// The records that the bucket has for one log.
 #[derive(Debug)]
@@ -90,6 +87,7 @@ impl Fill {
     pub async fn run(
         &self,
         from: Offset,
+        downloads: &Downloads,
         mut apply: impl AsyncFnMut(Step) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (store, plan) = (&self.store, &self.plan);
@@ -98,17 +96,19 @@ impl Fill {
             apply(Change::Restart(remote_part(plan)?)).await?;
         }
         let epoch = self.is_new_topic.then_some(self.epoch);
-        for span in plan.spans.iter().filter(|it| it.last >= from) {
-            let append = async |bytes| apply(Change::Append(bytes, span.last, epoch)).await;
-            read_segment(store, span, append).await?;
-        }
+        let spans = plan.spans.iter().filter(|it| it.last >= from);
+        let mut joiner = Joiner::default();
+        write_all(downloads.segments(store, spans), async |piece: Piece<'_>| {
+            apply(Change::Append(joiner.batches(&piece)?, piece.span.last, epoch)).await
+        })
+        .await?;
         let directory = &copy::directory(store, plan.topic_id, plan.index);
-        let chunks = stream::iter(plan.chunks.iter().filter(|it| it.end > from));
-        let reads = chunks.map(|chunk| copy::read_chunk(store, directory, chunk));
-        let mut reads = pin!(reads.buffered(CONCURRENT_READS));
-        while let Some(bytes) = reads.next().await {
-            apply(Change::Append(bytes?, Offset(i64::MAX), epoch)).await?;
-        }
+        let chunks =
+            downloads.chunks(store, directory, plan.chunks.iter().filter(|it| it.end > from));
+        write_all(chunks, async |bytes| {
+            apply(Change::Append(bytes, Offset(i64::MAX), epoch)).await
+        })
+        .await?;
         let (mut tail, mut next) = (Vec::new(), plan.end);
         for batch in &plan.tail {
             let header = BatchHeader::parse(batch).map_err(Error::failed)?;
@@ -130,41 +130,6 @@ fn remote_part(plan: &LogPlan) -> Result<RemotePart, Error> {
     Ok(RemotePart::new(plan.log_start, plan.local_start, &Vec::from_iter(epochs), producers))
 }
 
-/// Passes on the verified batches of a remote segment.
-async fn read_segment(
-    store: &Store,
-    span: &Span,
-    mut append: impl AsyncFnMut(Bytes) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let damaged = |reason: &dyn std::fmt::Display| Error::damaged(&span.records, reason);
-    let manifest = Manifest::parse(&store.get(&span.manifest, None).await?);
-    let manifest = &manifest.map_err(|error| Error::damaged(&span.manifest, error))?;
-    let size = manifest.segment_size();
-    let reads = stream::iter((0..size).step_by(READ_BYTES as usize)).map(async |start| {
-        let range = start..size.min(start + READ_BYTES);
-        let stored = store.get(&span.records, Some(manifest.object_range(range.clone()))).await?;
-        manifest.decompress(range, stored).map_err(|error| damaged(&error))
-    });
-    let (mut reads, mut rest) = (pin!(reads.buffered(CONCURRENT_READS)), Vec::new());
-    while let Some(bytes) = reads.next().await {
-        rest.extend_from_slice(&bytes?);
-        let (mut start, mut end) = (0, 0);
-        for batch in BatchIter::new(&rest) {
-            let batch = batch.map_err(|error| damaged(&error))?;
-            if !batch.header.crc_matches(batch.bytes) {
-                return Err(damaged(&"a batch has a wrong checksum"));
-            }
-            end += batch.bytes.len();
-            if batch.header.next_offset() <= span.first {
-                start = end;
-            }
-        }
-        let incomplete = rest.split_off(end);
-        append(Bytes::from(std::mem::replace(&mut rest, incomplete)).slice(start..)).await?;
-    }
-    if rest.is_empty() { Ok(()) } else { Err(damaged(&"its last batch is incomplete")) }
-}
-
 impl Step {
     /// The bytes that the step adds to the disk, at most.
     #[must_use]
@@ -179,7 +144,11 @@ impl Step {
     pub fn apply(self, log: &mut Log) -> Result<(), Error> {
         match self.0 {
             Change::Restart(part) => log.restart_after_remote(part),
-            Change::Append(batches, last, epoch) => append(log, &batches, last, epoch, self.1)?,
+            Change::Append(batches, last, epoch) => {
+                append(log, &batches, last, epoch, self.1)?;
+                // The disk works while further downloads run, instead of after the last one.
+                log.request_sync();
+            }
             Change::Finish(start, is_committed) => {
                 log.request_sync();
                 log.run_blocking().map_err(Error::failed)?;

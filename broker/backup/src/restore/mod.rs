@@ -6,6 +6,7 @@
 
 mod cluster;
 mod compacted;
+mod downloads;
 mod fill;
 mod groups;
 mod partitions;
@@ -31,6 +32,7 @@ use storage::format::meta_properties::MetaProperties;
 use storage::format::names;
 
 pub use self::cluster::BROKER_EPOCH;
+pub use self::downloads::Downloads;
 pub use self::fill::{Fill, Step};
 pub use self::partitions::State;
 use self::plan::{Findings, Plan};
@@ -89,6 +91,7 @@ struct Restore<'a> {
     options: &'a Options,
     now: Timestamp,
     observer: &'a dyn Fn(Event<'_>),
+    downloads: Downloads,
 }
 
 /// Plans a restore and, if the options say so, writes the directories of `node`. Blocks its thread
@@ -222,7 +225,16 @@ impl<'a> Restore<'a> {
             Some(host) => host,
             None => (Store::open(&store)?, Arc::new(PlainFs) as _),
         };
-        Ok(Self { store, fs, config, tiered, options, now, observer })
+        Ok(Self {
+            store,
+            fs,
+            config,
+            tiered,
+            options,
+            now,
+            observer,
+            downloads: Downloads::default(),
+        })
     }
 
     /// Fails if a broker renews its lease.

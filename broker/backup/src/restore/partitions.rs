@@ -56,9 +56,15 @@ pub struct State {
     pub(super) branch: i32,
     pub(super) positions: Known,
     pub(super) now: Timestamp,
+    /// A plan downloads every chunk to verify its checksum, instead of only comparing its size.
+    pub(super) verifies_chunks: bool,
 }
 
 impl State {
+    pub(super) fn branch(&self) -> i32 {
+        if Protection::Timelines.is_disabled() { 0 } else { self.branch }
+    }
+
     /// Reads the newest state.
     ///
     /// # Errors
@@ -67,7 +73,7 @@ impl State {
         let positions = positions::read_all(store, None, &mut Vec::new()).await?;
         let backup = metadata::newest(store, &mut Vec::new()).await?;
         let branch = backup.map_or(0, |(_, it)| it.owner.branch);
-        Ok(Self { store: store.clone(), at: None, branch, positions, now })
+        Ok(Self { store: store.clone(), at: None, branch, positions, now, verifies_chunks: true })
     }
 
     /// The records for a replica that has lost its log, and now has the leader epoch `epoch`.
@@ -158,9 +164,8 @@ impl State {
         Wanted { name, epoch, storage }: &Wanted,
         listing: Option<tiered::Listing>,
     ) -> Result<Surveyed, Error> {
-        let branch = if Protection::Timelines.is_disabled() { 0 } else { self.branch };
         let known = self.positions.get((name.topic_id, name.partition), *epoch);
-        let is_abandoned = known.is_some_and(|(it, _)| it.generation < branch);
+        let is_abandoned = known.is_some_and(|(it, _)| it.generation < self.branch());
         let (known, unknown) = (known.filter(|_| !is_abandoned), Position::default());
         let position = known.map_or(&unknown, |it| it.0);
         let end = position.high_watermark.max(position.log_start);
@@ -183,22 +188,19 @@ impl State {
                 let source = tiered::Source { position, epoch, at: self.at };
                 segments = tiered::plan(&self.store, &mut draft, source, listing).await?;
                 // The copy of a topic that has just become tiered stays until its segments are uploaded.
-                let (key, state) = ((name.topic_id, name.partition), (self.at, branch));
+                let key = (name.topic_id, name.partition);
                 let remote_end =
                     if draft.spans.is_empty() { position.log_start } else { draft.log.end };
                 if remote_end < end && copy::end_offset(&self.store, key).await? > remote_end {
                     let mut copied = Draft::empty(name.clone(), end, self.now);
-                    compacted::plan(&self.store, &mut copied, position, state, None).await?;
+                    compacted::plan(self, &mut copied, position, None).await?;
                     if !copied.log.chunks.is_empty() && copied.log.end > remote_end {
                         copied.epoch = copied.epoch.max(draft.epoch);
                         (draft, segments) = (copied, Vec::new());
                     }
                 }
             }
-            Storage::Chunks => {
-                let state = (self.at, branch);
-                compacted::plan(&self.store, &mut draft, position, state, groups.as_mut()).await?;
-            }
+            Storage::Chunks => compacted::plan(self, &mut draft, position, groups.as_mut()).await?,
             Storage::Nowhere => {
                 draft.report_missing(position.log_start..position.high_watermark, "not tiered");
             }

@@ -45,7 +45,11 @@ impl Restore<'_> {
         };
         let image = cluster::apply(MetadataImage::default(), &cluster::decode(&backup.records)?)?;
         let (store, branch, now) = (store.clone(), backup.owner.branch, self.now);
-        let state = partitions::State { store, at, branch, positions, now };
+        // Otherwise the chunks are verified as they are written. Unlike a bucket, a file system may
+        // return damaged bytes, and is cheap to read twice.
+        let verifies_chunks =
+            !self.options.applies || self.options.accepts_damage || store.is_directory();
+        let state = partitions::State { store, at, branch, positions, now, verifies_chunks };
         Ok(Source { backup, image, state, offset })
     }
 

@@ -94,9 +94,16 @@ impl Restore<'_> {
         };
         let mut retries = if self.tiered.is_read_only { RETRIES_MAX } else { 0 };
         loop {
-            match fill.run(log.staged(), async |step: Step| step.apply(log)).await {
+            match fill.run(log.staged(), &self.downloads, async |step: Step| step.apply(log)).await
+            {
                 // A read-only node is restored beside a running cluster, which replaces its copies.
                 Err(error) if error.is_damage() && retries > 0 => retries -= 1,
+                Err(error) if error.is_damage() => {
+                    return Err(Error::Failed(format!(
+                        "{error}: put it back and repeat the command, or empty the log directories \
+                         of all nodes and start again with --new-plan --accept-damage"
+                    )));
+                }
                 result => return result,
             }
             let name = TopicIdPartition::new(name.topic.clone(), source.topic_id, source.index);

@@ -85,7 +85,7 @@ pub(super) async fn operated_backup() -> usize {
 
 fn options(node: &Node, applies: bool, at: Option<Timestamp>) -> Options {
     let mut options = Options::default();
-    (options.applies, options.accepts_damage, options.at) = (applies, true, at);
+    (options.applies, options.accepts_damage, options.at) = (applies, random::one_in(2), at);
     options.host = Some((bucket::store(), Arc::new(node.disk())));
     options
 }

@@ -1,6 +1,7 @@
-//! `make bench-tiered`: remote reads, the cost of uploads, new replicas and the cost of a start.
+//! `make bench-tiered`: remote reads, restores, the cost of uploads, new replicas and the cost of a start.
 
 mod reads;
+mod restores;
 mod starts;
 mod table;
 mod writes;
@@ -24,9 +25,10 @@ const OFF: &str = "off";
 
 type Load = fn(&mut Contest<'_>) -> Result<()>;
 
-const LOADS: [(&str, Load); 6] = [
+const LOADS: [(&str, Load); 7] = [
     ("directory", reads::directory),
     ("minio", reads::minio),
+    ("restore", restores::restore),
     ("produce", writes::produce),
     ("replica", writes::replica),
     ("million", starts::million),

@@ -51,7 +51,10 @@ fn preload(contest: &Contest<'_>) -> Result<()> {
 }
 
 /// Runs readers that return their bytes. Returns megabytes, and megabytes per second.
-fn parallel(count: usize, read: impl Fn(usize) -> Result<usize> + Sync) -> Result<(f64, f64)> {
+pub(super) fn parallel(
+    count: usize,
+    read: impl Fn(usize) -> Result<usize> + Sync,
+) -> Result<(f64, f64)> {
     let (start, read) = (Instant::now(), &read);
     let bytes = thread::scope(|scope| {
         let readers: Vec<_> = (0..count).map(|at| scope.spawn(move || read(at))).collect();
@@ -101,7 +104,7 @@ fn drain(mut from: impl BufRead, to: Sink<'_>) -> Result<usize> {
     Ok(total)
 }
 
-type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// Checksums what `read` passes on, and sends it over loopback to a client that discards it.
 fn relay(read: impl FnOnce(Sink<'_>) -> Result<usize>) -> Result<usize> {
@@ -142,7 +145,7 @@ pub(super) fn directory(contest: &mut Contest<'_>) -> Result<()> {
 }
 
 /// Reads an object over one connection, with a GET for each range. Returns its size.
-fn get(address: &str, key: &str, range_bytes: usize, to: Sink<'_>) -> Result<usize> {
+pub(super) fn get(address: &str, key: &str, range_bytes: usize, to: Sink<'_>) -> Result<usize> {
     let (mut stream, path) = (buffered(TcpStream::connect(address)?), format!("/{BUCKET}/{key}"));
     let headers = signed_headers(address, "GET", &path, "");
     let headers = headers.map(|(name, value)| format!("{name}: {value}\r\n")).concat();

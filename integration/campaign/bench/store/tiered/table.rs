@@ -29,6 +29,11 @@ const APART: &[Baseline] = &[
     ("raw GETs of 4 MiB", BARE, Some("apart.ranged")),
     ("bare relay", BARE, Some("apart.relayed")),
 ];
+const NEAR: &[Baseline] = &[
+    ("raw GETs", BARE, Some("restore.raw")),
+    ("raw GETs to synced files", BARE, Some("restore.synced")),
+];
+const FAR: &[Baseline] = &[("raw GETs", BARE, Some("distant.raw"))];
 const UNTIERED: &[Baseline] = &[("tiering off", OFF, None)];
 const UPLOAD: &[Baseline] =
     &[UNTIERED[0], ("that plus a bare upload", OFF, Some("produce-500.least"))];
@@ -44,6 +49,12 @@ const ROWS: &[(&str, &str, &str, &[Baseline])] = &[
     ("the same, MB per CPU-second", "cold.cpu", DIRECTORY, READERS),
     ("Catch-up, MinIO, MB/s", "minio.rate", MINIO, GETS),
     ("the same, MinIO on CPUs of its own", "apart.rate", MINIO, APART),
+    ("Restore of a node, distant store, MB/s", "distant.node", MINIO, FAR),
+    ("the same, of a topic", "distant.topic", MINIO, FAR),
+    ("the same, of a tiered topic", "distant.tiered", MINIO, FAR),
+    ("Restore of a node, MinIO on loopback, MB/s", "restore.node", MINIO, NEAR),
+    ("the same, of a topic", "restore.topic", MINIO, NEAR),
+    ("the same, of a tiered topic", "restore.tiered", MINIO, NEAR),
     ("CPU ns a record, directory, 10 a batch", "produce-10.ns", DIRECTORY, UNTIERED),
     ("the same, 150 a batch", "produce-150.ns", DIRECTORY, UNTIERED),
     ("the same, 500 a batch", "produce-500.ns", DIRECTORY, UNTIERED),
