@@ -113,7 +113,9 @@ fn upgrade(rounds: u32, seed: u64) -> ExitCode {
         return ExitCode::FAILURE;
     };
     for round in 0..u64::from(rounds) {
-        match integration::chaos::killcluster::upgrade::run(released.as_ref(), seed + round) {
+        let summary =
+            integration::chaos::killcluster::upgrade::run(released.as_ref(), seed + round);
+        match summary.and_then(|it| Ok(it + &crate::upgrade_bucket::run(released.as_ref())?)) {
             Ok(summary) => println!("{summary}, 0 anomalies"),
             Err(error) => {
                 println!("{error:#}");

@@ -10,6 +10,7 @@ mod failover;
 mod growth;
 mod killloop;
 mod schemabench;
+mod upgrade_bucket;
 
 use std::env;
 use std::process::{ExitCode, Termination};

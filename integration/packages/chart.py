@@ -240,6 +240,47 @@ class Chart(unittest.TestCase):
         self.deploy("tiered", {**values, "serviceAccountName": "kafka"})
         self.assertEqual(self.stateful_set("tiered")["template"]["spec"]["serviceAccountName"], "kafka")
 
+    def test_the_documented_steps_restore_a_topic_and_a_cluster(self) -> None:
+        config = {
+            "kelda.remote.storage.url": f"file://{WORK}/bucket",
+            "kelda.backup.interval.ms": 500,
+            "kelda.backup.include.all.topics": True,
+        }
+        values = {"replicas": 1, "controllers": 1, "config": config}
+        self.plane.create_namespace("lost")
+        self.deploy("lost", values)
+        node = self.node("lost", 0)
+        self.start([node])
+        run(*self.kcat("lost", node), "-P", "-t", "orders", stdin="one\n")
+        page = (CHART.parents[2] / "docs/kubernetes.md").read_text()
+        command = page.split("exec kelda-0 -- kelda restore")[1].split("\n```")[0]
+        command = node.placed(f"kelda restore {command}")
+        eventually(lambda: "bytes to download for each replica 0" not in node.exec(command))
+        node.exec(f"{command} --as copy --apply")
+        self.assertEqual(node.exec("kelda consume copy --exit"), "one\n")
+        self.assertEqual(node.stop(), 0)
+
+        # Each namespace stands for one installation of the pod; they share its volume.
+        volume = None
+        for namespace, restore, text in [
+            ("planned", {"enabled": True}, "Nothing was changed"),
+            ("applied", {"enabled": True, "arguments": ["--apply"]}, "Restored node"),
+        ]:
+            self.plane.create_namespace(namespace)
+            self.deploy(namespace, {**values, "restore": restore})
+            node = self.node(namespace, 0)
+            node.start(self.stack)
+            eventually(lambda node=node, text=text: text in node.log.read_text())
+            self.assertNotEqual(node.probe("readinessProbe"), 200)
+            node.stop()
+            volume = Path(node.placed(node.mounts["data"]))
+        self.plane.create_namespace("restored")
+        self.deploy("restored", values)
+        node = self.node("restored", 0)
+        volume.replace(node.placed(node.mounts["data"]))
+        self.start([node])
+        self.assertEqual(run(*self.kcat("restored", node), "-Cqe", "-t", "orders"), "one\n")
+
     def test_options_reach_the_pod_and_only_a_change_restarts_it(self) -> None:
         self.plane.create_namespace("options")
         spread = {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}

@@ -1,21 +1,23 @@
-//! Three nodes with an S3 server lose all their disks under transactional load, twice.
+//! Three nodes with an S3 server lose all their disks, or a topic, under transactional load.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
 use anyhow::{Result, ensure};
 use integration::harness::s3::{self, S3Server};
+use integration::harness::s3_proxy::S3Proxy;
 use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::batch::{Record, now_ms};
 use integration::wire::requests::{produce_request, text};
 use integration::wire::router::{Router, success};
-use integration::wire::transactions::{Generation, Transactional};
+use integration::wire::transactions::{self, Generation, Transactional};
 use protocol_compat::ErrorCode;
+use protocol_compat::ids::TopicId;
 
 use super::{
-    COMPACTED, FREQUENT, assert_has, await_backup, await_uploads, destroy, kelda, restore, router,
-    values,
+    COMPACTED, FREQUENT, assert_has, await_backup, await_uploads, destroy, kelda, put, restore,
+    router, values,
 };
 
 /// Two tiered topics and a compacted one. Each transaction writes to all of them.
@@ -52,6 +54,10 @@ fn transact(router: &Router, producer: &mut Transactional, life: usize, number: 
             Ok(response.responses[0].partition_responses[0].error_code)
         })?;
     }
+    end(router, producer, number)
+}
+
+fn end(router: &Router, producer: &mut Transactional, number: i64) -> Result<()> {
     retry(|| {
         let request = producer.end_request(is_committed(number));
         let response = router.coordinator(1, "load")?.try_call(5, &request)?;
@@ -190,5 +196,96 @@ fn a_cluster_that_is_destroyed_under_load_is_restored_twice() -> Result<()> {
         served.extend(["2 0".to_owned(), "2 2".to_owned()]);
         assert_eq!(values(&router, topic)?, *served, "{topic}");
     }
+    Ok(())
+}
+
+/// Sends transactions of three records to `orders` until it is gone.
+fn transact_until_deleted(router: &Router, done: &AtomicI64) -> Result<()> {
+    let (mut producer, mut leader) = (producer(router)?, router.leader("orders", 0)?);
+    for number in 0.. {
+        for part in 0..3 {
+            let mut batch = producer.batch("orders", 0, "");
+            batch.records = vec![Record::value(&format!("{number} {part}")).at(now_ms())];
+            let request = produce_request("orders", 0, -1, batch.bytes())
+                .with_transactional_id(Some(text("load").into()));
+            retry(|| {
+                let response = leader.try_call(12, &request)?;
+                router.partition("orders", 0)?;
+                Ok(response.responses[0].partition_responses[0].error_code)
+            })?;
+        }
+        end(router, &mut producer, number)?;
+        done.store(number, Ordering::SeqCst);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Result<()> {
+    let server = S3Server::start();
+    let proxy = S3Proxy::start(server.address());
+    let store = s3::settings(proxy.address());
+    let mut settings = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
+    settings.extend(FREQUENT.into_iter().chain(super::states::RETAINED));
+    let mut cluster = Cluster::start(&settings);
+    let (router, address) = (router(&cluster), cluster.node(1).address());
+    let id = retry_write(|| router.create("orders", &[&[1, 2, 3]], &[]))?;
+    router.create("other", &[&[2, 3, 1]], &[])?;
+    cluster.await_metadata()?;
+    let (done, is_restored) = (AtomicI64::new(0), AtomicBool::new(false));
+    let mut bystander = eventually(|| router.leader("other", 0))?;
+    retry_write(|| put(&mut bystander, "other", "k", Some("v")))?;
+    let (aged, early) = thread::scope(|scope| {
+        scope.spawn(|| println!("the load ended: {:?}", transact_until_deleted(&router, &done)));
+        let served = scope.spawn(|| {
+            let mut running = (0..).take_while(|_| !is_restored.load(Ordering::SeqCst));
+            running.try_for_each(|_| put(&mut bystander, "other", "k", Some("v")))
+        });
+        let operate = || {
+            for count in [10, 20, 30] {
+                eventually(|| {
+                    ensure!(done.load(Ordering::SeqCst) >= count, "the load has stalled");
+                    Ok(())
+                })?;
+                await_backup(&cluster)?;
+            }
+            // This transaction begins in a later chunk than the first, and never ends.
+            let mut coordinator = router.coordinator(1, "open")?;
+            let mut open =
+                Transactional::named(&mut coordinator, "open", Generation::Second, 600_000);
+            let batch = open.batch("orders", 0, "never committed");
+            let mut leader = router.leader("orders", 0)?;
+            let sent = transactions::produce(&mut leader, 12, Some("open"), "orders", 0, &batch);
+            success("Produce", sent.error_code)?;
+            await_backup(&cluster)?;
+            let aged = done.load(Ordering::SeqCst);
+            await_backup(&cluster)?;
+            router.delete("orders")?;
+            await_backup(&cluster)?;
+            let early = proxy.requests().len();
+            let flags = ["--topic", "orders", "--apply", "-b", &address];
+            assert_has(&restore(&cluster.nodes[0], &flags)?, "Open transactions to abort");
+            anyhow::Ok((aged, early))
+        };
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(operate));
+        is_restored.store(true, Ordering::SeqCst);
+        served.join().expect("no panic")?;
+        if !matches!(result, Ok(Ok(_))) {
+            // This ends the load.
+            router.delete("orders").ok();
+        }
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })?;
+
+    let found = values(&router, "orders")?;
+    let committed = (0..).filter(|it| is_committed(*it));
+    let committed = committed.flat_map(|it| (0..3).map(move |part| format!("{it} {part}")));
+    let least = 3 * (0..aged).filter(|it| is_committed(*it)).count();
+    assert_eq!(found, Vec::from_iter(committed.take(found.len().next_multiple_of(3).max(least))));
+    // Each replica downloads the first chunk once, and the plan does not.
+    let directory = format!("/logs/{}/", TopicId(id));
+    let mut gets = proxy.requests().split_off(early);
+    gets.retain(|it| it.starts_with("GET ") && it.contains(&directory) && it.ends_with(".chunk"));
+    assert_eq!(gets.iter().filter(|it| Some(*it) == gets.iter().min()).count(), 3, "{gets:?}");
     Ok(())
 }

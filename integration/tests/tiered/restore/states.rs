@@ -1,18 +1,21 @@
 //! Earlier states of the backup, and the restore of one topic into a running cluster.
 
 use anyhow::{Context, Result, ensure};
+use integration::harness::s3::{self, S3Server};
+use integration::harness::s3_proxy::S3Proxy;
 use integration::harness::{Cluster, eventually, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
 use integration::wire::transactions::{self, Generation, Transactional};
+use integration::wire::{await_leaders, create_named};
 
 use super::{
-    COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda, put,
-    refusal, restore, router, values,
+    COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda, one_node,
+    put, refusal, restore, router, values,
 };
 use crate::tiered::tiers::{Bucket, EARLIEST, TIERED, expect, fill, offset};
 
-const RETAINED: [(&str, &str); 2] =
+pub(super) const RETAINED: [(&str, &str); 2] =
     [("kelda.backup.retention.ms", "3600000"), ("kelda.backup.include.all.topics", "true")];
 
 #[test]
@@ -150,6 +153,7 @@ fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
     await_uploads(&mut client, "events", 204)?;
     assert_eq!(client.delete_records("events", 0, 150), (0, 150));
     it.router.delete("plain")?;
+    put(&mut it.create("later", &COMPACTED)?, "later", "k", Some("abandoned"))?;
     it.back_up_and_destroy()?;
 
     assert_has(&refusal(it.node(), &["--at", "2020-01-01"]), "no state of that time");
@@ -163,6 +167,10 @@ fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
         it.back_up_and_destroy()?;
         it.restore(&[])?;
     }
+    assert_has(&restore(it.node(), &["--list"])?, "  later");
+    let address = it.node().address();
+    restore(it.node(), &["--topic", "later", "--apply", "-b", &address])?;
+    assert_eq!(values(&it.router, "later")?, ["abandoned"]);
     Ok(())
 }
 
@@ -216,4 +224,40 @@ fn the_only_replica_comes_back_from_the_bucket_after_its_disk_is_replaced() -> R
     fill(&mut client, "events", 204)?;
     await_uploads(&mut client, "events", 200)?;
     expect(&mut client, "events", 0..204)
+}
+
+#[test]
+fn the_requests_of_an_idle_broker_do_not_grow_with_its_partitions() -> Result<()> {
+    let server = S3Server::start();
+    let proxy = S3Proxy::start(server.address());
+    let store = s3::settings(proxy.address());
+    let settings = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
+    let mut cluster = one_node(&[&settings[..], &RETAINED[1..]].concat());
+    cluster.start_all();
+    let mut client = cluster.connect();
+    for (topic, partitions) in [("few", 1), ("many", 100)] {
+        for (topic, configs) in [(topic.to_owned(), &[][..]), (format!("{topic}-t"), &TIERED[..1])]
+        {
+            create_named(&mut client, &topic, partitions, configs);
+            await_leaders(&mut client, &topic, partitions);
+            for index in 0..partitions {
+                let batch = Batch::of(vec![Record::value("v").at(now_ms())]).bytes();
+                success("Produce", client.produce(&topic, index, batch).error_code)?;
+            }
+        }
+        // Once the partitions are saved, only the broker's own objects remain, however many there are.
+        eventually(|| {
+            let before = proxy.requests().len();
+            (0..5).try_for_each(|_| await_backup(&cluster))?;
+            let requests = proxy.requests().split_off(before);
+            let is_own = |it: &&String| {
+                ["leases", "owners", "metadata", "positions"].iter().any(|name| it.contains(name))
+                    && it.contains("kelda-backup")
+            };
+            ensure!(requests.iter().all(|it| is_own(&it)), "{requests:?}");
+            println!("{topic}: {} requests in five backups", requests.len());
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
