@@ -16,7 +16,7 @@ use kelda_backup::owner::Owner;
 use kelda_exposition::text::Text;
 use protocol_compat::ids::Timestamp;
 use storage::mutation::Protection;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
 pub(super) use self::logs::Copies;
@@ -38,6 +38,8 @@ const CONCURRENT_COPIES: usize = 4;
 pub(super) struct Backup {
     /// The ownership, and the end of this broker's lease.
     lease: Mutex<Option<(Owner, Instant)>>,
+    /// Wakes the backup when the broker has got a lease.
+    leased: Notify,
     /// The time as of which the backup is complete.
     completed: Mutex<Instant>,
     /// When the last round began that saved the positions.
@@ -60,6 +62,7 @@ impl Default for Backup {
         let [completed, surveyed] = [monotonic(); 2].map(Mutex::new);
         Self {
             lease,
+            leased: Notify::new(),
             completed,
             surveyed,
             schemas,

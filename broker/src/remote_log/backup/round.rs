@@ -74,7 +74,8 @@ pub(super) async fn run(core: Rc<Core>, storage: Arc<RemoteStorage>, interval: D
     let (backup, lines) = (&storage.backup, Quiet::new(1, LOG_INTERVAL));
     let (mut last_round, mut failures) = (None, 0_u32);
     while !job.core.shared.is_stopping() {
-        tokio::time::sleep(interval.min(TICK)).await;
+        // A restore ignores segments until the backup has their topic, so it starts with the uploads.
+        let _ = tokio::time::timeout(interval.min(TICK), backup.leased.notified()).await;
         let pause = interval.min(URGENT_INTERVAL) * (1 << failures.saturating_sub(1).min(12));
         let now = monotonic();
         if !may_write(&job.core) || !has_passed(pause.min(BACKOFF_MAX), last_round, now) {
