@@ -271,7 +271,7 @@ class Chart(unittest.TestCase):
             node = self.node(namespace, 0)
             node.start(self.stack)
             eventually(lambda node=node, text=text: text in node.log.read_text())
-            self.assertNotEqual(node.probe("readinessProbe"), 200)
+            self.assertRaises(OSError, node.probe, "readinessProbe")
             node.stop()
             volume = Path(node.placed(node.mounts["data"]))
         self.plane.create_namespace("restored")

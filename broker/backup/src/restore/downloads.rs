@@ -1,9 +1,10 @@
 //! Downloads the records of logs in parallel, within one budget.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{ready, try_join};
+use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use kelda_objects::Store;
 use kelda_tiered::Manifest;
@@ -86,12 +87,20 @@ pub(super) async fn write_all<'a, T>(
     downloads: impl Stream<Item = Held<'a, T>>,
     mut write: impl AsyncFnMut(T) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    // The slots bound the queue.
+    // The slots bound the queue. A failure also waits in it, so that it interrupts no write.
     let (sender, mut queue) = mpsc::unbounded_channel();
-    let download =
-        downloads.try_for_each(move |it| ready(sender.send(it).map_err(|_| Error::Cancelled)));
+    let download = async move {
+        let mut downloads = pin!(downloads);
+        while let Some(result) = downloads.next().await {
+            let has_failed = result.is_err();
+            if sender.send(result).is_err() || has_failed {
+                break;
+            }
+        }
+        Ok(())
+    };
     let write = async {
-        while let Some((bytes, slot)) = queue.recv().await {
+        while let Some((bytes, slot)) = queue.recv().await.transpose()? {
             write(bytes).await?;
             drop(slot);
             // A write may block the thread.

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use integration::harness::s3::{self, S3Server};
 use integration::harness::s3_proxy::S3Proxy;
 use integration::harness::{Cluster, eventually, retry_write};
-use integration::wire::batch::{Record, now_ms};
+use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::requests::{produce_request, text};
 use integration::wire::router::{Router, success};
 use integration::wire::transactions::{self, Generation, Transactional};
@@ -204,7 +204,7 @@ fn transact_until_deleted(router: &Router, done: &AtomicI64) -> Result<()> {
     let (mut producer, mut leader) = (producer(router)?, router.leader("orders", 0)?);
     for number in 0.. {
         for part in 0..3 {
-            let mut batch = producer.batch("orders", 0, "");
+            let mut batch = Batch { base_sequence: part, ..producer.batch("orders", 0, "") };
             batch.records = vec![Record::value(&format!("{number} {part}")).at(now_ms())];
             let request = produce_request("orders", 0, -1, batch.bytes())
                 .with_transactional_id(Some(text("load").into()));
@@ -251,8 +251,7 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
             }
             // This transaction begins in a later chunk than the first, and never ends.
             let mut coordinator = router.coordinator(1, "open")?;
-            let mut open =
-                Transactional::named(&mut coordinator, "open", Generation::Second, 600_000);
+            let open = Transactional::named(&mut coordinator, "open", Generation::Second, 600_000);
             let batch = open.batch("orders", 0, "never committed");
             let mut leader = router.leader("orders", 0)?;
             let sent = transactions::produce(&mut leader, 12, Some("open"), "orders", 0, &batch);
