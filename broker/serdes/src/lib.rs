@@ -5,11 +5,15 @@
 //! file to be read.
 
 mod avro;
+mod framing;
 mod json;
 mod json_schema;
 mod protobuf;
 
+use std::collections::BTreeMap;
 use std::fmt;
+
+pub use self::framing::{Guid, ID_HEADERS, SchemaId, prefix, split_id, split_prefix};
 
 /// The maximum size of a new schema's text.
 pub const SCHEMA_BYTES_MAX: usize = 1 << 20;
@@ -154,11 +158,12 @@ impl Schema {
         dispatch!(self.validate())
     }
 
-    /// As [`Self::validate`], but an Avro default may have the wrong type. Other registries accept
-    /// that, so many schemas in use have such defaults.
+    /// As [`Self::validate`], but an Avro default may have the wrong type, and a Protobuf file may
+    /// break rules of protoc that do not affect reading. Other registries accept both.
     pub fn validate_leniently(&self) -> Result<(), Error> {
         match &self.parsed {
             Parsed::Avro(avro) if self.text_bytes <= SCHEMA_BYTES_MAX => avro.validate_with(false),
+            Parsed::Protobuf(it) if self.text_bytes <= SCHEMA_BYTES_MAX => it.validate_size(),
             _ => self.validate(),
         }
     }
@@ -181,6 +186,43 @@ impl Schema {
     /// The text for `normalize=true`, on which equivalent schemas agree.
     pub fn normalized(&self) -> String {
         dispatch!(self.normalized())
+    }
+
+    /// A text that is equal for all schemas with the same meaning, apart from their
+    /// [message indexes](Self::has_indexes_of).
+    pub fn identity(&self) -> String {
+        self.protobuf().map_or_else(|| self.normalized(), protobuf::Schema::identity)
+    }
+
+    /// An Avro schema's canonical text with the definitions of its referenced types.
+    pub fn resolved(&self) -> Option<String> {
+        if let Parsed::Avro(avro) = &self.parsed { Some(avro.resolved()) } else { None }
+    }
+
+    fn protobuf(&self) -> Option<&protobuf::Schema> {
+        if let Parsed::Protobuf(schema) = &self.parsed { Some(schema) } else { None }
+    }
+
+    /// Whether records name each Protobuf message by the same indexes under both schemas.
+    pub fn has_indexes_of(&self, other: &Self) -> bool {
+        let own = self.protobuf().map(protobuf::Schema::message_indexes);
+        let other = other.protobuf().map(protobuf::Schema::message_indexes);
+        let by_name = BTreeMap::from_iter(other.into_iter().flatten().map(|it| (&it.0, &it.1)));
+        own.into_iter().flatten().all(|it| by_name.get(&it.0) == Some(&&it.1))
+    }
+
+    /// Makes message indexes count the entry of a `map<K, V>` where the map is declared, as they do
+    /// for the texts that Kelda 0.3.0 has stored. Returns whether that changes an index.
+    pub fn count_entries_in_place(&mut self) -> bool {
+        let Parsed::Protobuf(schema) = &mut self.parsed else { return false };
+        let before = schema.message_indexes().to_vec();
+        schema.count_entries_in_place();
+        before != schema.message_indexes()
+    }
+
+    /// Whether the top-level record, object or one of the top-level messages has this field.
+    pub fn has_field(&self, name: &str) -> bool {
+        dispatch!(self.has_field(name))
     }
 
     /// The text on several lines, for people and diffs.
@@ -214,6 +256,16 @@ impl Schema {
         found.into_iter().take(INCOMPATIBILITIES_MAX).map(one_line).collect()
     }
 
+    /// Whether Confluent's registry accepts this reader for `writer` despite
+    /// [`Self::incompatibilities`]. `is_lenient` stands for its `compatibilityPolicy=LENIENT`.
+    pub fn tolerates(&self, writer: &Self, is_lenient: bool) -> bool {
+        match (&self.parsed, &writer.parsed) {
+            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => reader.tolerates(writer),
+            (Parsed::Json(reader), Parsed::Json(writer)) => reader.tolerates(writer, is_lenient),
+            _ => false,
+        }
+    }
+
     /// Converts the bytes after the [`prefix`] to one line of JSON, in field order.
     pub fn decode(&self, payload: &[u8]) -> Result<String, Error> {
         dispatch!(self.decode(payload)).map(escape_controls)
@@ -224,20 +276,6 @@ impl Schema {
     pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, Error> {
         dispatch!(self.encode(json, message))
     }
-}
-
-/// Splits a serialized key or value into its schema id and its payload, if it starts with a
-/// [`prefix`].
-pub fn split_prefix(data: &[u8]) -> Option<(i32, &[u8])> {
-    let (id, payload) = data.strip_prefix(&[0])?.split_first_chunk()?;
-    Some((i32::from_be_bytes(*id), payload))
-}
-
-/// The start of a serialized key or value: the magic byte 0 and the schema id.
-pub fn prefix(id: i32) -> [u8; 5] {
-    let mut prefix = [0; 5];
-    prefix[1..].copy_from_slice(&id.to_be_bytes());
-    prefix
 }
 
 #[cfg(test)]
@@ -265,7 +303,7 @@ mod tests {
     #[test]
     fn decoded_json_has_no_control_characters() {
         let schema = Schema::parse(Format::Avro, "\"bytes\"", &[]).unwrap();
-        assert_eq!(schema.decode(b"\x06\x1b\x9b\xe9").unwrap(), r#""\u001b\u009bé""#);
+        assert_eq!(schema.decode(b"\x1b\x9b\xe9").unwrap(), r#""\u001b\u009bé""#);
     }
 
     #[test]

@@ -45,7 +45,7 @@ fn generated_pairs_agree_with_java() {
         assert_eq!(writer.validate(), Ok(()), "{case}");
         assert_eq!(writer.canonical(), printed, "{case}");
 
-        let [binary, blocks] = [binary, blocks].map(|text| BASE64_STANDARD.decode(text).unwrap());
+        let [binary, blocks] = [binary, blocks].map(|text| payload(&printed, &text));
         let decoded = writer.decode(&binary).expect(case);
         assert_eq!(writer.decode(&blocks).as_ref(), Ok(&decoded), "{case}");
         without_json += u64::from(json.is_empty());
@@ -81,10 +81,19 @@ fn logical_types_agree_with_java() {
     let cases: Vec<String> =
         schemas.iter().flat_map(|schema| vec![schema.to_string(); 200]).collect();
     for (case, [text, binary]) in cases.iter().zip(java("logical", &cases)) {
-        let (json, binary) = (json!(text).to_string(), BASE64_STANDARD.decode(binary).unwrap());
+        let (json, binary) = (json!(text).to_string(), payload(case, &binary));
         assert_eq!(parse(case).decode(&binary).as_ref(), Ok(&json), "{case}");
         assert_eq!(parse(case).encode(&json, None), Ok(binary), "{case}");
     }
+}
+
+/// The registry's serializers omit the length of a value that is nothing but bytes.
+fn payload(schema: &str, base64: &str) -> Vec<u8> {
+    let (schema, bytes) =
+        (schema.parse::<Value>().expect("JSON"), BASE64_STANDARD.decode(base64).expect("base64"));
+    let is_bytes = schema == "bytes" || schema["type"] == "bytes";
+    let length_end = bytes.iter().position(|byte| *byte < 0x80).filter(|_| is_bytes);
+    bytes[length_end.map_or(0, |last| last + 1)..].to_vec()
 }
 
 fn parse(text: &str) -> Schema {

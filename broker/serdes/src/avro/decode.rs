@@ -1,5 +1,6 @@
 //! Converts Avro's binary encoding to readable JSON, from which `encode` restores the same value.
 
+use prost_reflect::prost::encoding::encode_varint;
 use serde::Serialize;
 
 use super::logical::format_uuid;
@@ -13,6 +14,14 @@ const EXPANSION_MAX: usize = 256;
 
 impl Schema {
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
+        // Serializers omit the length of a value that is nothing but bytes.
+        let mut framed = Vec::new();
+        let mut payload = payload;
+        if matches!(self[self.root].kind, Kind::Bytes) {
+            encode_varint(2 * payload.len() as u64, &mut framed);
+            framed.extend_from_slice(payload);
+            payload = &framed;
+        }
         let limit =
             payload.len().saturating_mul(EXPANSION_MAX).clamp(OUTPUT_BYTES_BASE, OUTPUT_BYTES_MAX);
         let mut decoder =

@@ -20,6 +20,11 @@ impl Schema {
         let budget = Budget(STEPS_BASE + STEPS_PER_BYTE * json.len());
         let mut encoder = Encoder { schema: self, output: Vec::new(), budget, in_default: false };
         encoder.value(self.root, &Json::parse(json)?, 0)?;
+        if matches!(self[self.root].kind, Kind::Bytes) {
+            // Serializers omit the length.
+            let length = encoder.output.iter().position(|byte| *byte < 0x80);
+            encoder.output.drain(..length.map_or(0, |last| last + 1));
+        }
         Ok(encoder.output)
     }
 }

@@ -36,6 +36,12 @@ pub(crate) struct Schema {
     first_own: Id,
 }
 
+impl Schema {
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        matches!(&self[self.root].kind, Kind::Record { fields, .. } if fields.contains_key(name))
+    }
+}
+
 impl Index<Id> for Schema {
     type Output = Node;
 

@@ -19,6 +19,12 @@ impl Schema {
         compact(&self.to_json(true))
     }
 
+    /// The canonical text with the definitions of the referenced types.
+    pub(crate) fn resolved(&self) -> String {
+        let mut printer = Printer { schema: self, defined: HashSet::new(), sorted: false };
+        compact(&printer.node(self.root, "", 0))
+    }
+
     pub(crate) fn pretty(&self) -> String {
         crate::json_schema::text::pretty(&self.canonical())
     }

@@ -4,6 +4,7 @@
 //! compatibility check and the validation of records both work on that graph.
 
 mod check;
+mod conventional;
 mod draft;
 mod facets;
 mod graph;
@@ -26,6 +27,8 @@ use crate::json::Json;
 #[derive(Debug)]
 pub(crate) struct Schema {
     canonical: String,
+    /// The name and the text of each reference.
+    imports: Vec<(String, String)>,
     graph: Graph,
     /// Compiled by the first `encode`, which the registry never calls.
     validator: OnceLock<Result<Box<RecordValidator>, Error>>,
@@ -33,14 +36,25 @@ pub(crate) struct Schema {
 
 impl Schema {
     pub(crate) fn parse(text: &str, imports: &[(&str, &str)]) -> Result<Self, Error> {
-        let root = document(text)?;
-        let imports = imports.iter().map(|&(name, text)| match document(text) {
-            Ok(json) => Ok((name, json)),
-            Err(error) => Err(Error::new(format!("reference {}: {error}", text::quoted(name)))),
+        let (root, parsed) = documents(text, imports.iter().copied())?;
+        let graph = lower::lower(&resolve::Resolver::new(&root, &parsed)?)?;
+        let imports = imports.iter().map(|&(name, text)| (name.into(), text.into())).collect();
+        Ok(Self { canonical: text::compact(text)?, imports, graph, validator: OnceLock::new() })
+    }
+
+    pub(crate) fn tolerates(&self, writer: &Self, is_lenient: bool) -> bool {
+        let [reader, writer] = [self, writer].map(|schema| {
+            documents(&schema.canonical, schema.imports.iter().map(|it| (&*it.0, &*it.1)))
         });
-        let imports = imports.collect::<Result<Vec<_>, _>>()?;
-        let graph = lower::lower(&resolve::Resolver::new(&root, &imports)?)?;
-        Ok(Self { canonical: text::compact(text)?, graph, validator: OnceLock::new() })
+        let (Ok(reader), Ok(writer)) = (reader, writer) else { return false };
+        match [&reader, &writer].map(|(root, imports)| resolve::Resolver::new(root, imports)) {
+            [Ok(reader), Ok(writer)] => conventional::tolerates(&reader, &writer, is_lenient),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        self.graph.at(self.graph.root).target().named(graph::Keyword::Property, name).is_some()
     }
 
     pub(crate) fn validate(&self) -> Result<(), Error> {
@@ -77,6 +91,20 @@ impl Schema {
         validator.as_ref().map_err(Error::clone)?.validate(&self.graph, &Json::parse(json)?)?;
         Ok(text::compact(json)?.into_bytes())
     }
+}
+
+/// A schema, and its references by name.
+type Documents<'a> = (Json, Vec<(&'a str, Json)>);
+
+fn documents<'a>(
+    text: &str,
+    imports: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<Documents<'a>, Error> {
+    let imports = imports.map(|(name, text)| match document(text) {
+        Ok(json) => Ok((name, json)),
+        Err(error) => Err(Error::new(format!("reference {}: {error}", text::quoted(name)))),
+    });
+    Ok((document(text)?, imports.collect::<Result<_, _>>()?))
 }
 
 /// Parses one text. Members are sorted, so that normalisation cannot change a schema's meaning.

@@ -45,7 +45,10 @@ impl Structure {
             format_args!("the package exceeds the limit of {PACKAGE_PARTS_MAX} parts"),
         )?;
         if !scope.is_empty() {
-            scope.split('.').try_fold(String::new(), |scope, part| self.declare(&scope, part))?;
+            scope.split('.').try_fold(String::new(), |scope, part| {
+                self.declare(&scope, &part.replace('-', "_"))
+            })?;
+            require(scope.split('.').all(|it| !it.starts_with('-')), scope, "invalid package")?;
         }
         for import in &file.dependency {
             self.count(import)?;
@@ -81,7 +84,11 @@ impl Structure {
     fn declare(&mut self, scope: &str, name: &str) -> Result<String, Error> {
         let full_name = tree::join(scope, name);
         self.count(&full_name)?;
-        require(is_identifier(name), &full_name, "the name is not an identifier")?;
+        require(
+            is_identifier(name) && !name.contains(super::text::HYPHEN),
+            &full_name,
+            "the name is not an identifier",
+        )?;
         Ok(full_name)
     }
 

@@ -175,12 +175,12 @@ impl Check<'_> {
     }
 }
 
-fn oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
+pub(super) fn oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     field.containing_oneof().filter(|oneof| !oneof.is_synthetic())
 }
 
 /// One representative of the types that share an encoding.
-fn family(kind: &Kind) -> Kind {
+pub(super) fn family(kind: &Kind) -> Kind {
     match kind {
         Kind::Int32 | Kind::Uint32 | Kind::Uint64 | Kind::Bool | Kind::Enum(_) => Kind::Int64,
         Kind::Sint32 => Kind::Sint64,

@@ -10,6 +10,7 @@ use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 use super::budget::Budget;
 use super::check::NAME_BYTES_MAX;
+use super::indexes::Counting;
 use super::link::Types;
 use super::options::{self, Options};
 use super::{error_at, tree};
@@ -49,8 +50,17 @@ pub(super) fn read(text: &str) -> Result<FileDescriptorProto, Error> {
     file.transcode_to().map_err(invalid)
 }
 
-pub(super) fn write(file: &FileDescriptorProto, types: &Types) -> Result<String, Error> {
+/// Every message has the position that `counting` gives it.
+pub(super) fn write(
+    file: &FileDescriptorProto,
+    types: &Types,
+    counting: Counting,
+) -> Result<String, Error> {
     let mut file = file.clone();
+    counting.arrange(&mut file.message_type, file.extension.iter());
+    tree::edit_messages(&mut file.message_type, &mut |message| {
+        counting.arrange(&mut message.nested_type, message.field.iter().chain(&message.extension));
+    });
     // Clients rename an import after its reference. JavaScript finds the root file by its name,
     // and does not derive JSON names.
     file.name = Some("default".into());

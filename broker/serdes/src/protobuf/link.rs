@@ -34,6 +34,15 @@ pub(super) struct Types {
 }
 
 impl Types {
+    /// Whether the declaration of a field starts with `optional`, `required` or `repeated`.
+    pub(super) fn has_label(&self, field: &FieldDescriptor) -> bool {
+        match field.containing_oneof() {
+            Some(oneof) => oneof.is_synthetic(),
+            None if self.map_entries.contains(field.parent_message().full_name()) => false,
+            None => field.is_list() || !self.proto3_files.contains(field.parent_file().name()),
+        }
+    }
+
     /// The message that the type URL of an `Any` names.
     pub(super) fn message_by_url(&self, url: &str) -> Option<MessageDescriptor> {
         self.pool.get_message_by_name(url.rsplit_once('/')?.1)
@@ -106,11 +115,14 @@ pub(super) fn enum_name(item: &EnumDescriptor, number: i32) -> Option<String> {
     Some(first.map_or_else(|| found.name(), |value| value.name()).to_owned())
 }
 
+/// The [`tree::type_references`] of a file as its text has them.
+pub(super) type WrittenNames = Vec<Option<String>>;
+
 /// Returns the schema's own file with fully qualified type names.
 pub(super) fn link(
     text: &str,
     imports: &[(&str, &str)],
-) -> Result<(FileDescriptorProto, Types), Error> {
+) -> Result<(FileDescriptorProto, Types, WrittenNames), Error> {
     let mut sources =
         Sources { texts: imports.iter().copied().collect(), structure: Structure::default() };
     sources.texts.insert(ROOT, text);
@@ -148,15 +160,20 @@ pub(super) fn link(
                 exported.extend(exports[name].iter().cloned());
             }
         }
-        types.add(&mut file, visible).map_err(|error| in_file(file.name(), error))?;
+        types.add(&mut file, visible).map_err(|error| {
+            let missing = file.dependency.iter().find(|name| !sources.has(name));
+            let hint = missing.map(|name| format!("; import {name:?}: no reference has this name"));
+            in_file(file.name(), Error::new(format!("{error}{}", hint.unwrap_or_default())))
+        })?;
         exports.insert(file.name().to_owned(), exported);
         let Some(importer) = importers.pop() else { break };
         (file, next) = importer;
     }
+    let written = tree::type_references(&file).cloned().collect();
     if let Some(linked) = types.pool.get_file_by_name(ROOT) {
         qualify(&mut file, linked.file_descriptor_proto());
     }
-    Ok((file, types))
+    Ok((file, types, written))
 }
 
 fn in_file(name: &str, error: Error) -> Error {
@@ -169,14 +186,19 @@ struct Sources<'a> {
 }
 
 impl Sources<'_> {
+    fn has(&self, name: &str) -> bool {
+        self.texts.contains_key(name)
+            || builtin::standard_file(name).is_some()
+            || builtin::text(name).is_some()
+    }
+
     fn open(&mut self, name: &str) -> Result<FileDescriptorProto, Error> {
         let mut file = match (builtin::standard_file(name), self.texts.get(name)) {
             (Some(file), _) => file.file_descriptor_proto().clone(),
             (None, Some(text)) if descriptor::is_base64(text) => descriptor::read(text)?,
             (None, Some(text)) => text::parse(text)?,
-            (None, None) => text::parse(
-                &builtin::text(name).ok_or_else(|| Error::new("no reference has this name"))?,
-            )?,
+            // Files that only declare options are often not registered. A missing type still fails.
+            (None, None) => text::parse(&builtin::text(name).unwrap_or_default())?,
         };
         file.name = Some(name.to_owned());
         file.source_code_info.take_if(|info| info.location.len() > LOCATIONS_MAX);

@@ -7,6 +7,7 @@ mod budget;
 mod builtin;
 mod check;
 mod compatibility;
+mod conventional;
 mod decode;
 mod descriptor;
 mod encode;
@@ -21,9 +22,13 @@ mod tests;
 mod text;
 mod tree;
 
+use std::collections::HashSet;
+use std::sync::OnceLock;
+
 use prost_reflect::prost_types::FileDescriptorProto;
 
-use self::link::Types;
+use self::indexes::{Counting, Table};
+use self::link::{Types, WrittenNames};
 use self::print::Form;
 use crate::{Error, SCHEMA_BYTES_MAX};
 
@@ -32,6 +37,9 @@ pub(crate) struct Schema {
     /// The declarations, with fully qualified type names and uninterpreted options.
     file: FileDescriptorProto,
     types: Types,
+    written: WrittenNames,
+    counting: Counting,
+    table: OnceLock<Table>,
     canonical: String,
     normalized: String,
     is_blank: bool,
@@ -39,18 +47,62 @@ pub(crate) struct Schema {
 
 impl Schema {
     pub(crate) fn parse(text: &str, imports: &[(&str, &str)]) -> Result<Self, Error> {
-        let (file, types) = link::link(text, imports)?;
-        let canonical = print::print(&file, &types, Form::Canonical)?;
-        if descriptor::is_base64(text) {
+        let (file, types, written) = link::link(text, imports)?;
+        let is_descriptor = descriptor::is_base64(text);
+        let print = |form| print::print((&file, &written), &types, form, is_descriptor);
+        let (canonical, normalized) = (print(Form::Canonical)?, print(Form::Normalized)?);
+        if is_descriptor {
             // The registry stores text, so a descriptor is valid only if its text is.
-            return Self::parse(&canonical, imports)
-                .map_err(|error| Error::new(format!("in the descriptor as text: {error}")));
+            let parsed = Self::parse(&canonical, imports)
+                .map_err(|error| Error::new(format!("in the descriptor as text: {error}")))?;
+            return Ok(Self { normalized, ..parsed });
         }
-        let normalized = print::print(&file, &types, Form::Normalized)?;
-        Ok(Self { file, types, canonical, normalized, is_blank: text.trim().is_empty() })
+        let (counting, table, is_blank) = (Counting::Text, OnceLock::new(), text.trim().is_empty());
+        Ok(Self { file, types, written, counting, table, canonical, normalized, is_blank })
+    }
+
+    /// Only a text with qualified names can be one that was printed from a descriptor.
+    pub(crate) fn count_entries_in_place(&mut self) {
+        // protox itself names the messages that maps and groups declare.
+        let all = tree::messages(&self.file).into_iter();
+        let implicit = all.flat_map(|(_, it)| {
+            let is_implicit =
+                tree::implicit_messages(&it.nested_type, it.field.iter().chain(&it.extension));
+            it.nested_type.iter().zip(is_implicit).filter(|it| it.1).map(|it| it.0.name())
+        });
+        let implicit: HashSet<_> = implicit.collect();
+        if self.written.iter().flatten().all(|it| it.starts_with('.') || implicit.contains(&**it)) {
+            (self.counting, self.table) = (Counting::InPlace, OnceLock::new());
+        }
+    }
+
+    fn table(&self) -> &Table {
+        self.table.get_or_init(|| Table::new(&self.file, self.counting))
+    }
+
+    pub(crate) fn message_indexes(&self) -> &[(String, Vec<usize>)] {
+        &self.table().own
+    }
+
+    pub(crate) fn identity(&self) -> String {
+        let printed = print::print((&self.file, &self.written), &self.types, Form::Identity, false);
+        printed.unwrap_or_else(|_| self.normalized())
+    }
+
+    pub(crate) fn has_field(&self, name: &str) -> bool {
+        self.file.message_type.iter().flat_map(|it| &it.field).any(|it| it.name() == name)
+    }
+
+    pub(crate) fn tolerates(&self, writer: &Self) -> bool {
+        conventional::tolerates(self, writer)
     }
 
     pub(crate) fn validate(&self) -> Result<(), Error> {
+        self.validate_size()?;
+        check::language_rules(&self.file, &self.types.pool)
+    }
+
+    pub(crate) fn validate_size(&self) -> Result<(), Error> {
         if self.is_blank {
             return Err(Error::new("the schema is empty"));
         }
@@ -62,8 +114,7 @@ impl Schema {
         }
         // Formatting can take a text that was close to a limit beyond that limit.
         text::prepare(&self.canonical)?;
-        text::prepare(&self.normalized)?;
-        check::language_rules(&self.file, &self.types.pool)
+        text::prepare(&self.normalized).map(drop)
     }
 
     pub(crate) fn canonical(&self) -> String {
@@ -79,7 +130,7 @@ impl Schema {
     }
 
     pub(crate) fn serialized(&self) -> Option<String> {
-        descriptor::write(&self.file, &self.types).ok()
+        descriptor::write(&self.file, &self.types, self.counting).ok()
     }
 
     pub(crate) fn incompatibilities(&self, writer: &Self) -> Vec<String> {

@@ -3,6 +3,7 @@
 //! Other registries do not check options. An option that no file declares, or whose value does not
 //! fit its declaration, therefore stays in the text as written. It has no binary form.
 
+use indexmap::IndexSet;
 use prost_reflect::prost::Message;
 use prost_reflect::prost_types::UninterpretedOption;
 use prost_reflect::{
@@ -25,6 +26,7 @@ pub(super) struct Options<'a> {
     budget: Budget,
     /// What one token can cost in the longest search of a oneof or of extensions.
     token_cost: usize,
+    keeps_order: bool,
 }
 
 impl<'a> Options<'a> {
@@ -37,7 +39,12 @@ impl<'a> Options<'a> {
             types,
             budget: Budget::default(),
             token_cost: 1 + searches.max().unwrap_or(0) / STEPS_PER_VALUE,
+            keeps_order: false,
         }
+    }
+
+    pub(super) fn keeping_order(self, keeps_order: bool) -> Self {
+        Self { keeps_order, ..self }
     }
 
     /// Splits `list` into a message of the type `holder`, such as `FieldOptions`, and the rest.
@@ -110,7 +117,7 @@ impl<'a> Options<'a> {
         })
     }
 
-    /// Each option as `name = value`, sorted by name.
+    /// Each option as `name = value`, sorted by name or as written.
     pub(super) fn print(
         &mut self,
         holder: &str,
@@ -147,7 +154,18 @@ impl<'a> Options<'a> {
             });
             printed.push((parts.collect::<Vec<_>>().join("."), written_value(option)));
         }
-        printed.sort_by(|a, b| a.0.cmp(&b.0));
+        if self.keeps_order {
+            let simple = |name: &str| {
+                let first =
+                    name.split_once(')').map_or_else(|| name.split('.').next(), |it| Some(it.0));
+                first.and_then(|it| it.rsplit(['.', '(']).next()).map(str::to_owned)
+            };
+            let names = list.iter().filter_map(|it| it.name.first()?.name_part.rsplit('.').next());
+            let order: IndexSet<_> = names.collect();
+            printed.sort_by_cached_key(|it| order.get_index_of(&*simple(&it.0)?));
+        } else {
+            printed.sort_by(|a, b| a.0.cmp(&b.0));
+        }
         Ok(printed.into_iter().map(|(name, value)| format!("{name} = {value}")).collect())
     }
 

@@ -1,19 +1,20 @@
-//! Prints a file as `.proto` text, with everything but its comments.
+//! Prints a file as `.proto` text without comments, in the layout of Confluent's registry.
 //!
-//! Records name their message by its position, so every message keeps its index. A map or a group
-//! declares a nested message too, and is printed between the messages that surround that one.
+//! Records name their message by its position among those that the text spells out, so each of them
+//! keeps its index.
 
 use std::collections::{HashMap, HashSet};
-use std::mem::take;
+use std::mem::{replace, take};
+use std::ptr;
 
 use indexmap::IndexMap;
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use prost_reflect::prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
-    ServiceDescriptorProto, UninterpretedOption,
+    MethodDescriptorProto, ServiceDescriptorProto, UninterpretedOption,
 };
 
-use super::link::Types;
+use super::link::{Types, WrittenNames};
 use super::options::{Options, float, quote};
 use super::{error_at, tree};
 use crate::{Error, PARSED_BYTES_MAX};
@@ -22,10 +23,12 @@ const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Form {
-    /// Keeps the order of declarations of one kind.
+    /// Keeps type names, map entries and the order of declarations of one kind as they are written.
     Canonical,
-    /// Also sorts whatever has no meaningful order.
+    /// Qualifies type names, sorts imports, options, fields and values, and prints entries as maps.
     Normalized,
+    /// Also drops the remaining differences between equivalent files. Messages may lose their index.
+    Identity,
 }
 
 /// The options of any kind of declaration.
@@ -36,16 +39,22 @@ macro_rules! options {
 }
 
 pub(super) fn print(
-    file: &FileDescriptorProto,
+    (file, written): (&FileDescriptorProto, &WrittenNames),
     types: &Types,
     form: Form,
+    is_descriptor: bool,
 ) -> Result<String, Error> {
+    let written = tree::type_references(file).zip(written).filter(|_| form == Form::Canonical);
     let mut printer = Printer {
         out: String::new(),
         depth: 0,
         starts_section: false,
-        options: Options::new(types),
+        options: Options::new(types).keeping_order(form == Form::Canonical),
+        written: written
+            .filter_map(|(it, name)| Some((ptr::from_ref(it), name.as_deref()?)))
+            .collect(),
         is_proto3: file.syntax() == "proto3",
+        is_descriptor,
         form,
     };
     printer.file(file)?;
@@ -58,50 +67,53 @@ struct Printer<'a> {
     /// Whether an empty line precedes the next statement.
     starts_section: bool,
     options: Options<'a>,
+    /// The type names to print in place of the qualified ones.
+    written: HashMap<*const Option<String>, &'a str>,
     is_proto3: bool,
+    /// The file was not parsed from text.
+    is_descriptor: bool,
     form: Form,
 }
 
-/// The messages of a file or of a message, and how far they are printed.
+/// The messages of a file or of a message.
 struct Scope<'a> {
     name: &'a str,
     messages: &'a [DescriptorProto],
     /// The message that each map or group declares, by field name.
     declared_by: HashMap<&'a str, usize>,
     is_implicit: Vec<bool>,
-    next: usize,
+    /// The number of messages up to the last one that a record can name.
+    named_count: usize,
 }
 
 impl<'a> Scope<'a> {
     fn new(
-        name: &'a str,
-        messages: &'a [DescriptorProto],
+        (name, messages): (&'a str, &'a [DescriptorProto]),
         fields: impl Iterator<Item = &'a FieldDescriptorProto> + Clone,
+        form: Form,
     ) -> Result<Self, Error> {
         let indexes: HashMap<_, _> =
             messages.iter().map(|m| format!(".{}", tree::join(name, m.name()))).zip(0..).collect();
-        let is_spelled_out: Vec<_> = messages
-            .iter()
-            .map(|m| options!(m).iter().any(|o| tree::is_named(o, "map_entry")))
-            .collect();
-        let last_message = messages.iter().rposition(|message| !tree::is_marked_as_entry(message));
-        let mut scope = Self {
-            name,
-            messages,
-            declared_by: HashMap::new(),
-            is_implicit: vec![false; messages.len()],
-            next: 0,
-        };
-        for field in fields.clone() {
+        let is_short = tree::implicit_messages(messages, fields.clone());
+        let is_named = |at: &usize| !is_short[*at] && !tree::is_marked_as_entry(&messages[*at]);
+        let named_count = (0..messages.len()).rfind(is_named).map_or(0, |last| last + 1);
+        let (declared_by, is_implicit) = (HashMap::new(), vec![false; messages.len()]);
+        let mut scope = Self { name, messages, declared_by, is_implicit, named_count };
+        for field in fields {
             let is_group = field.r#type() == Type::Group;
             let index = indexes.get(field.type_name()).copied().filter(|&index: &usize| {
                 let message = &messages[index];
                 if is_group {
                     return field.name() == message.name().to_ascii_lowercase();
                 }
-                // A client that counts the messages of the text counts an entry only if it is spelled out.
-                let is_counted = Some(index) < last_message && is_spelled_out[index];
-                is_map(field, message) && !is_counted
+                // Java skips entries when it normalizes. The clients that send descriptors never do.
+                let is_binary = options!(message).iter().any(|option| option.name.is_empty());
+                let stays = match form {
+                    Form::Canonical => !is_short[index],
+                    Form::Normalized => is_binary && index < named_count,
+                    Form::Identity => false,
+                };
+                is_map(field, message) && !stays
             });
             match index.filter(|&index| !scope.is_implicit[index]) {
                 Some(index) => {
@@ -114,22 +126,7 @@ impl<'a> Scope<'a> {
                 None => {}
             }
         }
-        // An entry that was spelled out elsewhere could move a group if it were printed as a map.
-        let (groups, others): (Vec<_>, Vec<_>) =
-            fields.clone().partition(|field| field.r#type() == Type::Group);
-        let declared = fields
-            .filter(|field| field.extendee.is_none())
-            .filter_map(|field| scope.declared_by.get(field.name()));
-        if !groups.is_empty() && !declared.is_sorted() {
-            for index in others.iter().filter_map(|field| scope.declared_by.remove(field.name())) {
-                scope.is_implicit[index] = false;
-            }
-        }
         Ok(scope)
-    }
-
-    fn first_declared(&self, fields: &[&FieldDescriptorProto]) -> Option<usize> {
-        fields.iter().find_map(|field| self.declared_by.get(field.name()).copied())
     }
 }
 
@@ -157,7 +154,9 @@ impl Printer<'_> {
         if take(&mut self.starts_section) && !self.out.ends_with("{\n") {
             self.out.push('\n');
         }
-        self.out.extend(std::iter::repeat_n("  ", self.depth).chain([text, "\n"]));
+        for line in text.split('\n') {
+            self.out.extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
+        }
         if self.out.len() > PARSED_BYTES_MAX {
             return Err(Error::new(format!(
                 "the formatted schema exceeds the limit of {PARSED_BYTES_MAX} bytes"
@@ -189,10 +188,29 @@ impl Printer<'_> {
         key: impl FnMut(&T) -> K,
     ) -> Vec<T> {
         let mut items: Vec<_> = items.into_iter().collect();
-        if self.form == Form::Normalized {
+        if self.form != Form::Canonical {
             items.sort_by_key(key);
         }
         items
+    }
+
+    /// For the declarations that only the identity sorts.
+    fn by_name<'i, T>(&self, items: &'i [T], name: fn(&T) -> &str) -> Vec<&'i T> {
+        self.ordered(items, |&it| (self.form == Form::Identity).then(|| name(it)))
+    }
+
+    fn name<'n>(&'n self, reference: &'n Option<String>) -> Option<&'n str> {
+        self.written.get(&ptr::from_ref(reference)).copied().or(reference.as_deref())
+    }
+
+    fn type_name(&self, field: &FieldDescriptorProto) -> String {
+        let scalar =
+            || field.r#type().as_str_name().trim_start_matches("TYPE_").to_ascii_lowercase();
+        field
+            .type_name
+            .as_ref()
+            .and_then(|_| self.name(&field.type_name))
+            .map_or_else(scalar, str::to_owned)
     }
 
     fn option_statements(
@@ -211,7 +229,10 @@ impl Printer<'_> {
 
     fn file(&mut self, file: &FileDescriptorProto) -> Result<(), Error> {
         let package = file.package();
-        self.line(if self.is_proto3 { "syntax = \"proto3\";" } else { "syntax = \"proto2\";" })?;
+        let is_written = self.form == Form::Canonical && !file.syntax().is_empty();
+        if self.is_proto3 || is_written || package.is_empty() && file.message_type.is_empty() {
+            self.line(&format!("syntax = \"proto{}\";", if self.is_proto3 { 3 } else { 2 }))?;
+        }
         if !package.is_empty() {
             self.line(&format!("package {package};"))?;
         }
@@ -229,13 +250,12 @@ impl Printer<'_> {
             self.line(&format!("import {modifier}{};", quote(name.as_bytes())))?;
         }
         self.option_statements("FileOptions", package, options!(file))?;
-        let mut scope = Scope::new(package, &file.message_type, file.extension.iter())?;
-        let extensions = self.extension_order(&scope, &file.extension);
-        self.definitions(&mut scope, &file.enum_type, &extensions)?;
+        let scope = Scope::new((package, &file.message_type), file.extension.iter(), self.form)?;
+        self.definitions(&scope, &file.enum_type)?;
+        self.extensions(&scope, &file.extension)?;
         self.starts_section = true;
-        self.ordered(&file.service, |&s| s.name())
-            .into_iter()
-            .try_for_each(|service| self.service(package, service))
+        let services = self.by_name(&file.service, ServiceDescriptorProto::name);
+        services.into_iter().try_for_each(|service| self.service(package, service))
     }
 
     fn message_body(&mut self, parent: &str, message: &DescriptorProto) -> Result<(), Error> {
@@ -245,50 +265,35 @@ impl Printer<'_> {
             self.line("option map_entry = true;")?;
         }
         self.option_statements("MessageOptions", name, options!(message))?;
-        let all_fields = || message.field.iter().chain(&message.extension);
-        let mut scope = Scope::new(name, &message.nested_type, all_fields())?;
-        // Map entries may swap their indexes, because no record names one. Groups may not.
-        let has_groups = all_fields().any(|field| field.r#type() == Type::Group);
-        let mut fields: Vec<_> = message.field.iter().collect();
-        if !has_groups {
-            fields = self.ordered(fields, |field| field.number());
-            fields.sort_by_key(|field| tree::oneof_of(field).is_some());
-        }
+        let all_fields = message.field.iter().chain(&message.extension);
+        let scope = Scope::new((name, &message.nested_type), all_fields, self.form)?;
+        // Plain fields come first, then oneofs, then groups.
+        let section = |field: &FieldDescriptorProto| match tree::oneof_of(field) {
+            Some(_) => 1,
+            None => 2 * u8::from(field.r#type() == Type::Group),
+        };
+        let mut fields = self.ordered(&message.field, |field| field.number());
+        fields.sort_by_key(|field| section(field));
         let mut statements: IndexMap<_, Vec<_>> = IndexMap::new();
         for field in fields {
             let oneof = tree::oneof_of(field);
-            statements
-                .entry((oneof, oneof.is_none().then(|| field.number())))
-                .or_default()
-                .push(field);
+            let key = (oneof, oneof.is_none().then(|| field.number()));
+            statements.entry(key).or_default().push(field);
         }
-        let extensions = self.extension_order(&scope, &message.extension);
-        let groups = extensions
-            .iter()
-            .zip(1..)
-            .filter_map(|(field, end)| Some((scope.first_declared(&[field])?, end)));
-        let mut groups = groups.collect::<Vec<_>>().into_iter().peekable();
-        let (mut extended, mut after_oneof) = (0, false);
+        let mut last_section = 0;
         for ((oneof, _), fields) in statements {
-            if let Some(index) = scope.first_declared(&fields) {
-                while let Some((_, end)) = groups.next_if(|&(group, _)| group < index) {
-                    self.extensions(&mut scope, &extensions[extended..end])?;
-                    extended = end;
-                }
-                self.messages(&mut scope)?;
-            }
-            self.starts_section |= oneof.is_some() != after_oneof;
-            after_oneof = oneof.is_some();
+            self.starts_section |= replace(&mut last_section, section(fields[0])) != last_section;
             match oneof.and_then(|index| message.oneof_decl.get(index)) {
                 Some(oneof) => self.block(&format!("oneof {}", oneof.name()), |this| {
                     this.option_statements("OneofOptions", name, options!(oneof))?;
-                    fields.iter().try_for_each(|field| this.field(&mut scope, field))
+                    fields.iter().try_for_each(|field| this.field(&scope, field))
                 })?,
-                None => self.field(&mut scope, fields[0])?,
+                None => self.field(&scope, fields[0])?,
             }
         }
         self.extension_ranges(name, message)?;
-        self.definitions(&mut scope, &message.enum_type, &extensions[extended..])
+        self.extensions(&scope, &message.extension)?;
+        self.definitions(&scope, &message.enum_type)
     }
 
     fn extension_ranges(&mut self, name: &str, message: &DescriptorProto) -> Result<(), Error> {
@@ -304,60 +309,44 @@ impl Printer<'_> {
 
     fn definitions(
         &mut self,
-        scope: &mut Scope<'_>,
+        scope: &Scope<'_>,
         enums: &[EnumDescriptorProto],
-        extensions: &[&FieldDescriptorProto],
     ) -> Result<(), Error> {
         self.starts_section = true;
-        self.messages(scope)?;
-        for item in self.ordered(enums, |&item| item.name()) {
-            self.block(&format!("enum {}", item.name()), |this| this.enum_body(scope.name, item))?;
+        for (index, message) in scope.messages.iter().enumerate() {
+            let name = message.name();
+            if !scope.is_implicit[index] {
+                self.block(&format!("message {name}"), |this| {
+                    this.message_body(scope.name, message)
+                })?;
+            } else if self.is_descriptor
+                && index < scope.named_count
+                && !tree::is_marked_as_entry(message)
+            {
+                // A descriptor counts the message of a group, which text cannot spell out.
+                self.line(&format!("message {name}_Index {{}}"))?;
+            }
         }
-        self.starts_section = true;
-        self.extensions(scope, extensions)?;
-        self.messages(scope)
-    }
-
-    /// Prints messages up to the next one that a map or a group declares.
-    fn messages(&mut self, scope: &mut Scope<'_>) -> Result<(), Error> {
-        while scope.is_implicit.get(scope.next) == Some(&false) {
-            let message = &scope.messages[scope.next];
-            scope.next += 1;
-            self.block(&format!("message {}", message.name()), |this| {
-                this.message_body(scope.name, message)
-            })?;
-        }
-        Ok(())
-    }
-
-    fn extension_order<'f>(
-        &self,
-        scope: &Scope<'_>,
-        fields: &'f [FieldDescriptorProto],
-    ) -> Vec<&'f FieldDescriptorProto> {
-        let fields: Vec<_> = fields.iter().collect();
-        match scope.first_declared(&fields) {
-            Some(_) => fields,
-            None => self.ordered(fields, |&field| (field.extendee(), field.number())),
-        }
+        self.by_name(enums, EnumDescriptorProto::name).into_iter().try_for_each(|item| {
+            self.block(&format!("enum {}", item.name()), |this| this.enum_body(scope.name, item))
+        })
     }
 
     fn extensions(
         &mut self,
-        scope: &mut Scope<'_>,
-        fields: &[&FieldDescriptorProto],
+        scope: &Scope<'_>,
+        fields: &[FieldDescriptorProto],
     ) -> Result<(), Error> {
-        for fields in fields.chunk_by(|a, b| a.extendee == b.extendee && b.r#type() != Type::Group)
-        {
-            self.messages(scope)?;
-            self.block(&format!("extend {}", fields[0].extendee()), |this| {
-                fields.iter().try_for_each(|field| this.field(scope, field))
-            })?;
+        self.starts_section = true;
+        let fields = self.ordered(fields, |&field| (field.extendee(), field.number()));
+        for fields in fields.chunk_by(|a, b| a.extendee == b.extendee) {
+            let head = format!("extend {}", self.name(&fields[0].extendee).unwrap_or_default());
+            self.block(&head, |this| fields.iter().try_for_each(|field| this.field(scope, field)))?;
         }
         Ok(())
     }
 
-    fn field(&mut self, scope: &mut Scope<'_>, field: &FieldDescriptorProto) -> Result<(), Error> {
+    fn field(&mut self, scope: &Scope<'_>, field: &FieldDescriptorProto) -> Result<(), Error> {
         let mut options = self.options.print("FieldOptions", scope.name, options!(field))?;
         options.extend(default_value(field).map(|value| format!("default = {value}")));
         options
@@ -371,16 +360,13 @@ impl Printer<'_> {
             Label::Optional => "optional ",
         };
         let Some(&index) = scope.declared_by.get(name) else {
-            return self.line(&format!("{label}{} {name} {tail};", type_name(field)));
+            return self.line(&format!("{label}{} {name} {tail};", self.type_name(field)));
         };
         let (message, is_group) = (&scope.messages[index], field.r#type() == Type::Group);
-        if is_group && index != scope.next {
-            return Err(error_at(scope.name, "the order of the groups has no text form"));
-        }
-        scope.next += 1;
         match tree::map_entry(message).filter(|_| !is_group) {
             Some([key, value]) => {
-                self.line(&format!("map<{}, {}> {name} {tail};", type_name(key), type_name(value)))
+                let [key, value] = [key, value].map(|it| self.type_name(it));
+                self.line(&format!("map<{key}, {value}> {name} {tail};"))
             }
             None => self.block(&format!("{label}group {} {tail}", message.name()), |this| {
                 this.message_body(scope.name, message)
@@ -394,9 +380,8 @@ impl Printer<'_> {
         max: i32,
         names: &[String],
     ) -> Result<(), Error> {
-        for (start, end) in
-            if self.form == Form::Normalized { tree::merge_ranges(ranges) } else { ranges }
-        {
+        let ranges = if self.form == Form::Identity { tree::merge_ranges(ranges) } else { ranges };
+        for (start, end) in self.ordered(ranges, |range| range.0) {
             self.line(&format!("reserved {};", range(start, end, max)))?;
         }
         let names = self.ordered(names, |&name| name);
@@ -407,7 +392,9 @@ impl Printer<'_> {
 
     fn enum_body(&mut self, scope: &str, item: &EnumDescriptorProto) -> Result<(), Error> {
         self.reserved(tree::reserved_values(item), i32::MAX, &item.reserved_name)?;
-        self.option_statements("EnumOptions", scope, options!(item))?;
+        for option in self.options.print("EnumOptions", scope, options!(item))? {
+            self.line(&format!("option {option};"))?;
+        }
         // The first value is the default.
         for (_, value) in self
             .ordered(item.value.iter().enumerate(), |&(index, value)| (index > 0, value.number()))
@@ -423,10 +410,12 @@ impl Printer<'_> {
         let stream = |is_stream| if is_stream { "stream " } else { "" };
         self.block(&format!("service {}", service.name()), |this| {
             this.option_statements("ServiceOptions", scope, options!(service))?;
-            for method in this.ordered(&service.method, |&method| method.name()) {
-                let input = format!("{}{}", stream(method.client_streaming()), method.input_type());
-                let output =
-                    format!("{}{}", stream(method.server_streaming()), method.output_type());
+            for method in this.by_name(&service.method, MethodDescriptorProto::name) {
+                let [input, output] = [
+                    (method.client_streaming(), &method.input_type),
+                    (method.server_streaming(), &method.output_type),
+                ]
+                .map(|it| format!("{}{}", stream(it.0), this.name(it.1).unwrap_or_default()));
                 let head = format!("rpc {} ({input}) returns ({output})", method.name());
                 match &this.options.print("MethodOptions", scope, options!(method))?[..] {
                     [] => this.line(&format!("{head};"))?,
@@ -441,7 +430,11 @@ impl Printer<'_> {
 }
 
 fn brackets(options: &[String]) -> String {
-    if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
+    match options {
+        [] => String::new(),
+        [option] => format!(" [{option}]"),
+        _ => format!(" [\n  {}\n]", options.join(",\n  ")),
+    }
 }
 
 fn range(start: i32, end: i32, max: i32) -> String {
@@ -450,11 +443,6 @@ fn range(start: i32, end: i32, max: i32) -> String {
         _ if end >= max => format!("{start} to max"),
         _ => format!("{start} to {end}"),
     }
-}
-
-fn type_name(field: &FieldDescriptorProto) -> String {
-    let scalar = || field.r#type().as_str_name().trim_start_matches("TYPE_").to_ascii_lowercase();
-    field.type_name.clone().unwrap_or_else(scalar)
 }
 
 /// The JSON name, unless it is the default. Some compilers put the default into descriptors.

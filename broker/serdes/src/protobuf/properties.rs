@@ -277,8 +277,8 @@ fn all_forms_agree_with_each_other_and_with_the_libraries() {
         let (schema, compiled) = (Schema::parse(&text, &[])?, compile(&text));
         assert_round_trips(&schema);
         prop_assert_eq!(
-            &Schema::parse(&STANDARD.encode(compiled.encode_to_vec()), &[])?.canonical,
-            &schema.canonical
+            &Schema::parse(&STANDARD.encode(compiled.encode_to_vec()), &[])?.identity(),
+            &schema.identity()
         );
 
         let mut numbers = numbers.into_iter().cycle();

@@ -5,9 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use prost_reflect::prost::Message;
 use prost_reflect::prost::encoding::bytes;
 use prost_reflect::prost_types::FileDescriptorProto;
-use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, ReflectMessage};
+use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor};
 
-use super::{Schema, builtin, tree};
+use super::{Schema, builtin};
 
 fn proto3(body: &str) -> String {
     format!("syntax = 'proto3'; {body}")
@@ -40,11 +40,8 @@ pub(super) fn compile(text: &str) -> FileDescriptor {
 /// Checks that all forms of a schema agree and keep every message's index.
 pub(super) fn assert_round_trips(schema: &Schema) {
     let indexes = |schema: &Schema| -> Vec<_> {
-        let messages =
-            tree::messages(&schema.file).into_iter().filter(|(_, m)| tree::map_entry(m).is_none());
-        messages
-            .map(|(name, _)| (super::indexes::write(schema, Some(&name)).unwrap().1, name))
-            .collect()
+        let messages = schema.message_indexes().iter();
+        messages.map(|(name, _)| super::indexes::write(schema, Some(name)).unwrap().1).collect()
     };
     schema.validate().unwrap();
     let forms = [schema.canonical(), schema.normalized(), schema.serialized().unwrap()]
@@ -52,9 +49,9 @@ pub(super) fn assert_round_trips(schema: &Schema) {
     assert_eq!(forms[0].canonical, schema.canonical);
     assert_eq!(forms[1].canonical, schema.normalized);
     for form in &forms {
-        assert_eq!(form.normalized, schema.normalized);
-        assert_eq!(indexes(form), indexes(schema));
+        assert_eq!(form.identity(), schema.identity());
     }
+    assert_eq!([indexes(&forms[0]), indexes(&forms[2])], [indexes(schema), indexes(schema)]);
 }
 
 const EVERYTHING: &str = r#"
@@ -95,12 +92,27 @@ const EVERYTHING: &str = r#"
 fn printing_and_serializing_lose_nothing_but_comments() {
     let (schema, compiled) = (parse(EVERYTHING), compile(EVERYTHING).encode_to_vec());
     assert_round_trips(&schema);
-    assert_eq!(compile(&schema.canonical).encode_to_vec(), compiled);
-    assert_eq!(parse(&STANDARD.encode(&compiled)).canonical, schema.canonical);
-    let read = |bytes: &[u8]| {
-        DynamicMessage::decode(FileDescriptorProto::default().descriptor(), bytes).unwrap()
+    // The layout and the message indexes of text move declarations, which nothing else depends on.
+    let sorted = |bytes: &[u8]| {
+        fn sort(json: &mut serde_json::Value) {
+            let lists =
+                json.as_object_mut().into_iter().flatten().filter_map(|it| it.1.as_array_mut());
+            for list in lists.filter(|it| it.iter().all(|it| it.is_object())) {
+                list.iter_mut().for_each(sort);
+                list.sort_by_key(ToString::to_string);
+            }
+        }
+        let pool = compile(EVERYTHING).parent_pool().clone();
+        let file = pool.get_message_by_name("google.protobuf.FileDescriptorProto").unwrap();
+        let mut json = serde_json::to_value(DynamicMessage::decode(file, bytes).unwrap()).unwrap();
+        sort(&mut json);
+        json
     };
-    assert_eq!(read(&STANDARD.decode(schema.serialized().unwrap()).unwrap()), read(&compiled));
+    assert_eq!(sorted(&compile(&schema.canonical).encode_to_vec()), sorted(&compiled));
+    assert_eq!(sorted(&STANDARD.decode(schema.serialized().unwrap()).unwrap()), sorted(&compiled));
+    let described = parse(&STANDARD.encode(&compiled));
+    assert_eq!(described.encode("{}", Some("Second")).unwrap(), [4, 2, 6]);
+    assert_eq!(schema.encode("{}", Some("Second")).unwrap(), [4, 2, 2]);
 }
 
 #[test]
@@ -109,13 +121,13 @@ fn the_canonical_text_has_one_layout() {
         "package p; message A { oneof o { B b = 2; } /* c */ optional int32 a = 1; message B {} }",
     ));
     let expected = "syntax = \"proto3\";\npackage p;\n\nmessage A {\n  optional int32 a = 1;\n\n  \
-                    oneof o {\n    .p.A.B b = 2;\n  }\n\n  message B {}\n}\n";
+                    oneof o {\n    B b = 2;\n  }\n\n  message B {}\n}\n";
     assert_eq!(schema.canonical, expected);
 }
 
 #[test]
-fn normalizing_sorts_everything_but_messages() {
-    let text = |body| parse(&proto3(&format!("import 'confluent/meta.proto'; {body}"))).normalized;
+fn the_identity_sorts_everything_but_messages() {
+    let text = |body| parse(&proto3(&format!("import 'confluent/meta.proto'; {body}"))).identity();
     assert_eq!(
         text(
             "message A { reserved 5, 4; bool b = 2; E a = 1 [(confluent.field_meta) = {
@@ -133,23 +145,26 @@ fn normalizing_sorts_everything_but_messages() {
 }
 
 #[test]
-fn a_spelled_out_map_entry_stays_only_where_it_shifts_an_index() {
+fn every_form_keeps_the_indexes_that_its_sender_writes() {
     assert_round_trips(&parse(
         "message A { repeated MEntry m = 1; optional group G = 2 {} message MEntry {
            option map_entry = true; optional bool key = 1; optional bool value = 2; } }",
     ));
     let entry = "repeated MEntry m = 1; message MEntry { option map_entry = true; string key = 1; bool value = 2; }";
-    for (rest, is_kept) in [("", false), ("message B {}", true)] {
-        let [long, short] = [entry, "map<string, bool> m = 1;"]
-            .map(|map| parse(&proto3(&format!("message A {{ {map} {rest} }}"))));
-        assert_round_trips(&short);
-        assert_eq!(parse(&long.canonical).canonical, long.canonical);
-        assert_eq!(parse(&long.normalized).canonical, long.normalized);
-        // A descriptor cannot tell how its entry was spelled.
-        assert_eq!(parse(&long.serialized().unwrap()).normalized, short.normalized);
-        assert_eq!(long.normalized != short.normalized, is_kept);
-        assert_eq!(long.canonical != short.canonical, is_kept);
+    let [long, short] = [entry, "map<string, bool> m = 1;"]
+        .map(|map| proto3(&format!("message A {{ {map} message B {{}} }}")));
+    let descriptor = STANDARD.encode(compile(&short).encode_to_vec());
+    let index = |text: &str| parse(text).encode("{}", Some("B")).unwrap()[2] / 2;
+    // Java skips the entries if it normalizes, and Python sends a descriptor and counts them.
+    for (text, expected) in [(&short, [0, 0]), (&long, [1, 0]), (&descriptor, [1, 1])] {
+        let schema = parse(text);
+        assert_eq!([index(&schema.canonical), index(&schema.normalized)], expected, "{text}");
+        assert_eq!(index(&schema.serialized().unwrap()), expected[0]);
+        assert_eq!(schema.identity(), parse(&short).identity());
     }
+    let mut stored = parse(&short);
+    stored.count_entries_in_place();
+    assert_eq!(index(&stored.serialized().unwrap()), 1);
 }
 
 #[test]
@@ -162,7 +177,10 @@ fn schemas_that_the_libraries_alone_reject_are_accepted() {
     let schema = parse(
         "\u{feff}message A { optional int32 a = 1 [(not.declared).min = -inf, (x) = {a:1}]; }",
     );
-    assert!(schema.canonical.contains("[(not.declared).min = -inf, (x) = { a : 1 }]"));
+    assert!(schema.canonical.contains("(not.declared).min = -inf,\n    (x) = { a : 1 }\n  ]"));
+    assert_round_trips(&parse(&proto3(
+        "package db-1.my-shop; import 'options.proto'; message A { db-1.my-shop.A next = 1; }",
+    )));
     assert_eq!(parse(&schema.canonical).canonical, schema.canonical);
 }
 
@@ -191,7 +209,7 @@ fn imports_are_text_or_descriptors_and_public_ones_are_transitive() {
     );
     assert_error(with("import 'c';"), "'C' is not defined");
     assert_error(with("import 'a';"), "circular");
-    assert_error(with("import 'd';"), "import \"d\": no reference has this name");
+    assert_error(Schema::parse(&text, &[]), "import \"a\": no reference has this name");
 }
 
 #[test]
@@ -338,7 +356,7 @@ fn message_indexes_select_the_message() {
     assert_eq!(schema.encode(r#"{"a":5}"#, None).unwrap(), [0, 8, 5]);
     assert_eq!(schema.encode(r#"{"a":0}"#, Some("A")).unwrap(), [0]);
     for name in ["C", "B.C", ".p.B.C"] {
-        assert_eq!(schema.encode(r#"{"c":5}"#, Some(name)).unwrap(), [4, 2, 2, 8, 5]);
+        assert_eq!(schema.encode(r#"{"c":5}"#, Some(name)).unwrap(), [4, 2, 0, 8, 5]);
     }
     for (indexes, field) in
         [(&[0][..], "a"), (&[2, 0], "a"), (&[], "a"), (&[4, 2, 2], "c"), (&[4, 2, 0], "c")]

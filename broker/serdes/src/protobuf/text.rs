@@ -12,9 +12,12 @@ pub(super) const OPTION_DEPTH_MAX: usize = 32;
 const TOKENS_MAX: usize = 500_000;
 /// protox rejects a reserved name that starts with an underscore, so each is parsed with this prefix.
 const RESERVED_PREFIX: char = 'r';
+/// Connectors derive packages from names with hyphens, which protox gets as this.
+pub(super) const HYPHEN: &str = "_0hyphen0_";
 
 pub(super) fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
-    let mut file: FileDescriptorProto = protox::file::File::from_source("", &prepare(text)?)
+    let text = prepare(text)?;
+    let mut file: FileDescriptorProto = protox::file::File::from_source("", &text)
         .map_err(|error| {
             // Only the `Debug` form has the position, as `FILE:LINE:COLUMN: reason`.
             let error = format!("{error:?}");
@@ -25,6 +28,12 @@ pub(super) fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
             )
         })?
         .into();
+    if text.trim_start().starts_with("syntax") {
+        file.syntax.get_or_insert_with(|| "proto2".to_owned());
+    }
+    if text.contains(HYPHEN) {
+        restore_hyphens(&mut file);
+    }
     let restore = |name: &mut String| *name = name.replacen(RESERVED_PREFIX, "", 1);
     file.enum_type.iter_mut().flat_map(|item| &mut item.reserved_name).for_each(restore);
     tree::edit_messages(&mut file.message_type, &mut |message| {
@@ -39,6 +48,17 @@ pub(super) fn parse(text: &str) -> Result<FileDescriptorProto, Error> {
         rename_synthetic_oneofs(message);
     });
     Ok(file)
+}
+
+fn restore_hyphens(file: &mut FileDescriptorProto) {
+    let restore = |name: &mut Option<String>| *name = name.take().map(|it| it.replace(HYPHEN, "-"));
+    restore(&mut file.package);
+    tree::edit_fields(file, |it| {
+        [&mut it.type_name, &mut it.extendee].into_iter().for_each(restore)
+    });
+    for method in file.service.iter_mut().flat_map(|service| &mut service.method) {
+        [&mut method.input_type, &mut method.output_type].into_iter().for_each(restore);
+    }
 }
 
 /// protox names the oneof of `optional id` `_id`, even if another field has that name.
@@ -80,6 +100,8 @@ struct Scan<'a> {
     before_previous: &'a str,
     /// The first token of the current statement.
     keyword: &'a str,
+    /// The statement has had a `=` or a `[`.
+    is_after_name: bool,
     /// The length of the current dotted name.
     name_bytes: usize,
     /// Open `{` and `<` in the current option value.
@@ -119,6 +141,11 @@ impl<'a> Scan<'a> {
         }
         let length = match rest.chars().next().unwrap_or_default() {
             quote @ ('"' | '\'') => self.string(rest, quote)?,
+            c if is_word(c) && !c.is_ascii_digit() && self.may_have_hyphens() => {
+                let word = rest.split(|c| !is_word(c) && c != '-').next().unwrap_or(rest);
+                self.out.push_str(&word.replace('-', HYPHEN));
+                word.len()
+            }
             c if is_word(c) => {
                 let word = rest.split(|c| !is_word(c)).next().unwrap_or(rest);
                 // protox accepts `-inf` as a default, but not as an option's value.
@@ -146,6 +173,11 @@ impl<'a> Scan<'a> {
         };
         self.track(&rest[..length])?;
         Ok(length)
+    }
+
+    /// Whether the next word is outside of options and values.
+    fn may_have_hyphens(&self) -> bool {
+        self.braces == 0 && !self.is_after_name && self.keyword != "option"
     }
 
     fn string(&mut self, rest: &str, quote: char) -> Result<usize, String> {
@@ -183,6 +215,8 @@ impl<'a> Scan<'a> {
         if self.keyword.is_empty() {
             (self.keyword, self.further_ranges, self.in_range_options) = (token, 0, false);
         }
+        self.is_after_name =
+            matches!(token, "=" | "[") || self.is_after_name && !matches!(token, "{" | ";");
         self.name_bytes = match token {
             "." => self.name_bytes + 1,
             _ if !token.starts_with(is_word) => 0,

@@ -1,9 +1,11 @@
 //! Names and traversals of a file's declarations.
 
+use std::collections::HashSet;
+
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use prost_reflect::prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
-    UninterpretedOption,
+    MessageOptions, UninterpretedOption,
 };
 
 pub(super) fn join(scope: &str, name: &str) -> String {
@@ -65,13 +67,34 @@ pub(super) fn fields(file: &FileDescriptorProto) -> impl Iterator<Item = &FieldD
     file.extension.iter().chain(nested)
 }
 
+/// Every name of a type that a declaration uses.
+pub(super) fn type_references(file: &FileDescriptorProto) -> impl Iterator<Item = &Option<String>> {
+    let methods = file.service.iter().flat_map(|service| &service.method);
+    let of_methods = methods.flat_map(|method| [&method.input_type, &method.output_type]);
+    fields(file).flat_map(|field| [&field.type_name, &field.extendee]).chain(of_methods)
+}
+
+/// Whether a `map<K, V>` or a group declares each of the messages of one scope.
+pub(super) fn implicit_messages<'a>(
+    messages: &[DescriptorProto],
+    fields: impl Iterator<Item = &'a FieldDescriptorProto>,
+) -> Vec<bool> {
+    let groups = fields.filter(|field| field.r#type() == Type::Group);
+    let groups: HashSet<_> = groups.filter_map(|it| it.type_name().rsplit('.').next()).collect();
+    let is_short = |it: &MessageOptions| it.map_entry() && it.uninterpreted_option.is_empty();
+    let is_implicit = |it: &DescriptorProto| {
+        groups.contains(it.name()) || it.options.as_ref().is_some_and(is_short)
+    };
+    messages.iter().map(is_implicit).collect()
+}
+
 /// The index of a field's oneof, unless that oneof only marks a proto3 `optional`.
 pub(super) fn oneof_of(field: &FieldDescriptorProto) -> Option<usize> {
     field.oneof_index.filter(|_| !field.proto3_optional()).and_then(|index| index.try_into().ok())
 }
 
 pub(super) fn has_aliases(item: &EnumDescriptorProto) -> bool {
-    let mut numbers = std::collections::HashSet::new();
+    let mut numbers = HashSet::new();
     !item.value.iter().all(|value| numbers.insert(value.number()))
 }
 
