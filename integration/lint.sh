@@ -11,7 +11,7 @@ if [ ! -x "$ruff/bin/ruff" ]; then
   python3 -m venv "$ruff"
   "$ruff/bin/pip" install --quiet ruff==0.12.0
 fi
-"$ruff/bin/ruff" check --quiet --no-cache compat/python/{security,serializers}.py packages/*.py
+"$ruff/bin/ruff" check --quiet --no-cache compat/python/{registry_sequences,security,serializers}.py packages/*.py
 
 npx --yes oxlint@1.0.0 --deny-warnings oidc/server.js compat/node/serializers.js
 (cd ../broker/console && npx --yes oxlint@1.0.0 --deny-warnings assets/console.js)

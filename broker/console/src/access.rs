@@ -43,16 +43,22 @@ fn host(headers: &HeaderMap) -> &str {
     }
 }
 
-/// Rejects a request that another site made the browser send. A site can point its own DNS name
-/// at this node, so a name must be known. It cannot do that with an IP address.
+/// The request's host, unless it is among `known`. A site can point its own DNS name at this node,
+/// so a name must be known. It cannot do that with an IP address.
+pub fn unknown_host<'a>(known: &[String], headers: &'a HeaderMap) -> Option<&'a str> {
+    let host = host(headers);
+    let mut names = known.iter().map(String::as_str).chain(["localhost"]);
+    (host.parse::<IpAddr>().is_err() && !names.any(|name| name.eq_ignore_ascii_case(host)))
+        .then_some(host)
+}
+
+/// Rejects a request that another site made the browser send.
 pub(crate) fn check_site(
     settings: &Settings,
     method: &Method,
     headers: &HeaderMap,
 ) -> Result<(), Problem> {
-    let host = host(headers);
-    let mut names = settings.hosts.iter().map(String::as_str).chain(["localhost"]);
-    if host.parse::<IpAddr>().is_err() && !names.any(|name| name.eq_ignore_ascii_case(host)) {
+    if let Some(host) = unknown_host(&settings.hosts, headers) {
         let detail = format!("To use the name \"{host}\", add it to kelda.console.hosts.");
         return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "Unknown host name", detail));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kelda_client::registry::Registry;
-use kelda_serdes::{Format, split_prefix};
+use kelda_serdes::{Format, SchemaId, split_id, split_prefix};
 
 use crate::registry::{self, Source, WAIT_MAX};
 
@@ -74,18 +74,50 @@ impl Decoder {
             || self.requested.len() >= SEARCH_SCHEMAS_MAX + self.misses.iter().sum::<usize>()
     }
 
-    /// `None` unless the data starts with a schema id.
-    pub(crate) fn decode(&mut self, side: Side, data: &[u8]) -> Option<Decoded<String>> {
-        // Ids start at 1. Small 64-bit integers look like id 0.
-        let (id, payload) = split_prefix(data).filter(|(id, _)| *id > 0)?;
-        let json = self.read(side, id, payload);
+    /// `None` unless the data starts with a schema id. `has_header` says that a header had that id.
+    pub(crate) fn decode(
+        &mut self,
+        side: Side,
+        data: &[u8],
+        has_header: bool,
+    ) -> Option<Decoded<String>> {
+        let (id, payload) = match has_header {
+            true => split_id(data)?,
+            // Ids start at 1. Small 64-bit integers look like id 0, and larger ones like any.
+            false => split_prefix(data)
+                .filter(|(id, _)| *id > 0)
+                .map(|it| (SchemaId::Number(it.0), it.1))?,
+        };
+        let (began, subject) = (Instant::now(), &self.subjects[side as usize]);
+        let is_spent = self.failure.is_some() || self.loading >= PAGE_TIME_MAX;
+        let may_be_integer = !has_header && side == Side::Key && data.len() == 8;
+        let resolved = match (&mut self.registry, id) {
+            (Some(registry), _) if !is_spent => {
+                let has_subject = !may_be_integer || registry.may_have_subject(subject);
+                has_subject.then(|| {
+                    registry.resolve(id, subject).map_err(|it| format!("{:.300}", it.to_string()))
+                })
+            }
+            (_, SchemaId::Number(id)) => Some(Ok((id, subject.clone()))),
+            _ => Some(Err("the schema registry is not available".to_owned())),
+        };
+        self.loading += began.elapsed();
+        let (id, json) = match resolved? {
+            Ok((id, subject)) => (id, self.read(side, (id, &subject), payload)),
+            Err(reason) => (0, Err(reason)),
+        };
         if let Err(reason) = &json {
             self.first_error.get_or_insert_with(|| reason.clone());
         }
         Some(Decoded { id, json })
     }
 
-    fn read(&mut self, side: Side, id: i32, payload: &[u8]) -> Result<(Format, String), String> {
+    fn read(
+        &mut self,
+        side: Side,
+        (id, subject): (i32, &str),
+        payload: &[u8],
+    ) -> Result<(Format, String), String> {
         let registry = self.registry.as_mut().ok_or("no schema registry is configured")?;
         let is_new = !self.requested.contains(&(side, id));
         let misses = &mut self.misses[side as usize];
@@ -100,7 +132,7 @@ impl Decoder {
             _ => {}
         }
         let began = Instant::now();
-        let schema = registry.schema(id, Some(&self.subjects[side as usize]));
+        let schema = registry.schema(id, Some(subject));
         let loaded = Instant::now();
         self.loading += loaded - began;
         self.requested.insert((side, id));

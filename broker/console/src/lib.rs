@@ -32,6 +32,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use access::unknown_host;
 use kelda_client::registry::Transport;
 pub use server::routes;
 

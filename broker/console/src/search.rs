@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kelda_client::CliError;
 use kelda_client::consumer::{Found, Position, read_within};
+use kelda_client::registry::with_header_id;
 use protocol_compat::batch::{BatchIter, Record};
 
 use crate::content::Content;
@@ -232,9 +233,16 @@ impl Search<'_> {
         !self.filter.is_empty() || !self.conditions.is_empty()
     }
 
-    fn decode(&mut self, side: Side, data: &[u8]) -> Option<Decoded<String>> {
+    /// `joined` is the data behind the schema id of a header.
+    fn decode(
+        &mut self,
+        side: Side,
+        data: &[u8],
+        joined: Option<Vec<u8>>,
+    ) -> Option<Decoded<String>> {
         let before = self.decoder.loading;
-        let decoded = self.decoder.decode(side, data)?;
+        let decoded =
+            self.decoder.decode(side, joined.as_deref().unwrap_or(data), joined.is_some())?;
         // The decoder limits that time itself.
         self.budget.began += self.decoder.loading - before;
         if self.decoder.is_spent() {
@@ -256,7 +264,9 @@ impl Search<'_> {
             if has_text && conditions.peek().is_none() {
                 continue;
             }
-            let decoded = data.as_ref().and_then(|data| self.decode(side, data)).map(|it| it.json);
+            let joined = with_header_id(record, side as usize);
+            let decoded =
+                data.as_ref().and_then(|data| self.decode(side, data, joined)).map(|it| it.json);
             let content = match &decoded {
                 Some(Ok((_, json))) => {
                     self.budget.examined += json.len();
@@ -278,16 +288,24 @@ impl Search<'_> {
         PAGE_BYTES_MAX / self.limit.max(1) / if side == Side::Key { 4 } else { 1 }
     }
 
-    fn decode_to_show(&mut self, side: Side, data: &[u8]) -> Option<Decoded<Content>> {
-        let Decoded { id, json } = self.decode(side, data)?;
+    fn decode_to_show(
+        &mut self,
+        side: Side,
+        data: &[u8],
+        joined: Option<Vec<u8>>,
+    ) -> Option<Decoded<Content>> {
+        let Decoded { id, json } = self.decode(side, data, joined)?;
         let json = json.map(|(format, it)| (format, Content::new(it.as_bytes(), self.share(side))));
         Some(Decoded { id, json })
     }
 
-    /// Most hits never reach the page, so only content that is about to be cut is decoded here.
-    fn part(&mut self, side: Side, data: &[u8]) -> Part {
+    /// Most hits never reach the page, so only content that is about to be cut, or to lose its
+    /// header, is decoded here.
+    fn part(&mut self, side: Side, data: &[u8], record: &Record) -> Part {
         let raw = Content::new(data, self.share(side));
-        let decoded = if raw.whole().is_none() { self.decode_to_show(side, data) } else { None };
+        let joined = with_header_id(record, side as usize);
+        let is_due = raw.whole().is_none() || joined.is_some();
+        let decoded = if is_due { self.decode_to_show(side, data, joined) } else { None };
         Part { raw, decoded }
     }
 
@@ -296,8 +314,9 @@ impl Search<'_> {
         for (side, part) in Side::BOTH.into_iter().zip([&mut hit.key, &mut hit.value]) {
             if let Some(part) = part
                 && let Some(data) = part.raw.whole()
+                && part.decoded.is_none()
             {
-                part.decoded = self.decode_to_show(side, data);
+                part.decoded = self.decode_to_show(side, data, None);
             }
         }
         hit
@@ -311,8 +330,8 @@ impl Search<'_> {
             partition,
             offset: record.offset.0,
             timestamp: record.timestamp.0,
-            key: record.key.as_ref().map(|key| self.part(Side::Key, key)),
-            value: record.value.as_ref().map(|value| self.part(Side::Value, value)),
+            key: record.key.as_ref().map(|key| self.part(Side::Key, key, record)),
+            value: record.value.as_ref().map(|value| self.part(Side::Value, value, record)),
             headers: headers.map(|it| (small(&it.key), it.value.as_ref().map(small))).collect(),
             header_count: record.headers.len(),
         }

@@ -9,8 +9,11 @@
 //! after the last record that the state has seen, or decide again.
 
 mod api;
+mod content;
 mod error;
 mod record;
+#[cfg(test)]
+mod recorded;
 mod request;
 mod resolve;
 mod state;
@@ -29,3 +32,5 @@ pub use turns::{Condition, Turns};
 pub const TOPIC: &str = "_schemas";
 /// The group in which other registries elect their writer.
 pub const WRITERS_GROUP: &str = "schema-registry";
+/// The protocol type with which they join it.
+pub const WRITERS_PROTOCOL_TYPE: &str = "sr";

@@ -1,8 +1,10 @@
 //! The JSON keys and values of `_schemas`, in the format of Confluent's registry.
 
 use std::borrow::Cow;
+use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 /// Other registries ignore NOOP records. One with this subject in a context holds an [`IdCounter`].
@@ -57,7 +59,36 @@ impl Key {
 pub(crate) struct Reference {
     pub(crate) name: String,
     pub(crate) subject: String,
+    #[serde(deserialize_with = "number")]
     pub(crate) version: i32,
+}
+
+/// A number that may be quoted.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(crate) struct Number(#[serde(deserialize_with = "number")] pub(crate) i32);
+
+fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i32, D::Error> {
+    struct Digits;
+    impl Visitor<'_> for Digits {
+        type Value = i32;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a 32-bit integer")
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<i32, E> {
+            text.parse().map_err(|_| E::custom("expected a 32-bit integer"))
+        }
+
+        fn visit_i64<E: de::Error>(self, number: i64) -> Result<i32, E> {
+            number.try_into().map_err(E::custom)
+        }
+
+        fn visit_u64<E: de::Error>(self, number: u64) -> Result<i32, E> {
+            number.try_into().map_err(E::custom)
+        }
+    }
+    deserializer.deserialize_any(Digits)
 }
 
 /// The value of a SCHEMA record. Responses have the same fields.
@@ -71,10 +102,14 @@ pub(crate) struct SchemaValue<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) guid: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) schema_type: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) references: Option<Cow<'a, [Reference]>>,
     pub(crate) schema: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ts: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) deleted: Option<bool>,
     #[serde(flatten)]

@@ -19,7 +19,7 @@ const PARAMETERS_MAX: usize = 100;
 /// The ids that a request's schema is known to be compatible with.
 #[derive(Debug, Default)]
 pub(crate) struct Compatible {
-    /// The subject, the level and the schema's references, for which `ids` hold.
+    /// The subject, the rules and the schema's references, for which `ids` hold.
     pub(crate) under: (String, String, Box<[Reference]>),
     pub(crate) ids: BTreeSet<i32>,
 }
@@ -72,7 +72,10 @@ impl Request {
     #[must_use]
     pub fn is_id_lookup(&self) -> bool {
         let path = self.path.as_deref().unwrap_or_default();
-        self.method == "GET" && path.len() == 3 && path[0] == "schemas" && path[1] == "ids"
+        self.method == "GET"
+            && path.len() == 3
+            && path[0] == "schemas"
+            && ["ids", "guids"].contains(&&*path[1])
     }
 
     /// Whether a state that may lack recent changes can answer while no newer one is available.
@@ -88,10 +91,10 @@ impl Request {
         self.method == "POST"
     }
 
-    /// Whether a Protobuf schema must be parsed for the response.
+    /// Whether a schema may have to be parsed for the response.
     #[must_use]
     pub fn wants_descriptor(&self) -> bool {
-        self.parameter("format") == Some("serialized")
+        self.parameter("format").is_some_and(|it| !it.is_empty())
     }
 
     pub(crate) fn parameters(&self, name: &'static str) -> impl Iterator<Item = &str> {
@@ -106,13 +109,15 @@ impl Request {
         self.parameter(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// Applies `offset` and `limit`. A negative value stands for none.
+    /// Applies `offset` and `limit`. A negative value, and a limit of 0, stand for none.
     pub(crate) fn page<I: Iterator>(&self, items: I) -> Result<impl Iterator<Item = I::Item>> {
         let number = |name| match self.parameter(name).map_or(Ok(-1), str::parse::<i64>) {
             Ok(number) => Ok(usize::try_from(number).ok()),
             Err(_) => Err(failure!(BAD_REQUEST, "The parameter {name} must be a number")),
         };
-        Ok(items.skip(number("offset")?.unwrap_or(0)).take(number("limit")?.unwrap_or(usize::MAX)))
+        Ok(items
+            .skip(number("offset")?.unwrap_or(0))
+            .take(number("limit")?.filter(|it| *it > 0).unwrap_or(usize::MAX)))
     }
 
     pub(crate) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {

@@ -1,12 +1,13 @@
 //! Parses a schema together with the schemas that it references.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use kelda_serdes::{Format, Schema};
 
+use crate::content::Content;
 use crate::error::{Result, failure};
 use crate::record::Reference;
-use crate::state::{Content, State};
+use crate::state::State;
 use crate::subject;
 
 /// Direct and indirect references of one schema.
@@ -22,6 +23,7 @@ struct Imports<'a> {
     ambiguous: Option<&'a str>,
     /// Names and texts, each after those that it references.
     found: Vec<(&'a str, &'a str)>,
+    subjects: Vec<&'a str>,
 }
 
 impl<'a> Imports<'a> {
@@ -46,6 +48,7 @@ impl<'a> Imports<'a> {
                  {version} of subject '{subject}'"
             ));
         };
+        self.subjects.push(&target.subject);
         if let Some(known) = self.seen.get(reference.name.as_str()) {
             if **known != *target.content {
                 self.ambiguous = Some(&reference.name);
@@ -69,10 +72,26 @@ impl<'a> Imports<'a> {
 }
 
 fn imports<'a>(state: &'a State, context: &'a str, root: &'a Content) -> Result<Imports<'a>> {
-    let mut imports =
-        Imports { state, context, root, seen: HashMap::new(), ambiguous: None, found: Vec::new() };
+    let mut imports = Imports {
+        state,
+        context,
+        root,
+        seen: HashMap::new(),
+        ambiguous: None,
+        found: Vec::new(),
+        subjects: Vec::new(),
+    };
     root.references.iter().try_for_each(|reference| imports.add(context, reference, 1))?;
     Ok(imports)
+}
+
+/// The subjects that a schema references, directly or not.
+pub(crate) fn subjects<'a>(
+    state: &'a State,
+    context: &'a str,
+    root: &'a Content,
+) -> Result<BTreeSet<&'a str>> {
+    Ok(imports(state, context, root)?.subjects.into_iter().collect())
 }
 
 /// Rejects a new schema whose meaning would depend on the order of its references.

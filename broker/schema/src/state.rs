@@ -1,50 +1,24 @@
 //! The registry after a prefix of `_schemas`. A clone is cheap, and shares all of its memory.
 
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use imbl::{OrdMap, OrdSet};
-use kelda_serdes::Format;
+use kelda_serdes::{Format, Guid};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::record::{
-    ID_COUNTER, IdCounter, Key, KeyType, Object, Packed, Record, Reference, SchemaValue,
-};
+use crate::content::{CONTRACT_FIELDS, Content};
+use crate::record::{ID_COUNTER, IdCounter, Key, KeyType, Object, Packed, Record, SchemaValue};
 use crate::subject;
 
 /// More ids than one loss of records is assumed to cover.
 pub(crate) const IDS_PER_LOSS: i64 = 1_000_000;
-/// The fields of a data contract. They distinguish schemas, as the text does.
-pub(crate) const CONTRACT_FIELDS: [&str; 2] = ["metadata", "ruleSet"];
 /// The approximate size of an entry with its indexes.
 const ENTRY_BYTES: usize = 350;
 
 /// A subject and a version number.
 type Name = (Arc<str>, i32);
-
-/// What an id stands for.
-#[derive(Debug)]
-pub(crate) struct Content {
-    pub(crate) format: Format,
-    pub(crate) text: Box<str>,
-    pub(crate) references: Box<[Reference]>,
-    pub(crate) contract: Packed,
-    /// The hash of the normalized text, once a lookup has parsed it.
-    pub(crate) normalized_hash: OnceLock<u64>,
-}
-
-impl Content {
-    fn hash(&self) -> u64 {
-        xxh3_64(self.text.as_bytes())
-    }
-}
-
-impl PartialEq for Content {
-    fn eq(&self, other: &Self) -> bool {
-        (self.format, &self.text, &self.references, &self.contract)
-            == (other.format, &other.text, &other.references, &other.contract)
-    }
-}
 
 /// One version of a subject.
 #[derive(Clone, Debug)]
@@ -54,6 +28,8 @@ pub(crate) struct Version {
     pub(crate) id: i32,
     pub(crate) is_deleted: bool,
     pub(crate) content: Arc<Content>,
+    /// The time of its record, in milliseconds since 1970.
+    pub(crate) timestamp: Option<i64>,
     /// The fields of another registry's record that this one does not know.
     pub(crate) unknown: Packed,
 }
@@ -69,15 +45,17 @@ impl Version {
 
     /// The version as a response shows it.
     pub(crate) fn value(&self) -> SchemaValue<'_> {
-        let Content { format, text, references, contract, .. } = &*self.content;
+        let Content { format, text, references, contract, guid, .. } = &*self.content;
         SchemaValue {
             subject: Some((*self.subject).into()),
             version: Some(self.number),
             id: Some(self.id),
-            schema_type: (*format != Format::Avro).then(|| format.name().into()),
+            guid: Some(guid.to_string()),
+            schema_type: Some(format.name().into()),
             references: (!references.is_empty()).then(|| (**references).into()),
             schema: (**text).into(),
-            deleted: self.is_deleted.then_some(true),
+            ts: self.timestamp,
+            deleted: Some(self.is_deleted),
             rest: contract.unpack(),
         }
     }
@@ -87,7 +65,9 @@ impl Version {
     }
 
     pub(crate) fn record(&self) -> Record {
-        let mut value = SchemaValue { deleted: Some(self.is_deleted), ..self.value() };
+        let mut value = SchemaValue { ts: None, ..self.value() };
+        value.schema_type.take_if(|_| self.content.format == Format::Avro);
+        value.guid.take_if(|_| self.content.is_inherited);
         value.rest.extend(self.unknown.unpack());
         (self.key(), Some(crate::record::to_json(&value)))
     }
@@ -120,7 +100,7 @@ struct ContextIds {
 pub struct State {
     versions: OrdMap<Name, Arc<Version>>,
     by_id: OrdSet<(i32, Name)>,
-    by_text: OrdSet<(u64, Name)>,
+    by_guid: OrdSet<(Guid, Name)>,
     /// A version, and one that references it.
     referrers: OrdSet<(Name, Name)>,
     settings: OrdMap<(KeyType, String), Packed>,
@@ -129,8 +109,9 @@ pub struct State {
     spellings: OrdSet<(u64, Arc<[u8]>)>,
     /// The end of the last gap in the log.
     gap_end: i64,
-    /// The offset of the last record.
+    /// The offset and the time of the last record.
     offset: i64,
+    timestamp: Option<i64>,
     removals: u64,
     size_bytes: usize,
 }
@@ -191,6 +172,11 @@ impl State {
         Ok(())
     }
 
+    /// Sets the time of the next records, in milliseconds since 1970.
+    pub fn set_timestamp(&mut self, timestamp: i64) {
+        self.timestamp = Some(timestamp);
+    }
+
     /// Notes that a repair or retention has removed records before this offset.
     pub fn note_gap(&mut self, end: i64) {
         self.gap_end = end;
@@ -226,21 +212,32 @@ impl State {
         let id = value.id.ok_or("the value has no id")?;
         let format = value.schema_type.map_or(Some(Format::Avro), |name| Format::from_name(&name));
         let contract = CONTRACT_FIELDS.iter().filter_map(|name| value.rest.remove_entry(*name));
-        let content = Content {
-            format: format.ok_or("the schema type is unknown")?,
-            text: value.schema.into(),
-            references: value.references.unwrap_or_default().into(),
-            contract: Packed::new(contract.collect()),
-            normalized_hash: OnceLock::new(),
-        };
+        let mut content = Content::new(
+            format.ok_or("the schema type is unknown")?,
+            value.schema.into(),
+            value.references.unwrap_or_default().into(),
+            Packed::new(contract.collect()),
+        );
+        content.is_inherited = value.guid.is_none();
+        // With encrypted metadata, only the record has the digest of the plain one.
+        let stored = value.rest.get("md5").and_then(|it| BASE64_STANDARD.decode(it.as_str()?).ok());
+        content.guid = stored.and_then(|it| it.try_into().ok()).map_or(content.guid, Guid::new);
         let equal = self.with_id(id).next().map(|it| &it.content).filter(|it| ***it == content);
         let content = equal.cloned().unwrap_or_else(|| Arc::new(content));
         let (is_deleted, unknown) = (value.deleted == Some(true), Packed::new(value.rest));
-        let version = Version { subject, number, id, is_deleted, content, unknown };
+        let version = Version {
+            subject,
+            number,
+            id,
+            is_deleted,
+            content,
+            timestamp: self.timestamp,
+            unknown,
+        };
         self.remove(&version.name());
         self.reserve_id(&version.subject, id.into());
         self.by_id.insert((id, version.name()));
-        self.by_text.insert((version.content.hash(), version.name()));
+        self.by_guid.insert((version.content.guid, version.name()));
         self.referrers.extend(version.targets().map(|target| (target, version.name())));
         self.size_bytes += version.size_bytes();
         self.versions.insert(version.name(), Arc::new(version));
@@ -250,7 +247,7 @@ impl State {
     fn remove(&mut self, name: &Name) {
         let Some(version) = self.versions.remove(name) else { return };
         self.by_id.remove(&(version.id, version.name()));
-        self.by_text.remove(&(version.content.hash(), version.name()));
+        self.by_guid.remove(&(version.content.guid, version.name()));
         for target in version.targets() {
             self.referrers.remove(&(target, version.name()));
         }
@@ -341,8 +338,11 @@ impl State {
 
     /// The versions that have this content, in any context.
     pub(crate) fn with_content(&self, content: &Content) -> impl Iterator<Item = &Version> {
-        let found = self.indexed(&self.by_text, content.hash(), Arc::default());
-        found.filter(move |it| *it.content == *content)
+        self.with_guid(content.guid).filter(move |it| *it.content == *content)
+    }
+
+    pub(crate) fn with_guid(&self, guid: Guid) -> impl Iterator<Item = &Version> {
+        self.indexed(&self.by_guid, guid, Arc::default())
     }
 
     pub(crate) fn referrers(&self, version: &Version) -> impl Iterator<Item = &Version> + use<'_> {
@@ -369,6 +369,16 @@ impl State {
     /// The config or mode of exactly this subject or context.
     pub(crate) fn setting(&self, kind: KeyType, scope: &str) -> Option<Object> {
         self.settings.get(&(kind, scope.to_owned())).map(Packed::unpack)
+    }
+
+    /// The subjects and contexts that have this kind of setting and start with `prefix`.
+    pub(crate) fn scopes<'a>(
+        &'a self,
+        kind: KeyType,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
+        let keys = self.settings.range((kind, prefix.to_owned())..).map(|(key, _)| key);
+        keys.take_while(move |it| it.0 == kind && it.1.starts_with(prefix)).map(|it| it.1.as_str())
     }
 
     /// Each field from the subject, else its context, else the global setting.

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use kelda_serdes::{Format, Schema};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -114,7 +115,7 @@ fn records_have_the_bytes_that_other_registries_compact_together() {
         Vec::from_iter(log.map(|it| String::from_utf8(it).unwrap())),
         [
             r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#,
-            r#"{"subject":"s","version":1,"id":1,"schema":"\"string\"","deleted":false}"#,
+            r#"{"subject":"s","version":1,"id":1,"guid":"095d71cf-1255-6b9d-5e33-0ad575b3df5d","schema":"\"string\"","deleted":false}"#,
             r#"{"keytype":"CONFIG","subject":null,"magic":0}"#,
             r#"{"compatibilityLevel":"NONE"}"#,
         ]
@@ -131,7 +132,7 @@ fn foreign_records_keep_their_text_and_fields_and_can_be_deleted() {
     assert_eq!(it.register("s", &json!({"schema": "\"int\""})), 7);
     assert_eq!(it.send("DELETE /subjects/s/versions/1"), 1);
     assert!(it.log[2].1.as_ref().unwrap().ends_with(br#""deleted":true,"md5":"m"}"#));
-    assert_eq!(it.send("GET /schemas/ids/7"), json!({"schema": "{ \"type\": \"int\" }"}));
+    assert_eq!(it.send("GET /schemas/ids/7")["schema"], "{ \"type\": \"int\" }");
     assert_eq!(it.send("DELETE /subjects/s?permanent=true"), json!([1]));
     it.compact();
     assert_eq!(it.send("GET /schemas/ids/7"), 40_403);
@@ -301,6 +302,105 @@ fn no_route_shows_or_changes_a_denied_subject() {
         let text = it.send(line).to_string();
         assert!(text.contains("own-value") && !text.contains("secret"), "{line}: {text}");
     }
+}
+
+#[test]
+fn no_indirection_reaches_a_denied_subject() {
+    let mut it = Registry::default();
+    let guid = it.call("POST /subjects/secret/versions", &record("a"))["guid"].clone();
+    it.register("own-key", &referring("U", "R", "secret"));
+    it.register(":.dev:own-value", &record("b"));
+    it.only = Some("own");
+    assert_eq!(it.register("own-value", &referring("V", "U", "own-key")), 40_301);
+    for line in [
+        &format!("GET /schemas/guids/{}", guid.as_str().unwrap()),
+        "GET /subjects/own-key/versions/1?format=resolved",
+        "GET /config/:.dev:",
+        "GET /contexts/.dev/mode",
+    ] {
+        assert_eq!(it.send(line), 40_301, "{line}");
+    }
+    assert_eq!(it.send("GET /subjects/own-value/versions/1"), 40_401);
+    it.only = None;
+    assert_eq!(it.send("GET /subjects/own-value/versions/1")["subject"], ":.dev:own-value");
+    let resolved = it.send("GET /subjects/own-key/versions/1?format=resolved");
+    assert!(resolved["schema"].as_str().unwrap().contains(r#"{"name":"a","#), "{resolved}");
+}
+
+#[test]
+fn input_takes_effect_or_is_rejected() {
+    let mut it = Registry::default();
+    it.register(":.dev:s", &record("a"));
+    it.call("PUT /mode/:.dev:s", &json!({"mode": "READONLY"}));
+    it.call("PUT /config/:.dev:t", &json!({"alias": "s"}));
+    for (line, body, expected) in [
+        ("PUT /config", json!({"compatibility": "NONE", "typo": 1}), json!(42_203)),
+        (
+            "POST /subjects/s/versions",
+            with(record("a"), "propagateSchemaTags", true),
+            json!(42_205),
+        ),
+        ("GET /subjects/:.dev:s/versions/1?findTags=PII", Value::Null, json!(42_205)),
+        ("GET /subjects/:.dev:s/versions/1?format=yaml", Value::Null, json!(42_205)),
+        ("GET /contexts?contextPrefix=.d&limit=0", Value::Null, json!([".dev"])),
+        ("GET /schemas?subjectPrefix=:.dev:&ruleType=CEL", Value::Null, json!([])),
+        ("DELETE /mode/:.dev:?recursive=true", Value::Null, json!({"mode": "READWRITE"})),
+        ("GET /mode/:.dev:s", Value::Null, json!(40_409)),
+    ] {
+        assert_eq!(it.call(line, &body), expected, "{line}");
+    }
+    let listed = it.send("GET /schemas?subjectPrefix=:.dev:t&aliases=true");
+    assert_eq!(listed[0]["aliases"], json!([":.dev:t"]));
+}
+
+#[test]
+fn a_config_cannot_grow_in_a_full_registry() {
+    let (mut it, level) = (Registry::default(), json!({"compatibility": "FULL"}));
+    it.call("PUT /config/s", &level);
+    let large = json!({"schema": json!({"type": "int", "note": "a".repeat(600_000)}).to_string()});
+    assert_eq!(["a", "b"].map(|name| it.register(name, &large)), [1, 1]);
+    let grown = json!({"defaultMetadata": {"properties": {"note": "a".repeat(1_000)}}});
+    assert_eq!(it.call("PUT /config/s", &grown), 42_205);
+    let level = json!({"compatibility": "FULL_TRANSITIVE"});
+    assert_eq!(it.call("PUT /config/s", &level), level);
+}
+
+#[test]
+fn an_inherited_text_keeps_its_indexes_and_a_registration_leaves_an_ambiguous_one() {
+    let mut it = Registry::default();
+    let text = |rest| {
+        format!("syntax = \"proto3\";\n\nmessage A {{\n  map<bool, bool> m = 1;\n{rest}}}\n")
+    };
+    let body = |text: String| json!({"schemaType": "PROTOBUF", "schema": text});
+    let ambiguous = text("\n  message B {}\n");
+    for (subject, id, text) in [("s", 1, ambiguous.clone()), ("t", 2, text("  .A a = 2;\n"))] {
+        let key = format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":1,"magic":1}}"#);
+        it.append((key.into(), Some(with(body(text), "id", id).to_string().into()))).unwrap();
+    }
+    assert_eq!(it.register("t", &body(text("A a = 2;"))), 2);
+    assert_eq!(it.call("POST /subjects/s", &body(ambiguous.clone()))["id"], 1);
+    assert_eq!([1, 2].map(|_| it.register("s", &body(ambiguous.clone()))), [3, 3]);
+    let indexes = [1, 3].map(|id| {
+        let served = it.send(&format!("GET /schemas/ids/{id}?format=serialized"));
+        let schema = Schema::parse(Format::Protobuf, served["schema"].as_str().unwrap(), &[]);
+        schema.unwrap().encode("{}", Some("B")).unwrap()
+    });
+    assert_eq!(indexes, [[4, 0, 2], [4, 0, 0]]);
+}
+
+#[test]
+fn a_descriptor_finds_its_normalized_text_but_registers_its_own_indexes() {
+    let mut it = Registry::default();
+    let text = "syntax = 'proto3'; message A { map<bool, bool> m = 1; .A.B b = 2; message B {} }";
+    let mut compiled = Schema::parse(Format::Protobuf, text, &[]).unwrap();
+    assert!(compiled.count_entries_in_place());
+    let [text, descriptor] = [text.to_owned(), compiled.serialized().unwrap()]
+        .map(|text| json!({"schemaType": "PROTOBUF", "schema": text}));
+    it.call("PUT /config", &json!({"normalize": true}));
+    assert_eq!(it.register("s", &text), 1);
+    assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 1);
+    assert_eq!(it.register("s", &descriptor), 2);
+    assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 2);
 }
 
 #[test]

@@ -187,6 +187,7 @@ impl Reader {
 
     fn apply_record(&mut self, record: &batch::Record, batch_end: Offset) {
         let (key, offset) = (record.key.as_deref().unwrap_or_default(), record.offset.0);
+        self.view.state.set_timestamp(record.timestamp.0);
         if key == loss_record::KEY {
             self.view.state.note_gap(batch_end.0);
         } else if let Err(error) = self.view.state.apply(offset, key, record.value.as_deref()) {

@@ -10,7 +10,7 @@ use kafka_protocol::protocol::Request;
 use kelda_client::client::text;
 use kelda_client::clock::wall_clock;
 use kelda_coordinator::group::{GroupRequest, GroupRequestBody, GroupResponse, RequestContext};
-use kelda_schema::{Condition, Response, TOPIC, WRITERS_GROUP};
+use kelda_schema::{Condition, Response, TOPIC, WRITERS_GROUP, WRITERS_PROTOCOL_TYPE};
 use protocol_compat::ErrorCode;
 use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -215,9 +215,9 @@ async fn has_other_writer(core: Rc<Core>) -> Result<bool, ErrorCode> {
         };
         let body = GroupRequestBody::DescribeGroups(vec![WRITERS_GROUP.into()]);
         match host::ask(&core, WRITERS_GROUP, GroupRequest { context, body }).await {
-            GroupResponse::DescribeGroups(mut groups) => {
-                groups.pop().map(|it| (it.error.code(), it.members.len()))
-            }
+            GroupResponse::DescribeGroups(mut groups) => groups
+                .pop()
+                .map(|it| (it.error.code(), it.members.len(), it.protocol_type.to_string())),
             _ => None,
         }
     } else {
@@ -226,8 +226,10 @@ async fn has_other_writer(core: Rc<Core>) -> Result<bool, ErrorCode> {
         let api = (DescribeGroupsRequest::KEY, DESCRIBE_GROUPS_VERSION);
         let response: Option<DescribeGroupsResponse> =
             nodes::ask(&core, coordinator, api, &request).await;
-        response.and_then(|mut it| it.groups.pop()).map(|it| (it.error_code, it.members.len()))
+        response
+            .and_then(|mut it| it.groups.pop())
+            .map(|it| (it.error_code, it.members.len(), it.protocol_type.to_string()))
     };
-    let (code, members) = described.ok_or(ErrorCode::NetworkException)?;
-    check(code).map(|()| members > 0)
+    let (code, members, protocol_type) = described.ok_or(ErrorCode::NetworkException)?;
+    check(code).map(|()| members > 0 && protocol_type == WRITERS_PROTOCOL_TYPE)
 }

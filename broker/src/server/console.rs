@@ -54,6 +54,20 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
              console as User:ANONYMOUS, without a login"
         );
     }
+    let settings = Settings {
+        node_id: shared.node_id().0,
+        bootstrap: relay::BOOTSTRAP.to_owned(),
+        is_open,
+        hosts: known_hosts(config),
+    };
+    let (events, failure_delay) = (events(config), failure_delay(config));
+    let external = External::of(config).map(Arc::new);
+    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay, external };
+    Some(kelda_console::routes(Arc::new(broker), settings))
+}
+
+/// The DNS names by which browsers may reach this node.
+pub(super) fn known_hosts(config: &BrokerConfig) -> Vec<String> {
     // A wildcard listener advertises the qualified form of this name.
     let machine = kelda_config::host_name::short();
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
@@ -63,16 +77,7 @@ pub(super) fn routes(shared: &Arc<Shared>) -> Option<Router> {
     let is_advertised =
         config.advertised_listeners.iter().any(|it| it.host.split('.').next() == Some(&machine));
     let hosts = hosts.chain(is_advertised.then_some(machine.as_str()));
-    let settings = Settings {
-        node_id: shared.node_id().0,
-        bootstrap: relay::BOOTSTRAP.to_owned(),
-        is_open,
-        hosts: hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect(),
-    };
-    let (events, failure_delay) = (events(config), failure_delay(config));
-    let external = External::of(config).map(Arc::new);
-    let broker = Broker { shared: Arc::downgrade(shared), events, failure_delay, external };
-    Some(kelda_console::routes(Arc::new(broker), settings))
+    hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect()
 }
 
 impl Backend for Broker {

@@ -67,7 +67,7 @@ impl Encoding {
 
 /// The position of the message in its schema, from Protobuf data with a schema id.
 pub(crate) fn message_indexes(data: &[u8]) -> Option<Vec<i32>> {
-    let mut reader = Reader::new(kelda_serdes::split_prefix(data)?.1, 0, false);
+    let mut reader = Reader::new(kelda_serdes::split_id(data)?.1, 0, false);
     // The numbers are zigzag-encoded and never negative.
     let mut next = || i32::try_from(reader.uvarint("index").ok()? / 2).ok();
     match next()? {

@@ -224,14 +224,18 @@ fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
     }
     // A `Value` would sort the fields of decoded JSON and round its numbers.
     let mut embedded = String::new();
-    for (name, bytes, shown) in [("key", &record.key, key), ("payload", &record.value, value)] {
+    for (side, name, bytes, shown) in
+        [(0, "key", &record.key, key), (1, "payload", &record.value, value)]
+    {
         let mut set = |suffix: &str, value: Value| object[format!("{name}{suffix}")] = value;
         if let Shown::Decoded { encoding, text, schema } = shown {
             set("_format", encoding.name().into());
             if let Some((id, format)) = schema {
                 set("_schema_id", json!(id));
                 if *format == kelda_serdes::Format::Protobuf {
-                    set("_message_indexes", json!(bytes.as_deref().and_then(message_indexes)));
+                    let joined = kelda_client::registry::with_header_id(record, side);
+                    let data = joined.as_deref().or(bytes.as_deref());
+                    set("_message_indexes", json!(data.and_then(message_indexes)));
                 }
             }
             if encoding.is_json() {

@@ -3,9 +3,12 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use kelda_serdes::{Format, Schema, prefix, split_prefix};
+use kelda_serdes::{Format, Guid, ID_HEADERS, Schema, SchemaId, prefix, split_id};
+use protocol_compat::batch::Record;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use super::{Definition, Error, Reference, Registry, context};
+use super::{Definition, Error, Reference, Registry, context, segment};
 
 /// The most text of a schema with its imports, and of all cached schemas.
 const TEXT_BYTES_MAX: usize = 8 << 20;
@@ -13,6 +16,8 @@ const TEXT_BYTES_MAX: usize = 8 << 20;
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 const IMPORTS_MAX: usize = 1_000;
 const IMPORT_DEPTH_MAX: usize = 100;
+/// The GUIDs and the subjects that a cache remembers.
+const NAMES_MAX: usize = 4_096;
 
 /// A schema id, and the subject that selects its context.
 type Key = (i32, Option<String>);
@@ -23,6 +28,21 @@ pub(super) struct Cache {
     entries: HashMap<Key, Result<Arc<Schema>, Error>>,
     sizes: VecDeque<(Key, usize)>,
     bytes: usize,
+    guids: HashMap<Guid, Result<(i32, String), Error>>,
+    /// Whether each subject exists.
+    subjects: HashMap<String, bool>,
+    /// The ids whose records may count the entries of Protobuf maps in two ways.
+    ambiguous: BTreeSet<i32>,
+}
+
+/// The key (`side` 0) or the value (1) of a record, preceded by its schema id if a header has that.
+pub fn with_header_id(record: &Record, side: usize) -> Option<Vec<u8>> {
+    let header = record
+        .headers
+        .iter()
+        .rfind(|it| Some(&it.key[..]) == ID_HEADERS.get(side).map(|it| it.as_bytes()))?;
+    let data = if side == 0 { &record.key } else { &record.value };
+    Some([header.value.as_deref().filter(|it| split_id(it).is_some())?, data.as_deref()?].concat())
 }
 
 impl Cache {
@@ -142,7 +162,7 @@ impl Registry<'_> {
         if let Some(entry) = self.cache.entries.get(&key) {
             return entry.clone();
         }
-        let parsed = self.definition(id, subject).and_then(|it| self.parse_sized(&it, subject));
+        let parsed = self.load(id, subject);
         let (entry, bytes) = match parsed {
             Ok((schema, bytes)) => (Ok(Arc::new(schema)), bytes),
             Err(error) if error.is_about_data() => {
@@ -155,9 +175,77 @@ impl Registry<'_> {
         entry
     }
 
+    fn load(&mut self, id: i32, subject: Option<&str>) -> Result<(Schema, usize), Error> {
+        let definition = self.definition(id, subject)?;
+        let (mut in_place, bytes) = self.parse_sized(&definition, subject)?;
+        if !in_place.count_entries_in_place() {
+            return Ok((in_place, bytes));
+        }
+        // The registry's descriptor tells how the writers of this id count.
+        let descriptor = self.formatted(id, subject, "format=serialized&")?;
+        if in_place.has_indexes_of(&self.parse(&descriptor, subject)?) {
+            self.cache.ambiguous.insert(id);
+            return Ok((in_place, bytes));
+        }
+        self.parse_sized(&definition, subject)
+    }
+
+    /// Whether Java and Python name some message of this cached schema by different indexes.
+    pub fn is_ambiguous(&self, id: i32) -> bool {
+        self.cache.ambiguous.contains(&id)
+    }
+
+    /// The id of a schema, and the subject that selects its context. `subject` is a hint.
+    pub fn resolve(&mut self, id: SchemaId, subject: &str) -> Result<(i32, String), Error> {
+        #[derive(Deserialize)]
+        struct Use {
+            context: String,
+            id: i32,
+        }
+        let guid = match id {
+            SchemaId::Number(id) if id >= 0 => return Ok((id, subject.to_owned())),
+            SchemaId::Guid(guid) => guid,
+            _ => return Err(Error::invalid("the data does not start with a schema id")),
+        };
+        if let Some(known) = self.cache.guids.get(&guid) {
+            return known.clone();
+        }
+        let found = self.get::<Vec<Use>>(&format!("/schemas/guids/{guid}/ids")).and_then(|uses| {
+            let first =
+                uses.first().ok_or_else(|| Error::invalid(format!("schema {guid} is unknown")))?;
+            Ok((first.id, format!(":{}:", first.context)))
+        });
+        if self.cache.guids.len() >= NAMES_MAX {
+            self.cache.guids.clear();
+        }
+        if found.as_ref().err().is_none_or(Error::is_about_data) {
+            self.cache.guids.insert(guid, found.clone());
+        }
+        found
+    }
+
+    /// False only if the registry says that it has no such subject, not even a soft-deleted one.
+    pub fn may_have_subject(&mut self, subject: &str) -> bool {
+        if let Some(known) = self.cache.subjects.get(subject) {
+            return *known;
+        }
+        // Unlike the list of versions, this route also looks into other contexts.
+        let found = self.get::<IgnoredAny>(&format!(
+            "/subjects/{}/versions/latest?deleted=true",
+            segment(subject)
+        ));
+        let exists = found.err().is_none_or(|error| error.code() != Some(40_401));
+        if self.cache.subjects.len() < NAMES_MAX {
+            self.cache.subjects.insert(subject.to_owned(), exists);
+        }
+        exists
+    }
+
     /// Lets the next calls request the ids that were unknown, denied or invalid again.
     pub fn forget_failures(&mut self) {
-        let Cache { entries, sizes, bytes } = &mut self.cache;
+        let Cache { entries, sizes, bytes, guids, subjects, .. } = &mut self.cache;
+        guids.retain(|_, id| id.is_ok());
+        subjects.retain(|_, exists| *exists);
         entries.retain(|_, entry| entry.is_ok());
         sizes.retain(|(key, _)| entries.contains_key(key));
         *bytes = sizes.iter().map(|(_, size)| size).sum();
@@ -165,10 +253,10 @@ impl Registry<'_> {
 
     /// Decodes a key or value that starts with a schema id.
     pub fn decode(&mut self, data: &[u8], subject: Option<&str>) -> Result<Decoded, Error> {
-        let (id, payload) = split_prefix(data)
-            .filter(|(id, _)| *id >= 0)
+        let (id, payload) = split_id(data)
             .ok_or_else(|| Error::invalid("the data does not start with a schema id"))?;
-        let schema = self.schema(id, subject)?;
+        let (id, subject) = self.resolve(id, subject.unwrap_or_default())?;
+        let schema = self.schema(id, Some(&*subject).filter(|it| !it.is_empty()))?;
         let json = schema.decode(payload).map_err(|error| {
             Error::invalid(format!("the data does not match schema {id}: {error}"))
         })?;

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::codec::{Decoded, Encoder};
+pub use self::codec::{Decoded, Encoder, with_header_id};
 pub use self::discovery::RegistryArgs;
 pub use self::error::Error;
 pub use self::http::Http;
@@ -168,14 +168,20 @@ impl<'a> Registry<'a> {
 
     /// The schema with this id. `subject` is a hint that selects the context.
     pub fn definition(&self, id: i32, subject: Option<&str>) -> Result<Definition, Error> {
-        let path = format!("/schemas/ids/{id}");
-        let Some(subject) = subject else { return self.get(&path) };
-        match self.get(&format!("{path}?subject={}", segment(subject))) {
+        self.formatted(id, subject, "")
+    }
+
+    /// `query` is empty, or ends in `&`.
+    fn formatted(&self, id: i32, subject: Option<&str>, query: &str) -> Result<Definition, Error> {
+        let start = format!("/schemas/ids/{id}?{query}");
+        let path = start.trim_end_matches(['?', '&']);
+        let Some(subject) = subject else { return self.get(path) };
+        match self.get(&format!("{start}subject={}", segment(subject))) {
             // The producer may name its subjects in another way.
             Err(error)
                 if matches!(error.status(), Some(403 | 404)) && context(subject).is_empty() =>
             {
-                self.get(&path)
+                self.get(path)
             }
             result => result,
         }
@@ -203,20 +209,34 @@ impl<'a> Registry<'a> {
         version: Option<i32>,
         definition: &Definition,
     ) -> Result<Vec<String>, Error> {
+        self.check(subject, version, definition).map(|[reasons, _]| reasons)
+    }
+
+    /// Those reasons, and what may break a reader although the registry accepts the schema.
+    pub fn check(
+        &self,
+        subject: &str,
+        version: Option<i32>,
+        definition: &Definition,
+    ) -> Result<[Vec<String>; 2], Error> {
         #[derive(Deserialize)]
         struct Verdict {
             is_compatible: bool,
             messages: Option<Vec<String>>,
+            warnings: Option<Vec<String>>,
         }
-        let version = version.map(|it| format!("/{it}")).unwrap_or_default();
-        let path =
-            format!("/compatibility/subjects/{}/versions{version}?verbose=true", segment(subject));
+        let (subject, version) =
+            (segment(subject), version.map(|it| format!("/{it}")).unwrap_or_default());
+        let path = format!(
+            "/compatibility/subjects/{subject}/versions{version}?verbose=true&warnings=true"
+        );
         let verdict: Verdict = self.call("POST", &path, Some(&json!(definition)))?;
-        Ok(match verdict.messages {
+        let reasons = match verdict.messages {
             _ if verdict.is_compatible => Vec::new(),
             Some(messages) if !messages.is_empty() => messages,
             _ => vec!["the registry gave no reason".to_owned()],
-        })
+        };
+        Ok([reasons, verdict.warnings.unwrap_or_default()])
     }
 
     /// Deletes a subject or one of its versions, and returns the deleted versions. A permanent

@@ -1,15 +1,18 @@
 //! Selects the versions and directions that a compatibility level checks.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use serde_json::{Value, json};
 
 use super::read::version_number;
 use super::submitted::Submitted;
-use super::{Call, Response};
-use crate::error::{Result, failure};
+use super::{Call, Response, contract};
+use crate::content::Content;
+use crate::error::{INVALID_SCHEMA, Result, failure};
 use crate::request::Compatible;
-use crate::state::{Content, Version};
+use crate::state::Version;
+use crate::subject;
 
 /// The first is the default.
 pub(super) const LEVELS: [&str; 7] = [
@@ -22,108 +25,163 @@ pub(super) const LEVELS: [&str; 7] = [
     "NONE",
 ];
 pub(super) const LEVEL: &str = "compatibilityLevel";
+/// The first is the default.
+pub(super) const POLICIES: [&str; 2] = ["STRICT", "LENIENT"];
+pub(super) const POLICY: &str = "compatibilityPolicy";
+const WARNINGS_MAX: usize = 20;
 
 impl Submitted {
     pub(super) fn level(&self) -> &str {
         self.config.get(LEVEL).and_then(Value::as_str).unwrap_or(LEVELS[0])
     }
 
-    pub(super) fn validate(&self) -> Result<()> {
-        let format = self.content.format.name();
-        let validated = if self.is_normalized {
-            self.schema.validate()
-        } else {
-            self.schema.validate_leniently()
-        };
-        validated.map_err(|it| failure!(INVALID_SCHEMA, "Invalid {format} schema: {it}"))
+    pub(super) fn validates_fields(&self) -> bool {
+        self.config.get("validateFields") == Some(&true.into())
+    }
+
+    fn policy(&self) -> &str {
+        self.config.get(POLICY).and_then(Value::as_str).unwrap_or(POLICIES[0])
     }
 
     /// The value of the metadata property that the config `compatibilityGroup` names.
     fn group_of(&self, content: &Content) -> Option<Value> {
-        let property = self.config.get("compatibilityGroup")?.as_str()?;
-        content.contract.unpack().get("metadata")?.get("properties")?.get(property).cloned()
+        contract::property(&content.contract, self.config.get("compatibilityGroup")?.as_str()?)
     }
+
+    /// With `validateFields`, a reserved name stays reserved, and no field has it.
+    fn misused_names(&self, previous: Option<&Version>) -> Vec<String> {
+        let reserved = |content: &Content| {
+            let names =
+                contract::property(&content.contract, contract::RESERVED).unwrap_or_default();
+            let names = names.as_str().unwrap_or_default().split(',').map(str::trim);
+            BTreeSet::from_iter(
+                names.filter(|it| !it.is_empty() && self.validates_fields()).map(str::to_owned),
+            )
+        };
+        let (own, earlier) = (reserved(&self.content), previous.map(|it| reserved(&it.content)));
+        let freed = earlier.iter().flat_map(|it| it.difference(&own));
+        let used = own.iter().filter(|name| self.schema.has_field(name));
+        let used =
+            used.map(|it| format!("RESERVED_FIELD_USED at {it}: the metadata reserves this name"));
+        used.chain(freed.map(|it| {
+            format!("RESERVED_FIELD_FREED at {it}: the metadata no longer reserves this name")
+        }))
+        .collect()
+    }
+}
+
+/// Why a schema is rejected, and what may break a reader although it is accepted.
+#[derive(Default)]
+pub(super) struct Verdict {
+    pub(super) reasons: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Call<'_> {
     /// The reasons for the first version that the subject's level rejects, from the latest back.
-    pub(super) fn incompatibilities(&self, subject: &str, new: &Submitted) -> Result<Vec<String>> {
+    pub(super) fn incompatibilities(&self, subject: &str, new: &Submitted) -> Result<Verdict> {
         let count = if new.level().ends_with("_TRANSITIVE") { usize::MAX } else { 1 };
         let group = new.group_of(&new.content);
         let earlier =
             self.state.live(subject).rev().filter(|it| new.group_of(&it.content) == group);
         let mut known = self.request.compatible.lock().unwrap_or_else(PoisonError::into_inner);
-        let under = (subject.to_owned(), new.level().to_owned(), new.content.references.clone());
+        let rules = format!("{} {}", new.level(), new.policy());
+        let under = (subject.to_owned(), rules, new.content.references.clone());
         if known.under != under {
             *known = Compatible { under, ..Compatible::default() };
         }
+        let reasons = new.misused_names(self.state.live(subject).next_back());
+        let mut verdict = Verdict { reasons, ..Verdict::default() };
         for version in earlier.take(count) {
             if known.ids.contains(&version.id) {
                 continue;
             }
             self.require_time()?;
-            let reasons = self.compare(new, version);
-            if !reasons.is_empty() {
-                return Ok(reasons);
+            self.compare(new, version, &mut verdict);
+            if !verdict.reasons.is_empty() {
+                break;
             }
             known.ids.insert(version.id);
         }
-        Ok(Vec::new())
+        Ok(verdict)
     }
 
-    fn compare(&self, new: &Submitted, version: &Version) -> Vec<String> {
+    fn compare(&self, new: &Submitted, version: &Version, verdict: &mut Verdict) {
         let (level, number) = (new.level(), version.number);
         if level == "NONE" {
-            return Vec::new();
+            return;
         }
         let old = match self.parse(version.context(), &version.content) {
             Ok(old) => old,
             Err(error) => {
-                return vec![format!("Version {number} cannot be compared: {}", error.message)];
+                return verdict
+                    .reasons
+                    .push(format!("Version {number} cannot be compared: {}", error.message));
             }
         };
-        let mut reasons = Vec::new();
-        if !level.starts_with("FORWARD") {
-            let found = new.schema.incompatibilities(&old).into_iter();
-            reasons.extend(
-                found.map(|it| format!("{it} (reader: the new schema, writer: version {number})")),
+        let (new, old, is_lenient) = (
+            (&new.schema, "the new schema".to_owned()),
+            (&old, format!("version {number}")),
+            new.policy() == POLICIES[1],
+        );
+        for (exempt, reader, writer) in [("FORWARD", &new, &old), ("BACKWARD", &old, &new)] {
+            let found = if level.starts_with(exempt) {
+                Vec::new()
+            } else {
+                reader.0.incompatibilities(writer.0)
+            };
+            let is_accepted = found.is_empty() || reader.0.tolerates(writer.0, is_lenient);
+            let lines = if is_accepted { &mut verdict.warnings } else { &mut verdict.reasons };
+            lines.extend(
+                found.iter().map(|it| format!("{it} (reader: {}, writer: {})", reader.1, writer.1)),
             );
         }
-        if !level.starts_with("BACKWARD") {
-            let found = old.incompatibilities(&new.schema).into_iter();
-            reasons.extend(
-                found.map(|it| format!("{it} (reader: version {number}, writer: the new schema)")),
-            );
-        }
-        reasons
+        verdict.warnings.truncate(WARNINGS_MAX);
     }
 
-    /// Tests against one version, or as a registration would.
+    /// `None` compares as a registration would, and `Some(None)` with the latest version.
+    fn test(&self, subject: &str, number: Option<Option<i32>>) -> Result<Verdict> {
+        let version = match number {
+            Some(Some(number)) => {
+                let version = self.state.version(subject, number).filter(|it| !it.is_deleted);
+                Some(version.ok_or_else(|| failure!(NO_VERSION, "Version {number} not found."))?)
+            }
+            _ => self.state.live(subject).next_back(),
+        };
+        let new = self.submitted(subject, false)?;
+        self.validate(subject::context(subject), &new)?;
+        let mut verdict = Verdict { reasons: new.misused_names(version), ..Verdict::default() };
+        match (number, version) {
+            (None, _) => verdict = self.incompatibilities(subject, &new)?,
+            (_, Some(it)) if new.group_of(&it.content) == new.group_of(&new.content) => {
+                self.compare(&new, it, &mut verdict);
+            }
+            _ => {}
+        }
+        if self.request.flag("warnings") {
+            verdict.warnings.extend(new.schema.validate().err().map(|it| it.to_string()));
+        }
+        Ok(verdict)
+    }
+
     pub(super) fn test_compatibility(
         &self,
         subject: &str,
         number: Option<&str>,
     ) -> Result<Response> {
-        let number = number.map(version_number).transpose()?;
-        let new = self.submitted(subject, false)?;
-        new.validate()?;
-        let messages = match number {
-            None => self.incompatibilities(subject, &new)?,
-            Some(None) => {
-                let latest = self.state.live(subject).next_back();
-                latest.map(|version| self.compare(&new, version)).unwrap_or_default()
+        let is_verbose = self.request.flag("verbose");
+        let verdict = match self.test(subject, number.map(version_number).transpose()?) {
+            Err(error) if is_verbose && error.code == INVALID_SCHEMA => {
+                Verdict { reasons: vec![error.message], ..Verdict::default() }
             }
-            Some(Some(number)) => {
-                let version = self.state.version(subject, number).filter(|it| !it.is_deleted);
-                self.compare(
-                    &new,
-                    version.ok_or_else(|| failure!(NO_VERSION, "Version {number} not found."))?,
-                )
-            }
+            result => result?,
         };
-        let mut body = json!({"is_compatible": messages.is_empty()});
-        if self.request.flag("verbose") {
-            body["messages"] = messages.into();
+        let mut body = json!({"is_compatible": verdict.reasons.is_empty()});
+        if is_verbose {
+            body["messages"] = verdict.reasons.into();
+        }
+        if self.request.flag("warnings") {
+            body["warnings"] = verdict.warnings.into();
         }
         Ok(Response::json(&body))
     }

@@ -1,15 +1,49 @@
 //! The metadata and rules of a data contract. The registry stores them, and clients apply them.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::content::CONTRACT_FIELDS;
 use crate::record::{Object, Packed};
-use crate::state::CONTRACT_FIELDS;
 
 /// The size of a config, of metadata and of a rule set.
 pub(super) const BYTES_MAX: usize = 64 << 10;
 /// For each contract field, the configs that come before and after a schema's own value.
 pub(super) const CONFIGS: [[&str; 2]; 2] =
     [["defaultMetadata", "overrideMetadata"], ["defaultRuleSet", "overrideRuleSet"]];
+
+/// The metadata property that holds the number of its version.
+const VERSION: &str = "confluent:version";
+/// The one that lists the names which no field may have.
+pub(super) const RESERVED: &str = "confluent:reserved";
+
+pub(super) fn property(contract: &Packed, name: &str) -> Option<Value> {
+    contract.unpack().get("metadata")?.get("properties")?.get(name).cloned()
+}
+
+pub(super) fn version(contract: &Packed) -> Option<i32> {
+    let value = property(contract, VERSION)?;
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned).parse().ok()
+}
+
+pub(super) fn with_version(contract: &Packed, number: i32) -> Packed {
+    let mut contract = contract.unpack();
+    let numbered = json!({"properties": {VERSION: number.to_string()}});
+    merge(contract.entry("metadata").or_insert(Value::Null), &numbered);
+    Packed::new(contract)
+}
+
+/// Without the version and without empty parts, which do not distinguish two contracts.
+pub(super) fn comparable(contract: &Packed) -> Object {
+    let mut contract = contract.unpack();
+    let properties = contract.get_mut("metadata").and_then(|it| it.get_mut("properties"));
+    properties.and_then(Value::as_object_mut).map(|it| it.remove(VERSION));
+    let is_empty = |it: &Value| it.is_null() || *it == json!({}) || *it == json!([]);
+    for part in contract.values_mut().filter_map(Value::as_object_mut) {
+        part.retain(|_, it| !is_empty(it));
+    }
+    contract.retain(|name, it| name != "metadata" || !is_empty(it));
+    contract
+}
 
 /// The contract of a new version. A field that is not `given` stays as in `previous`.
 pub(super) fn complete(given: &Object, previous: &Packed, config: &Object) -> Packed {

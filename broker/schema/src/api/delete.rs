@@ -5,7 +5,7 @@ use serde_json::json;
 use super::read::version_number;
 use super::register::counter_record;
 use super::{Call, Response};
-use crate::error::{Result, failure};
+use crate::error::{Error, Result, failure};
 use crate::record::{Key, KeyType, Record, to_json};
 use crate::state::Version;
 
@@ -14,7 +14,7 @@ impl Call<'_> {
         let last = self.version(subject, "latest", true)?;
         let live = Vec::from_iter(self.state.live(subject));
         let (versions, records) = match (self.request.flag("permanent"), live.is_empty()) {
-            (true, true) => {
+            (true, _) => {
                 let all = Vec::from_iter(self.state.versions(subject));
                 let records = self.removal(last.context(), &all);
                 (all, records)
@@ -22,12 +22,6 @@ impl Call<'_> {
             (false, false) => {
                 let value = to_json(&json!({"subject": subject, "version": last.number}));
                 (live, vec![(Key::bytes(KeyType::DeleteSubject, subject, None), Some(value))])
-            }
-            (true, false) => {
-                return Err(failure!(
-                    SUBJECT_NOT_SOFT_DELETED,
-                    "Subject '{subject}' must be soft-deleted before it is permanently deleted"
-                ));
             }
             (false, true) => {
                 return Err(failure!(
@@ -37,25 +31,27 @@ impl Call<'_> {
             }
         };
         let response = Response::json(&Vec::from_iter(versions.iter().map(|it| it.number)));
-        self.delete(subject, &versions, records, response)
+        let is_live = |_| {
+            failure!(
+                SUBJECT_NOT_SOFT_DELETED,
+                "Subject '{subject}' must be soft-deleted before it is permanently deleted"
+            )
+        };
+        self.delete(subject, (&versions, is_live), records, response)
     }
 
     pub(super) fn delete_version(&self, subject: &str, number: &str) -> Result<Response> {
         let is_permanent = self.request.flag("permanent");
         let pinned = self.request.deleted_version.get().map(i32::to_string);
         let number = pinned.as_deref().unwrap_or(number);
-        let version =
-            self.version(subject, number, is_permanent || version_number(number)?.is_some())?;
+        let includes_deleted = is_permanent || version_number(number)?.is_some();
+        self.version(subject, "latest", true)?;
+        let version = self.version(subject, number, includes_deleted);
+        let version = version.map_err(|_| failure!(NO_VERSION, "Version {number} not found."))?;
         let number = *self.request.deleted_version.get_or_init(|| version.number);
         let records = match (is_permanent, version.is_deleted) {
-            (true, true) => self.removal(version.context(), &[version]),
+            (true, _) => self.removal(version.context(), &[version]),
             (false, false) => vec![Version { is_deleted: true, ..version.clone() }.record()],
-            (true, false) => {
-                return Err(failure!(
-                    VERSION_NOT_SOFT_DELETED,
-                    "Version {number} of subject '{subject}' must be soft-deleted before it is permanently deleted"
-                ));
-            }
             (false, true) => {
                 return Err(failure!(
                     VERSION_SOFT_DELETED,
@@ -63,7 +59,13 @@ impl Call<'_> {
                 ));
             }
         };
-        self.delete(subject, &[version], records, Response::json(&number))
+        let is_live = |number| {
+            failure!(
+                VERSION_NOT_SOFT_DELETED,
+                "Version {number} of subject '{subject}' must be soft-deleted before it is permanently deleted"
+            )
+        };
+        self.delete(subject, (&[version], is_live), records, Response::json(&number))
     }
 
     /// Compaction removes the ids with the records, so the counter must outlive them.
@@ -74,10 +76,11 @@ impl Call<'_> {
     }
 
     /// Checks a deletion of `versions`, which are in ascending order, and completes its records.
+    /// `is_live` is the error for a permanent deletion of a version that is not soft-deleted.
     fn delete(
         &self,
         subject: &str,
-        versions: &[&Version],
+        (versions, is_live): (&[&Version], impl Fn(i32) -> Error),
         mut records: Vec<Record>,
         response: Response,
     ) -> Result<Response> {
@@ -105,8 +108,11 @@ impl Call<'_> {
                     if is_permanent { "permanently delete" } else { "delete" }
                 ));
             }
+            if is_permanent && !version.is_deleted {
+                return Err(is_live(version.number));
+            }
         }
-        if !is_permanent && !self.state.live(subject).any(remains) {
+        if is_permanent && !self.state.versions(subject).any(remains) {
             for kind in [KeyType::Config, KeyType::Mode] {
                 if self.state.setting(kind, subject).is_some() {
                     records.extend(self.state.tombstones(Key::bytes(kind, subject, None)));

@@ -3,6 +3,7 @@
 mod compatibility;
 mod contract;
 mod delete;
+mod lookup;
 mod read;
 mod register;
 mod settings;
@@ -160,6 +161,9 @@ impl Call<'_> {
         let path = self.request.path.as_ref();
         let path = path.ok_or_else(|| failure!(BAD_REQUEST, "The path is not UTF-8"))?;
         let path = Vec::from_iter(path.iter().map(String::as_str));
+        if self.request.parameter("findTags").is_some() {
+            return Err(failure!(NOT_PERMITTED, "This registry does not search for tags"));
+        }
         let readable = |name| self.subject(Read, name);
         match (self.request.method.as_str(), path.as_slice()) {
             ("GET" | "POST", [""]) => Ok(Response::json(&json!({}))),
@@ -178,6 +182,8 @@ impl Call<'_> {
             ("GET", ["schemas", "ids", id, "schema"]) => self.text(self.by_id(id)?),
             ("GET", ["schemas", "ids", id, "subjects"]) => self.subjects_of(self.by_id(id)?),
             ("GET", ["schemas", "ids", id, "versions"]) => self.versions_of(self.by_id(id)?),
+            ("GET", ["schemas", "guids", guid]) => self.guid(guid, false),
+            ("GET", ["schemas", "guids", guid, "ids"]) => self.guid(guid, true),
             ("GET", ["subjects"]) => self.subjects(),
             ("POST", ["subjects", name]) => self.look_up(&readable(name)?),
             ("DELETE", ["subjects", name]) => self.delete_subject(&self.subject(Delete, name)?),
@@ -187,8 +193,14 @@ impl Call<'_> {
                 self.register(&self.subject(Register, name)?)
             }
             ("GET", ["subjects", name, "versions", number, rest @ ..]) => {
-                let version =
-                    self.version(&readable(name)?, number, self.request.flag("deleted"))?;
+                let subject = readable(name)?;
+                let deleted = self.request.flag("deleted")
+                    || rest == ["referencedby"] && number.parse::<u32>().is_ok();
+                let mut found =
+                    self.in_contexts(&subject).map(|it| self.version(&it, number, deleted));
+                let version = found
+                    .find(Result::is_ok)
+                    .unwrap_or_else(|| self.version(&subject, number, deleted))?;
                 match rest {
                     [] => self.show(version),
                     ["schema"] => self.text(version),
@@ -249,10 +261,11 @@ impl Call<'_> {
         (self.environment.allows)(Operation::List, Some(acl_resource(subject)))
     }
 
-    /// Checks an operation on a subject. Everyone may read the settings of a whole context.
+    /// Checks an operation on a subject or a context. Everyone may read the global settings.
     fn require(&self, operation: Operation, scope: &str) -> Result<()> {
-        let topic = (!subject::split(scope).1.is_empty()).then(|| acl_resource(scope));
-        if topic.is_none() && operation == Read || (self.environment.allows)(operation, topic) {
+        let is_context = subject::split(scope).1.is_empty();
+        let topic = (!is_context || operation == Read).then(|| acl_resource(scope));
+        if scope.is_empty() && operation == Read || (self.environment.allows)(operation, topic) {
             return Ok(());
         }
         let needed = match operation {
@@ -268,7 +281,7 @@ impl Call<'_> {
     fn parse(
         &self,
         context: &str,
-        content: &crate::state::Content,
+        content: &crate::content::Content,
     ) -> Result<kelda_serdes::Schema> {
         crate::resolve::parse(self.state, context, content, self.environment.has_memory)
     }

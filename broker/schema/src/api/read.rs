@@ -1,14 +1,16 @@
 //! The routes that show schemas and subjects.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
-use kelda_serdes::Format;
+use kelda_serdes::{Format, Guid};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Call, Operation, Response};
 use crate::error::{Error, Result, failure};
-use crate::record::{SchemaValue, to_json};
+use crate::record::{KeyType, SchemaValue, to_json};
 use crate::state::Version;
 use crate::{acl_resource, subject};
 
@@ -79,19 +81,93 @@ impl<'a> Call<'a> {
         {
             return Ok(found);
         }
+        Err(self.denial(first, id))
+    }
+
+    /// The first version with this GUID in each context, among those that the caller may read.
+    fn by_guid(&self, guid: &str) -> Result<BTreeMap<&'a str, &'a Version>> {
+        let state = self.state;
+        let all = Guid::parse(guid).into_iter().flat_map(|it| state.with_guid(it));
+        let (mut found, mut hidden) = (BTreeMap::<_, &Version>::new(), None);
+        for version in all {
+            if found.contains_key(version.context()) || self.is_listed(&version.subject) {
+                let first = found.entry(version.context()).or_insert(version);
+                // A text may have a second id, whose message indexes are not ambiguous.
+                if first.content.is_inherited
+                    && !version.content.is_inherited
+                    && self.is_listed(&version.subject)
+                {
+                    *first = version;
+                }
+            } else {
+                hidden = Some(version);
+            }
+        }
+        match hidden {
+            _ if !found.is_empty() => Ok(found),
+            Some(version) => Err(self.denial(version, guid)),
+            None => Err(failure!(NO_SCHEMA, "Schema {guid} not found")),
+        }
+    }
+
+    fn denial(&self, version: &Version, id: impl Display) -> Error {
         // This logs the denial. The response must not name the subject.
-        (self.environment.allows)(Operation::Read, Some(acl_resource(&first.subject)));
-        Err(failure!(
+        (self.environment.allows)(Operation::Read, Some(acl_resource(&version.subject)));
+        failure!(
             DENIED,
             "Not authorized: schema {id} needs DESCRIBE on the topic of one of its subjects"
-        ))
+        )
+    }
+
+    pub(super) fn guid(&self, guid: &str, lists_ids: bool) -> Result<Response> {
+        let found = self.by_guid(guid)?;
+        if let Some(version) = found.values().next().filter(|_| !lists_ids) {
+            return self.schema(version);
+        }
+        self.list(found.into_iter().map(|(context, version)| {
+            json!({"context": if context.is_empty() { "." } else { context.trim_matches(':') }, "id": version.id})
+        }))
+    }
+
+    /// A subject, and then those of the same name in other contexts that the caller may read.
+    pub(super) fn in_contexts(&self, subject: &str) -> impl Iterator<Item = String> {
+        let others = self.state.contexts().take_while(|_| subject::context(subject).is_empty());
+        let others = others.map(move |context| format!("{context}{subject}"));
+        let others =
+            others.filter(|it| self.state.versions(it).next().is_some() && self.is_listed(it));
+        [subject.to_owned()].into_iter().chain(others)
     }
 
     pub(super) fn formatted<'v>(&self, version: &'v Version) -> Result<SchemaValue<'v>> {
-        let mut value = version.value();
-        if self.request.wants_descriptor() && version.content.format == Format::Protobuf {
-            let schema = self.parse(version.context(), &version.content)?;
-            value.schema = schema.serialized().map_or(value.schema, Into::into);
+        let (mut value, content) = (version.value(), &version.content);
+        let format = self.request.parameter("format").unwrap_or_default().to_ascii_lowercase();
+        let text = match (content.format, format.as_str()) {
+            (Format::Protobuf, "serialized") => {
+                let mut schema = self.parse(version.context(), content)?;
+                if content.is_inherited {
+                    schema.count_entries_in_place();
+                }
+                schema.serialized()
+            }
+            (Format::Avro, "resolved") if !content.references.is_empty() => {
+                self.require_references(version.context(), content)?;
+                self.parse(version.context(), content)?.resolved()
+            }
+            // A client may ask for the form of one format without knowing that of the schema.
+            (_, "" | "default" | "serialized" | "resolved")
+            | (Format::Avro | Format::Json, "ignore_extensions") => None,
+            _ => {
+                return Err(failure!(
+                    NOT_PERMITTED,
+                    "This registry does not serve format={format}"
+                ));
+            }
+        };
+        value.schema = text.map_or(value.schema, Into::into);
+        if self.request.parameter("referenceFormat") == Some("qualified") {
+            for reference in value.references.iter_mut().flat_map(Cow::to_mut) {
+                reference.subject = subject::qualify(version.context(), &reference.subject);
+            }
         }
         Ok(value)
     }
@@ -106,7 +182,10 @@ impl<'a> Call<'a> {
 
     pub(super) fn schema(&self, version: &Version) -> Result<Response> {
         let mut value = self.formatted(version)?;
-        (value.subject, value.version, value.id, value.deleted) = (None, None, None, None);
+        value.id = None;
+        if self.request.path.iter().flatten().nth(1).is_some_and(|it| it == "guids") {
+            (value.subject, value.version) = (None, None);
+        }
         if self.request.flag("fetchMaxId") {
             let highest = self.state.id_counter(version.context(), 0).0.highest;
             value.rest.insert("maxId".to_owned(), highest.into());
@@ -157,7 +236,25 @@ impl<'a> Call<'a> {
 
     pub(super) fn schemas(&self) -> Result<Response> {
         let only_latest = self.request.flag("latestOnly");
-        let mut versions = self.prefixed("").peekable();
+        let aliases = self.aliases();
+        let rule_type = self.request.parameter("ruleType").filter(|it| !it.is_empty());
+        let has_rule = |version: &&Version| {
+            rule_type.is_none_or(|wanted| {
+                let contract = Value::Object(version.content.contract.unpack());
+                let lists = contract["ruleSet"].as_object().into_iter().flat_map(|it| it.values());
+                lists.filter_map(Value::as_array).flatten().any(|rule| rule["type"] == wanted)
+            })
+        };
+        // An alias with the prefix also selects its target.
+        let prefix = self.request.parameter("subjectPrefix").unwrap_or_default();
+        let prefix = subject::qualify(&self.request.context, prefix);
+        let is_outside = |it: &&String| {
+            let has_prefix =
+                it.starts_with(&prefix) && subject::context(it) == subject::context(&prefix);
+            !has_prefix && !prefix.starts_with(ANY_CONTEXT)
+        };
+        let targets = aliases.keys().filter(is_outside).flat_map(|it| self.state.versions(it));
+        let mut versions = self.prefixed("").chain(targets.filter(self.selection())).peekable();
         let wanted = std::iter::from_fn(|| {
             let mut version = versions.next()?;
             while let Some(next) =
@@ -167,20 +264,54 @@ impl<'a> Call<'a> {
             }
             Some(version)
         });
-        self.list(wanted.filter(|it| self.is_listed(&it.subject)).map(Version::value))
+        self.list(wanted.filter(|it| self.is_listed(&it.subject)).filter(has_rule).map(|it| {
+            let mut value = it.value();
+            value
+                .rest
+                .extend(aliases.get(&*it.subject).map(|it| ("aliases".to_owned(), json!(it))));
+            value
+        }))
+    }
+
+    /// With `aliases=true`, the aliases under `subjectPrefix` by their target.
+    fn aliases(&self) -> BTreeMap<String, Vec<String>> {
+        let prefix = self.request.parameter("subjectPrefix").unwrap_or_default();
+        let prefix = subject::qualify(
+            &self.request.context,
+            prefix.strip_prefix(ANY_CONTEXT).unwrap_or(prefix),
+        );
+        let scopes = self
+            .state
+            .scopes(KeyType::Config, &prefix)
+            .take_while(|_| self.request.flag("aliases"));
+        let mut aliases = BTreeMap::<_, Vec<_>>::new();
+        for (scope, target) in scopes.filter_map(|it| Some((it, self.alias(it)?))) {
+            if self.is_listed(scope) {
+                aliases.entry(target).or_default().push(scope.to_owned());
+            }
+        }
+        aliases
     }
 
     pub(super) fn contexts(&self) -> Result<Response> {
         let is_used =
             |context: &&str| self.state.within(context).any(|it| self.is_listed(&it.subject));
         let named = self.state.contexts().filter(is_used).map(|it| it.trim_matches(':'));
-        self.list(["."].into_iter().chain(named))
+        let prefix = self.request.parameter("contextPrefix").unwrap_or_default();
+        self.list(["."].into_iter().chain(named).filter(|it| it.starts_with(prefix)))
     }
 
     pub(super) fn version_numbers(&self, subject: &str) -> Result<Response> {
         let deleted = self.request.flag("deleted") || self.request.flag("deletedOnly");
         self.version(subject, "latest", deleted)?;
-        self.list(self.state.versions(subject).filter(self.selection()).map(|it| it.number))
+        let (versions, selection) = (self.state.versions(subject), self.selection());
+        let is_signed = self.request.flag("deletedAsNegative");
+        let sign = |it: &Version| if is_signed && it.is_deleted { -1 } else { 1 };
+        self.list(
+            versions
+                .filter(|it| is_signed || selection(it))
+                .map(|it| it.number.saturating_mul(sign(it))),
+        )
     }
 
     fn uses(&self, version: &Version) -> impl Iterator<Item = &'a Version> {

@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
+use kelda_serdes::Format;
 use serde_json::json;
 
+use super::lookup::Match;
 use super::settings::IMPORT;
-use super::submitted::Submitted;
+use super::submitted::{Submitted, Wanted};
 use super::{Call, Operation, Response};
+use crate::content::Content;
 use crate::error::{Result, failure};
-use crate::record::{ID_COUNTER, IdCounter, Key, KeyType, Packed, Record, Reference, to_json};
-use crate::state::{Content, Version};
+use crate::record::{
+    ID_COUNTER, IdCounter, Key, KeyType, Packed, Record, Reference, SchemaValue, to_json,
+};
+use crate::state::Version;
 use crate::{resolve, subject};
 
 pub(super) fn counter_record(context: &str, counter: IdCounter) -> Record {
@@ -23,36 +28,36 @@ fn context_record(context: &str) -> Record {
     (key.into_bytes(), Some(format!("{{{fields}}}").into_bytes()))
 }
 
-/// Serializers take the rules to apply from the response, if it has a schema.
-fn registered(version: &Version) -> Response {
-    if version.content.contract == Packed::default() {
-        return Response::json(&json!({"id": version.id}));
-    }
-    Response::json(&version.value())
-}
-
 impl Call<'_> {
+    /// A repeated decision must give the same body, so it has no timestamp.
+    fn registered(&self, version: &Version) -> Result<Response> {
+        Ok(Response::json(&SchemaValue { ts: None, ..self.formatted(version)? }))
+    }
+
     pub(super) fn register(&self, subject: &str) -> Result<Response> {
         let is_import = self.mode(subject) == IMPORT;
         let new = self.submitted(subject, is_import)?;
-        let found = match new.version {
-            Some(number) => {
-                self.state.version(subject, number).filter(|it| self.is_equivalent(&new, it))
-            }
-            None => self.find(subject, &new, true)?,
-        };
-        let found = found.filter(|it| new.id.is_none_or(|id| id == it.id));
+        let latest = self.state.live(subject).next_back().map(|it| it.number);
+        let candidates = self.state.versions(subject).rev().filter(|it| {
+            new.id.is_none_or(|id| id == it.id)
+                && match new.version {
+                    Wanted::Any => true,
+                    Wanted::Latest => Some(it.number) == latest,
+                    Wanted::Number(number) => it.number == number,
+                }
+        });
+        // Whoever names an id, or may not add a version, has no use for a new one.
+        let is_final = new.id.is_some() || self.require_writable(subject).is_err();
+        let least = if is_final { Match::Equivalent } else { Match::Inherited };
+        let found = self.find(&new, candidates, least)?;
         if let Some(version) = found.filter(|it| !it.is_deleted) {
-            return Ok(registered(version));
+            return self.registered(version);
         }
         subject::check(subject)?;
         self.require_writable(subject)?;
         self.require_room()?;
-        let last = self.state.versions(subject).next_back().map_or(0, |it| it.number.max(0));
-        let next = last.checked_add(1).ok_or_else(|| {
-            failure!(NOT_PERMITTED, "Subject '{subject}' has no version numbers left")
-        })?;
-        let (number, context) = (new.version.unwrap_or(next), subject::context(subject));
+        let (next, context) = (self.next_number(subject)?, subject::context(subject));
+        let number = if let Wanted::Number(number) = new.version { number } else { next };
         let mut records = Vec::new();
         let (id, content) = if is_import {
             if found.is_none() && self.state.version(subject, number).is_some() {
@@ -63,15 +68,33 @@ impl Call<'_> {
             }
             self.import(subject, new)?
         } else {
-            if new.id.is_some() || number != next {
+            if new.id.is_some() {
                 return Err(failure!(
                     NOT_PERMITTED,
-                    "Subject '{subject}' is not in IMPORT mode, so the registry chooses the id and the version"
+                    "Subject '{subject}' is not in IMPORT mode, so the registry chooses the id"
                 ));
             }
             self.check(subject, &new)?;
-            let equal = self.state.with_content(&new.content).find(|it| it.context() == context);
-            let known = found.filter(|it| it.content.contract == new.content.contract).or(equal);
+            if number != next {
+                return Err(failure!(
+                    INVALID_SCHEMA,
+                    "The next version of subject '{subject}' is {next}"
+                ));
+            }
+
+            let mut ambiguous_id = None;
+            let equal =
+                self.state.with_content(&new.content).filter(|it| it.context() == context).find(
+                    |it| {
+                        let is_usable = ambiguous_id != Some(it.id) && !self.is_ambiguous(it);
+                        ambiguous_id = Some(it.id);
+                        is_usable
+                    },
+                );
+            let known = found.filter(|it| {
+                it.content.is_inherited && it.content.contract == new.content.contract
+            });
+            let known = known.or(equal);
             match known.map(|it| (it.id, Arc::clone(&it.content))) {
                 Some(known) => known,
                 None => (self.issue_id(context, &mut records)?, Arc::new(new.content)),
@@ -82,27 +105,25 @@ impl Call<'_> {
         }
         let change = json!({"action": "register", "subject": subject, "version": number, "id": id});
         let (subject, unknown) = (subject.into(), Packed::default());
-        let version = Version { subject, number, id, is_deleted: false, content, unknown };
+        let version =
+            Version { subject, number, id, is_deleted: false, content, timestamp: None, unknown };
         records.push(version.record());
-        Ok(registered(&version).after(records, change))
+        // The new version keeps the id, and replaces the soft-deleted ones that had it.
+        for old in self.state.versions(&version.subject) {
+            let is_replaced = old.is_deleted && old.id == id && old.number < number;
+            if is_replaced && self.state.referrers(old).next().is_none() {
+                records.extend(self.state.tombstones(old.key()));
+            }
+        }
+        Ok(self.registered(&version)?.after(records, change))
     }
 
     fn check(&self, subject: &str, new: &Submitted) -> Result<()> {
         let context = subject::context(subject);
-        new.validate()?;
-        resolve::check_names(self.state, context, &new.content)?;
         // The stored text differs from the submitted one, and readers depend on it.
         self.parse(context, &new.content)?;
-        for Reference { name, subject, version } in &new.content.references {
-            let target = self.state.version(&subject::qualify(context, subject), *version);
-            if target.is_none_or(|it| it.is_deleted) {
-                return Err(failure!(
-                    INVALID_SCHEMA,
-                    "Invalid schema: reference '{name}' names the deleted version {version} of subject '{subject}'"
-                ));
-            }
-        }
-        let reasons = self.incompatibilities(subject, new)?;
+        self.validate(context, new)?;
+        let reasons = self.incompatibilities(subject, new)?.reasons;
         if reasons.is_empty() {
             return Ok(());
         }
@@ -112,6 +133,30 @@ impl Call<'_> {
             new.level(),
             reasons.join("; ")
         ))
+    }
+
+    pub(super) fn validate(&self, context: &str, new: &Submitted) -> Result<()> {
+        resolve::check_names(self.state, context, &new.content)?;
+        if new.config.get("validateNewSchemas") == Some(&false.into()) {
+            return Ok(());
+        }
+        let format = new.content.format;
+        let is_strict =
+            if format == Format::Avro { new.is_normalized } else { new.validates_fields() };
+        let validated =
+            if is_strict { new.schema.validate() } else { new.schema.validate_leniently() };
+        validated
+            .map_err(|it| failure!(INVALID_SCHEMA, "Invalid {} schema: {it}", format.name()))?;
+        for Reference { name, subject, version } in &new.content.references {
+            let target = self.state.version(&subject::qualify(context, subject), *version);
+            if target.is_none_or(|it| it.is_deleted) {
+                return Err(failure!(
+                    INVALID_SCHEMA,
+                    "Invalid schema: reference '{name}' names the deleted version {version} of subject '{subject}'"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn issue_id(&self, context: &str, records: &mut Vec<Record>) -> Result<i32> {
@@ -133,7 +178,9 @@ impl Call<'_> {
         self.require(Operation::Configure, context)?;
         match self.state.with_id(id).find(|it| it.context() == context) {
             None => Ok((id, Arc::new(new.content))),
-            Some(used) if self.is_equivalent(&new, used) => Ok((id, Arc::clone(&used.content))),
+            Some(used) if self.find(&new, [used].into_iter(), Match::Equivalent)?.is_some() => {
+                Ok((id, Arc::clone(&used.content)))
+            }
             Some(_) => Err(failure!(NOT_PERMITTED, "Id {id} belongs to another schema")),
         }
     }

@@ -2,15 +2,17 @@
 
 use serde_json::{Value, json};
 
-use super::compatibility::{LEVEL, LEVELS};
+use super::compatibility::{LEVEL, LEVELS, POLICIES, POLICY};
 use super::read::no_subject;
-use super::{Call, Response, contract};
+use super::{Call, Operation, Response, contract};
 use crate::error::{Result, failure};
 use crate::record::{Key, KeyType, Object, to_json};
 use crate::subject;
 
 pub(super) const IMPORT: &str = "IMPORT";
 const OVERRIDE: &str = "READONLY_OVERRIDE";
+/// A setting may grow to this size in a full registry.
+const SMALL_BYTES: usize = 200;
 /// The first is the default.
 const MODES: [&str; 4] = ["READWRITE", "READONLY", OVERRIDE, IMPORT];
 
@@ -62,14 +64,31 @@ impl Call<'_> {
 
     pub(super) fn delete_setting(&self, kind: KeyType, scope: &str) -> Result<Response> {
         let before = self.effective(kind, scope);
-        if self.state.setting(kind, scope).is_none() {
-            return if scope.is_empty() { Ok(before) } else { Err(no_subject(scope)) };
+        let mut scopes = vec![scope];
+        if kind == KeyType::Mode
+            && self.request.flag("recursive")
+            && subject::split(scope).1.is_empty()
+        {
+            scopes =
+                self.state.scopes(kind, scope).filter(|it| subject::context(it) == scope).collect();
+            scopes.iter().try_for_each(|it| self.require(Operation::Configure, it))?;
+        } else if self.state.setting(kind, scope).is_none()
+            && !scope.is_empty()
+            && !self.request.flag("recursive")
+        {
+            return Err(no_subject(scope));
         }
         if kind == KeyType::Config {
             self.require_writable(scope)?;
         }
-        let change = json!({"action": "unset", "subject": scope, "setting": kind});
-        Ok(before.after(self.state.tombstones(Key::bytes(kind, scope, None)), change))
+        Ok(self.unset(kind, scope, &scopes, before))
+    }
+
+    fn unset(&self, kind: KeyType, scope: &str, scopes: &[&str], response: Response) -> Response {
+        let set = scopes.iter().filter(|it| self.state.setting(kind, it).is_some());
+        let records =
+            set.flat_map(|it| self.state.tombstones(Key::bytes(kind, it, None))).collect();
+        response.after(records, json!({"action": "unset", "subject": scope, "setting": kind}))
     }
 
     fn fields(&self) -> Result<Object> {
@@ -80,31 +99,42 @@ impl Call<'_> {
     }
 
     pub(super) fn put_config(&self, scope: &str) -> Result<Response> {
-        self.require_writable(scope)?;
         let mut changed = Object::new();
-        for (name, value) in self.fields()?.into_iter().filter(|(_, value)| !value.is_null()) {
-            let is_valid = match name.as_str() {
-                "compatibility" | LEVEL => {
-                    let level = one_of(&LEVELS, Some(&value)).ok_or_else(|| {
-                        failure!(
-                            INVALID_CONFIG,
-                            "Invalid compatibility level: use one of {}",
-                            LEVELS.join(", ")
-                        )
-                    })?;
-                    changed.insert(LEVEL.to_owned(), level.into());
-                    continue;
-                }
-                "normalize" => value.is_boolean(),
-                "alias" => value.is_string() && !subject::split(scope).1.is_empty(),
-                "compatibilityGroup" => value.is_string(),
-                name if contract::CONFIGS.as_flattened().contains(&name) => value.is_object(),
-                _ => continue,
+        for (name, value) in self.fields()? {
+            let name = if name == "compatibility" { LEVEL.to_owned() } else { name };
+            let choice = |names: &[&'static str]| {
+                one_of(names, Some(&value)).map(Value::from).ok_or_else(|| {
+                    let what = if name == LEVEL { "level" } else { "policy" };
+                    failure!(
+                        INVALID_CONFIG,
+                        "Invalid compatibility {what}: use one of {}",
+                        names.join(", ")
+                    )
+                })
             };
-            if !is_valid {
-                return Err(failure!(INVALID_CONFIG, "The config {name} cannot be {value} here"));
+            let valid = |is_valid: bool| {
+                is_valid.then(|| value.clone()).ok_or_else(|| {
+                    failure!(INVALID_CONFIG, "The config {name} cannot be {value} here")
+                })
+            };
+            let value = match name.as_str() {
+                _ if value.is_null() => Value::Null,
+                LEVEL => choice(&LEVELS)?,
+                POLICY => choice(&POLICIES)?,
+                "normalize" | "validateFields" | "validateNewSchemas" => valid(value.is_boolean())?,
+                "alias" => valid(value.is_string() && !subject::split(scope).1.is_empty())?,
+                "compatibilityGroup" => valid(value.is_string())?,
+                name if contract::CONFIGS.as_flattened().contains(&name) => {
+                    valid(value.is_object())?
+                }
+                // Some clients send every switch that they know.
+                _ if value == false => continue,
+                _ => return Err(failure!(INVALID_CONFIG, "This registry has no config {name}")),
+            };
+            // The level has two names, of which a client may set one to null.
+            if !value.is_null() || !changed.contains_key(&name) {
+                changed.insert(name, value);
             }
-            changed.insert(name, value);
         }
         if changed.is_empty() {
             return Err(failure!(
@@ -112,7 +142,10 @@ impl Call<'_> {
                 "The body sets no known config, such as \"compatibility\""
             ));
         }
-        let mut echo = changed.clone();
+        self.require_writable(scope)?;
+        let mut echo = self.state.setting(KeyType::Config, scope).unwrap_or_default();
+        echo.extend(changed.clone());
+        echo.retain(|_, value| !value.is_null());
         if let Some(level) = echo.remove(LEVEL) {
             echo.insert("compatibility".to_owned(), level);
         }
@@ -120,7 +153,11 @@ impl Call<'_> {
     }
 
     pub(super) fn put_mode(&self, scope: &str) -> Result<Response> {
-        let mode = one_of(&MODES, self.fields()?.get("mode"));
+        let fields = self.fields()?;
+        if fields.get("mode").is_some_and(Value::is_null) {
+            return Ok(self.unset(KeyType::Mode, scope, &[scope], Response::json(&json!({}))));
+        }
+        let mode = one_of(&MODES, fields.get("mode"));
         let mode = mode.ok_or_else(|| {
             failure!(INVALID_MODE, "Invalid mode: use one of {}", MODES.join(", "))
         })?;
@@ -147,19 +184,27 @@ impl Call<'_> {
         response: Response,
     ) -> Result<Response> {
         let mut value = self.state.setting(kind, scope).unwrap_or_default();
-        if changed.iter().all(|(name, new)| value.get(name) == Some(new)) {
+        if changed.iter().all(|(name, new)| value.get(name).unwrap_or(&Value::Null) == new) {
             return Ok(response);
         }
-        if value.is_empty() && !scope.is_empty() {
-            subject::check(scope)?;
-            self.require_room()?;
-        }
+        let size_before = to_json(&value).len();
+        subject::check(scope)?;
         // Metadata and rules may hold secrets.
         let shown = changed
             .iter()
             .map(|(name, it)| (name, if it.is_object() { "[hidden]".into() } else { it.clone() }));
         let change = json!({"action": "set", "subject": scope, "setting": kind, "value": Value::from_iter(shown)});
         value.extend(changed);
+        value.retain(|_, it| !it.is_null());
+        if value.is_empty() {
+            return Ok(self.unset(kind, scope, &[scope], response));
+        }
+        // A level or a mode can always be replaced by one with a longer name.
+        let is_new = self.state.setting(kind, scope).is_none();
+        let size = to_json(&value).len();
+        if !scope.is_empty() && (is_new || size > size_before.max(SMALL_BYTES)) {
+            self.require_room()?;
+        }
         value.extend((!scope.is_empty()).then(|| ("subject".to_owned(), scope.into())));
         Ok(response.after(vec![(Key::bytes(kind, scope, None), Some(to_json(&value)))], change))
     }

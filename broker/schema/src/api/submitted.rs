@@ -1,45 +1,56 @@
-//! The schema in a request's body, and the search for a version that is equivalent to it.
+//! The schema in a request's body.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 use kelda_serdes::{Format, SCHEMA_BYTES_MAX, Schema};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Call, Operation, Response, contract};
+use super::{Call, Operation, contract};
+use crate::content::{CONTRACT_FIELDS, Content};
 use crate::error::{Result, failure};
-use crate::record::{KeyType, Object, Packed, Reference};
-use crate::resolve::REFERENCES_MAX;
-use crate::state::{CONTRACT_FIELDS, Content, Version};
+use crate::record::{KeyType, Number, Object, Packed, Reference};
+use crate::resolve::{self, REFERENCES_MAX};
 use crate::subject;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", expecting = "an object such as {\"schema\": \"...\"}")]
-struct Body {
+struct Body<'a> {
     schema: Option<String>,
     schema_type: Option<String>,
     references: Option<Vec<Reference>>,
-    id: Option<i32>,
-    version: Option<i32>,
+    id: Option<Number>,
+    version: Option<Number>,
     metadata: Option<Box<RawValue>>,
     rule_set: Option<Box<RawValue>>,
+    #[serde(borrow)]
+    schema_tags_to_add: Option<Vec<&'a RawValue>>,
+    #[serde(borrow)]
+    schema_tags_to_remove: Option<Vec<&'a RawValue>>,
+    propagate_schema_tags: Option<bool>,
+}
+
+/// The version that a request asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wanted {
+    Any,
+    /// A new one, unless the latest has the schema.
+    Latest,
+    Number(i32),
 }
 
 pub(super) struct Submitted {
+    /// The parsed form of what a new version would store.
     pub(super) schema: Schema,
-    /// What a new version would store.
     pub(super) content: Content,
     pub(super) id: Option<i32>,
-    pub(super) version: Option<i32>,
+    pub(super) version: Wanted,
     /// The subject's config.
     pub(super) config: Object,
     pub(super) is_normalized: bool,
-    normalized: String,
     /// The contract fields of the request.
-    given: Object,
+    pub(super) given: Object,
 }
 
 fn contract_field(name: &str, raw: &RawValue) -> Result<(String, Value)> {
@@ -61,10 +72,18 @@ fn check_size(text: &str) -> Result<()> {
     }
 }
 
-impl<'a> Call<'a> {
+impl Call<'_> {
     /// Parses the body. An import keeps the text and the contract as they are given.
     pub(super) fn submitted(&self, subject: &str, is_import: bool) -> Result<Submitted> {
-        let mut body: Body = self.request.json()?;
+        let mut body: Body<'_> = self.request.json()?;
+        let mut tags =
+            [&body.schema_tags_to_add, &body.schema_tags_to_remove].into_iter().flatten();
+        if tags.any(|it| !it.is_empty()) || body.propagate_schema_tags == Some(true) {
+            return Err(failure!(
+                NOT_PERMITTED,
+                "This registry does not edit tags: put them into the schema"
+            ));
+        }
         if body.schema.is_none() && (body.metadata.is_some() || body.rule_set.is_some()) {
             // The request changes only the contract.
             let latest = &self.version(subject, "latest", false)?.content;
@@ -89,32 +108,60 @@ impl<'a> Call<'a> {
             .filter_map(|(name, raw)| Some(contract_field(name, &raw?)))
             .collect::<Result<_>>()?;
         let context = subject::context(subject);
-        let mut content = Content {
-            format,
-            text: text.into(),
-            references: self.references(context, body.references.unwrap_or_default())?,
-            contract: Packed::new(given.clone()),
-            normalized_hash: OnceLock::new(),
-        };
-        let schema = self.parse(context, &content)?;
+        let references = self.references(context, body.references.unwrap_or_default())?;
+        let mut content = Content::new(format, text.into(), references, Packed::new(given.clone()));
+        self.require_references(context, &content)?;
+        let mut schema = self.parse(context, &content)?;
         let config = self.state.inherited(KeyType::Config, subject);
-        let normalized = schema.normalized();
         let is_normalized =
             self.request.flag("normalize") || config.get("normalize") == Some(&Value::Bool(true));
+        let version = match body.version {
+            Some(Number(-1)) => Wanted::Latest,
+            Some(Number(number @ 1..)) => Wanted::Number(number),
+            _ => Wanted::Any,
+        };
         if !is_import {
             let previous =
                 self.state.live(subject).next_back().map(|it| it.content.contract.clone());
-            content.contract = contract::complete(&given, &previous.unwrap_or_default(), &config);
-            if is_normalized {
-                content.references.sort();
-                content.text = normalized.as_str().into();
-            } else {
-                content.text = schema.canonical().into();
+            let mut contract = contract::complete(&given, &previous.unwrap_or_default(), &config);
+            if version != Wanted::Any || contract::version(&contract).is_some() {
+                contract = contract::with_version(&contract, self.next_number(subject)?);
             }
-            check_size(&content.text)?;
+            let mut references = content.references.into_vec();
+            if is_normalized {
+                references.sort();
+                references.dedup();
+            }
+            let text = if is_normalized { schema.normalized() } else { schema.canonical() };
+            check_size(&text)?;
+            content = Content::new(format, text.into(), references.into(), contract);
+            if is_normalized && format == Format::Protobuf {
+                // Normalization changes message indexes.
+                drop(schema);
+                schema = self.parse(context, &content)?;
+            }
         }
-        let (id, version) = (body.id.filter(|id| *id > 0), body.version.filter(|it| *it > 0));
-        Ok(Submitted { schema, content, id, version, config, is_normalized, normalized, given })
+        let id = body.id.map(|it| it.0).filter(|id| *id > 0);
+        Ok(Submitted { schema, content, id, version, config, is_normalized, given })
+    }
+
+    /// A response may show parts of every schema that the references reach.
+    pub(super) fn require_references(&self, context: &str, content: &Content) -> Result<()> {
+        let mut reached = resolve::subjects(self.state, context, content)?.into_iter();
+        let Some(hidden) = reached.find(|it| !self.is_listed(it)) else { return Ok(()) };
+        // This logs the denial. The response must not name the subject.
+        (self.environment.allows)(Operation::Read, Some(subject::acl_resource(hidden)));
+        Err(failure!(
+            DENIED,
+            "Not authorized: this request needs DESCRIBE on all subjects that the references reach"
+        ))
+    }
+
+    pub(super) fn next_number(&self, subject: &str) -> Result<i32> {
+        let last = self.state.versions(subject).next_back().map_or(0, |it| it.number.max(0));
+        last.checked_add(1).ok_or_else(|| {
+            failure!(NOT_PERMITTED, "Subject '{subject}' has no version numbers left")
+        })
     }
 
     /// Authorizes references, and replaces the version -1 with the latest.
@@ -139,61 +186,5 @@ impl<'a> Call<'a> {
             }
         }
         Ok(references.into())
-    }
-
-    /// Whether a version has the same normalized form and references.
-    pub(super) fn is_equivalent(&self, submitted: &Submitted, version: &Version) -> bool {
-        self.equivalence(submitted)(version)
-    }
-
-    fn equivalence(&self, submitted: &Submitted) -> impl Fn(&Version) -> bool {
-        let (new, hash) = (&submitted.content, xxh3_64(submitted.normalized.as_bytes()));
-        let references = BTreeSet::from_iter(&new.references);
-        move |version| {
-            let old = &*version.content;
-            let normalized = || {
-                let schema = self.parse(version.context(), old);
-                let text = schema.ok()?.normalized();
-                old.normalized_hash.get_or_init(|| xxh3_64(text.as_bytes()));
-                Some(text)
-            };
-            let given = &submitted.given;
-            old.format == new.format
-                && old.normalized_hash.get().is_none_or(|known| *known == hash)
-                && BTreeSet::from_iter(&old.references) == references
-                && (given.is_empty()
-                    || old.contract == new.contract
-                    || old.contract == contract::complete(given, &old.contract, &submitted.config))
-                && (old.text == new.text
-                    || normalized().is_some_and(|it| it == submitted.normalized))
-        }
-    }
-
-    /// The latest equivalent version of a subject. A live one, and then equal text, come first.
-    pub(super) fn find(
-        &self,
-        subject: &str,
-        submitted: &Submitted,
-        deleted: bool,
-    ) -> Result<Option<&'a Version>> {
-        let is_equivalent = self.equivalence(submitted);
-        let mut versions = Vec::from_iter(self.state.versions(subject).rev());
-        versions.retain(|it| deleted || !it.is_deleted);
-        versions
-            .sort_by_cached_key(|it| (it.is_deleted, it.content.text != submitted.content.text));
-        for version in versions {
-            self.require_time()?;
-            if is_equivalent(version) {
-                return Ok(Some(version));
-            }
-        }
-        Ok(None)
-    }
-
-    pub(super) fn look_up(&self, subject: &str) -> Result<Response> {
-        let deleted = self.request.flag("deleted");
-        self.version(subject, "latest", deleted)?;
-        let found = self.find(subject, &self.submitted(subject, false)?, deleted)?;
-        self.show(found.ok_or_else(|| failure!(NO_SCHEMA, "Schema not found"))?)
     }
 }

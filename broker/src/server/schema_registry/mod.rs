@@ -51,6 +51,8 @@ struct Served {
     shared: Arc<Shared>,
     service: Service,
     logins: Logins,
+    /// The names by which browsers may reach a registry without a login.
+    hosts: Option<Vec<String>>,
 }
 
 /// `None` if the registry is off.
@@ -79,7 +81,10 @@ pub(super) fn start(shared: &Arc<Shared>, socket: TcpListener) -> io::Result<Htt
         );
     }
     let reader = service.clone().follow_topic();
-    let served = Served { shared: Arc::clone(shared), service, logins: Logins::new(shared) };
+    let mut hosts = super::console::known_hosts(config);
+    hosts.extend(config.schema_registry_listener().map(|(host, _)| host));
+    let hosts = Some(hosts).filter(|_| !shared.security.authenticates_clients());
+    let served = Served { shared: Arc::clone(shared), service, logins: Logins::new(shared), hosts };
     let routes = Router::new().fallback(handle).with_state(Arc::new(served));
     let protection = Protection::without_login(config, &shared.security, SCHEMA_REGISTRY);
     HttpListener::start(socket, routes, protection, LIMITS, reader)
@@ -108,7 +113,8 @@ async fn handle(
     State(served): State<Arc<Served>>,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
-    let is_lookup = request.uri().path().rsplit('/').skip(1).take(2).eq(["ids", "schemas"]);
+    let parents = request.uri().path().rsplit('/').skip(1).take(2);
+    let is_lookup = ["ids", "guids"].iter().any(|it| parents.clone().eq([it, "schemas"]));
     let kind = if is_lookup { Kind::SchemaLookup } else { Kind::SchemaRegistry };
     let accepted = request.headers().get(header::ACCEPT).and_then(|it| it.to_str().ok());
     let is_accepted = |name: &&str| accepted.is_some_and(|it| it.contains(name));
@@ -144,11 +150,24 @@ fn is_cross_site_form(headers: &HeaderMap) -> bool {
         && !content_type.is_some_and(|it| is_json(it) && !it.contains(','))
 }
 
+/// Serializers use any name of the node, and send none of these headers.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name))
+        || headers.get(header::USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"))
+}
+
 impl Served {
     async fn respond(&self, request: http::Request<Body>) -> Result<Response, Response> {
         let (head, body) = request.into_parts();
         let visitor = head.extensions.get::<Visitor>();
         let visitor = visitor.ok_or_else(|| Response::error(500, "The connection has no peer"))?;
+        if let Some(hosts) = self.hosts.as_ref().filter(|_| is_from_browser(&head.headers))
+            && let Some(host) = kelda_console::unknown_host(hosts, &head.headers)
+        {
+            let message =
+                format!("To use the name '{host}' in a browser, add it to kelda.console.hosts");
+            return Err(Response::error(421, &message));
+        }
         let principal = self.logins.principal(visitor, &head.headers).await?;
         if head.method == Method::POST && is_cross_site_form(&head.headers) {
             return Err(Response::error(415, &format!("The Content-Type must be {CONTENT_TYPE}")));

@@ -1,12 +1,13 @@
 //! Turns keys and values into the text that `kelda consume` prints.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use kelda_client::connect::{ConnectArgs, Failure, retry};
 use kelda_client::consumer::Found;
-use kelda_client::registry::{Registry, RegistryArgs};
+use kelda_client::registry::{Registry, RegistryArgs, with_header_id};
 use kelda_client::{CliError, escape};
 use kelda_serdes::split_prefix;
 
@@ -37,6 +38,8 @@ pub(super) struct Decoder {
     registry: Option<Registry<'static>>,
     patience: Duration,
     refreshed: Instant,
+    /// The warnings that were printed.
+    warned: BTreeSet<String>,
     /// The records with a key or value that could not be decoded.
     pub(super) failures: u64,
 }
@@ -51,7 +54,14 @@ impl DecodeArgs {
         let encodings = [self.key_format.or(default), self.value_format.or(default)];
         let has_schemas = encodings.iter().any(|it| matches!(it, None | Some(Encoding::Schema)));
         let registry = has_schemas.then(|| self.registry.open(connect)).transpose()?;
-        Ok(Decoder { encodings, registry, patience, refreshed: Instant::now(), failures: 0 })
+        Ok(Decoder {
+            encodings,
+            registry,
+            patience,
+            refreshed: Instant::now(),
+            warned: BTreeSet::new(),
+            failures: 0,
+        })
     }
 }
 
@@ -63,12 +73,24 @@ impl Decoder {
         topic: &str,
         found: &Found<'_>,
     ) -> Result<[Shown; 2], CliError> {
-        let mut shown = [Shown::Raw, Shown::Raw];
+        let (mut shown, mut has_failed) = ([Shown::Raw, Shown::Raw], false);
         let parts = [("key", &found.record.key), ("value", &found.record.value)];
         for (index, (part, data)) in parts.into_iter().enumerate() {
             let Some(data) = data else { continue };
-            shown[index] = self.part(self.encodings[index], topic, part, data)?;
+            let joined = self.encodings[index].is_none_or(|it| it == Encoding::Schema);
+            let joined = joined.then(|| with_header_id(found.record, index)).flatten();
+            let encoding = match self.encodings[index] {
+                None if joined.is_some() => Some(Encoding::Schema),
+                None => self.guess(topic, part, data),
+                encoding => encoding,
+            };
+            let Some(encoding) = encoding else {
+                shown[index] = Shown::Undecodable("it may be a 64-bit integer".to_owned());
+                continue;
+            };
+            shown[index] = self.part(encoding, topic, part, joined.as_deref().unwrap_or(data))?;
             if let Shown::Undecodable(reason) = &shown[index] {
+                has_failed = true;
                 let (partition, offset) = (found.partition, found.record.offset);
                 let _ = writeln!(
                     io::stderr(),
@@ -77,19 +99,46 @@ impl Decoder {
                 );
             }
         }
-        self.failures += u64::from(shown.iter().any(|it| matches!(it, Shown::Undecodable(_))));
+        self.failures += u64::from(has_failed);
         Ok(shown)
+    }
+
+    fn warn(&mut self, text: String) {
+        if !self.warned.contains(&text) {
+            let _ = writeln!(io::stderr(), "warning: {}", escape::line(&text));
+            self.warned.insert(text);
+        }
+    }
+
+    /// A 64-bit integer from 2^24 to 2^56 also starts like a schema id. `None` for such a key.
+    fn guess(&mut self, topic: &str, part: &str, data: &[u8]) -> Option<Encoding> {
+        if split_prefix(data).is_none_or(|(id, _)| id <= 0) {
+            return Some(Encoding::Text);
+        }
+        let subject = || format!("{topic}-{part}");
+        if data.len() != 8
+            || self.registry.as_mut().is_none_or(|it| it.may_have_subject(&subject()))
+        {
+            return Some(Encoding::Schema);
+        }
+        let (encoding, taken) = match part {
+            "key" => (None, "are not decoded"),
+            _ => (Some(Encoding::Schema), "are decoded, but may be integers"),
+        };
+        self.warn(format!(
+            "subject {} does not exist, so {part}s of 8 bytes {taken}: pass --{part}-format with schema or int64",
+            subject()
+        ));
+        encoding
     }
 
     fn part(
         &mut self,
-        encoding: Option<Encoding>,
+        encoding: Encoding,
         topic: &str,
         part: &str,
         data: &[u8],
     ) -> Result<Shown, CliError> {
-        let has_id = split_prefix(data).is_some_and(|(id, _)| id > 0);
-        let encoding = encoding.unwrap_or(if has_id { Encoding::Schema } else { Encoding::Text });
         let decoded = match (encoding, &mut self.registry) {
             (Encoding::Text, _) => return Ok(Shown::Raw),
             (Encoding::Schema, Some(registry)) => {
@@ -110,6 +159,14 @@ impl Decoder {
             }
             _ => encoding.print(data).map(|text| (text, None)),
         };
+        if let Ok((_, Some((id, _)))) = decoded
+            && self.registry.as_ref().is_some_and(|it| it.is_ambiguous(id))
+        {
+            self.warn(format!(
+                "a nested message of schema {id} follows a map, so Java's records may appear as another \
+                 message: register the schema again"
+            ));
+        }
         Ok(match decoded {
             Ok((text, schema)) => Shown::Decoded { encoding, text, schema },
             Err(reason) => Shown::Undecodable(reason),

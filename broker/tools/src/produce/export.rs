@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kelda_client::producer::{Header, Line};
-use kelda_serdes::split_prefix;
+use kelda_serdes::{ID_HEADERS, split_prefix};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
@@ -32,9 +32,16 @@ pub(super) fn parse(text: &[u8], [key, value]: &[Encoder; 2]) -> Result<Exported
     if !fields.0.contains_key("payload") && !fields.0.contains_key("payload_base64") {
         return Err("the field payload is missing; a tombstone has \"payload\":null".to_owned());
     }
+    let mut headers = fields.headers()?;
+    // Data that is encoded again starts with its id, which a deserializer skips only without the header.
+    for (name, header) in ["key", "payload"].into_iter().zip(ID_HEADERS) {
+        if fields.0.contains_key(&format!("{name}_schema_id")) {
+            headers.retain(|it| it.0 != header.as_bytes());
+        }
+    }
     let (key, value) = (fields.part("key", key)?, fields.part("payload", value)?);
     let exported = Exported {
-        line: Line { key, value, headers: fields.headers()? },
+        line: Line { key, value, headers },
         partition: fields.take("partition", "a partition number")?,
         timestamp: fields.take("ts", "milliseconds since 1970")?,
     };

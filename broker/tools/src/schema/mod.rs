@@ -269,19 +269,27 @@ fn check(
     json: bool,
 ) -> Result<(), CliError> {
     let (subject, definition) = (&source.subject, source.read(registry)?);
-    let reasons = match find(registry, subject, version, false) {
-        Ok(_) => registry.incompatibilities(subject, version, &definition)?,
+    let [reasons, warnings] = match find(registry, subject, version, false) {
+        Ok(_) => registry.check(subject, version, &definition)?,
         // Registries differ in what they report for a first version.
         Err(CliError::NotFound(notice)) if version.is_none() => {
             eprintln!("kelda: checking only that the schema is valid: {notice}");
-            let validated = registry.parse(&definition, Some(subject))?.validate_leniently();
-            validated.err().iter().map(ToString::to_string).collect()
+            let schema = registry.parse(&definition, Some(subject))?;
+            let lenient = schema.validate_leniently().err();
+            let strict = schema.validate().err().filter(|_| lenient.is_none());
+            [lenient, strict].map(|it| it.iter().map(ToString::to_string).collect())
         }
         Err(error) => return Err(error),
     };
     let is_compatible = reasons.is_empty();
+    for warning in &warnings {
+        eprintln!("warning: a reader may fail: {}", escape::line(warning));
+    }
     if json {
-        say!("{}", json!({"subject": subject, "compatible": is_compatible, "reasons": reasons}));
+        say!(
+            "{}",
+            json!({"subject": subject, "compatible": is_compatible, "reasons": reasons, "warnings": warnings})
+        );
     } else {
         say!("{} with {subject}", if is_compatible { "compatible" } else { "incompatible" });
         reasons.iter().for_each(|reason| say!("  {reason}"));

@@ -1,6 +1,7 @@
 //! `kelda schema`, `consume`, `produce`, `profile` and `topic replication-factor`.
 
 mod connections;
+mod framing;
 mod records;
 mod released;
 mod replication;

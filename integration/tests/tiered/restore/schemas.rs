@@ -17,6 +17,6 @@ fn schemas_keep_their_ids_and_new_ones_skip_what_may_be_lost() -> Result<()> {
     it.back_up_and_destroy()?;
     it.restore(&[])?;
     assert!(register("string")? > 1_000_000);
-    assert_eq!(Http::new(&address).get("/schemas/ids/2")?, body("long"));
+    assert_eq!(Http::new(&address).get("/schemas/ids/2")?["schema"], body("long")["schema"]);
     Ok(())
 }

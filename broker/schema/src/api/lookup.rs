@@ -1,0 +1,142 @@
+//! The search for the version that a submitted schema stands for.
+//!
+//! A registration gets an existing id only for the same printed text, or an equal Avro schema. A
+//! lookup, and a text that this release has not printed, also match another form of the same schema.
+//! The sender's Protobuf message indexes must hold for the id that it gets, except in a normalized
+//! lookup, which Confluent's registry lets succeed.
+
+use std::collections::BTreeSet;
+
+use kelda_serdes::Format;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::submitted::{Submitted, Wanted};
+use super::{Call, Response, contract};
+use crate::error::{Result, failure};
+use crate::record::Packed;
+use crate::state::Version;
+
+/// How well a version matches, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Match {
+    Same,
+    /// The contract is the same once the request's has inherited from the latest version.
+    Completed,
+    /// Another form of a text that this release has not printed.
+    Inherited,
+    Equivalent,
+}
+
+impl Submitted {
+    fn contract_match(&self, version: &Version) -> Option<Match> {
+        let (given, stored) = (Packed::new(self.given.clone()), &version.content.contract);
+        let (old, number) = (contract::comparable(stored), contract::version(stored));
+        let is = |contract: &Packed| contract::comparable(contract) == old;
+        if contract::version(&given).is_some_and(|it| it != number.unwrap_or(version.number)) {
+            // A repeated request finds the version that it has added.
+            return is(&self.content.contract).then_some(Match::Inherited);
+        }
+        if is(&contract::complete(&self.given, &Packed::default(), &self.config)) {
+            Some(Match::Same)
+        } else if is(&self.content.contract) {
+            // A request that names a version wants one with its number.
+            Some(if self.version == Wanted::Any || number.is_some() {
+                Match::Completed
+            } else {
+                Match::Equivalent
+            })
+        } else {
+            let completed = contract::complete(&self.given, stored, &self.config);
+            let loose =
+                if version.content.is_inherited { Match::Inherited } else { Match::Equivalent };
+            (self.given.is_empty() || is(&given) || is(&completed)).then_some(loose)
+        }
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Whether indexes of an inherited Protobuf text may count map entries, although Java's do not.
+    pub(super) fn is_ambiguous(&self, version: &Version) -> bool {
+        let content = &version.content;
+        content.is_inherited
+            && content.format == Format::Protobuf
+            && self
+                .parse(version.context(), content)
+                .is_ok_and(|mut it| it.count_entries_in_place())
+    }
+
+    fn text_match(&self, new: &Submitted, identity: &str, version: &Version) -> Option<Match> {
+        let (old, references) = (&*version.content, &new.content.references);
+        let has_same_references = old.references == *references;
+        if old.format != new.content.format
+            || old.identity_hash.get().is_some_and(|it| *it != xxh3_64(identity.as_bytes()))
+            || BTreeSet::from_iter(&old.references) != BTreeSet::from_iter(references)
+        {
+            return None;
+        }
+        if old.text == new.content.text && has_same_references {
+            return Some(if self.is_ambiguous(version) { Match::Equivalent } else { Match::Same });
+        }
+        let mut schema = self.parse(version.context(), old).ok()?;
+        let own = schema.identity();
+        old.identity_hash.get_or_init(|| xxh3_64(own.as_bytes()));
+        let mut has_indexes = new.schema.has_indexes_of(&schema);
+        let is_ambiguous = old.is_inherited && schema.count_entries_in_place();
+        has_indexes |= is_ambiguous && new.schema.has_indexes_of(&schema);
+        if !has_indexes && new.is_normalized {
+            // The normalized form of a descriptor keeps its map entries, and that of its text does not.
+            return (*old.text == new.schema.normalized()).then_some(Match::Equivalent);
+        }
+        let found = match old.format {
+            Format::Avro if has_same_references => Match::Same,
+            _ if old.is_inherited && !is_ambiguous => Match::Inherited,
+            _ => Match::Equivalent,
+        };
+        (own == identity && has_indexes).then_some(found)
+    }
+
+    /// The best of `versions` that matches at least as well as `least`. Among equals, a live one and
+    /// then the first applies.
+    pub(super) fn find(
+        &self,
+        new: &Submitted,
+        versions: impl Iterator<Item = &'a Version>,
+        least: Match,
+    ) -> Result<Option<&'a Version>> {
+        let matched = versions.filter_map(|it| Some((it, new.contract_match(it)?)));
+        let mut versions = Vec::from_iter(matched.filter(|it| it.1 <= least));
+        versions.sort_by_cached_key(|(it, rank)| {
+            (it.is_deleted, it.content.text != new.content.text, *rank)
+        });
+        let identity = new.schema.identity();
+        for (version, _) in versions {
+            self.require_time()?;
+            let may_match = least == Match::Equivalent
+                || new.content.format == Format::Avro
+                || version.content.is_inherited
+                || version.content.text == new.content.text;
+            if may_match && self.text_match(new, &identity, version).is_some_and(|it| it <= least) {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn look_up(&self, subject: &str) -> Result<Response> {
+        let (deleted, mut failure) = (self.request.flag("deleted"), None);
+        for subject in self.in_contexts(subject) {
+            let found = self.submitted(&subject, false).and_then(|new| {
+                self.version(&subject, "latest", deleted)?;
+                let versions =
+                    self.state.versions(&subject).rev().filter(|it| deleted || !it.is_deleted);
+                self.find(&new, versions, Match::Equivalent)?
+                    .ok_or_else(|| failure!(NO_SCHEMA, "Schema not found"))
+            });
+            match found {
+                Ok(version) => return self.show(version),
+                Err(error) => drop(failure.get_or_insert(error)),
+            }
+        }
+        Err(failure.unwrap_or_else(|| super::read::no_subject(subject)))
+    }
+}

@@ -1,0 +1,93 @@
+//! What a schema id stands for, and the GUID of that.
+
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+
+use kelda_serdes::{Format, Guid};
+use md5::{Digest, Md5};
+use serde_json::Value;
+
+use crate::record::{Packed, Reference};
+
+/// The fields of a data contract. They distinguish schemas, as the text does.
+pub(crate) const CONTRACT_FIELDS: [&str; 2] = ["metadata", "ruleSet"];
+
+#[derive(Debug)]
+pub(crate) struct Content {
+    pub(crate) format: Format,
+    pub(crate) text: Box<str>,
+    pub(crate) references: Box<[Reference]>,
+    pub(crate) contract: Packed,
+    pub(crate) guid: Guid,
+    /// Its record has no GUID, so Kelda 0.3.0 or another registry has printed the text.
+    pub(crate) is_inherited: bool,
+    /// The hash of the schema's identity, once a lookup has parsed it.
+    pub(crate) identity_hash: OnceLock<u64>,
+}
+
+impl Content {
+    pub(crate) fn new(
+        format: Format,
+        text: Box<str>,
+        references: Box<[Reference]>,
+        contract: Packed,
+    ) -> Self {
+        let mut digest = Md5::new_with_prefix(text.as_bytes());
+        for Reference { name, subject, version } in &references {
+            [name.as_bytes(), subject.as_bytes(), &version.to_be_bytes()]
+                .into_iter()
+                .for_each(|it| digest.update(it));
+        }
+        add_contract(&mut digest, &Value::Object(contract.unpack()));
+        let (guid, identity_hash) = (Guid::new(digest.finalize().into()), OnceLock::new());
+        Self { format, text, references, contract, guid, is_inherited: false, identity_hash }
+    }
+}
+
+impl PartialEq for Content {
+    fn eq(&self, other: &Self) -> bool {
+        (self.format, &self.text, &self.references, &self.contract)
+            == (other.format, &other.text, &other.references, &other.contract)
+    }
+}
+
+/// Records in use name their schema by the digest that Confluent's registry gave it, so the order of
+/// the fields is fixed.
+fn add_contract(digest: &mut Md5, contract: &Value) {
+    let [metadata, rule_set] = CONTRACT_FIELDS.map(|name| &contract[name]);
+    if metadata.is_object() {
+        digest.update([1]);
+        ["tags", "properties", "sensitive"].into_iter().for_each(|it| add(digest, &metadata[it]));
+    }
+    if rule_set.is_object() {
+        digest.update([1]);
+        let lists =
+            ["migrationRules", "domainRules", "encodingRules"].map(|it| rule_set[it].as_array());
+        for rule in lists.into_iter().flatten().flatten() {
+            let fields = "name doc kind mode type tags params expr onSuccess onFailure";
+            fields.split(' ').for_each(|name| add(digest, &rule[name]));
+            digest.update(if rule["disabled"] == true { &[1][..] } else { &[] });
+        }
+        add(digest, &rule_set["enableAt"]);
+    }
+}
+
+/// Adds a text, a sorted set of texts, or the sorted members of an object.
+fn add(digest: &mut Md5, value: &Value) {
+    match value {
+        Value::Null => {}
+        Value::String(text) => digest.update(text),
+        Value::Array(items) => {
+            BTreeSet::from_iter(items.iter().filter_map(Value::as_str))
+                .into_iter()
+                .for_each(|it| digest.update(it));
+        }
+        Value::Object(members) => {
+            for name in BTreeSet::from_iter(members.keys()) {
+                digest.update(name);
+                add(digest, &members[name]);
+            }
+        }
+        other => digest.update(other.to_string()),
+    }
+}

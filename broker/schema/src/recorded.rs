@@ -1,0 +1,98 @@
+//! Replays the sequences of `registry_sequences.py`, with the responses of Confluent's registry 8.3.1.
+//!
+//! `KELDA_SEQUENCES` names another recording.
+
+use serde_json::Value;
+
+use crate::{Environment, Request, State};
+
+/// The method, the path, the body, the status and the response.
+type Step = (String, String, Value, u16, Value);
+
+const RENUMBERED: &str = "no new version that differs only in its number";
+
+fn decide(state: &State, method: &str, path: &str, body: &Value) -> (crate::Response, Value) {
+    let environment = Environment::new("id", (0, 0), usize::MAX, &|_, _| true);
+    let response = Request::new(method, path, body.to_string().into()).decide(state, &environment);
+    let body = serde_json::from_slice(&response.body).unwrap();
+    (response, body)
+}
+
+/// Whether a response has the recorded fields and, in any order, the recorded items.
+fn has(own: &Value, recorded: &Value) -> bool {
+    match (own, recorded) {
+        (Value::Object(own), Value::Object(fields)) => {
+            fields.iter().all(|(name, it)| own.get(name).is_some_and(|own| has(own, it)))
+        }
+        (Value::Array(own), Value::Array(items)) => {
+            own.len() == items.len() && items.iter().all(|it| own.iter().any(|own| has(own, it)))
+        }
+        _ => own == recorded,
+    }
+}
+
+/// The documented difference that explains a response, if one does.
+fn difference(
+    state: &State,
+    (method, path, body, _, recorded): &Step,
+    own: &Value,
+) -> Option<&'static str> {
+    let is_accepted = own.get("id").is_some() || own["is_compatible"] == true;
+    if body.get("id").is_some()
+        && own["schema"] == body["schema"]
+        && own["version"] == recorded["version"]
+    {
+        return Some("an import of a text as it is given");
+    }
+    let number = |it: &Value| it["metadata"]["properties"].get("confluent:version").cloned();
+    if number(own).is_some() && own["version"].as_i64() < recorded["version"].as_i64() {
+        return Some(RENUMBERED);
+    }
+    if is_accepted && (recorded["error_code"] == 40_901 || recorded["is_compatible"] == false) {
+        let test =
+            format!("/compatibility{}&warnings=true", path.trim_start_matches("/compatibility"));
+        let is_proven = decide(state, method, &test, body).1["warnings"].as_array()?.is_empty();
+        return (is_proven && body["schemaType"] != "AVRO")
+            .then_some("a change that is proven safe");
+    }
+    let is_lookup = method == "POST" && !path.contains("/versions");
+    let is_read_only = recorded["error_code"] == 42_205;
+    (is_accepted && (is_lookup && recorded["error_code"] == 40_403 || is_read_only))
+        .then_some("another form of a registered schema")
+}
+
+#[test]
+fn responses_equal_those_of_confluents_registry() {
+    let path = std::env::var("KELDA_SEQUENCES");
+    let path = path
+        .as_deref()
+        .unwrap_or(concat!(env!("CARGO_MANIFEST_DIR"), "/src/testdata/sequences.jsonl"));
+    let (mut counts, mut failures) = (std::collections::BTreeMap::<_, usize>::new(), Vec::new());
+    for line in std::fs::read_to_string(path).unwrap().lines() {
+        let (mut state, mut offset) = (State::default(), 0);
+        for step in serde_json::from_str::<Vec<Step>>(line).unwrap() {
+            let (method, path, body, status, recorded) = &step;
+            let (response, own) = decide(&state, method, path, body);
+            let is_equal = response.status == *status && has(&own, recorded);
+            let outcome = if is_equal { Some("equal") } else { difference(&state, &step, &own) };
+            *counts.entry(outcome).or_default() += 1;
+            failures.extend(
+                outcome.is_none().then(|| format!("{method} {path} {body}\n  {recorded}\n  {own}")),
+            );
+            // After a change that only one registry has made, their states differ.
+            if outcome.is_none_or(|it| it == RENUMBERED)
+                || !is_equal && !response.records.is_empty()
+            {
+                break;
+            }
+            for (key, value) in &response.records {
+                state.apply(offset, key, value.as_deref()).unwrap();
+                offset += 1;
+            }
+        }
+    }
+    println!("{counts:#?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let all: usize = counts.values().sum();
+    assert!(all >= 1_500 && counts[&Some("equal")] * 100 >= all * 98);
+}

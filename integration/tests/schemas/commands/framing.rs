@@ -1,0 +1,52 @@
+//! How records name their schema, and what only looks like a schema id.
+
+use anyhow::{Context, Result};
+use integration::harness::eventually;
+use integration::harness::registry::Registry;
+use protocol_compat::batch::{BatchBuilder, BatchOptions, NewRecord};
+use serde_json::json;
+
+use super::Shell;
+
+#[test]
+fn ids_in_headers_are_decoded_and_replayed_and_integer_keys_are_left_alone() -> Result<()> {
+    let registry = Registry::start(1, &[("log.retention.ms", "-1")])?;
+    let (shell, mut http) = (Shell::of(&registry.bootstrap()), registry.http(1));
+    shell.ok("topic create orders");
+    let text = "syntax = 'proto3'; message Paid { int32 n = 1; } message Voided { int32 v = 1; }";
+    let body = json!({"schemaType": "PROTOBUF", "schema": text});
+    let registered = http.ok("POST", "/subjects/orders-value/versions", &body)?;
+    let guid = registered["guid"].as_str().context("no GUID")?.replace('-', "");
+    let guid = u128::from_str_radix(&guid, 16)?.to_be_bytes();
+    // The message indexes follow the id. The key starts like schema id 1.
+    let (ids, key) =
+        ([[&[1], &guid[..], &[2, 2]].concat(), vec![0, 0, 0, 0, 1, 2, 2]], 1_u64 << 24);
+    let (mut batch, key) = (BatchBuilder::new(BatchOptions::default()), key.to_be_bytes());
+    for id in &ids {
+        let headers = [(&b"__value_schema_id"[..], Some(&id[..]))];
+        let (key, value) = (Some(&key[..]), Some(&[8, 7][..]));
+        batch.push(NewRecord { key, value, headers: &headers, ..NewRecord::default() })?;
+    }
+    let mut client = eventually(|| registry.router().leader("orders", 0))?;
+    eventually(|| client.try_offset("orders", 0, -1))?;
+    assert_eq!(client.produce("orders", 0, batch.build()?.to_vec()).error_code, 0);
+
+    let [export, warning] = shell.run("consume orders -e --decode -J", "", 0);
+    assert!(warning.contains("keys of 8 bytes are not decoded"), "{warning}");
+    assert!(!export.contains("key_schema_id"), "{export}");
+    shell.run("produce orders -J --value-format schema --value-message Voided", &export, 0);
+    assert_eq!(shell.ok("consume orders -e --decode"), "{\"v\":7}\n".repeat(4));
+    Ok(())
+}
+
+#[test]
+fn a_change_that_can_break_a_reader_is_accepted_with_a_warning() -> Result<()> {
+    let registry = Registry::start(1, &[])?;
+    let shell = Shell::of(&registry.bootstrap());
+    shell.write("old.proto", "syntax = 'proto3'; message A { int32 n = 1; }");
+    shell.write("new.proto", "syntax = 'proto3'; message A { repeated int32 n = 1; }");
+    shell.ok("schema register s old.proto");
+    shell.says("schema check s new.proto", "", 0, "a reader may fail: FIELD_NUMERIC_LABEL_CHANGED");
+    shell.ok("schema register s new.proto");
+    Ok(())
+}
