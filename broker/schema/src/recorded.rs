@@ -4,6 +4,7 @@
 
 use serde_json::Value;
 
+use crate::record::KeyType;
 use crate::{Environment, Request, State};
 
 /// The method, the path, the body, the status and the response.
@@ -37,7 +38,35 @@ fn difference(
     (method, path, body, _, recorded): &Step,
     own: &Value,
 ) -> Option<&'static str> {
-    let is_accepted = own.get("id").is_some() || own["is_compatible"] == true;
+    let says = |text| own["message"].as_str().is_some_and(|it| it.contains(text));
+    if says("names the deleted version") && recorded.get("is_compatible").is_some() {
+        return Some("a reference to a deleted version, in a schema that was parsed before");
+    }
+    if body["schemaType"] == "AVRO"
+        && own.get("id").is_some()
+        && ["id", "version"].iter().all(|it| own[it] == recorded[it])
+    {
+        let stored = decide(
+            state,
+            "GET",
+            &format!("/schemas/guids/{}", own["guid"].as_str()?),
+            &Value::Null,
+        );
+        return (stored.0.status == 200).then_some("the GUID of the stored text");
+    }
+    if let Some(subject) =
+        path.strip_prefix("/compatibility/subjects/").and_then(|it| it.split('/').next())
+    {
+        let latest = state.live(subject).next_back().map(|it| it.content.contract.size_bytes());
+        let config = state.inherited(KeyType::Config, subject);
+        let uses_metadata =
+            config.contains_key("compatibilityGroup") || config.contains_key("validateFields");
+        if uses_metadata && latest > Some(0) && body.get("metadata").is_none() {
+            return Some("a check that inherits metadata");
+        }
+    }
+    let is_accepted =
+        own.get("id").is_some() || own["is_compatible"] == true || says("The next version");
     if body.get("id").is_some()
         && own["schema"] == body["schema"]
         && own["version"] == recorded["version"]

@@ -20,7 +20,7 @@ use crate::state::Version;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Match {
     Same,
-    /// The contract is the same once the request's has inherited from the latest version.
+    /// The contract is the same once the request's has inherited from the latest version, or has a number.
     Completed,
     /// Another form of a text that this release has not printed.
     Inherited,
@@ -37,7 +37,7 @@ impl Submitted {
             return is(&self.content.contract).then_some(Match::Inherited);
         }
         if is(&contract::complete(&self.given, &Packed::default(), &self.config)) {
-            Some(Match::Same)
+            Some(if number == contract::version(&given) { Match::Same } else { Match::Completed })
         } else if is(&self.content.contract) {
             // A request that names a version wants one with its number.
             Some(if self.version == Wanted::Any || number.is_some() {
