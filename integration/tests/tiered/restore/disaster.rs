@@ -226,7 +226,11 @@ fn a_topic_that_is_deleted_under_load_returns_while_another_is_served() -> Resul
     let proxy = S3Proxy::start(server.address());
     let store = s3::settings(proxy.address());
     let mut settings = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
-    settings.extend(FREQUENT.into_iter().chain(super::states::RETAINED));
+    settings.extend(FREQUENT);
+    settings.extend([
+        ("kelda.backup.retention.ms", "3600000"),
+        ("kelda.backup.include.all.topics", "true"),
+    ]);
     let mut cluster = Cluster::start(&settings);
     let (router, address) = (router(&cluster), cluster.node(1).address());
     let id = retry_write(|| router.create("orders", &[&[1, 2, 3]], &[]))?;

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::tiered::tiers::{Bucket, EARLIEST, TIERED, expect, fill, offset};
 
-pub(super) const RETAINED: [(&str, &str); 2] =
+const RETAINED: [(&str, &str); 2] =
     [("kelda.backup.retention.ms", "3600000"), ("kelda.backup.include.all.topics", "true")];
 
 #[test]
