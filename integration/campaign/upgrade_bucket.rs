@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use integration::harness::{self, Broker, Cluster, build_kelda, eventually, retry_write};
 use integration::wire::batch::{Batch, Record, now_ms};
+use integration::wire::requests::list_offsets_request;
 use integration::wire::router::{Router, success};
 
 const NODES: [i32; 3] = [1, 2, 3];
@@ -86,7 +87,11 @@ fn write(cluster: &Cluster, router: &Router, sent: &mut Vec<Option<Vec<u8>>>) ->
     }
     let start = Instant::now();
     eventually(|| {
-        let last = router.leader("tiered", 0)?.try_offset("tiered", 0, LATEST_TIERED)?;
+        let request = list_offsets_request("tiered", 0, LATEST_TIERED);
+        let response = router.leader("tiered", 0)?.try_call(9, &request)?;
+        let partition = &response.topics[0].partitions[0];
+        success("ListOffsets", partition.error_code)?;
+        let last = partition.offset;
         ensure!(last + 1 == i64::try_from(sent.len())?, "uploaded up to offset {last}");
         NODES.iter().try_for_each(|id| {
             let waited = start.elapsed().as_secs_f64();
