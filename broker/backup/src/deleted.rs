@@ -2,7 +2,7 @@
 //!
 //! The broker that first saves metadata without a topic writes a tombstone before. That proof
 //! outlives the cluster's own, so any broker can delete the topic's objects after the retention.
-//! A new timeline deletes the topics that only the abandoned one had.
+//! A new timeline deletes the topics that only the abandoned one had, if the two share any topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ structures! {
 }
 
 /// Writes a tombstone for the topics of the newest backup that `image` proves to be deleted. Call it
-/// before saving that image.
+/// before saving that image. Returns the names of the topics that a new timeline leaves behind.
 ///
 /// # Errors
 /// A request failed.
@@ -41,23 +41,34 @@ pub async fn record(
     owner: &Owner,
     image: &MetadataImage,
     now: Timestamp,
-) -> Result<(), Error> {
-    let Some((at, backup)) = metadata::newest(store, &mut Vec::new()).await? else { return Ok(()) };
+) -> Result<Vec<String>, Error> {
+    let Some((at, backup)) = metadata::newest(store, &mut Vec::new()).await? else {
+        return Ok(Vec::new());
+    };
     let (topics, own) = (image.topics(), image.provenance());
     // A topic that is merely absent may have been lost with the metadata.
     let continues = backup.owner == owner.0
         && at < (own.epoch.0, own.offset.0)
         && controller::restore::epoch_floor(image).is_none_or(|floor| floor.0 <= at.0);
-    let is_abandoned = backup.owner.generation < owner.0.branch;
-    let proven = BTreeSet::from_iter(topics.deleted());
     let mut gone = backup.topics();
+    let is_related = gone.iter().any(|(id, _)| topics.by_id(*id).is_some());
+    let is_abandoned = backup.owner.generation < owner.0.branch && is_related;
+    let proven = BTreeSet::from_iter(topics.deleted());
     gone.retain(|(id, _)| {
         topics.by_id(*id).is_none() && (continues || is_abandoned || proven.contains(id))
     });
-    let Some((first, _)) = gone.first() else { return Ok(()) };
-    let key = format::key(store, &format!("deleted/{:020}-{first}", now.0));
+    let Some((first, _)) = gone.first() else { return Ok(Vec::new()) };
+    let (mut time, mut names) = (now, Vec::new());
+    if is_abandoned {
+        // The clock of a resumed snapshot may be behind the last backup of the other timeline.
+        let positions = store.list(&format::key(store, "positions/")).await?;
+        time = positions.iter().map(|it| Timestamp(it.modified_ms)).fold(now, Timestamp::max);
+        names.extend(gone.iter().map(|(_, name)| name.clone()));
+    }
+    let key = format::key(store, &format!("deleted/{:020}-{first}", time.0));
     let generation = owner.0.generation;
-    format::put(store, &key, &Tombstone { generation, time: now, topics: gone, is_abandoned }).await
+    format::put(store, &key, &Tombstone { generation, time, topics: gone, is_abandoned }).await?;
+    Ok(names)
 }
 
 /// The intact tombstones by their keys, which sort by time.
@@ -113,7 +124,7 @@ pub struct Collector {
 
 impl Collector {
     /// Does a bounded amount of work, and returns when more is due. The caller has saved `image`, and
-    /// `may_write` fails once it may not delete any more.
+    /// `may_write` fails once it may not delete any more. While retention `is_paused`, abandoned topics stay.
     ///
     /// # Errors
     /// A request failed.
@@ -121,7 +132,7 @@ impl Collector {
         &mut self,
         (store, owner): (&Store, &Owner),
         image: &MetadataImage,
-        (now, retention_ms): (Timestamp, i64),
+        (now, retention_ms, is_paused): (Timestamp, i64, bool),
         may_write: impl Fn() -> Result<(), Error>,
     ) -> Result<Option<Timestamp>, Error> {
         refresh(store, &mut self.tombstones).await?;
@@ -132,6 +143,10 @@ impl Collector {
             if image.topics().by_id(id).is_some() {
                 // A restore has brought the topic back, or this broker lags.
                 open.extend((generation >= owner.0.generation).then_some(id));
+                continue;
+            }
+            if is_abandoned && is_paused {
+                open.insert(id);
                 continue;
             }
             let retention_ms = retention_ms.max(if is_abandoned { ABANDONED_MS } else { 0 });
@@ -184,11 +199,41 @@ async fn delete_below(
 
 #[cfg(test)]
 mod tests {
+    use controller::records::MetadataRecord;
+    use controller::records::metadata::TopicRecord;
     use kelda_objects::{PutMode, StoreConfig};
     use protocol_compat::ids::Uuid;
 
     use super::*;
     use crate::owner::Claim;
+
+    fn image_of(ids: &[u128]) -> MetadataImage {
+        let topic =
+            |id: &u128| TopicRecord { name: format!("t{id}"), topic_id: Uuid::from_u128(*id) };
+        let records = Vec::from_iter(ids.iter().map(topic).map(MetadataRecord::Topic));
+        crate::restore::cluster::apply(MetadataImage::default(), &records).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_a_related_timeline_abandons_topics_and_not_before_their_last_backup() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(&StoreConfig::directory(root.path())).unwrap();
+        let records = controller::image::snapshot_io::to_records(&image_of(&[7, 8]));
+        let records = records.iter().map(|it| it.encode(0).into()).collect();
+        let backup = metadata::Backup { records, ..Default::default() };
+        for name in ["metadata/0-0", "positions/1"] {
+            format::put(&store, &format::key(&store, name), &backup).await.unwrap();
+        }
+        let owner = Owner(Claim { generation: 1, branch: 1, ..Claim::default() });
+        for (ids, abandoned) in [(&[9][..], &[][..]), (&[7], &["t8"])] {
+            assert_eq!(
+                record(&store, &owner, &image_of(ids), Timestamp(1)).await.unwrap(),
+                abandoned
+            );
+            assert_eq!(read_all(&store).await.unwrap().len(), abandoned.len());
+        }
+        assert!(read_all(&store).await.unwrap()[0].2 > Timestamp(ABANDONED_MS));
+    }
 
     #[tokio::test]
     async fn the_objects_of_an_abandoned_topic_stay_for_a_week_without_a_retention() {
@@ -203,8 +248,10 @@ mod tests {
             store.put(&key, bytes::Bytes::new(), PutMode::Overwrite).await.unwrap();
         }
         let (mut collector, image) = (Collector::default(), MetadataImage::default());
-        for (now, objects) in [(ABANDONED_MS - 1, 3), (ABANDONED_MS, 0)] {
-            let time = (Timestamp(now), 0);
+        let rounds =
+            [(ABANDONED_MS - 1, false, 3), (ABANDONED_MS, true, 3), (ABANDONED_MS, false, 0)];
+        for (now, is_paused, objects) in rounds {
+            let time = (Timestamp(now), 0, is_paused);
             collector.collect((&store, &owner), &image, time, || Ok(())).await.unwrap();
             assert_eq!(store.list("").await.unwrap().len(), objects);
         }

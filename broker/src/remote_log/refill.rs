@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kelda_backup::Error;
 use kelda_backup::metadata::Defaults;
-use kelda_backup::restore::topic::{self, PLAN_CONFIG};
+use kelda_backup::restore::topic::{self, FINISHED, PLAN_CONFIG};
 use kelda_backup::restore::{Downloads, Fill, State};
 use kelda_tiered::TopicIdPartition;
 use protocol_compat::ids::{LeaderEpoch, PartitionIndex};
@@ -80,7 +80,7 @@ impl RemoteStorage {
             if fill.is_some() {
                 return Ok(fill);
             }
-            tracing::warn!(topic = %topic.name, "the bucket lacks the plan that {PLAN_CONFIG} names: delete that config");
+            tracing::warn!(topic = %topic.name, "the bucket lacks the plan that {PLAN_CONFIG} names: set that config to {FINISHED}");
         }
         if !has_lost_log {
             return Ok(None);

@@ -5,6 +5,7 @@
 
 mod client_metrics_table;
 mod group_table;
+pub mod restore;
 mod rules;
 pub mod tiered;
 mod topic_table;

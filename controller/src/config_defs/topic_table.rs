@@ -244,5 +244,5 @@ pub const TOPIC: &[ConfigDef] = &[
         &[("kelda.durability", 1)],
     )
     .internal(),
-    def("kelda.restore.plan", Kind::String, None, Valid::Any, &[]).internal(),
+    def(super::restore::PLAN, Kind::String, None, Valid::Any, &[]).internal(),
 ];

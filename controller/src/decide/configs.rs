@@ -215,8 +215,15 @@ fn alter_one(
         .unwrap_or_default();
     let mut after = before.clone();
     let mut altered = Vec::new();
+    let is_restore_plan = |name: &str| {
+        resource.kind == ConfigResourceKind::Topic && name == config_defs::restore::PLAN
+    };
     for (name, change) in changes.iter() {
-        let value = changed_value(context, resource, name, before.get(name), change)?;
+        let mut value = changed_value(context, resource, name, before.get(name), change)?;
+        if is_restore_plan(name) {
+            let plan = before.get(name).map(String::as_str);
+            value = config_defs::restore::changed_plan(plan, value).map_err(invalid_config)?;
+        }
         // Broker configs are written even when equal: brokers reload files that they name (KAFKA-14136).
         // So are those that a node lacks if it has started from a snapshot that Kafka wrote.
         let is_rewritten = resource.kind == ConfigResourceKind::Broker
@@ -230,7 +237,9 @@ fn alter_one(
         };
     }
     if replace {
-        for name in before.keys().filter(|name| !changes.contains_key(*name)) {
+        for name in
+            before.keys().filter(|name| !changes.contains_key(*name) && !is_restore_plan(name))
+        {
             after.remove(name);
             altered.push((name.clone(), None));
         }

@@ -203,6 +203,27 @@ fn replacement_removes_what_it_does_not_name() {
 }
 
 #[test]
+fn only_an_explicit_value_removes_the_plan_of_a_restore() {
+    use config_defs::restore::{FINISHED, PLAN};
+    let (mut bed, refused) = (bed(), ErrorCode::InvalidConfig.code());
+    assert_eq!(bed.inc(2, "ok_1", &[(PLAN, SET, Some("a"))]).0, refused);
+    assert_eq!(bed.inc(2, "ok_1", &[(PLAN, DELETE, None)]), ok());
+    bed.commit(&[MetadataRecord::Config(ConfigRecord {
+        resource_type: 2,
+        resource_name: "ok_1".to_owned(),
+        name: PLAN.to_owned(),
+        value: Some("a".to_owned()),
+    })]);
+    assert_eq!(bed.inc(2, "ok_1", &[(PLAN, DELETE, None)]).0, refused);
+    assert_eq!(bed.inc(2, "ok_1", &[(PLAN, SET, Some("b"))]).0, refused);
+    assert_eq!(bed.alt(2, "ok_1", &[(PLAN, Some("a"))]), ok());
+    assert_eq!(bed.alt(2, "ok_1", &[]), ok());
+    assert_eq!(bed.topic_configs(), ["kelda.restore.plan=a"]);
+    assert_eq!(bed.inc(2, "ok_1", &[(PLAN, SET, Some(FINISHED))]), ok());
+    assert!(bed.topic_configs().is_empty());
+}
+
+#[test]
 fn change_of_the_minimum_isr_starts_eligibility_anew() {
     let bed = bed();
     let mut bed = bed;

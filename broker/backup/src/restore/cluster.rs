@@ -25,7 +25,7 @@ pub(super) fn decode(records: &[Bytes]) -> Result<Vec<MetadataRecord>, Error> {
     records.iter().map(|it| MetadataRecord::decode(it).map_err(Error::failed)).collect()
 }
 
-pub(super) fn apply(
+pub(crate) fn apply(
     image: MetadataImage,
     records: &[MetadataRecord],
 ) -> Result<MetadataImage, Error> {

@@ -40,6 +40,11 @@ pub(super) struct Piece<'a> {
 type Held<'a, T> = Result<(T, SemaphorePermit<'a>), Error>;
 
 impl Downloads {
+    /// A budget that leaves the link to others.
+    pub(super) fn one_at_a_time() -> Self {
+        Self(Semaphore::new(1))
+    }
+
     /// Slots are granted in order, so no download waits for a later one of its log.
     async fn hold<T>(&self, download: impl Future<Output = Result<T, Error>>) -> Held<'_, T> {
         let slot = self.0.acquire().await.map_err(Error::failed)?;

@@ -4,7 +4,7 @@
 //! plan in the bucket. The other nodes find it there. A node keeps a copy of the plan until it has
 //! written everything. That file lets it resume, and keeps it from starting too early.
 
-mod cluster;
+pub(crate) mod cluster;
 mod compacted;
 mod downloads;
 mod fill;
@@ -109,7 +109,12 @@ pub async fn run(
     let restore = Restore::open(config, options, now, observer)?;
     if !options.applies {
         let plan = match restore.ownership().await?.plan {
-            Some(plan) => restore.check_time(&plan).map(|()| plan)?,
+            Some(plan) => {
+                restore.check_time(&plan)?;
+                let step = "showing the plan of the restore in progress: --new-plan verifies the objects again";
+                observer(Event::Step(step));
+                plan
+            }
             None => restore.survey().await?,
         };
         restore.report(&plan);
@@ -186,6 +191,10 @@ pub async fn take_over(
         )));
     }
     restore.await_silence(&leases).await?;
+    observer(Event::Step(
+        "topics that only the former owner has will leave the bucket after the retention, but at least \
+         seven days: the brokers log their names",
+    ));
     if !options.applies {
         return Ok(());
     }

@@ -77,6 +77,14 @@ impl Restore<'_> {
             return Err(no_state());
         }
         let brokers = self.choose_brokers(&backup, &mut findings.notes)?;
+        if at.is_some() && !self.tiered.is_read_only {
+            let newest = metadata::newest(store, &mut Vec::new()).await?;
+            let later = newest.into_iter().flat_map(|(_, it)| it.topics());
+            let later = later.filter(|(id, _)| image.topics().by_id(*id).is_none());
+            findings.notes.extend(later.map(|(_, name)| {
+                format!("topic {name} is newer: it leaves the bucket after the retention, but at least seven days")
+            }));
+        }
         let (former, new) = (backup.former_defaults(), Defaults::of(self.config, image.configs()));
         let mut changes = cluster::keep_defaults(&image, (&former, &new), &mut findings.notes);
         if former.has_all_topics && !new.has_all_topics {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use controller::MetadataImage;
+pub use controller::config_defs::restore::{FINISHED, PLAN as PLAN_CONFIG};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kelda_config::BrokerConfig;
 use kelda_coordinator::topics::OFFSETS_TOPIC;
@@ -20,12 +21,10 @@ use super::fill::Fill;
 use super::partitions::{self, Storage};
 use super::plan::{Findings, LogPlan};
 use super::survey::{Source, no_state};
-use super::{Event, Options, Restore, cluster};
+use super::{Downloads, Event, Options, Restore, cluster};
 use crate::metadata::Defaults;
 use crate::{Error, copy, deleted, format};
 
-/// The topic config that names the plan of an unfinished restore.
-pub const PLAN_CONFIG: &str = "kelda.restore.plan";
 const CONCURRENT_REQUESTS: usize = 16;
 /// The command creates the topic long before this time has passed.
 const LEFTOVER_TIME: Duration = Duration::from_secs(1_800);
@@ -252,6 +251,14 @@ impl TopicPlan {
         Ok(None)
     }
 
+    /// Reads what the replicas of a partition download, with one request at a time. Returns the
+    /// error for a damaged object, which no retry of theirs can overcome.
+    pub async fn find_damage(&self, partition: usize) -> Option<Error> {
+        let fill = new_topic_fill(&self.store, self.logs.get(partition)?.clone(), self.at);
+        let read = fill.run(Offset(0), &Downloads::one_at_a_time(), async |_| Ok(())).await;
+        read.err().filter(|it| matches!(it, Error::Object(it) if it.kind() == ErrorKind::Corrupt))
+    }
+
     /// Deletes the stored plan `id`.
     ///
     /// # Errors
@@ -274,8 +281,12 @@ pub async fn open(
     now: Timestamp,
 ) -> Result<Option<Fill>, Error> {
     let stored = read(store, id, (topic, index)).await?;
+    Ok(stored.map(|it| new_topic_fill(store, it.log, now)))
+}
+
+fn new_topic_fill(store: &Store, plan: LogPlan, now: Timestamp) -> Fill {
     let (store, epoch, lines) = (store.clone(), LeaderEpoch(0), Vec::new());
-    Ok(stored.map(|it| Fill { store, plan: it.log, epoch, is_new_topic: true, lines, now }))
+    Fill { store, plan, epoch, is_new_topic: true, lines, now }
 }
 
 async fn read(

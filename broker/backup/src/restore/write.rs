@@ -8,7 +8,7 @@ use controller::bootstrap::BootstrapConfig;
 use futures_util::{StreamExt, stream};
 use kelda_config::TopicConfig;
 use kelda_tiered::TopicIdPartition;
-use protocol_compat::ids::{Offset, TopicPartition, Uuid};
+use protocol_compat::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use storage::dirs::LogDir;
 use storage::log::{Log, LogConfig, RemotePart};
 
@@ -92,16 +92,24 @@ impl Restore<'_> {
             lines: Vec::new(),
             now,
         };
-        let mut retries = if self.tiered.is_read_only { RETRIES_MAX } else { 0 };
+        let is_newest = plan.at == Timestamp::default();
+        let mut retries = if self.tiered.is_read_only && is_newest { RETRIES_MAX } else { 0 };
         loop {
             match fill.run(log.staged(), &self.downloads, async |step: Step| step.apply(log)).await
             {
                 // A read-only node is restored beside a running cluster, which replaces its copies.
                 Err(error) if error.is_damage() && retries > 0 => retries -= 1,
                 Err(error) if error.is_damage() => {
+                    let at = if is_newest { String::new() } else { format!(" --at {}", plan.at.0) };
+                    let owner = if self.tiered.is_read_only {
+                        ""
+                    } else {
+                        ". The restore keeps the prefix"
+                    };
                     return Err(Error::Failed(format!(
                         "{error}: put it back and repeat the command, or empty the log directories \
-                         of all nodes and start again with --new-plan --accept-damage"
+                         of all nodes and repeat the first node's command with --new-plan \
+                         --accept-damage{at}{owner}"
                     )));
                 }
                 result => return result,
@@ -109,6 +117,10 @@ impl Restore<'_> {
             let name = TopicIdPartition::new(name.topic.clone(), source.topic_id, source.index);
             let again = State::newest(&self.store, now).await?.refill(&name, epoch, None).await?;
             if again.plan.end >= source.end {
+                let (start, end) = (again.plan.log_start, again.plan.end);
+                let mut lines = vec![format!("{name} now has the offsets {start} to {end}")];
+                lines.extend_from_slice(again.findings());
+                (self.observer)(Event::Section("Changed by the running cluster", &lines));
                 fill = again;
                 log.restart_after_remote(RemotePart::new(Offset(0), Offset(0), &[], Vec::new()));
                 log.run_blocking().map_err(Error::failed)?;

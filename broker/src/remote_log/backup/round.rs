@@ -13,6 +13,7 @@ use kelda_backup::owner::Owner;
 use kelda_backup::positions::Positions;
 use kelda_backup::restore::topic::Leftovers;
 use kelda_backup::{Error, states};
+use kelda_config::topic::is_retention_paused;
 use protocol_compat::ids::Timestamp;
 
 use super::{LOG_INTERVAL, logs, retained_since};
@@ -145,7 +146,15 @@ impl Job {
         if positions.is_none()
             || have_changed && before.topics().iter().any(|it| topics.by_id(it.id()).is_none())
         {
-            deleted::record(&store, &owner, &self.image, time).await?;
+            let abandoned = deleted::record(&store, &owner, &self.image, time).await?;
+            if !abandoned.is_empty() {
+                let (count, topics) = (abandoned.len(), &abandoned[..abandoned.len().min(100)]);
+                tracing::warn!(
+                    count,
+                    ?topics,
+                    "only the abandoned timeline had these topics: their objects will be deleted after kelda.backup.retention.ms or seven days, whichever is longer, unless kelda.retention.paused is set"
+                );
+            }
             self.collect_at = Some(Timestamp(0));
         }
         self.save_metadata(&owner, time).await?;
@@ -258,7 +267,7 @@ impl Job {
             let collect = self.collector.collect(
                 (store, owner),
                 &self.image,
-                (time, retention_ms),
+                (time, retention_ms, is_retention_paused(core.config(), core.image().configs())),
                 check_lease,
             );
             self.collect_at = collect.await?;

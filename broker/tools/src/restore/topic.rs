@@ -1,11 +1,12 @@
 //! Creates a restored topic in a running cluster, and waits until its replicas have its records.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{MetadataRequest, TopicName};
-use kelda_backup::restore::topic::{PLAN_CONFIG, TopicPlan};
+use kelda_backup::restore::topic::{FINISHED, PLAN_CONFIG, TopicPlan};
 use kelda_client::admin::{Cluster, Committer, Resource};
 use kelda_client::client::text;
 use kelda_client::connect::Connect;
@@ -13,6 +14,7 @@ use kelda_client::consumer::LATEST;
 use kelda_client::error::CliError;
 use kelda_client::escape;
 use kelda_client::refusal::check;
+use tokio::time::sleep;
 
 use super::block_on;
 use crate::say;
@@ -46,9 +48,17 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
         }
         None => create(&mut cluster, &plan, name, metadata.brokers.len())?,
     };
-    await_records(&mut cluster, &plan, name)?;
+    let incomplete = RefCell::new(BTreeSet::new());
+    block_on(async {
+        Ok(tokio::select! {
+            result = await_records(&mut cluster, &plan, name, &incomplete) => result,
+            Some(damage) = find_damage(&plan, &incomplete) => Err(CliError::Failed(format!(
+                "{damage}: put it back and repeat the command, or delete topic {name} and pass --accept-damage"
+            ))),
+        })
+    })??;
     commit_offsets(&mut cluster, &plan, name)?;
-    cluster.alter_configs(Resource::Topic(name), &[(PLAN_CONFIG, None)])?;
+    cluster.alter_configs(Resource::Topic(name), &[(PLAN_CONFIG, Some(FINISHED))])?;
     block_on(plan.withdraw(&id))?;
     say!("Restored topic {name}.");
     Ok(())
@@ -89,17 +99,38 @@ fn create(
     Ok(id)
 }
 
+/// Tells a damaged object from a slow download, which look the same from outside the brokers.
+async fn find_damage(
+    plan: &TopicPlan,
+    incomplete: &RefCell<BTreeSet<usize>>,
+) -> Option<kelda_backup::Error> {
+    sleep(PROGRESS_INTERVAL).await;
+    let is_incomplete = |index: &usize| incomplete.borrow().contains(index);
+    for index in (0..plan.end_offsets.len()).filter(is_incomplete) {
+        if let Some(damage) = plan.find_damage(index).await.filter(|_| is_incomplete(&index)) {
+            return Some(damage);
+        }
+    }
+    None
+}
+
 /// A partition is complete once its high watermark has reached the end of its plan.
-fn await_records(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<(), CliError> {
+async fn await_records(
+    cluster: &mut Cluster,
+    plan: &TopicPlan,
+    name: &str,
+    incomplete: &RefCell<BTreeSet<usize>>,
+) -> Result<(), CliError> {
     let (topics, mut printed) = (BTreeSet::from([name.to_owned()]), Instant::now());
     loop {
         // A replica that is still downloading responds with a retriable error.
         let leaders = cluster.leaders(&topics);
         let ends = leaders.and_then(|it| cluster.offsets_at(&it, LATEST)).unwrap_or_default();
-        let is_complete = |(index, end): &(i32, &protocol_compat::ids::Offset)| {
-            ends.get(&(name.to_owned(), *index)) >= Some(&end.0)
-        };
-        if (0..).zip(&plan.end_offsets).all(|it| is_complete(&it)) {
+        let lacking = (0..)
+            .zip(&plan.end_offsets)
+            .filter(|(index, end)| ends.get(&(name.to_owned(), *index)) < Some(&end.0));
+        incomplete.replace(lacking.map(|(index, _)| index as usize).collect());
+        if incomplete.borrow().is_empty() {
             return Ok(());
         }
         if printed.elapsed() >= PROGRESS_INTERVAL {
@@ -111,7 +142,7 @@ fn await_records(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<
                      the topic if it exists, and start again"
                 )));
             }
-            match block_on(plan.find_missing()) {
+            match plan.find_missing().await {
                 Ok(Some(key)) => eprintln!(
                     "kelda: {} has left the bucket meanwhile. If the brokers log that they lack it, \
                      delete topic {name} and start again",
@@ -122,7 +153,7 @@ fn await_records(cluster: &mut Cluster, plan: &TopicPlan, name: &str) -> Result<
                 ),
             }
         }
-        std::thread::sleep(POLL_INTERVAL);
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -8,6 +8,7 @@ use integration::wire::batch::{Batch, Record, now_ms};
 use integration::wire::router::success;
 use integration::wire::transactions::{self, Generation, Transactional};
 use integration::wire::{await_leaders, create_named};
+use kelda_objects::PutMode;
 
 use super::{
     COMPACTED, FREQUENT, Single, assert_has, await_backup, await_uploads, destroy, kelda, one_node,
@@ -100,11 +101,47 @@ fn a_producer_that_outlives_the_restore_of_a_topic_loses_no_record() -> Result<(
     it.cluster.await_metadata()?;
     assert!(!kelda(it.node(), "topic describe copy")?.contains("kelda.restore.plan"));
     // Only a topic with that config counts as an interrupted restore.
-    kelda(it.node(), "topic alter copy --config kelda.restore.plan=unknown")?;
+    kelda(it.node(), "topic create other --config kelda.restore.plan=unknown")?;
     it.cluster.await_metadata()?;
-    assert_has(&refusal(it.node(), &flags), "is being restored from another topic or time");
+    let other = flags.map(|it| if it == "copy" { "other" } else { it });
+    assert_has(&refusal(it.node(), &other), "is being restored from another topic or time");
     send("copy", "new")?;
     assert_eq!(values(&it.router, "copy")?, ["old", "new"]);
+    Ok(())
+}
+
+#[test]
+fn damage_that_is_found_while_writing_ends_the_restore() -> Result<()> {
+    let server = S3Server::start();
+    let store = s3::settings(&server.address());
+    let settings = Vec::from_iter(store.iter().map(|(name, value)| (*name, &**value)));
+    let mut cluster = one_node(&[&settings[..], &RETAINED].concat());
+    cluster.start_all();
+    let mut client = cluster.connect();
+    create_named(&mut client, "plain", 1, &[]);
+    await_leaders(&mut client, "plain", 1);
+    fill(&mut client, "plain", 10)?;
+    await_backup(&cluster)?;
+    let time = now_ms().to_string();
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let store = server.store();
+        let objects = store.list(store.prefix()).await?;
+        let chunk = objects.iter().find(|it| it.key.ends_with(".chunk")).context("no chunk")?;
+        let mut bytes = store.get(&chunk.key, None).await?.to_vec();
+        bytes[chunk.size as usize / 2] ^= 1;
+        anyhow::Ok(store.put(&chunk.key, bytes::Bytes::from(bytes), PutMode::Overwrite).await?)
+    })?;
+    let address = cluster.node(1).address();
+    let flags = ["--topic", "plain", "--as", "copy", "--at", &time, "--apply", "-b", &address];
+    assert_has(&refusal(cluster.node(1), &flags), "delete topic copy and pass --accept-damage");
+
+    // The newest state is intact, but not the one that was asked for.
+    assert_eq!(client.delete_records("plain", 0, 10), (0, 10));
+    await_backup(&cluster)?;
+    destroy(&mut cluster);
+    cluster.node(1).set("kelda.remote.storage.read.only", "true");
+    let refused = refusal(cluster.node(1), &["--at", &time, "--apply"]);
+    assert_has(&refused, &format!("--accept-damage --at {time}"));
     Ok(())
 }
 
@@ -157,6 +194,7 @@ fn a_node_goes_back_to_the_time_before_a_mistake() -> Result<()> {
     it.back_up_and_destroy()?;
 
     assert_has(&refusal(it.node(), &["--at", "2020-01-01"]), "no state of that time");
+    assert_has(&restore(it.node(), &["--at", &time])?, "topic later is newer");
     it.restore(&["--at", &time])?;
     for _ in 0..2 {
         let mut client = it.node().connect();
