@@ -125,6 +125,12 @@ pub fn schema_losses(image: &MetadataImage) -> (u32, u32) {
     (get(image, SCHEMA_LOSSES).unwrap_or(0), get(image, SCHEMA_LOSS_SECONDS).unwrap_or(0))
 }
 
+/// The seconds since the last of [`schema_losses`]. Negative if one of the two clocks is wrong.
+#[must_use]
+pub fn seconds_since_schema_loss((_, seconds): (u32, u32), now_ms: i64) -> i64 {
+    now_ms / 1_000 - SCHEMA_CLOCK_ORIGIN - i64::from(seconds)
+}
+
 /// The records that add one to [`schema_losses`].
 pub(crate) fn note_schema_loss(image: &MetadataImage, now_ms: i64) -> Vec<MetadataRecord> {
     let (count, before) = schema_losses(image);

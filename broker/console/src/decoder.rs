@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kelda_client::registry::Registry;
+pub(crate) use kelda_client::registry::Side;
 use kelda_serdes::{Format, SchemaId, split_id, split_prefix};
 
 use crate::registry::{self, Source, WAIT_MAX};
@@ -17,32 +18,11 @@ const SEARCH_TIME_MAX: Duration = Duration::from_millis(600);
 /// After this much loading and decoding, the remaining records of a page stay as they are.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(4);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Side {
-    Key,
-    Value,
-}
-
-impl Side {
-    pub(crate) const BOTH: [Self; 2] = [Self::Key, Self::Value];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::Value => "value",
-        }
-    }
-
-    /// The subject that serializers use by default.
-    pub(crate) fn subject(self, topic: &str) -> String {
-        format!("{topic}-{}", self.name())
-    }
-}
-
 /// Content with a schema id: its JSON, or the reason why it is not decoded.
 #[derive(Clone, Debug)]
 pub(crate) struct Decoded<T> {
-    pub(crate) id: i32,
+    /// `None` for a GUID that the registry has not resolved.
+    pub(crate) id: Option<i32>,
     pub(crate) json: Result<(Format, T), String>,
 }
 
@@ -90,11 +70,11 @@ impl Decoder {
         };
         let (began, subject) = (Instant::now(), &self.subjects[side as usize]);
         let is_spent = self.failure.is_some() || self.loading >= PAGE_TIME_MAX;
-        let may_be_integer = !has_header && side == Side::Key && data.len() == 8;
+        let is_guessed = !has_header && side == Side::Key;
         let resolved = match (&mut self.registry, id) {
             (Some(registry), _) if !is_spent => {
-                let has_subject = !may_be_integer || registry.may_have_subject(subject);
-                has_subject.then(|| {
+                let is_integer = is_guessed && registry.may_be_integer(data, subject);
+                (!is_integer).then(|| {
                     registry.resolve(id, subject).map_err(|it| format!("{:.300}", it.to_string()))
                 })
             }
@@ -103,8 +83,8 @@ impl Decoder {
         };
         self.loading += began.elapsed();
         let (id, json) = match resolved? {
-            Ok((id, subject)) => (id, self.read(side, (id, &subject), payload)),
-            Err(reason) => (0, Err(reason)),
+            Ok((id, subject)) => (Some(id), self.read(side, (id, &subject), payload)),
+            Err(reason) => (None, Err(reason)),
         };
         if let Err(reason) = &json {
             self.first_error.get_or_insert_with(|| reason.clone());

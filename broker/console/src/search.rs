@@ -8,7 +8,6 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kelda_client::CliError;
 use kelda_client::consumer::{Found, Position, read_within};
-use kelda_client::registry::with_header_id;
 use protocol_compat::batch::{BatchIter, Record};
 
 use crate::content::Content;
@@ -264,7 +263,7 @@ impl Search<'_> {
             if has_text && conditions.peek().is_none() {
                 continue;
             }
-            let joined = with_header_id(record, side as usize);
+            let joined = side.with_header_id(record);
             let decoded =
                 data.as_ref().and_then(|data| self.decode(side, data, joined)).map(|it| it.json);
             let content = match &decoded {
@@ -303,7 +302,7 @@ impl Search<'_> {
     /// header, is decoded here.
     fn part(&mut self, side: Side, data: &[u8], record: &Record) -> Part {
         let raw = Content::new(data, self.share(side));
-        let joined = with_header_id(record, side as usize);
+        let joined = side.with_header_id(record);
         let is_due = raw.whole().is_none() || joined.is_some();
         let decoded = if is_due { self.decode_to_show(side, data, joined) } else { None };
         Part { raw, decoded }

@@ -23,6 +23,7 @@ pub(crate) const REFERENCED: u32 = 42_206;
 pub(crate) const INVALID_SUBJECT: u32 = 42_208;
 pub(crate) const TOO_LARGE: u32 = 42_209;
 pub(crate) const TIMED_OUT: u32 = 50_002;
+pub(crate) const EARLY: u32 = 50_302;
 
 #[derive(Debug)]
 pub(crate) struct Error {

@@ -11,6 +11,7 @@
 mod api;
 mod content;
 mod error;
+mod ids;
 mod record;
 #[cfg(test)]
 mod recorded;

@@ -12,7 +12,7 @@ use crate::subject;
 
 /// Direct and indirect references of one schema.
 pub(crate) const REFERENCES_MAX: usize = 500;
-const CHAIN_MAX: usize = 32;
+const CHAIN_MAX: usize = 100;
 
 struct Imports<'a> {
     state: &'a State,
@@ -38,14 +38,14 @@ impl<'a> Imports<'a> {
         let (context, reference) = own.map_or((context, reference), |own| (self.context, own));
         let target = subject::qualify(context, &reference.subject);
         let target = self.state.version(&target, reference.version);
-        let target = target.filter(|it| it.content.format == self.root.format);
-        let Some(target) = target else {
+        let fault = if target.is_some() { "has another type" } else { "does not exist" };
+        let Some(target) = target.filter(|it| it.content.format == self.root.format) else {
             let (Reference { name, subject, version }, format) =
                 (reference, self.root.format.name());
             return Err(failure!(
                 INVALID_SCHEMA,
                 "Invalid schema: reference '{name}' needs a schema of type {format} as version \
-                 {version} of subject '{subject}'"
+                 {version} of subject '{subject}', which {fault}"
             ));
         };
         self.subjects.push(&target.subject);

@@ -9,11 +9,10 @@ use kelda_serdes::{Format, Guid};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::content::{CONTRACT_FIELDS, Content};
+use crate::ids::{ContextIds, Losses};
 use crate::record::{ID_COUNTER, IdCounter, Key, KeyType, Object, Packed, Record, SchemaValue};
 use crate::subject;
 
-/// More ids than one loss of records is assumed to cover.
-pub(crate) const IDS_PER_LOSS: i64 = 1_000_000;
 /// The approximate size of an entry with its indexes.
 const ENTRY_BYTES: usize = 350;
 
@@ -85,21 +84,12 @@ impl Version {
     }
 }
 
-#[derive(Clone, Copy, Default, Debug)]
-struct ContextIds {
-    counter: IdCounter,
-    /// The offset of the counter's record.
-    counted_at: i64,
-    /// The most that an id has exceeded its record's offset. A new id takes at least one offset,
-    /// so this bounds the ids in lost records.
-    lead: i64,
-}
-
 /// All subjects, configs and modes.
 #[derive(Clone, Default, Debug)]
 pub struct State {
     versions: OrdMap<Name, Arc<Version>>,
-    by_id: OrdSet<(i32, Name)>,
+    /// Holds the versions too, because a lookup by id is the most frequent request.
+    by_id: OrdMap<(i32, Name), Arc<Version>>,
     by_guid: OrdSet<(Guid, Name)>,
     /// A version, and one that references it.
     referrers: OrdSet<(Name, Name)>,
@@ -109,9 +99,8 @@ pub struct State {
     spellings: OrdSet<(u64, Arc<[u8]>)>,
     /// The end of the last gap in the log.
     gap_end: i64,
-    /// The offset and the time of the last record.
+    /// The offset of the last record.
     offset: i64,
-    timestamp: Option<i64>,
     removals: u64,
     size_bytes: usize,
 }
@@ -123,6 +112,20 @@ impl State {
     /// # Errors
     /// The record is invalid. Its id, if it has one, is still never issued.
     pub fn apply(&mut self, offset: i64, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        self.apply_at(offset, None, key, value)
+    }
+
+    /// Applies a record with its timestamp, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub fn apply_at(
+        &mut self,
+        offset: i64,
+        timestamp: Option<i64>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), String> {
         self.offset = offset;
         // Karapace deletes with an empty value.
         let value = value.filter(|it| !it.is_empty());
@@ -144,7 +147,8 @@ impl State {
                     self.remove(&name);
                     return Ok(());
                 };
-                self.insert(name, value).inspect_err(|_| self.reserve_id_of(subject, value))?;
+                self.insert(name, value, timestamp)
+                    .inspect_err(|_| self.reserve_id_of(subject, value))?;
             }
             (KeyType::Config | KeyType::Mode, _) => {
                 self.set(keytype, subject, value.map(from_json).transpose()?);
@@ -154,8 +158,7 @@ impl State {
                 let last = last.ok_or("the value has no version")?;
                 let live = self.live(subject).filter(|it| i64::from(it.number) <= last);
                 for version in Vec::from_iter(live.cloned()) {
-                    let deleted = Version { is_deleted: true, ..version };
-                    self.versions.insert(deleted.name(), Arc::new(deleted));
+                    self.put(Version { is_deleted: true, ..version });
                 }
             }
             (KeyType::ClearSubject, Some(_)) => {
@@ -170,11 +173,6 @@ impl State {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Sets the time of the next records, in milliseconds since 1970.
-    pub fn set_timestamp(&mut self, timestamp: i64) {
-        self.timestamp = Some(timestamp);
     }
 
     /// Notes that a repair or retention has removed records before this offset.
@@ -207,7 +205,12 @@ impl State {
         }
     }
 
-    fn insert(&mut self, (subject, number): Name, value: &[u8]) -> Result<(), String> {
+    fn insert(
+        &mut self,
+        (subject, number): Name,
+        value: &[u8],
+        timestamp: Option<i64>,
+    ) -> Result<(), String> {
         let mut value: SchemaValue<'_> = from_json(value)?;
         let id = value.id.ok_or("the value has no id")?;
         let format = value.schema_type.map_or(Some(Format::Avro), |name| Format::from_name(&name));
@@ -225,23 +228,20 @@ impl State {
         let equal = self.with_id(id).next().map(|it| &it.content).filter(|it| ***it == content);
         let content = equal.cloned().unwrap_or_else(|| Arc::new(content));
         let (is_deleted, unknown) = (value.deleted == Some(true), Packed::new(value.rest));
-        let version = Version {
-            subject,
-            number,
-            id,
-            is_deleted,
-            content,
-            timestamp: self.timestamp,
-            unknown,
-        };
+        let version = Version { subject, number, id, is_deleted, content, timestamp, unknown };
         self.remove(&version.name());
         self.reserve_id(&version.subject, id.into());
-        self.by_id.insert((id, version.name()));
         self.by_guid.insert((version.content.guid, version.name()));
         self.referrers.extend(version.targets().map(|target| (target, version.name())));
         self.size_bytes += version.size_bytes();
-        self.versions.insert(version.name(), Arc::new(version));
+        self.put(version);
         Ok(())
+    }
+
+    fn put(&mut self, version: Version) {
+        let version = Arc::new(version);
+        self.by_id.insert((version.id, version.name()), Arc::clone(&version));
+        self.versions.insert(version.name(), version);
     }
 
     fn remove(&mut self, name: &Name) {
@@ -256,6 +256,7 @@ impl State {
     }
 
     fn set(&mut self, kind: KeyType, subject: &str, value: Option<Object>) {
+        self.removals += u64::from(kind == KeyType::Config && self.alias(subject).is_some());
         let key = (kind, subject.to_owned());
         let size = |packed: &Packed| ENTRY_BYTES + subject.len() + packed.size_bytes();
         self.size_bytes -= self.settings.remove(&key).as_ref().map_or(0, size);
@@ -270,10 +271,12 @@ impl State {
 
 /// Reading the state.
 impl State {
-    /// Whether a version of the subject has this id. A soft-deleted version counts.
+    /// Whether a version of the subject, or of the one that it is an alias of, has this id. A
+    /// soft-deleted version counts.
     #[must_use]
     pub fn has_id(&self, subject: &str, id: i32) -> bool {
-        self.with_id_in(subject, id).is_some()
+        let has_id = |subject: &str| self.with_id_in(subject, id).is_some();
+        has_id(subject) || self.alias(subject).is_some_and(|it| has_id(&it))
     }
 
     /// Changes whenever [`Self::has_id`] may have become false.
@@ -329,11 +332,16 @@ impl State {
 
     /// The versions that have this id, in any context.
     pub(crate) fn with_id(&self, id: i32) -> impl Iterator<Item = &Version> {
-        self.indexed(&self.by_id, id, Arc::default())
+        self.with_id_from(id, Arc::default())
     }
 
     pub(crate) fn with_id_in(&self, subject: &str, id: i32) -> Option<&Version> {
-        self.indexed(&self.by_id, id, subject.into()).next().filter(|it| *it.subject == *subject)
+        self.with_id_from(id, subject.into()).next().filter(|it| *it.subject == *subject)
+    }
+
+    fn with_id_from(&self, id: i32, first_subject: Arc<str>) -> impl Iterator<Item = &Version> {
+        let entries = self.by_id.range((id, (first_subject, i32::MIN))..);
+        entries.take_while(move |(key, _)| key.0 == id).map(|(_, it)| &**it)
     }
 
     /// The versions that have this content, in any context.
@@ -342,20 +350,19 @@ impl State {
     }
 
     pub(crate) fn with_guid(&self, guid: Guid) -> impl Iterator<Item = &Version> {
-        self.indexed(&self.by_guid, guid, Arc::default())
+        self.indexed(&self.by_guid, guid)
     }
 
     pub(crate) fn referrers(&self, version: &Version) -> impl Iterator<Item = &Version> + use<'_> {
-        self.indexed(&self.referrers, version.name(), Arc::default())
+        self.indexed(&self.referrers, version.name())
     }
 
     fn indexed<'a, K: Ord + Clone>(
         &'a self,
         index: &'a OrdSet<(K, Name)>,
         key: K,
-        first_subject: Arc<str>,
     ) -> impl Iterator<Item = &'a Version> {
-        let entries = index.range((key.clone(), (first_subject, i32::MIN))..);
+        let entries = index.range((key.clone(), (Arc::default(), i32::MIN))..);
         let names = entries.take_while(move |entry| entry.0 == key).map(|entry| &entry.1);
         names.filter_map(|name| self.versions.get(name)).map(|it| &**it)
     }
@@ -364,6 +371,13 @@ impl State {
     pub(crate) fn contexts(&self) -> impl Iterator<Item = &str> {
         let named = self.ids.range::<_, String>((Excluded(String::new()), Unbounded));
         named.map(|(context, _)| context.as_str())
+    }
+
+    /// The subject that `subject` is an alias of.
+    pub(crate) fn alias(&self, subject: &str) -> Option<String> {
+        let config = self.setting(KeyType::Config, subject)?;
+        let alias = config.get("alias")?.as_str().filter(|alias| !alias.is_empty())?;
+        Some(subject::qualify(subject::context(subject), alias))
     }
 
     /// The config or mode of exactly this subject or context.
@@ -383,27 +397,16 @@ impl State {
 
     /// Each field from the subject, else its context, else the global setting.
     pub(crate) fn inherited(&self, kind: KeyType, subject: &str) -> Object {
-        let scopes = ["", subject::context(subject), subject];
-        scopes.into_iter().filter_map(|scope| self.setting(kind, scope)).flatten().collect()
+        subject::scopes(subject)
+            .into_iter()
+            .filter_map(|scope| self.setting(kind, scope))
+            .flatten()
+            .collect()
     }
 
-    /// The counter of a context once `skipped` ids are skipped, and whether that has moved it.
-    pub(crate) fn id_counter(&self, context: &str, skipped: i64) -> (IdCounter, bool) {
-        let ContextIds { counter, counted_at, lead } =
-            self.ids.get(context).copied().unwrap_or_default();
-        let mut due = skipped.saturating_sub(counter.skipped).max(0);
-        if (0..skipped).contains(&counter.highest) {
-            // The counter's record may be among the lost ones. Skipping its ids again would reach
-            // those that follow a later loss.
-            due = due.min(IDS_PER_LOSS.max(skipped - counter.highest));
-        }
-        let mut highest = counter.highest.saturating_add(due);
-        let has_gap = self.gap_end > counted_at;
-        if has_gap {
-            let lead = if due > 0 { highest } else { lead.max(1) };
-            highest = highest.max(lead.saturating_add(self.gap_end).saturating_add(IDS_PER_LOSS));
-        }
-        (IdCounter { highest, skipped }, has_gap || skipped != counter.skipped)
+    /// The counter of a context after `losses`, and whether they have moved it.
+    pub(crate) fn id_counter(&self, context: &str, losses: Losses) -> (IdCounter, bool) {
+        self.ids.get(context).copied().unwrap_or_default().after(losses, self.gap_end)
     }
 
     /// A tombstone for every spelling of a key.

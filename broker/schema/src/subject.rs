@@ -3,6 +3,8 @@
 use crate::error::{Result, failure};
 
 const BYTES_MAX: usize = 1_024;
+/// A context without subjects, whose config and mode all contexts inherit.
+pub(crate) const GLOBAL: &str = ":.__GLOBAL:";
 
 /// The prefix `:.CONTEXT:`, which is empty in the default context, and the name.
 pub(crate) fn split(subject: &str) -> (&str, &str) {
@@ -12,6 +14,15 @@ pub(crate) fn split(subject: &str) -> (&str, &str) {
 
 pub(crate) fn context(subject: &str) -> &str {
     split(subject).0
+}
+
+/// The scopes whose settings apply to `scope`, the weakest first. Confluent's registry applies the
+/// empty one only to the default context.
+pub(crate) fn scopes(scope: &str) -> [&str; 4] {
+    match context(scope) {
+        "" => [GLOBAL, "", "", scope],
+        named => ["", GLOBAL, named, scope],
+    }
 }
 
 /// The stored form of a name that is relative to `context`.
@@ -32,6 +43,9 @@ pub(crate) fn check(subject: &str) -> Result<()> {
             INVALID_SUBJECT,
             "A subject has at most {BYTES_MAX} bytes and no control characters"
         ));
+    }
+    if context(subject) == GLOBAL && subject != GLOBAL {
+        return Err(failure!(INVALID_SUBJECT, "The context {GLOBAL} has only a config and a mode"));
     }
     Ok(())
 }

@@ -13,6 +13,8 @@ struct Registry {
     state: State,
     log: Vec<Record>,
     losses: u32,
+    /// The clock at the last loss, and the seconds since.
+    clock: Option<(u32, u32)>,
     is_overdue: bool,
     /// The only topic resource that the caller may use.
     only: Option<&'static str>,
@@ -30,7 +32,9 @@ impl Registry {
         let (method, target) = line.split_once(' ').unwrap();
         let only = self.only;
         let allows = |_: Operation, topic: Option<&str>| only.is_none() || only == topic;
-        let environment = Environment::new("id", (self.losses, 0), 1 << 20, &allows);
+        let (seconds, elapsed) = self.clock.unwrap_or((0, u32::MAX));
+        let environment = Environment::new("id", (self.losses, seconds), 1 << 20, &allows)
+            .with_seconds_since_loss(elapsed.into());
         let request = Request::new(method, target, body.to_string().into_bytes());
         let response = request.decide(&self.state, &environment.with_deadline(&|| self.is_overdue));
         response.records.into_iter().for_each(|record| self.append(record).unwrap());
@@ -389,7 +393,79 @@ fn an_inherited_text_keeps_its_indexes_and_a_registration_leaves_an_ambiguous_on
 }
 
 #[test]
-fn a_descriptor_finds_its_normalized_text_but_registers_its_own_indexes() {
+fn an_ambiguous_text_that_is_not_the_latest_keeps_its_id() {
+    let mut it = Registry::default();
+    let text =
+        "syntax = \"proto3\";\n\nmessage A {\n  map<bool, bool> m = 1;\n\n  message B {}\n}\n";
+    let bodies = ["", "message C {}\n"]
+        .map(|rest| json!({"schemaType": "PROTOBUF", "schema": format!("{text}{rest}")}));
+    for (id, body) in (1..).zip(&bodies) {
+        let key = format!(r#"{{"keytype":"SCHEMA","subject":"s","version":{id},"magic":1}}"#);
+        it.append((key.into(), Some(with(body.clone(), "id", id).to_string().into()))).unwrap();
+    }
+    assert_eq!(bodies.map(|body| it.register("s", &body)), [1, 3]);
+}
+
+#[test]
+fn a_guid_names_one_schema_and_prefers_the_context_of_the_request() {
+    let mut it = Registry::default();
+    let avro = json!({"schema": r#"{"type":"array","items":{"type":"string","x":1}}"#});
+    let guid = it.call("POST /subjects/:.a:z/versions", &avro)["guid"].clone();
+    assert_eq!(it.register("a", &with(avro.clone(), "schemaType", "JSON")), 42_205);
+    assert_eq!(it.register(":.b:z", &avro), 1);
+    let ids = it.send(&format!("GET /contexts/.b/schemas/guids/{}/ids", guid.as_str().unwrap()));
+    assert_eq!([&ids[0]["context"], &ids[1]["context"]], [".b", ".a"]);
+}
+
+#[test]
+fn the_global_context_is_a_scope_of_its_own() {
+    let mut it = Registry::default();
+    it.call("PUT /config/:.__GLOBAL:", &json!({"compatibility": "FULL", "normalize": "true"}));
+    it.call("PUT /config", &json!({"compatibility": "NONE"}));
+    let configs =
+        ["s", ":.a:s"].map(|name| it.send(&format!("GET /config/{name}?defaultToGlobal=true")));
+    let expected = ["NONE", "FULL"].map(|it| json!({"compatibilityLevel": it, "normalize": true}));
+    assert_eq!(configs, expected);
+    assert_eq!(it.register(":.__GLOBAL:s", &record("a")), 42_208);
+    it.call("PUT /mode/:.__GLOBAL:", &json!({"mode": "READONLY"}));
+    assert_eq!(it.register("s", &record("a")), 42_205);
+}
+
+#[test]
+fn a_comparison_names_no_field_of_a_denied_reference() {
+    let mut it = Registry::default();
+    it.register("hidden", &record("salary"));
+    it.register("own", &referring("E", "R", "hidden"));
+    it.call("PUT /config", &json!({"compatibility": "FORWARD"}));
+    let empty = json!({"type": "record", "name": "R", "fields": []});
+    let schema = json!({"type": "record", "name": "E", "fields": [{"name": "f", "type": empty}]});
+    for only in [None, Some("own")] {
+        it.only = only;
+        let check = "POST /compatibility/subjects/own/versions?verbose=true";
+        let verdict = it.call(check, &json!({"schema": schema.to_string()}));
+        assert_eq!(verdict["is_compatible"], false);
+        assert_eq!(verdict.to_string().contains("salary"), only.is_none());
+    }
+}
+
+#[test]
+fn malformed_contracts_and_texts_too_deep_to_resolve_are_errors() {
+    let mut it = Registry::default();
+    assert_eq!(it.register("s", &with(record("a"), "metadata", json!({"properties": 5}))), 400);
+    assert_eq!(it.register("s", &with(record("a"), "ruleSet", json!({"domainRules": [1]}))), 400);
+    assert_eq!(it.call("PUT /config", &json!({"defaultMetadata": {"tags": {"a": 1}}})), 42_203);
+    it.register("R", &record("a"));
+    let mut last = "R".to_owned();
+    for name in (0..90).map(|number| format!("N{number}")) {
+        it.register(&name, &referring(&name, &last, &last));
+        last = name;
+    }
+    assert_eq!(it.send("GET /subjects/N5/versions/1?format=resolved")["id"], 7);
+    assert_eq!(it.send("GET /subjects/N89/versions/1?format=resolved"), 42_205);
+}
+
+#[test]
+fn a_descriptor_gets_the_id_of_its_text_only_with_normalization() {
     let mut it = Registry::default();
     let text = "syntax = 'proto3'; message A { map<bool, bool> m = 1; .A.B b = 2; message B {} }";
     let mut compiled = Schema::parse(Format::Protobuf, text, &[]).unwrap();
@@ -399,8 +475,10 @@ fn a_descriptor_finds_its_normalized_text_but_registers_its_own_indexes() {
     it.call("PUT /config", &json!({"normalize": true}));
     assert_eq!(it.register("s", &text), 1);
     assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 1);
+    assert_eq!(it.register("s", &descriptor), 1);
+    it.send("DELETE /config");
+    assert_eq!(it.call("POST /subjects/s", &descriptor), 40_403);
     assert_eq!(it.register("s", &descriptor), 2);
-    assert_eq!(it.call("POST /subjects/s", &descriptor)["id"], 2);
 }
 
 #[test]
@@ -418,7 +496,50 @@ fn a_writer_that_keeps_losing_gets_the_next_turn() {
     assert!(!turns.is_reserved(Condition::new(6, 0), now));
 }
 
+#[test]
+fn only_an_id_that_is_about_to_overtake_the_clock_waits() {
+    let mut it = Registry { losses: 1, clock: Some((3_000_000, 1)), ..Registry::default() };
+    assert_eq!(
+        [it.register("a", &record("a")), it.register("b", &record("b"))],
+        [4_000_001, 50_302]
+    );
+    assert_eq!(it.register("b", &record("a")), 4_000_001);
+    it.call("PUT /mode/c", &json!({"mode": "IMPORT"}));
+    assert_eq!(it.register("c", &with(record("c"), "id", 4_500_000)), 4_500_000);
+    assert_eq!(it.register("d", &record("d")), 4_500_001);
+}
+
 proptest! {
+    #[test]
+    fn no_id_is_issued_again_after_restores_of_any_backups(
+        imported in prop_oneof![1..1_000_000, 5_000_000..900_000_000],
+        restores in prop::collection::vec((0..4_usize, 0..3_u32, 0..6_usize), 2..6),
+    ) {
+        let (mut it, mut issued) = (Registry::default(), BTreeSet::new());
+        it.call("PUT /mode/first", &json!({"mode": "IMPORT"}));
+        it.register("first", &with(record("first"), "id", imported));
+        let (mut backups, mut now) = (Vec::new(), 3_000_000);
+        for name in ["a", "b"] {
+            issued.insert(it.register(name, &record(name)).as_i64());
+            backups.push((it.state.clone(), it.losses));
+        }
+        for (backup, pause, count) in restores {
+            now += pause;
+            let (state, losses) = backups[backup % backups.len()].clone();
+            it = Registry { state, losses: losses + 1, ..Registry::default() };
+            let (restored, wanted) = (now, issued.len() + count);
+            while issued.len() < wanted {
+                it.clock = Some((restored, now - restored));
+                let name = format!("f{}", issued.len());
+                match it.register(&name, &record(&name)).as_i64() {
+                    Some(50_302) => now += 1,
+                    id => prop_assert!(issued.insert(id), "{id:?}"),
+                }
+            }
+            backups.push((it.state.clone(), it.losses));
+        }
+    }
+
     #[test]
     fn no_id_is_issued_again_after_gaps(
         losses in 0..2_u32,

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use uuid::Uuid;
+use uuid::fmt::Hyphenated;
+
 /// The record headers with the schema id of the key and of the value. Such a header holds what
 /// would otherwise precede the data, so the two can be joined.
 pub const ID_HEADERS: [&str; 2] = ["__key_schema_id", "__value_schema_id"];
@@ -18,15 +21,13 @@ impl Guid {
 
     /// Reads the form of a UUID.
     pub fn parse(text: &str) -> Option<Self> {
-        let guid = Self(u128::from_str_radix(&text.replace('-', ""), 16).ok()?.to_be_bytes());
-        guid.to_string().eq_ignore_ascii_case(text).then_some(guid)
+        text.parse::<Hyphenated>().ok().map(|it| Self(it.into_uuid().into_bytes()))
     }
 }
 
 impl fmt::Display for Guid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hex = format!("{:032x}", u128::from_be_bytes(self.0));
-        write!(f, "{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+        Uuid::from_bytes(self.0).hyphenated().fmt(f)
     }
 }
 

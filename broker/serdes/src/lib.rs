@@ -194,13 +194,20 @@ impl Schema {
         self.protobuf().map_or_else(|| self.normalized(), protobuf::Schema::identity)
     }
 
-    /// An Avro schema's canonical text with the definitions of its referenced types.
+    /// An Avro schema's canonical text with the definitions of its referenced types, unless that is
+    /// nested too deeply.
     pub fn resolved(&self) -> Option<String> {
-        if let Parsed::Avro(avro) = &self.parsed { Some(avro.resolved()) } else { None }
+        if let Parsed::Avro(avro) = &self.parsed { avro.resolved() } else { None }
     }
 
     fn protobuf(&self) -> Option<&protobuf::Schema> {
         if let Parsed::Protobuf(schema) = &self.parsed { Some(schema) } else { None }
+    }
+
+    /// Whether the message indexes of a Protobuf payload can mean two messages that it fits, because
+    /// serializers count the entries of maps in different ways.
+    pub fn is_ambiguous(&self, payload: &[u8]) -> bool {
+        self.protobuf().is_some_and(|it| it.is_ambiguous(payload))
     }
 
     /// Whether records name each Protobuf message by the same indexes under both schemas.

@@ -3,13 +3,16 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use controller::acl::{AclOperation, CLUSTER_NAME, ResourceType};
+use controller::history::seconds_since_schema_loss;
+use kelda_client::clock::wall_clock;
 use kelda_schema::{Environment, Operation, Request, Response, TOPIC};
 use protocol_compat::ErrorCode;
 use protocol_compat::api_table::ListenerKind;
 use protocol_compat::frame::RequestHeader;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{REQUEST_TIMEOUT, Service, UNAVAILABLE, View, overloaded};
 use crate::authorization::{Caller, Origin, SCHEMA_REGISTRY_API};
@@ -22,6 +25,7 @@ use crate::security::SCHEMA_REGISTRY;
 /// A schema up to this parsed size needs no charge, and does not wait behind larger ones.
 const UNCHARGED_PARSED_BYTES: usize = 2 << 20;
 const TOO_LARGE: u32 = 42_209;
+const EARLY_BACKOFF: Duration = Duration::from_millis(500);
 
 static HEADER: RequestHeader = RequestHeader {
     api_key: SCHEMA_REGISTRY_API,
@@ -54,8 +58,14 @@ impl Service {
     ) -> Response {
         let peer = Peer::new(client, client, SCHEMA_REGISTRY.into());
         let call = Arc::new(Call { service: self.clone(), request, principal, peer });
-        let (Ok(response) | Err(response)) = call.run().await;
-        response
+        let deadline = monotonic() + REQUEST_TIMEOUT;
+        loop {
+            let (Ok(response) | Err(response)) = call.run().await;
+            if !response.is_early() || monotonic() >= deadline {
+                return response;
+            }
+            sleep(EARLY_BACKOFF).await;
+        }
     }
 }
 
@@ -183,7 +193,11 @@ impl Call {
         let max_bytes = shared.config.settings.int("kelda.schema.registry.max.bytes");
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
         let environment =
-            Environment::new(&shared.cluster_id, view.source.losses, max_bytes, &allows);
+            Environment::new(&shared.cluster_id, view.source.losses, max_bytes, &allows)
+                .with_seconds_since_loss(seconds_since_schema_loss(
+                    view.source.losses,
+                    wall_clock().0,
+                ));
         let started = monotonic();
         let is_overdue = || started.elapsed() > REQUEST_TIMEOUT / 2;
         let largest = Cell::new(0);
@@ -191,7 +205,10 @@ impl Call {
             largest.update(|it: usize| it.max(bytes));
             largest.get() <= allowed_bytes
         };
-        let environment = environment.with_deadline(&is_overdue).with_memory(&has_memory);
+        let environment = environment
+            .with_takeover(shared.config.settings.flag("kelda.schema.registry.taken.over"))
+            .with_deadline(&is_overdue)
+            .with_memory(&has_memory);
         let response = self.request.decide(&view.state, &environment);
         if largest.get() <= allowed_bytes { Ok(response) } else { Err(largest.get()) }
     }

@@ -187,10 +187,10 @@ impl Reader {
 
     fn apply_record(&mut self, record: &batch::Record, batch_end: Offset) {
         let (key, offset) = (record.key.as_deref().unwrap_or_default(), record.offset.0);
-        self.view.state.set_timestamp(record.timestamp.0);
+        let (timestamp, value) = (Some(record.timestamp.0), record.value.as_deref());
         if key == loss_record::KEY {
             self.view.state.note_gap(batch_end.0);
-        } else if let Err(error) = self.view.state.apply(offset, key, record.value.as_deref()) {
+        } else if let Err(error) = self.view.state.apply_at(offset, timestamp, key, value) {
             self.service.registry.skipped_records.fetch_add(1, Ordering::Relaxed);
             if let Some(held_back) = self.warnings.line(monotonic()) {
                 let error = &error[..error.floor_char_boundary(200)];

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kelda_client::consumer::Found;
 use kelda_client::error::CliError;
 use kelda_client::escape;
+use kelda_client::registry::Side;
 use protocol_compat::batch::{Record, TimestampType};
 use serde_json::{Value, json};
 
@@ -225,7 +226,7 @@ fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
     // A `Value` would sort the fields of decoded JSON and round its numbers.
     let mut embedded = String::new();
     for (side, name, bytes, shown) in
-        [(0, "key", &record.key, key), (1, "payload", &record.value, value)]
+        [(Side::Key, "key", &record.key, key), (Side::Value, "payload", &record.value, value)]
     {
         let mut set = |suffix: &str, value: Value| object[format!("{name}{suffix}")] = value;
         if let Shown::Decoded { encoding, text, schema } = shown {
@@ -233,7 +234,7 @@ fn object(topic: &str, found: &Found<'_>, [key, value]: &[Shown; 2]) -> String {
             if let Some((id, format)) = schema {
                 set("_schema_id", json!(id));
                 if *format == kelda_serdes::Format::Protobuf {
-                    let joined = kelda_client::registry::with_header_id(record, side);
+                    let joined = side.with_header_id(record);
                     let data = joined.as_deref().or(bytes.as_deref());
                     set("_message_indexes", json!(data.and_then(message_indexes)));
                 }

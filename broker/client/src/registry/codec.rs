@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use kelda_serdes::{Format, Guid, ID_HEADERS, Schema, SchemaId, prefix, split_id};
-use protocol_compat::batch::Record;
+use kelda_serdes::{Format, Guid, Schema, SchemaId, prefix, split_id};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -18,6 +17,8 @@ const IMPORTS_MAX: usize = 1_000;
 const IMPORT_DEPTH_MAX: usize = 100;
 /// The GUIDs and the subjects that a cache remembers.
 const NAMES_MAX: usize = 4_096;
+/// The contexts of a GUID in which a subject is looked for.
+const CONTEXTS_MAX: usize = 16;
 
 /// A schema id, and the subject that selects its context.
 type Key = (i32, Option<String>);
@@ -28,21 +29,10 @@ pub(super) struct Cache {
     entries: HashMap<Key, Result<Arc<Schema>, Error>>,
     sizes: VecDeque<(Key, usize)>,
     bytes: usize,
-    guids: HashMap<Guid, Result<(i32, String), Error>>,
+    guids: HashMap<(Guid, String), Result<(i32, String), Error>>,
     /// Whether each subject exists.
     subjects: HashMap<String, bool>,
-    /// The ids whose records may count the entries of Protobuf maps in two ways.
-    ambiguous: BTreeSet<i32>,
-}
-
-/// The key (`side` 0) or the value (1) of a record, preceded by its schema id if a header has that.
-pub fn with_header_id(record: &Record, side: usize) -> Option<Vec<u8>> {
-    let header = record
-        .headers
-        .iter()
-        .rfind(|it| Some(&it.key[..]) == ID_HEADERS.get(side).map(|it| it.as_bytes()))?;
-    let data = if side == 0 { &record.key } else { &record.value };
-    Some([header.value.as_deref().filter(|it| split_id(it).is_some())?, data.as_deref()?].concat())
+    has_contexts: Option<bool>,
 }
 
 impl Cache {
@@ -80,6 +70,8 @@ pub struct Decoded {
     pub format: Format,
     /// One line of JSON.
     pub json: String,
+    /// See [`Schema::is_ambiguous`].
+    pub is_ambiguous: bool,
 }
 
 /// Converts JSON to the data of one schema.
@@ -184,15 +176,9 @@ impl Registry<'_> {
         // The registry's descriptor tells how the writers of this id count.
         let descriptor = self.formatted(id, subject, "format=serialized&")?;
         if in_place.has_indexes_of(&self.parse(&descriptor, subject)?) {
-            self.cache.ambiguous.insert(id);
             return Ok((in_place, bytes));
         }
         self.parse_sized(&definition, subject)
-    }
-
-    /// Whether Java and Python name some message of this cached schema by different indexes.
-    pub fn is_ambiguous(&self, id: i32) -> bool {
-        self.cache.ambiguous.contains(&id)
     }
 
     /// The id of a schema, and the subject that selects its context. `subject` is a hint.
@@ -207,25 +193,45 @@ impl Registry<'_> {
             SchemaId::Guid(guid) => guid,
             _ => return Err(Error::invalid("the data does not start with a schema id")),
         };
-        if let Some(known) = self.cache.guids.get(&guid) {
+        let key = (guid, subject.to_owned());
+        if let Some(known) = self.cache.guids.get(&key) {
             return known.clone();
         }
         let found = self.get::<Vec<Use>>(&format!("/schemas/guids/{guid}/ids")).and_then(|uses| {
-            let first =
-                uses.first().ok_or_else(|| Error::invalid(format!("schema {guid} is unknown")))?;
-            Ok((first.id, format!(":{}:", first.context)))
+            // References may stand for other schemas in another context.
+            let has_subject = |it: &&Use| {
+                uses.len() > 1 && self.versions(&format!(":{}:{subject}", it.context), true).is_ok()
+            };
+            let best = uses.iter().take(CONTEXTS_MAX).find(has_subject).or_else(|| uses.first());
+            let best = best.ok_or_else(|| Error::invalid(format!("schema {guid} is unknown")))?;
+            Ok((best.id, format!(":{}:", best.context)))
         });
         if self.cache.guids.len() >= NAMES_MAX {
             self.cache.guids.clear();
         }
         if found.as_ref().err().is_none_or(Error::is_about_data) {
-            self.cache.guids.insert(guid, found.clone());
+            self.cache.guids.insert(key, found.clone());
         }
         found
     }
 
+    /// Whether data that starts like a schema id is more likely a 64-bit integer. Those from 2^24 to
+    /// 2^56 do.
+    pub fn may_be_integer(&mut self, data: &[u8], subject: &str) -> bool {
+        data.len() == 8 && !self.may_have_subject(subject)
+    }
+
+    /// Whether the registry has several contexts, and `subject` cannot tell which of them an id is from.
+    pub fn lacks_context(&mut self, subject: &str) -> bool {
+        if self.cache.has_contexts.is_none() {
+            let contexts = self.get::<Vec<IgnoredAny>>("/contexts");
+            self.cache.has_contexts = Some(contexts.is_ok_and(|it| it.len() > 1));
+        }
+        self.cache.has_contexts == Some(true) && !self.may_have_subject(subject)
+    }
+
     /// False only if the registry says that it has no such subject, not even a soft-deleted one.
-    pub fn may_have_subject(&mut self, subject: &str) -> bool {
+    fn may_have_subject(&mut self, subject: &str) -> bool {
         if let Some(known) = self.cache.subjects.get(subject) {
             return *known;
         }
@@ -260,7 +266,12 @@ impl Registry<'_> {
         let json = schema.decode(payload).map_err(|error| {
             Error::invalid(format!("the data does not match schema {id}: {error}"))
         })?;
-        Ok(Decoded { id, format: schema.format(), json })
+        Ok(Decoded {
+            id,
+            format: schema.format(),
+            json,
+            is_ambiguous: schema.is_ambiguous(payload),
+        })
     }
 
     /// An encoder for the schema with this id. `message` names a Protobuf message.
@@ -270,6 +281,13 @@ impl Registry<'_> {
         subject: Option<&str>,
         message: Option<&str>,
     ) -> Result<Encoder, Error> {
-        Ok(Encoder { id, schema: self.schema(id, subject)?, message: message.map(str::to_owned) })
+        let schema = self.schema(id, subject)?;
+        if message.is_some() && schema.format() != Format::Protobuf {
+            let format = schema.format().name();
+            return Err(Error::invalid(format!(
+                "schema {id} is {format}: only Protobuf has messages"
+            )));
+        }
+        Ok(Encoder { id, schema, message: message.map(str::to_owned) })
     }
 }

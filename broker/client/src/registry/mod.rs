@@ -4,6 +4,7 @@ mod codec;
 mod discovery;
 mod error;
 mod http;
+mod side;
 
 use kelda_serdes::Format;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -11,10 +12,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use self::codec::{Decoded, Encoder, with_header_id};
+pub use self::codec::{Decoded, Encoder};
 pub use self::discovery::RegistryArgs;
 pub use self::error::Error;
 pub use self::http::Http;
+pub use self::side::Side;
 
 /// Carries requests to a registry.
 pub trait Transport {
@@ -96,6 +98,16 @@ pub struct Version {
     pub definition: Definition,
 }
 
+/// The result of a compatibility check.
+#[derive(Clone, Default, Debug)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// Why the registry rejects the schema; empty if it accepts it.
+    pub reasons: Vec<String>,
+    /// What may break a reader although the registry accepts the schema.
+    pub warnings: Vec<String>,
+}
+
 /// A registry, with a bounded cache of parsed schemas.
 pub struct Registry<'a> {
     transport: Box<dyn Transport + 'a>,
@@ -131,7 +143,15 @@ impl<'a> Registry<'a> {
         let (status, body) =
             self.transport.send(method, path, body.as_deref().map(str::as_bytes))?;
         if !(200..300).contains(&status) {
-            return Err(Error::of_response(status, &body));
+            let error = Error::of_response(status, &body);
+            return Err(match error.code() {
+                Some(404 | 405) => {
+                    let hint =
+                        format!("{error} for {method} {path}: is this the registry's base URL?");
+                    error.with_message(hint)
+                }
+                _ => error,
+            });
         }
         serde_json::from_slice(&body).map_err(|_| {
             Error::unusable(format!("the response to {method} {path} is not a schema registry's"))
@@ -195,10 +215,11 @@ impl<'a> Registry<'a> {
         normalize: bool,
     ) -> Result<Version, Error> {
         let (subject, query, body) = (segment(subject), normalizing(normalize), json!(definition));
-        let _: Value =
+        let registered =
             self.call("POST", &format!("/subjects/{subject}/versions{query}"), Some(&body))?;
         // Older registries return only the id.
-        self.call("POST", &format!("/subjects/{subject}{query}"), Some(&body))
+        serde_json::from_value(registered)
+            .or_else(|_| self.call("POST", &format!("/subjects/{subject}{query}"), Some(&body)))
     }
 
     /// The reasons why the subject's compatibility level rejects a schema; empty if it accepts it.
@@ -209,34 +230,36 @@ impl<'a> Registry<'a> {
         version: Option<i32>,
         definition: &Definition,
     ) -> Result<Vec<String>, Error> {
-        self.check(subject, version, definition).map(|[reasons, _]| reasons)
+        self.check(subject, version, definition, false).map(|it| it.reasons)
     }
 
-    /// Those reasons, and what may break a reader although the registry accepts the schema.
+    /// Those reasons, with warnings.
     pub fn check(
         &self,
         subject: &str,
         version: Option<i32>,
         definition: &Definition,
-    ) -> Result<[Vec<String>; 2], Error> {
+        normalize: bool,
+    ) -> Result<Verdict, Error> {
         #[derive(Deserialize)]
-        struct Verdict {
+        struct Body {
             is_compatible: bool,
             messages: Option<Vec<String>>,
             warnings: Option<Vec<String>>,
         }
         let (subject, version) =
             (segment(subject), version.map(|it| format!("/{it}")).unwrap_or_default());
+        let normalize = normalizing(normalize).replace('?', "&");
         let path = format!(
-            "/compatibility/subjects/{subject}/versions{version}?verbose=true&warnings=true"
+            "/compatibility/subjects/{subject}/versions{version}?verbose=true&warnings=true{normalize}"
         );
-        let verdict: Verdict = self.call("POST", &path, Some(&json!(definition)))?;
+        let verdict: Body = self.call("POST", &path, Some(&json!(definition)))?;
         let reasons = match verdict.messages {
             _ if verdict.is_compatible => Vec::new(),
             Some(messages) if !messages.is_empty() => messages,
             _ => vec!["the registry gave no reason".to_owned()],
         };
-        Ok([reasons, verdict.warnings.unwrap_or_default()])
+        Ok(Verdict { reasons, warnings: verdict.warnings.unwrap_or_default() })
     }
 
     /// Deletes a subject or one of its versions, and returns the deleted versions. A permanent

@@ -331,7 +331,12 @@ fn full(part: Option<&Part>, subject: &str) -> Markup {
     html! {
         (content::full(part.map(Part::shown)))
         @if let Some(Decoded { id, json }) = part.and_then(|it| it.decoded.as_ref()) {
-            @let schema = html! { a href=(html::schema_path(*id, subject)) { "schema " (id) } };
+            @let schema = html! {
+                @match id {
+                    Some(id) => { a href=(html::schema_path(*id, subject)) { "schema " (id) } }
+                    None => { "its schema" }
+                }
+            };
             p.muted.origin {
                 @match json {
                     Ok((kind, _)) => { (format::schema_type(kind.name())) ", decoded with " (schema) }

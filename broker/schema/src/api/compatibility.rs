@@ -111,12 +111,19 @@ impl Call<'_> {
         if level == "NONE" {
             return;
         }
+        let is_hidden =
+            self.hidden_reference(version.context(), &version.content).is_ok_and(|it| it.is_some());
+        let shown = |lines: Vec<String>| match is_hidden && !lines.is_empty() {
+            true => vec![format!(
+                "Version {number} differs: the details need DESCRIBE on the subjects that it references"
+            )],
+            false => lines,
+        };
         let old = match self.parse(version.context(), &version.content) {
             Ok(old) => old,
             Err(error) => {
-                return verdict
-                    .reasons
-                    .push(format!("Version {number} cannot be compared: {}", error.message));
+                let line = format!("Version {number} cannot be compared: {}", error.message);
+                return verdict.reasons.extend(shown(vec![line]));
             }
         };
         let (new, old, is_lenient) = (
@@ -132,9 +139,9 @@ impl Call<'_> {
             };
             let is_accepted = found.is_empty() || reader.0.tolerates(writer.0, is_lenient);
             let lines = if is_accepted { &mut verdict.warnings } else { &mut verdict.reasons };
-            lines.extend(
-                found.iter().map(|it| format!("{it} (reader: {}, writer: {})", reader.1, writer.1)),
-            );
+            let found =
+                found.iter().map(|it| format!("{it} (reader: {}, writer: {})", reader.1, writer.1));
+            lines.extend(shown(found.collect()));
         }
         verdict.warnings.truncate(WARNINGS_MAX);
     }

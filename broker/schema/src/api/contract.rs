@@ -16,6 +16,29 @@ const VERSION: &str = "confluent:version";
 /// The one that lists the names which no field may have.
 pub(super) const RESERVED: &str = "confluent:reserved";
 
+/// Whether clients can parse this metadata or rule set.
+pub(super) fn is_well_formed(value: &Value) -> bool {
+    type Test = fn(&Value) -> bool;
+    fn is_scalar(it: &Value) -> bool {
+        !it.is_object() && !it.is_array()
+    }
+    fn is_list(it: &Value) -> bool {
+        it.is_null() || it.as_array().is_some_and(|it| it.iter().all(is_scalar))
+    }
+    fn is_map(it: &Value, test: Test) -> bool {
+        it.is_null() || it.as_object().is_some_and(|it| it.values().all(test))
+    }
+    let is_rule =
+        |it: &Value| it.is_object() && is_list(&it["tags"]) && is_map(&it["params"], is_scalar);
+    let are_rules =
+        |it: &Value| it.is_null() || it.as_array().is_some_and(|it| it.iter().all(is_rule));
+    value.is_object()
+        && is_map(&value["tags"], is_list)
+        && is_map(&value["properties"], is_scalar)
+        && is_list(&value["sensitive"])
+        && ["migrationRules", "domainRules", "encodingRules"].iter().all(|it| are_rules(&value[it]))
+}
+
 pub(super) fn property(contract: &Packed, name: &str) -> Option<Value> {
     contract.unpack().get("metadata")?.get("properties")?.get(name).cloned()
 }

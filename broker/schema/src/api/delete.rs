@@ -70,7 +70,7 @@ impl Call<'_> {
 
     /// Compaction removes the ids with the records, so the counter must outlive them.
     fn removal(&self, context: &str, versions: &[&Version]) -> Vec<Record> {
-        let (counter, _) = self.state.id_counter(context, self.environment.skipped_ids);
+        let (counter, _) = self.state.id_counter(context, self.environment.losses);
         let tombstones = versions.iter().flat_map(|it| self.state.tombstones(it.key()));
         [counter_record(context, counter)].into_iter().chain(tombstones).collect()
     }

@@ -2,8 +2,7 @@
 //!
 //! A registration gets an existing id only for the same printed text, or an equal Avro schema. A
 //! lookup, and a text that this release has not printed, also match another form of the same schema.
-//! The sender's Protobuf message indexes must hold for the id that it gets, except in a normalized
-//! lookup, which Confluent's registry lets succeed.
+//! The sender's Protobuf message indexes must hold for the id that it gets, unless it normalizes.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +11,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::submitted::{Submitted, Wanted};
 use super::{Call, Response, contract};
+use crate::content::Content;
 use crate::error::{Result, failure};
-use crate::record::Packed;
+use crate::record::{Object, Packed};
 use crate::state::Version;
 
 /// How well a version matches, best first.
@@ -24,41 +24,70 @@ pub(super) enum Match {
     Completed,
     /// Another form of a text that this release has not printed.
     Inherited,
+    /// Such a text, whose message indexes are not the sender's.
+    Ambiguous,
     Equivalent,
 }
 
-impl Submitted {
-    fn contract_match(&self, version: &Version) -> Option<Match> {
-        let (given, stored) = (Packed::new(self.given.clone()), &version.content.contract);
-        let (old, number) = (contract::comparable(stored), contract::version(stored));
-        let is = |contract: &Packed| contract::comparable(contract) == old;
-        if contract::version(&given).is_some_and(|it| it != number.unwrap_or(version.number)) {
-            // A repeated request finds the version that it has added.
-            return is(&self.content.contract).then_some(Match::Inherited);
+/// The comparable forms of a request's contract.
+struct Contracts<'a> {
+    new: &'a Submitted,
+    number: Option<i32>,
+    given: Object,
+    /// With the config's defaults.
+    configured: Object,
+    /// Also with what it inherits from the latest version.
+    completed: Object,
+}
+
+impl<'a> Contracts<'a> {
+    fn of(new: &'a Submitted) -> Self {
+        let given = Packed::new(new.given.clone());
+        let configured = contract::complete(&new.given, &Packed::default(), &new.config);
+        Self {
+            new,
+            number: contract::version(&given),
+            given: contract::comparable(&given),
+            configured: contract::comparable(&configured),
+            completed: contract::comparable(&new.content.contract),
         }
-        if is(&contract::complete(&self.given, &Packed::default(), &self.config)) {
-            Some(if number == contract::version(&given) { Match::Same } else { Match::Completed })
-        } else if is(&self.content.contract) {
+    }
+
+    fn rank(&self, version: &Version, least: Match) -> Option<Match> {
+        let (new, stored) = (self.new, &version.content.contract);
+        let (old, number) = (contract::comparable(stored), contract::version(stored));
+        let rank = if self.number.is_some_and(|it| it != number.unwrap_or(version.number)) {
+            // A repeated request finds the version that it has added.
+            (self.completed == old).then_some(Match::Inherited)?
+        } else if self.configured == old {
+            if number == self.number { Match::Same } else { Match::Completed }
+        } else if self.completed == old {
             // A request that names a version wants one with its number.
-            Some(if self.version == Wanted::Any || number.is_some() {
-                Match::Completed
-            } else {
-                Match::Equivalent
-            })
+            let has_number = new.version == Wanted::Any || number.is_some();
+            if has_number { Match::Completed } else { Match::Equivalent }
         } else {
-            let completed = contract::complete(&self.given, stored, &self.config);
+            let completes = || {
+                contract::comparable(&contract::complete(&new.given, stored, &new.config)) == old
+            };
             let loose =
                 if version.content.is_inherited { Match::Inherited } else { Match::Equivalent };
-            (self.given.is_empty() || is(&given) || is(&completed)).then_some(loose)
-        }
+            (loose <= least && (new.given.is_empty() || self.given == old || completes()))
+                .then_some(loose)?
+        };
+        (rank <= least).then_some(rank)
     }
 }
 
 impl<'a> Call<'a> {
+    /// Whether Kelda 0.3.0 may have printed the text.
+    pub(super) fn may_count_entries(&self, content: &Content) -> bool {
+        content.is_inherited && !self.environment.is_taken_over
+    }
+
     /// Whether indexes of an inherited Protobuf text may count map entries, although Java's do not.
     pub(super) fn is_ambiguous(&self, version: &Version) -> bool {
         let content = &version.content;
-        content.is_inherited
+        self.may_count_entries(content)
             && content.format == Format::Protobuf
             && self
                 .parse(version.context(), content)
@@ -75,48 +104,50 @@ impl<'a> Call<'a> {
             return None;
         }
         if old.text == new.content.text && has_same_references {
-            return Some(if self.is_ambiguous(version) { Match::Equivalent } else { Match::Same });
+            return Some(if self.is_ambiguous(version) { Match::Ambiguous } else { Match::Same });
         }
         let mut schema = self.parse(version.context(), old).ok()?;
         let own = schema.identity();
         old.identity_hash.get_or_init(|| xxh3_64(own.as_bytes()));
         let mut has_indexes = new.schema.has_indexes_of(&schema);
-        let is_ambiguous = old.is_inherited && schema.count_entries_in_place();
-        has_indexes |= is_ambiguous && new.schema.has_indexes_of(&schema);
-        if !has_indexes && new.is_normalized {
-            // The normalized form of a descriptor keeps its map entries, and that of its text does not.
-            return (*old.text == new.schema.normalized()).then_some(Match::Equivalent);
-        }
+        let is_ambiguous = self.may_count_entries(old) && schema.count_entries_in_place();
+        let counts_entries = is_ambiguous && new.schema.has_indexes_of(&schema);
+        has_indexes |= counts_entries;
         let found = match old.format {
             Format::Avro if has_same_references => Match::Same,
-            _ if old.is_inherited && !is_ambiguous => Match::Inherited,
+            _ if is_ambiguous && !counts_entries => Match::Ambiguous,
+            _ if old.is_inherited => Match::Inherited,
             _ => Match::Equivalent,
         };
         (own == identity && has_indexes).then_some(found)
     }
 
-    /// The best of `versions` that matches at least as well as `least`. Among equals, a live one and
+    /// The best of `versions` that matches at least as well as `least`, and how well its text does. Among equals, a live one and
     /// then the first applies.
     pub(super) fn find(
         &self,
         new: &Submitted,
         versions: impl Iterator<Item = &'a Version>,
         least: Match,
-    ) -> Result<Option<&'a Version>> {
-        let matched = versions.filter_map(|it| Some((it, new.contract_match(it)?)));
-        let mut versions = Vec::from_iter(matched.filter(|it| it.1 <= least));
-        versions.sort_by_cached_key(|(it, rank)| {
+    ) -> Result<Option<(&'a Version, Match)>> {
+        let (contracts, mut matched) = (Contracts::of(new), Vec::new());
+        for version in versions {
+            self.require_time()?;
+            matched.extend(contracts.rank(version, least).map(|rank| (version, rank)));
+        }
+        matched.sort_by_cached_key(|(it, rank)| {
             (it.is_deleted, it.content.text != new.content.text, *rank)
         });
         let identity = new.schema.identity();
-        for (version, _) in versions {
+        for (version, _) in matched {
             self.require_time()?;
             let may_match = least == Match::Equivalent
                 || new.content.format == Format::Avro
                 || version.content.is_inherited
                 || version.content.text == new.content.text;
-            if may_match && self.text_match(new, &identity, version).is_some_and(|it| it <= least) {
-                return Ok(Some(version));
+            let rank = may_match.then(|| self.text_match(new, &identity, version)).flatten();
+            if let Some(rank) = rank.filter(|it| *it <= least) {
+                return Ok(Some((version, rank)));
             }
         }
         Ok(None)
@@ -125,6 +156,7 @@ impl<'a> Call<'a> {
     pub(super) fn look_up(&self, subject: &str) -> Result<Response> {
         let (deleted, mut failure) = (self.request.flag("deleted"), None);
         for subject in self.in_contexts(subject) {
+            self.require_time()?;
             let found = self.submitted(&subject, false).and_then(|new| {
                 self.version(&subject, "latest", deleted)?;
                 let versions =
@@ -133,7 +165,7 @@ impl<'a> Call<'a> {
                     .ok_or_else(|| failure!(NO_SCHEMA, "Schema not found"))
             });
             match found {
-                Ok(version) => return self.show(version),
+                Ok((version, _)) => return self.show(version),
                 Err(error) => drop(failure.get_or_insert(error)),
             }
         }

@@ -13,12 +13,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::Operation::{Configure, Delete, Read, Register};
-use crate::error::{BAD_REQUEST, DENIED, Error, NO_CONFIG, NO_ROUTE, Result, failure};
-use crate::record::{KeyType, Record, to_json};
-use crate::state::{IDS_PER_LOSS, State};
+use crate::error::{BAD_REQUEST, DENIED, EARLY, Error, NO_CONFIG, NO_ROUTE, Result, failure};
+use crate::ids::Losses;
+use crate::record::{KeyType, Record};
+use crate::state::State;
 use crate::{Request, acl_resource, subject};
 
-const GLOBAL_CONTEXT: &str = ":.__GLOBAL:";
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
 /// What a request does to a subject.
@@ -43,7 +43,9 @@ type Allows<'a> = &'a dyn Fn(Operation, Option<&str>) -> bool;
 /// What a decision needs besides the state.
 pub struct Environment<'a> {
     cluster_id: &'a str,
-    skipped_ids: i64,
+    losses: Losses,
+    seconds_since_loss: i64,
+    is_taken_over: bool,
     max_bytes: usize,
     allows: Allows<'a>,
     is_overdue: &'a dyn Fn() -> bool,
@@ -51,23 +53,36 @@ pub struct Environment<'a> {
 }
 
 impl<'a> Environment<'a> {
-    /// `losses` says how often the topic may have lost records, and `seconds` when it last did.
+    /// `count` says how often the topic may have lost records, and `seconds` when it last did.
     #[must_use]
     pub fn new(
         cluster_id: &'a str,
-        (losses, seconds): (u32, u32),
+        (count, seconds): (u32, u32),
         max_bytes: usize,
         allows: Allows<'a>,
     ) -> Self {
-        let skipped_ids = i64::from(losses) * IDS_PER_LOSS + i64::from(seconds);
         Self {
             cluster_id,
-            skipped_ids,
+            losses: Losses { count, seconds },
+            seconds_since_loss: i64::MAX,
+            is_taken_over: false,
             max_bytes,
             allows,
             is_overdue: &|| false,
             has_memory: &|_| true,
         }
+    }
+
+    /// A decision issues at most one id for each of these seconds: see [`Response::is_early`].
+    #[must_use]
+    pub fn with_seconds_since_loss(self, seconds_since_loss: i64) -> Self {
+        Self { seconds_since_loss, ..self }
+    }
+
+    /// `is_taken_over` says that no stored text comes from Kelda 0.3.0.
+    #[must_use]
+    pub fn with_takeover(self, is_taken_over: bool) -> Self {
+        Self { is_taken_over, ..self }
     }
 
     /// Once `is_overdue`, a decision parses no further version of a subject, and fails.
@@ -121,6 +136,12 @@ impl Response {
         self.records.is_empty() && self.error_code.is_none_or(is_harmless)
     }
 
+    /// Whether the request needs a new id, which a later decision can issue.
+    #[must_use]
+    pub fn is_early(&self) -> bool {
+        self.error_code == Some(EARLY)
+    }
+
     /// Whether `next`, a later decision of the same request, shows that these records were
     /// committed.
     #[must_use]
@@ -133,7 +154,11 @@ impl Response {
     }
 
     fn json(value: &impl Serialize) -> Self {
-        Self::bytes(to_json(value))
+        // Most responses fit, so the buffer need not grow.
+        let mut body = Vec::with_capacity(2_048);
+        // Only a map with other keys than strings can fail.
+        let _ = serde_json::to_writer(&mut body, value);
+        Self::bytes(body)
     }
 
     fn after(self, records: Vec<Record>, change: Value) -> Self {
@@ -220,7 +245,7 @@ impl Call<'_> {
                 if name.len() < 2 =>
             {
                 let kind = if *kind == "config" { KeyType::Config } else { KeyType::Mode };
-                let name = name.first().filter(|name| **name != GLOBAL_CONTEXT).unwrap_or(&"");
+                let name = name.first().unwrap_or(&"");
                 let scope = subject::qualify(&self.request.context, name);
                 self.require(if method == "GET" { Read } else { Configure }, &scope)?;
                 match (method, kind) {
@@ -248,13 +273,7 @@ impl Call<'_> {
         };
         let subject = allowed(subject::qualify(&self.request.context, name))?;
         // A deletion must name what it deletes.
-        self.alias(&subject).filter(|_| operation != Delete).map_or(Ok(subject), allowed)
-    }
-
-    fn alias(&self, subject: &str) -> Option<String> {
-        let config = self.state.setting(KeyType::Config, subject)?;
-        let alias = config.get("alias")?.as_str().filter(|alias| !alias.is_empty())?;
-        Some(subject::qualify(subject::context(subject), alias))
+        self.state.alias(&subject).filter(|_| operation != Delete).map_or(Ok(subject), allowed)
     }
 
     fn is_listed(&self, subject: &str) -> bool {
@@ -265,7 +284,9 @@ impl Call<'_> {
     fn require(&self, operation: Operation, scope: &str) -> Result<()> {
         let is_context = subject::split(scope).1.is_empty();
         let topic = (!is_context || operation == Read).then(|| acl_resource(scope));
-        if scope.is_empty() && operation == Read || (self.environment.allows)(operation, topic) {
+        if ["", subject::GLOBAL].contains(&scope) && operation == Read
+            || (self.environment.allows)(operation, topic)
+        {
             return Ok(());
         }
         let needed = match operation {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Call, Operation, Response};
 use crate::error::{Error, Result, failure};
+use crate::ids::Losses;
 use crate::record::{KeyType, SchemaValue, to_json};
 use crate::state::Version;
 use crate::{acl_resource, subject};
@@ -62,8 +63,8 @@ impl<'a> Call<'a> {
         let (state, id) = (self.state, id.parse().map_err(|_| not_found())?);
         let given = self.request.parameter("subject").unwrap_or_default();
         let hint = subject::qualify(&self.request.context, given);
-        let hint = self.alias(&hint).unwrap_or(hint);
-        let mut exact = state.with_id_in(&hint, id);
+        let hint = self.state.alias(&hint).unwrap_or(hint);
+        let mut exact = if hint.is_empty() { None } else { state.with_id_in(&hint, id) };
         let in_context = |context| state.with_id(id).filter(move |it| it.context() == context);
         // A deserializer names the topic's subject without its context.
         if exact.is_none()
@@ -76,12 +77,11 @@ impl<'a> Call<'a> {
         }
         let first = exact.or_else(|| in_context(subject::context(&hint)).next());
         let first = first.ok_or_else(not_found)?;
-        let equal = in_context(first.context()).filter(|it| it.content == first.content);
-        if let Some(found) = [first].into_iter().chain(equal).find(|it| self.is_listed(&it.subject))
-        {
-            return Ok(found);
+        if self.is_listed(&first.subject) {
+            return Ok(first);
         }
-        Err(self.denial(first, id))
+        let mut equal = in_context(first.context()).filter(|it| it.content == first.content);
+        equal.find(|it| self.is_listed(&it.subject)).ok_or_else(|| self.denial(first, id))
     }
 
     /// The first version with this GUID in each context, among those that the caller may read.
@@ -93,10 +93,14 @@ impl<'a> Call<'a> {
             if found.contains_key(version.context()) || self.is_listed(&version.subject) {
                 let first = found.entry(version.context()).or_insert(version);
                 // A text may have a second id, whose message indexes are not ambiguous.
-                if first.content.is_inherited
-                    && !version.content.is_inherited
-                    && self.is_listed(&version.subject)
-                {
+                let is_clearer = first.content.is_inherited && !version.content.is_inherited;
+                // Kelda 0.3.0 has stored different schemas with one GUID.
+                let is_better = if first.content == version.content {
+                    is_clearer
+                } else {
+                    version.id < first.id
+                };
+                if is_better && self.is_listed(&version.subject) {
                     *first = version;
                 }
             } else {
@@ -120,8 +124,10 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn guid(&self, guid: &str, lists_ids: bool) -> Result<Response> {
-        let found = self.by_guid(guid)?;
-        if let Some(version) = found.values().next().filter(|_| !lists_ids) {
+        let mut found = Vec::from_iter(self.by_guid(guid)?);
+        // References may stand for other schemas in another context.
+        found.sort_by_key(|(context, _)| *context != self.request.context);
+        if let Some((_, version)) = found.first().filter(|_| !lists_ids) {
             return self.schema(version);
         }
         self.list(found.into_iter().map(|(context, version)| {
@@ -144,14 +150,17 @@ impl<'a> Call<'a> {
         let text = match (content.format, format.as_str()) {
             (Format::Protobuf, "serialized") => {
                 let mut schema = self.parse(version.context(), content)?;
-                if content.is_inherited {
+                if self.may_count_entries(content) {
                     schema.count_entries_in_place();
                 }
                 schema.serialized()
             }
             (Format::Avro, "resolved") if !content.references.is_empty() => {
                 self.require_references(version.context(), content)?;
-                self.parse(version.context(), content)?.resolved()
+                let text = self.parse(version.context(), content)?.resolved();
+                Some(text.ok_or_else(|| {
+                    failure!(NOT_PERMITTED, "With its references, the schema is nested too deeply")
+                })?)
             }
             // A client may ask for the form of one format without knowing that of the schema.
             (_, "" | "default" | "serialized" | "resolved")
@@ -187,7 +196,7 @@ impl<'a> Call<'a> {
             (value.subject, value.version) = (None, None);
         }
         if self.request.flag("fetchMaxId") {
-            let highest = self.state.id_counter(version.context(), 0).0.highest;
+            let highest = self.state.id_counter(version.context(), Losses::default()).0.highest;
             value.rest.insert("maxId".to_owned(), highest.into());
         }
         Ok(Response::json(&value))
@@ -285,7 +294,7 @@ impl<'a> Call<'a> {
             .scopes(KeyType::Config, &prefix)
             .take_while(|_| self.request.flag("aliases"));
         let mut aliases = BTreeMap::<_, Vec<_>>::new();
-        for (scope, target) in scopes.filter_map(|it| Some((it, self.alias(it)?))) {
+        for (scope, target) in scopes.filter_map(|it| Some((it, self.state.alias(it)?))) {
             if self.is_listed(scope) {
                 aliases.entry(target).or_default().push(scope.to_owned());
             }
@@ -336,6 +345,9 @@ impl<'a> Call<'a> {
     /// The latest version whose metadata has the given properties.
     pub(super) fn by_metadata(&self, subject: &str) -> Result<Response> {
         self.version(subject, "latest", self.request.flag("deleted"))?;
+        if self.request.parameters("key").count() != self.request.parameters("value").count() {
+            return Err(failure!(NO_SCHEMA, "Schema not found: each key needs a value"));
+        }
         let found = self.state.versions(subject).filter(self.selection()).rfind(|version| {
             let contract = Value::Object(version.content.contract.unpack());
             let mut wanted = self.request.parameters("key").zip(self.request.parameters("value"));

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::lookup::Match;
 use super::settings::IMPORT;
 use super::submitted::{Submitted, Wanted};
-use super::{Call, Operation, Response};
+use super::{Call, Environment, Operation, Response, contract};
 use crate::content::Content;
 use crate::error::{Result, failure};
 use crate::record::{
@@ -48,9 +48,13 @@ impl Call<'_> {
         });
         // Whoever names an id, or may not add a version, has no use for a new one.
         let is_final = new.id.is_some() || self.require_writable(subject).is_err();
-        let least = if is_final { Match::Equivalent } else { Match::Inherited };
+        let least = if is_final { Match::Equivalent } else { Match::Ambiguous };
         let found = self.find(&new, candidates, least)?;
-        if let Some(version) = found.filter(|it| !it.is_deleted) {
+        let is_ambiguous = !is_final && found.is_some_and(|it| it.1 == Match::Ambiguous);
+        let found = found.map(|it| it.0);
+        // Only the latest version can get a successor that readers tell apart, and that changes nothing else.
+        let is_renewed = is_ambiguous && found.map(|it| it.number) == latest;
+        if let Some(version) = found.filter(|it| !it.is_deleted && !is_renewed) {
             return self.registered(version);
         }
         subject::check(subject)?;
@@ -74,30 +78,32 @@ impl Call<'_> {
                     "Subject '{subject}' is not in IMPORT mode, so the registry chooses the id"
                 ));
             }
-            self.check(subject, &new)?;
+            if !is_renewed {
+                self.check(subject, &new)?;
+            }
             if number != next {
                 return Err(failure!(
                     INVALID_SCHEMA,
                     "The next version of subject '{subject}' is {next}"
                 ));
             }
-
-            let mut ambiguous_id = None;
-            let equal =
-                self.state.with_content(&new.content).filter(|it| it.context() == context).find(
-                    |it| {
-                        let is_usable = ambiguous_id != Some(it.id) && !self.is_ambiguous(it);
-                        ambiguous_id = Some(it.id);
-                        is_usable
-                    },
-                );
+            let equal = self.state.with_content(&new.content).filter(|it| it.context() == context);
+            let mut equal = Vec::from_iter(equal);
+            equal.sort_by_key(|it| it.id);
+            equal.dedup_by_key(|it| it.id);
+            let equal = equal.into_iter().find(|it| !self.is_ambiguous(it));
             let known = found.filter(|it| {
-                it.content.is_inherited && it.content.contract == new.content.contract
+                !is_ambiguous
+                    && it.content.is_inherited
+                    && it.content.contract == new.content.contract
             });
             let known = known.or(equal);
             match known.map(|it| (it.id, Arc::clone(&it.content))) {
                 Some(known) => known,
-                None => (self.issue_id(context, &mut records)?, Arc::new(new.content)),
+                None => {
+                    let content = self.with_own_guid(new.content)?;
+                    (self.issue_id(context, &mut records)?, content)
+                }
             }
         };
         if !context.is_empty() && self.state.within(context).next().is_none() {
@@ -159,11 +165,36 @@ impl Call<'_> {
         Ok(())
     }
 
+    /// The digest covers neither the format nor the borders of its parts, so two schemas can share it.
+    fn with_own_guid(&self, new: Content) -> Result<Arc<Content>> {
+        let is_same = |old: &Content| {
+            (old.format, &old.text, &old.references) == (new.format, &new.text, &new.references)
+                && contract::comparable(&old.contract) == contract::comparable(&new.contract)
+        };
+        match self.state.with_guid(new.guid).next() {
+            Some(old) if !is_same(&old.content) => Err(failure!(
+                NOT_PERMITTED,
+                "Another schema has the GUID {}: change the text, for example by a description",
+                new.guid
+            )),
+            _ => Ok(Arc::new(new)),
+        }
+    }
+
     fn issue_id(&self, context: &str, records: &mut Vec<Record>) -> Result<i32> {
-        let (counter, has_moved) = self.state.id_counter(context, self.environment.skipped_ids);
+        let Environment { losses, seconds_since_loss, .. } = *self.environment;
+        let (counter, has_moved) = self.state.id_counter(context, losses);
         records.extend(has_moved.then(|| counter_record(context, counter)));
-        i32::try_from(counter.highest.saturating_add(1))
-            .map_err(|_| failure!(NOT_PERMITTED, "The context has no schema ids left"))
+        let id = i32::try_from(counter.highest.saturating_add(1))
+            .map_err(|_| failure!(NOT_PERMITTED, "The context has no schema ids left"))?;
+        match losses.wait_seconds(id.into(), seconds_since_loss) {
+            None => Ok(id),
+            Some(wait) => Err(failure!(
+                EARLY,
+                "After a restore or a loss of records, the registry issues one new id for each \
+                 second that has passed: retry in {wait} s"
+            )),
+        }
     }
 
     fn import(&self, subject: &str, new: Submitted) -> Result<(i32, Arc<Content>)> {
@@ -177,7 +208,7 @@ impl Call<'_> {
         // The choice of an id affects every subject of the context.
         self.require(Operation::Configure, context)?;
         match self.state.with_id(id).find(|it| it.context() == context) {
-            None => Ok((id, Arc::new(new.content))),
+            None => Ok((id, self.with_own_guid(new.content)?)),
             Some(used) if self.find(&new, [used].into_iter(), Match::Equivalent)?.is_some() => {
                 Ok((id, Arc::clone(&used.content)))
             }

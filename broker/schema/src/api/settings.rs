@@ -22,23 +22,31 @@ fn one_of(names: &[&'static str], value: Option<&Value>) -> Option<&'static str>
 }
 
 impl Call<'_> {
+    fn own_mode(&self, scope: &str) -> Option<&'static str> {
+        one_of(&MODES, self.state.setting(KeyType::Mode, scope)?.get("mode"))
+    }
+
     pub(super) fn mode(&self, scope: &str) -> &'static str {
-        let own = |scope| one_of(&MODES, self.state.setting(KeyType::Mode, scope)?.get("mode"));
-        let modes = [scope, subject::context(scope), ""].map(own);
+        let modes = subject::scopes(scope).map(|it| self.own_mode(it));
         if modes.contains(&Some(OVERRIDE)) {
             return OVERRIDE;
         }
-        modes.into_iter().flatten().next().unwrap_or(MODES[0])
+        modes.into_iter().flatten().next_back().unwrap_or(MODES[0])
     }
 
     pub(super) fn require_writable(&self, scope: &str) -> Result<()> {
-        match self.mode(scope) {
-            mode if !mode.starts_with("READONLY") => Ok(()),
-            mode if scope.is_empty() => {
-                Err(failure!(NOT_PERMITTED, "The registry is in {mode} mode"))
-            }
-            mode => Err(failure!(NOT_PERMITTED, "Subject '{scope}' is in {mode} mode")),
+        let mode = self.mode(scope);
+        if !mode.starts_with("READONLY") {
+            return Ok(());
         }
+        let has_mode = |scope: &&str| self.own_mode(scope) == Some(mode);
+        Err(match subject::scopes(scope).into_iter().rfind(has_mode) {
+            None | Some("") => failure!(NOT_PERMITTED, "The registry is in {mode} mode"),
+            Some(context) if context.ends_with(':') => {
+                failure!(NOT_PERMITTED, "Context '{context}' is in {mode} mode")
+            }
+            Some(subject) => failure!(NOT_PERMITTED, "Subject '{subject}' is in {mode} mode"),
+        })
     }
 
     fn effective(&self, kind: KeyType, scope: &str) -> Response {
@@ -121,11 +129,14 @@ impl Call<'_> {
                 _ if value.is_null() => Value::Null,
                 LEVEL => choice(&LEVELS)?,
                 POLICY => choice(&POLICIES)?,
-                "normalize" | "validateFields" | "validateNewSchemas" => valid(value.is_boolean())?,
+                "normalize" | "validateFields" | "validateNewSchemas" => {
+                    let quoted = value.as_str().and_then(|it| it.parse::<bool>().ok());
+                    quoted.map_or_else(|| valid(value.is_boolean()), |it| Ok(it.into()))?
+                }
                 "alias" => valid(value.is_string() && !subject::split(scope).1.is_empty())?,
                 "compatibilityGroup" => valid(value.is_string())?,
                 name if contract::CONFIGS.as_flattened().contains(&name) => {
-                    valid(value.is_object())?
+                    valid(contract::is_well_formed(&value))?
                 }
                 // Some clients send every switch that they know.
                 _ if value == false => continue,
@@ -168,7 +179,7 @@ impl Call<'_> {
         {
             return Err(failure!(
                 NOT_PERMITTED,
-                "Schemas exist already: force=true starts IMPORT mode anyway"
+                "Schemas exist already: force=true, or --force, starts IMPORT mode anyway"
             ));
         }
         let changed = Object::from_iter([("mode".to_owned(), mode.into())]);

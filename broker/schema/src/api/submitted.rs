@@ -57,7 +57,10 @@ fn contract_field(name: &str, raw: &RawValue) -> Result<(String, Value)> {
     let small = Some(raw.get()).filter(|it| it.len() <= contract::BYTES_MAX);
     // The stored record nests the value one level deeper, and must still parse.
     match small.and_then(|it| serde_json::from_str::<[Value; 1]>(&format!("[{it}]")).ok()) {
-        Some([value @ Value::Object(_)]) => Ok((name.to_owned(), value)),
+        Some([value]) if contract::is_well_formed(&value) => Ok((name.to_owned(), value)),
+        Some([Value::Object(_)]) => {
+            Err(failure!(BAD_REQUEST, "A member of {name} has the wrong type"))
+        }
         _ => Err(failure!(INVALID_SCHEMA, "{name} must be an object of at most 64 KiB")),
     }
 }
@@ -145,12 +148,21 @@ impl Call<'_> {
         Ok(Submitted { schema, content, id, version, config, is_normalized, given })
     }
 
+    /// A subject that the references reach, and that the caller may not read.
+    pub(super) fn hidden_reference(
+        &self,
+        context: &str,
+        content: &Content,
+    ) -> Result<Option<String>> {
+        let reached = resolve::subjects(self.state, context, content)?;
+        Ok(reached.into_iter().find(|it| !self.is_listed(it)).map(str::to_owned))
+    }
+
     /// A response may show parts of every schema that the references reach.
     pub(super) fn require_references(&self, context: &str, content: &Content) -> Result<()> {
-        let mut reached = resolve::subjects(self.state, context, content)?.into_iter();
-        let Some(hidden) = reached.find(|it| !self.is_listed(it)) else { return Ok(()) };
+        let Some(hidden) = self.hidden_reference(context, content)? else { return Ok(()) };
         // This logs the denial. The response must not name the subject.
-        (self.environment.allows)(Operation::Read, Some(subject::acl_resource(hidden)));
+        (self.environment.allows)(Operation::Read, Some(subject::acl_resource(&hidden)));
         Err(failure!(
             DENIED,
             "Not authorized: this request needs DESCRIBE on all subjects that the references reach"

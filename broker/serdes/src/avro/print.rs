@@ -19,10 +19,12 @@ impl Schema {
         compact(&self.to_json(true))
     }
 
-    /// The canonical text with the definitions of the referenced types.
-    pub(crate) fn resolved(&self) -> String {
-        let mut printer = Printer { schema: self, defined: HashSet::new(), sorted: false };
-        compact(&printer.node(self.root, "", 0))
+    /// The canonical text with the definitions of the referenced types, unless that is too deep.
+    pub(crate) fn resolved(&self) -> Option<String> {
+        let mut printer =
+            Printer { schema: self, defined: HashSet::new(), sorted: false, is_cut: false };
+        let json = printer.node(self.root, "", 0);
+        (!printer.is_cut).then(|| compact(&json))
     }
 
     pub(crate) fn pretty(&self) -> String {
@@ -32,7 +34,7 @@ impl Schema {
     fn to_json(&self, sorted: bool) -> Json {
         let imported = self.nodes[..self.first_own].iter().filter_map(|node| node.named.as_ref());
         let defined = imported.map(|named| split_name(&named.name)).collect();
-        Printer { schema: self, defined, sorted }.node(self.root, "", 0)
+        Printer { schema: self, defined, sorted, is_cut: false }.node(self.root, "", 0)
     }
 }
 
@@ -41,12 +43,14 @@ struct Printer<'a> {
     /// Namespaces and simple names.
     defined: HashSet<(&'a str, &'a str)>,
     sorted: bool,
+    is_cut: bool,
 }
 
 impl<'a> Printer<'a> {
     fn node(&mut self, id: Id, enclosing: &'a str, depth: usize) -> Json {
         // The text is then too deep to parse, for which `Schema::parse` rejects the schema.
         if depth > DEPTH_MAX {
+            self.is_cut = true;
             return Json::Null;
         }
         let node = &self.schema[id];

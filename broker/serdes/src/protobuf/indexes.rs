@@ -10,6 +10,8 @@ use crate::Error;
 
 /// More levels than a schema can have.
 const LEVELS_MAX: usize = 64;
+/// The messages that are tried for one payload.
+const CANDIDATES_MAX: usize = 16;
 
 /// Where the messages that maps and groups declare have their position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +45,7 @@ impl Counting {
     }
 
     /// The full name and the indexes of each message that is neither a map entry nor a group.
-    pub(super) fn messages(self, file: &FileDescriptorProto) -> Vec<(String, Vec<usize>)> {
+    pub(super) fn messages(self, file: &FileDescriptorProto) -> Table {
         let (mut all, root) = (Vec::new(), (file.package().to_owned(), Vec::new()));
         let mut scopes = vec![(root, &file.message_type, [&file.extension[..], &[]])];
         while let Some(((scope, path), messages, fields)) = scopes.pop() {
@@ -67,40 +69,44 @@ impl Counting {
     }
 }
 
-/// The messages that records can name, sorted by their indexes.
-#[derive(Debug)]
-pub(super) struct Table {
-    pub(super) own: Vec<(String, Vec<usize>)>,
-    /// The indexes of writers that count in another way, if there are any.
-    others: Vec<Vec<(String, Vec<usize>)>>,
-}
+/// The messages that records can name, with their indexes, and sorted by those.
+pub(super) type Table = Vec<(String, Vec<usize>)>;
 
-impl Table {
-    pub(super) fn new(file: &FileDescriptorProto, counting: Counting) -> Self {
-        let own = counting.messages(file);
-        // JavaScript also skips the entries that the text spells out.
-        let mut without_entries: Vec<(String, Vec<usize>)> = Vec::new();
-        for (name, indexes) in &own {
-            let mut path = without_entries.last().map(|it| it.1.clone()).unwrap_or_default();
-            path.truncate(indexes.len());
-            match path.get_mut(indexes.len() - 1) {
-                Some(sibling) => *sibling += 1,
-                None => path.push(0),
-            }
-            without_entries.push((name.clone(), path));
+/// Adds the messages that `indexes` name for writers that count in another way. JavaScript skips all
+/// entries. Go and Python count them where the source has its maps, which the stored text does not tell.
+fn add_others<'a>(
+    (scope, messages): (&str, &[DescriptorProto]),
+    fields: impl Iterator<Item = &'a FieldDescriptorProto>,
+    indexes: &[usize],
+    names: &mut Vec<String>,
+) {
+    let Some((&index, rest)) = indexes.split_first() else { return names.push(scope.to_owned()) };
+    let all = messages.iter().zip(tree::implicit_messages(messages, fields));
+    let named = Vec::from_iter(
+        all.filter(|(it, is_implicit)| !is_implicit && tree::map_entry(it).is_none()),
+    );
+    let least = index.saturating_sub(messages.len() - named.len());
+    for (message, _) in named.iter().take(index.saturating_add(1)).skip(least) {
+        if names.len() < CANDIDATES_MAX {
+            let (name, fields) =
+                (tree::join(scope, message.name()), [&message.field, &message.extension]);
+            add_others((&name, &message.nested_type), fields.into_iter().flatten(), rest, names);
         }
-        let mut others = vec![without_entries, Counting::InPlace.messages(file)];
-        others.retain(|it| *it != own);
-        Self { own, others }
     }
 }
 
-/// Returns the message that a payload names, and the bytes after the indexes. Another writer's way of
-/// counting applies only if the schema's own names no message, or one that lacks the payload's fields.
-pub(super) fn read<'a>(
-    schema: &Schema,
-    mut payload: &'a [u8],
-) -> Result<(MessageDescriptor, &'a [u8]), Error> {
+/// The message that a payload names.
+pub(super) struct Named<'a> {
+    pub(super) message: MessageDescriptor,
+    /// The bytes after the indexes.
+    pub(super) bytes: &'a [u8],
+    /// Another writer would mean another message, which has the payload's fields too.
+    pub(super) is_ambiguous: bool,
+}
+
+/// Another writer's way of counting applies only if the schema's own names no message, or one that
+/// lacks the payload's fields.
+pub(super) fn read<'a>(schema: &Schema, mut payload: &'a [u8]) -> Result<Named<'a>, Error> {
     let mut next = || {
         let zigzag = decode_varint(&mut payload).ok().filter(|zigzag| zigzag % 2 == 0);
         zigzag
@@ -111,17 +117,25 @@ pub(super) fn read<'a>(
         0 => vec![0],
         count => (0..count.min(LEVELS_MAX)).map(|_| next()).collect::<Result<_, _>>()?,
     };
-    let table = schema.table();
-    let named = [&table.own].into_iter().chain(&table.others).filter_map(|messages| {
-        let at = messages.binary_search_by(|it| it.1.cmp(&indexes)).ok()?;
-        Some(&messages[at].0)
-    });
-    let mut named = named.map(|name| find(schema, name)).collect::<Result<Vec<_>, _>>()?;
-    named.dedup();
-    let fitting =
-        named.iter().find(|it| named.len() > 1 && decode::has_only_known_fields(it, payload));
-    match fitting.or_else(|| named.first()) {
-        Some(message) => Ok((message.clone(), payload)),
+    let (table, file) = (schema.table(), &schema.file);
+    let own = table.binary_search_by(|it| it.1.cmp(&indexes)).ok().map(|at| &table[at].0);
+    let mut others = Vec::new();
+    if indexes.len() > 1 || !file.extension.is_empty() {
+        add_others(
+            (file.package(), &file.message_type),
+            file.extension.iter(),
+            &indexes,
+            &mut others,
+        );
+    }
+    let named = own.into_iter().chain(others.iter().filter(|it| Some(*it) != own));
+    let named = named.map(|name| find(schema, name)).collect::<Result<Vec<_>, _>>()?;
+    let mut fitting =
+        named.iter().filter(|it| named.len() > 1 && decode::has_only_known_fields(it, payload));
+    match fitting.next().or_else(|| named.first()).cloned() {
+        Some(message) => {
+            Ok(Named { message, bytes: payload, is_ambiguous: fitting.next().is_some() })
+        }
         None => Err(Error::new(format!(
             "the schema has no message with index {}",
             Vec::from_iter(indexes.iter().map(usize::to_string)).join(", ")
@@ -134,9 +148,9 @@ pub(super) fn write(
     schema: &Schema,
     name: Option<&str>,
 ) -> Result<(MessageDescriptor, Vec<u8>), Error> {
-    let Some(name) = name else { return Ok((read(schema, &[0])?.0, vec![0])) };
+    let Some(name) = name else { return Ok((read(schema, &[0])?.message, vec![0])) };
     let name = name.trim_start_matches('.');
-    let (all, suffix) = (&schema.table().own, format!(".{name}"));
+    let (all, suffix) = (schema.table(), format!(".{name}"));
     let names = |list: &[&(String, _)]| Vec::from_iter(list.iter().map(|it| &*it.0)).join(", ");
     let matching = Vec::from_iter(all.iter().filter(|it| it.0.ends_with(&suffix)));
     let (name, indexes) = match (all.iter().find(|it| it.0 == name), &matching[..]) {

@@ -77,11 +77,11 @@ impl Schema {
     }
 
     fn table(&self) -> &Table {
-        self.table.get_or_init(|| Table::new(&self.file, self.counting))
+        self.table.get_or_init(|| self.counting.messages(&self.file))
     }
 
     pub(crate) fn message_indexes(&self) -> &[(String, Vec<usize>)] {
-        &self.table().own
+        self.table()
     }
 
     pub(crate) fn identity(&self) -> String {
@@ -139,7 +139,7 @@ impl Schema {
 
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, Error> {
         match indexes::read(self, payload) {
-            Ok((message, bytes)) => decode::to_json(&self.types, &message, bytes),
+            Ok(named) => decode::to_json(&self.types, &named.message, named.bytes),
             // KafkaJS's serializer omits the indexes and writes the first message.
             Err(error) => indexes::write(self, None)
                 .ok()
@@ -147,6 +147,10 @@ impl Schema {
                 .and_then(|(first, _)| decode::to_json(&self.types, &first, payload).ok())
                 .ok_or(error),
         }
+    }
+
+    pub(crate) fn is_ambiguous(&self, payload: &[u8]) -> bool {
+        indexes::read(self, payload).is_ok_and(|it| it.is_ambiguous)
     }
 
     pub(crate) fn encode(&self, json: &str, message: Option<&str>) -> Result<Vec<u8>, Error> {

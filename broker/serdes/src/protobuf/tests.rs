@@ -155,8 +155,8 @@ fn every_form_keeps_the_indexes_that_its_sender_writes() {
         .map(|map| proto3(&format!("message A {{ {map} message B {{}} }}")));
     let descriptor = STANDARD.encode(compile(&short).encode_to_vec());
     let index = |text: &str| parse(text).encode("{}", Some("B")).unwrap()[2] / 2;
-    // Java skips the entries if it normalizes, and Python sends a descriptor and counts them.
-    for (text, expected) in [(&short, [0, 0]), (&long, [1, 0]), (&descriptor, [1, 1])] {
+    // Normalization prints maps, because Go cannot parse an entry that is spelled out.
+    for (text, expected) in [(&short, [0, 0]), (&long, [1, 0]), (&descriptor, [1, 0])] {
         let schema = parse(text);
         assert_eq!([index(&schema.canonical), index(&schema.normalized)], expected, "{text}");
         assert_eq!(index(&schema.serialized().unwrap()), expected[0]);
@@ -165,6 +165,34 @@ fn every_form_keeps_the_indexes_that_its_sender_writes() {
     let mut stored = parse(&short);
     stored.count_entries_in_place();
     assert_eq!(index(&stored.serialized().unwrap()), 1);
+}
+
+#[test]
+fn a_record_is_read_wherever_its_writer_has_declared_the_maps() {
+    let nested = "message B { bool b = 1; } message C { bool c = 2; } message D { bool d = 2; }";
+    let schema = parse(&proto3(&format!(
+        "message A {{ map<bool, bool> m = 1; map<bool, bool> n = 2; {nested} }}"
+    )));
+    // One map precedes B in the writer's source. At that position, Java has C.
+    assert_eq!(schema.decode(&[4, 0, 2, 8, 1]).unwrap(), r#"{"b":true}"#);
+    assert!(!schema.is_ambiguous(&[4, 0, 2, 8, 1]));
+    assert_eq!(schema.decode(&[4, 0, 4, 16, 1]).unwrap(), r#"{"d":true}"#);
+    assert!(schema.is_ambiguous(&[4, 0, 4, 16, 1]));
+}
+
+#[test]
+fn defaults_are_read_as_the_serializers_of_java_and_go_print_them() {
+    for (kind, printed, valid) in [
+        ("bytes", "a.b-c", "'a.b-c'"),
+        ("double", "NaN", "nan"),
+        ("float", "-Inf", "-inf"),
+        ("float", "+Inf", "inf"),
+    ] {
+        let [printed, valid] = [printed, valid].map(|it| {
+            parse(&format!("message A {{ optional {kind} b = 1 [default = {it}]; optional bool c = 2 [default = true]; }}"))
+        });
+        assert_eq!(printed.canonical, valid.canonical);
+    }
 }
 
 #[test]

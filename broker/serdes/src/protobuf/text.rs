@@ -100,6 +100,8 @@ struct Scan<'a> {
     before_previous: &'a str,
     /// The first token of the current statement.
     keyword: &'a str,
+    /// The type of the field that the statement declares.
+    field_type: &'a str,
     /// The statement has had a `=` or a `[`.
     is_after_name: bool,
     /// The length of the current dotted name.
@@ -146,6 +148,20 @@ impl<'a> Scan<'a> {
                 self.out.push_str(&word.replace('-', HYPHEN));
                 word.len()
             }
+            // Confluent's Java serializer does not quote the default of bytes.
+            c if is_word(c) && self.starts_default_of(&["bytes"]) => {
+                let word = rest.split(|c| !is_word(c) && !".-".contains(c)).next().unwrap_or(rest);
+                self.out.extend(["\"", word, "\""]);
+                word.len()
+            }
+            // Its Go serializer prints these as Go does.
+            _ if self.starts_default_of(&["float", "double"])
+                && let Some(word) =
+                    ["NaN", "+Inf", "-Inf"].iter().find(|it| rest.starts_with(**it)) =>
+            {
+                self.out.push_str(&word.trim_start_matches('+').to_ascii_lowercase());
+                word.len()
+            }
             c if is_word(c) => {
                 let word = rest.split(|c| !is_word(c)).next().unwrap_or(rest);
                 // protox accepts `-inf` as a default, but not as an option's value.
@@ -173,6 +189,11 @@ impl<'a> Scan<'a> {
         };
         self.track(&rest[..length])?;
         Ok(length)
+    }
+
+    fn starts_default_of(&self, types: &[&str]) -> bool {
+        [self.before_previous, self.previous] == ["default", "="]
+            && types.contains(&self.field_type)
     }
 
     /// Whether the next word is outside of options and values.
@@ -214,6 +235,9 @@ impl<'a> Scan<'a> {
         };
         if self.keyword.is_empty() {
             (self.keyword, self.further_ranges, self.in_range_options) = (token, 0, false);
+        }
+        if token == "=" && !self.is_after_name {
+            self.field_type = self.before_previous;
         }
         self.is_after_name =
             matches!(token, "=" | "[") || self.is_after_name && !matches!(token, "{" | ";");

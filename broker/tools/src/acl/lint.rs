@@ -15,12 +15,18 @@ pub(super) fn impossible(resource: &Resource) -> Option<String> {
     if *kind != ResourceType::Topic || name == WILDCARD || (is_prefix && "..".starts_with(name)) {
         return None;
     }
-    let reason = names::validate(name).err()?;
+    let reason = names::validate(name).err().filter(|_| !is_subject(name, is_prefix))?;
     Some(if name.contains(',') {
         format!("{name:?} matches no topic; repeat --topic for each name")
     } else {
         format!("{name:?} matches no topic. {reason}")
     })
+}
+
+/// Topic ACLs also apply to the registry's subjects, which may have a context or be a file's path.
+fn is_subject(name: &str, is_prefix: bool) -> bool {
+    let is_path = name.contains('/') && (is_prefix || name.contains('.'));
+    (name.starts_with(":.") || is_path) && !name.contains([',', '*'])
 }
 
 /// As [`impossible`], and also for a legal name that looks like a list.

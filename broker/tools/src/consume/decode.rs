@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use kelda_client::connect::{ConnectArgs, Failure, retry};
 use kelda_client::consumer::Found;
-use kelda_client::registry::{Registry, RegistryArgs, with_header_id};
+use kelda_client::registry::{Registry, RegistryArgs, Side};
 use kelda_client::{CliError, escape};
 use kelda_serdes::split_prefix;
 
@@ -74,21 +74,21 @@ impl Decoder {
         found: &Found<'_>,
     ) -> Result<[Shown; 2], CliError> {
         let (mut shown, mut has_failed) = ([Shown::Raw, Shown::Raw], false);
-        let parts = [("key", &found.record.key), ("value", &found.record.value)];
-        for (index, (part, data)) in parts.into_iter().enumerate() {
-            let Some(data) = data else { continue };
+        for side in Side::BOTH {
+            let (index, part) = (side as usize, side.name());
+            let Some(data) = side.of(found.record) else { continue };
             let joined = self.encodings[index].is_none_or(|it| it == Encoding::Schema);
-            let joined = joined.then(|| with_header_id(found.record, index)).flatten();
+            let joined = joined.then(|| side.with_header_id(found.record)).flatten();
             let encoding = match self.encodings[index] {
                 None if joined.is_some() => Some(Encoding::Schema),
-                None => self.guess(topic, part, data),
+                None => self.guess(topic, side, data),
                 encoding => encoding,
             };
             let Some(encoding) = encoding else {
                 shown[index] = Shown::Undecodable("it may be a 64-bit integer".to_owned());
                 continue;
             };
-            shown[index] = self.part(encoding, topic, part, joined.as_deref().unwrap_or(data))?;
+            shown[index] = self.part(encoding, topic, side, joined.as_deref().unwrap_or(data))?;
             if let Shown::Undecodable(reason) = &shown[index] {
                 has_failed = true;
                 let (partition, offset) = (found.partition, found.record.offset);
@@ -110,24 +110,21 @@ impl Decoder {
         }
     }
 
-    /// A 64-bit integer from 2^24 to 2^56 also starts like a schema id. `None` for such a key.
-    fn guess(&mut self, topic: &str, part: &str, data: &[u8]) -> Option<Encoding> {
+    /// `None` for a key that may be an integer.
+    fn guess(&mut self, topic: &str, side: Side, data: &[u8]) -> Option<Encoding> {
         if split_prefix(data).is_none_or(|(id, _)| id <= 0) {
             return Some(Encoding::Text);
         }
-        let subject = || format!("{topic}-{part}");
-        if data.len() != 8
-            || self.registry.as_mut().is_none_or(|it| it.may_have_subject(&subject()))
-        {
+        let (subject, part) = (side.subject(topic), side.name());
+        if self.registry.as_mut().is_none_or(|it| !it.may_be_integer(data, &subject)) {
             return Some(Encoding::Schema);
         }
-        let (encoding, taken) = match part {
-            "key" => (None, "are not decoded"),
-            _ => (Some(Encoding::Schema), "are decoded, but may be integers"),
+        let (encoding, taken) = match side {
+            Side::Key => (None, "are not decoded"),
+            Side::Value => (Some(Encoding::Schema), "are decoded, but may be integers"),
         };
         self.warn(format!(
-            "subject {} does not exist, so {part}s of 8 bytes {taken}: pass --{part}-format with schema or int64",
-            subject()
+            "subject {subject} does not exist, so {part}s of 8 bytes {taken}: pass --{part}-format with schema or int64"
         ));
         encoding
     }
@@ -136,9 +133,10 @@ impl Decoder {
         &mut self,
         encoding: Encoding,
         topic: &str,
-        part: &str,
+        side: Side,
         data: &[u8],
     ) -> Result<Shown, CliError> {
+        let (mut lacks_context, mut ambiguous_id) = (false, None);
         let decoded = match (encoding, &mut self.registry) {
             (Encoding::Text, _) => return Ok(Shown::Raw),
             (Encoding::Schema, Some(registry)) => {
@@ -146,9 +144,13 @@ impl Decoder {
                     registry.forget_failures();
                     self.refreshed = Instant::now();
                 }
-                let subject = format!("{topic}-{part}");
+                let subject = side.subject(topic);
+                lacks_context = split_prefix(data).is_some() && registry.lacks_context(&subject);
                 retry(self.patience, || match registry.decode(data, Some(&subject)) {
-                    Ok(decoded) => Ok(Ok((decoded.json, Some((decoded.id, decoded.format))))),
+                    Ok(decoded) => {
+                        ambiguous_id = decoded.is_ambiguous.then_some(decoded.id);
+                        Ok(Ok((decoded.json, Some((decoded.id, decoded.format)))))
+                    }
                     // A missing ACL must not make a group commit past all of its records.
                     Err(error) if error.is_about_data() && error.status() != Some(403) => {
                         Ok(Err(error.to_string()))
@@ -159,12 +161,17 @@ impl Decoder {
             }
             _ => encoding.print(data).map(|text| (text, None)),
         };
-        if let Ok((_, Some((id, _)))) = decoded
-            && self.registry.as_ref().is_some_and(|it| it.is_ambiguous(id))
-        {
+        if lacks_context {
             self.warn(format!(
-                "a nested message of schema {id} follows a map, so Java's records may appear as another \
-                 message: register the schema again"
+                "subject {} does not exist, so ids count as those of the default context: for another, \
+                 pass --schema-registry URL/contexts/NAME",
+                side.subject(topic)
+            ));
+        }
+        if let Some(id) = ambiguous_id {
+            self.warn(format!(
+                "a nested message of schema {id} follows a map, so a record may appear as another \
+                 message: see docs/schema-formats.md"
             ));
         }
         Ok(match decoded {

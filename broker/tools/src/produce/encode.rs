@@ -22,10 +22,10 @@ pub(super) struct EncodeArgs {
     /// Encode values with the latest version of this subject.
     #[arg(long, value_name = "SUBJECT", help_heading = "Encoding")]
     value_subject: Option<String>,
-    /// Encode keys with the schema that has this id.
+    /// Encode keys with the schema that has this id. A subject then selects only its context.
     #[arg(long, value_name = "ID", help_heading = "Encoding")]
     key_schema_id: Option<i32>,
-    /// Encode values with the schema that has this id.
+    /// Encode values with the schema that has this id. A subject then selects only its context.
     #[arg(long, value_name = "ID", help_heading = "Encoding")]
     value_schema_id: Option<i32>,
     /// The Protobuf message of keys. Default: the first in the schema.

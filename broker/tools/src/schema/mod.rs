@@ -6,9 +6,10 @@ mod source;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
 use kelda_client::connect::ConnectArgs;
-use kelda_client::registry::{Error, Registry, RegistryArgs, Version};
+use kelda_client::registry::{Error, Registry, RegistryArgs, Verdict, Version};
 use kelda_client::{CliError, escape};
 use kelda_config::nearest::nearest;
+use kelda_serdes::{Guid, SchemaId};
 use serde_json::{Value, json};
 
 use self::setting::{COMPATIBILITY, Change, MODE};
@@ -70,13 +71,16 @@ enum Action {
         /// Compare with only this version. Default: those that the compatibility level selects.
         #[arg(long, short, value_parser = value_parser!(i32).range(1..))]
         version: Option<i32>,
+        /// Normalize the schema first.
+        #[arg(long)]
+        normalize: bool,
     },
     /// Soft-delete a subject or one version. Records that use it can still be decoded.
     #[command(disable_version_flag = true)]
     Delete(Delete),
     /// Show or set the compatibility level: BACKWARD, FORWARD, FULL, their _TRANSITIVE forms or NONE.
     Compatibility(Change),
-    /// Show or set the mode: READWRITE, READONLY or IMPORT.
+    /// Show or set the mode: READWRITE, READONLY, READONLY_OVERRIDE or IMPORT.
     Mode {
         #[command(flatten)]
         change: Change,
@@ -89,17 +93,24 @@ enum Action {
 #[derive(Debug, Args)]
 struct Show {
     /// The subject.
-    #[arg(required_unless_present = "id")]
+    #[arg(required_unless_present_any = ["id", "guid"])]
     subject: Option<String>,
     /// The version. Default: the latest.
     #[arg(long, short, value_parser = value_parser!(i32).range(1..))]
     version: Option<i32>,
-    /// Print the schema with this id.
+    /// Print the schema with this id. A subject then selects only its context.
     #[arg(long, conflicts_with = "version")]
     id: Option<i32>,
+    /// Print the schema with this GUID.
+    #[arg(long, conflicts_with_all = ["subject", "version", "id"], value_parser = guid)]
+    guid: Option<Guid>,
     /// Also find a soft-deleted version.
     #[arg(long)]
     deleted: bool,
+}
+
+fn guid(text: &str) -> Result<Guid, &'static str> {
+    Guid::parse(text).ok_or("expected the form of a UUID")
 }
 
 #[derive(Debug, Args)]
@@ -124,7 +135,7 @@ impl Schemas {
     /// # Errors
     /// The reason for the failure, with its exit code.
     pub fn run(self) -> Result<(), CliError> {
-        let (registry, json) = (&self.registry.open(&self.connect)?, self.json);
+        let (registry, json) = (&mut self.registry.open(&self.connect)?, self.json);
         match self.action {
             Action::List { subject: None, deleted } => subjects(registry, deleted, json),
             Action::List { subject: Some(name), deleted } => {
@@ -134,7 +145,9 @@ impl Schemas {
             Action::Register { source, normalize, id } => {
                 register(registry, &source, normalize, id, json)
             }
-            Action::Check { source, version } => check(registry, &source, version, json),
+            Action::Check { source, version, normalize } => {
+                check(registry, &source, version, normalize, json)
+            }
             Action::Delete(delete) => delete.run(registry, json),
             Action::Compatibility(change) => change.run(registry, &COMPATIBILITY, false, json),
             Action::Mode { change, force } => change.run(registry, &MODE, force, json),
@@ -160,7 +173,9 @@ fn explain(registry: &Registry<'_>, subject: &str, error: Error) -> CliError {
     let subjects = registry.subjects(false).unwrap_or_default();
     let names = || subjects.iter().map(String::as_str);
     let of_topic = names().find(|name| name.strip_suffix("-value") == Some(subject));
+    let is_soft_deleted = registry.versions(subject, true).is_ok();
     let hint = match of_topic.or_else(|| nearest(subject, names())) {
+        _ if is_soft_deleted => "it is soft-deleted: see `kelda schema list --deleted`".to_owned(),
         Some(near) => format!("nearest: {near}"),
         None => "see `kelda schema list`".to_owned(),
     };
@@ -217,9 +232,11 @@ fn versions(
 }
 
 impl Show {
-    fn run(&self, registry: &Registry<'_>, json: bool) -> Result<(), CliError> {
-        let subject = self.subject.as_deref();
-        let (mut object, headline, definition) = if let Some(id) = self.id {
+    fn run(&self, registry: &mut Registry<'_>, json: bool) -> Result<(), CliError> {
+        let resolved = self.guid.map(|it| registry.resolve(SchemaId::Guid(it), "")).transpose()?;
+        let (id, context) = resolved.unzip();
+        let subject = context.as_deref().or(self.subject.as_deref());
+        let (mut object, headline, definition) = if let Some(id) = id.or(self.id) {
             let definition = registry.definition(id, subject)?;
             let format = definition.type_name();
             (json!({"id": id, "type": format}), format!("{format} schema with id {id}"), definition)
@@ -254,6 +271,14 @@ fn register(
 ) -> Result<(), CliError> {
     let registered =
         registry.register(&source.subject, &source.read(registry)?.with_id(id), normalize)?;
+    if let Ok(latest) = registry.version(&source.subject, None, false)
+        && latest.version > registered.version
+    {
+        eprintln!(
+            "kelda: the subject has this schema already; its latest version is {}",
+            latest.version
+        );
+    }
     if json {
         say!("{}", summary(&registered));
     } else {
@@ -266,18 +291,22 @@ fn check(
     registry: &Registry<'_>,
     source: &Source,
     version: Option<i32>,
+    normalize: bool,
     json: bool,
 ) -> Result<(), CliError> {
     let (subject, definition) = (&source.subject, source.read(registry)?);
-    let [reasons, warnings] = match find(registry, subject, version, false) {
-        Ok(_) => registry.check(subject, version, &definition)?,
+    let Verdict { reasons, warnings, .. } = match find(registry, subject, version, false) {
+        Ok(_) => registry.check(subject, version, &definition, normalize)?,
         // Registries differ in what they report for a first version.
         Err(CliError::NotFound(notice)) if version.is_none() => {
             eprintln!("kelda: checking only that the schema is valid: {notice}");
             let schema = registry.parse(&definition, Some(subject))?;
             let lenient = schema.validate_leniently().err();
             let strict = schema.validate().err().filter(|_| lenient.is_none());
-            [lenient, strict].map(|it| it.iter().map(ToString::to_string).collect())
+            let mut verdict = Verdict::default();
+            verdict.reasons.extend(lenient.map(|it| it.to_string()));
+            verdict.warnings.extend(strict.map(|it| it.to_string()));
+            verdict
         }
         Err(error) => return Err(error),
     };

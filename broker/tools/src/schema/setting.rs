@@ -2,9 +2,9 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use kelda_client::CliError;
 use kelda_client::registry::{Registry, segment};
-use serde_json::{Value, json};
+use kelda_client::{CliError, escape};
+use serde_json::{Map, Value, json};
 
 use crate::say;
 
@@ -61,19 +61,50 @@ impl Change {
         let subject = self.subject.as_deref();
         let path =
             subject.map_or_else(|| route.to_owned(), |it| format!("{route}/{}", segment(it)));
-        if let Some(value) = &self.set {
-            let value = value.to_ascii_uppercase().replace('-', "_");
-            if !is_value(&value) {
+        let wanted = self.set.as_ref().map(|it| it.to_ascii_uppercase().replace('-', "_"));
+        let config = subject.and_then(|it| registry.get(&format!("/config/{}", segment(it))).ok());
+        let config: Map<String, Value> = config.unwrap_or_default();
+        if let Some(value) = &wanted {
+            if !is_value(value) {
                 return Err(CliError::Usage(format!("--set {value}: expected one of {values}")));
             }
             let path = format!("{path}{}", if force { "?force=true" } else { "" });
             registry.call::<Value>("PUT", &path, Some(&json!({name: value})))?;
+        } else if self.reset && route == COMPATIBILITY.route && config.keys().any(|it| it != stored)
+        {
+            // DELETE would remove the subject's other configs too.
+            registry.call::<Value>("PUT", &path, Some(&json!({name: null})))?;
         } else if self.reset {
-            registry.call::<Value>("DELETE", &path, None)?;
+            registry.call::<Value>("DELETE", &path, None).map_err(|error| {
+                match error.status() {
+                    Some(404) => {
+                        CliError::NotFound(format!("the subject has no {name} of its own"))
+                    }
+                    _ => error.into(),
+                }
+            })?;
         } else if let Some(value) = subject.filter(|it| is_value(&it.to_ascii_uppercase())) {
             eprintln!("kelda: {value} is read as a subject; --set {value} changes the {name}");
         }
         let response: Value = registry.get(&format!("{path}?defaultToGlobal=true"))?;
+        let notice = match (config.get("alias").and_then(Value::as_str), &wanted, subject) {
+            (Some(target), ..) if !target.is_empty() => {
+                Some(format!("the subject is an alias, so the {name} of {target} applies"))
+            }
+            (_, Some(wanted), _) if response[stored] != **wanted => {
+                Some(format!("the {name} of the context or the registry overrides {wanted}"))
+            }
+            (_, Some(_), Some(subject))
+                if !subject.ends_with(':')
+                    && registry
+                        .versions(subject, true)
+                        .is_err_and(|it| it.status() == Some(404)) =>
+            {
+                Some(format!("subject {subject} has no versions yet"))
+            }
+            _ => None,
+        };
+        notice.iter().for_each(|it| eprintln!("kelda: {}", escape::line(it)));
         if json {
             say!("{}", json!({"subject": subject, name: response[stored]}));
         } else {

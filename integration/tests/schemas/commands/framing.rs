@@ -50,3 +50,25 @@ fn a_change_that_can_break_a_reader_is_accepted_with_a_warning() -> Result<()> {
     shell.ok("schema register s new.proto");
     Ok(())
 }
+
+#[test]
+fn a_text_of_another_registry_counts_messages_as_java_does() -> Result<()> {
+    let registry = Registry::start(1, &[("kelda.schema.registry.taken.over", "true")])?;
+    let shell = Shell::of(&registry.bootstrap());
+    let text = "syntax = 'proto3'; message E { map<bool, bool> m = 1; message Voided {} }";
+    let body = json!({"schemaType": "PROTOBUF", "schema": text, "id": 1});
+    let key = r#"{"keytype":"SCHEMA","subject":"e-value","version":1,"magic":1}"#;
+    shell.ok("topic create _schemas --config cleanup.policy=compact");
+    shell.run(
+        "produce _schemas -J",
+        &json!({"key": key, "payload": body.to_string()}).to_string(),
+        0,
+    );
+    shell.ok("topic create e");
+    shell.run("produce e --value-message Voided", "{}", 0);
+    let [export, warnings] = shell.run("consume e -e --decode -J", "", 0);
+    assert!(export.contains(r#"_message_indexes":[0,0]"#), "{export}");
+    assert!(!warnings.contains("follows a map"), "{warnings}");
+    shell.says("schema register e-value -", text, 0, "version 1");
+    Ok(())
+}

@@ -184,3 +184,46 @@ fn a_schemas_own_reference_wins_over_an_indirect_one() -> Result<()> {
     assert!(shell.ok("consume t -e --value-format hex").ends_with("02610406\n"));
     Ok(())
 }
+
+#[test]
+fn a_command_says_what_it_has_changed_and_changes_nothing_else() -> Result<()> {
+    let (registry, shell) = start()?;
+    shell.ok("schema mode orders-value --set import --force");
+    shell.says(
+        "schema register orders-value order.avsc --id 42",
+        "",
+        0,
+        "version 2: AVRO schema with id 42",
+    );
+    shell.ok("schema mode orders-value --reset");
+    shell.says("schema mode orders-value --reset", "", 3, "no mode of its own");
+    shell.says("schema register orders-value -", &ORDER.replace('é', "e"), 0, "version 3");
+    shell.says("schema register orders-value order.avsc", "", 0, "its latest version is 3");
+    let guid = registry.http(1).get("/schemas/ids/1")?["guid"].clone();
+    let shown = shell.ok(&format!("schema show --guid {}", guid.as_str().unwrap()));
+    assert_eq!(shown, shell.ok("schema show --id 1"));
+
+    let config = json!({"alias": "orders-value", "compatibility": "FULL"});
+    registry.http(1).ok("PUT", "/config/alias-value", &config)?;
+    shell.says("schema compatibility alias-value --reset", "", 0, "of orders-value applies");
+    assert_eq!(registry.http(1).get("/config/alias-value")?["compatibilityLevel"], "BACKWARD");
+    shell.ok("topic create alias --config confluent.value.schema.validation=true");
+    shell.run("produce alias --value-format schema", RECORD, 0);
+    shell.says("produce alias --value-message Order", RECORD, 1, "only Protobuf has messages");
+    shell.says("schema compatibility ordres --set full", "", 0, "has no versions yet");
+
+    shell.ok("schema mode --global --set readonly_override");
+    shell.says("schema mode orders-value --set readwrite", "", 0, "overrides READWRITE");
+    shell.says("schema register orders-value -", r#""int""#, 1, "The registry is in");
+    Ok(())
+}
+
+#[test]
+fn a_guessed_context_is_reported() -> Result<()> {
+    let (_registry, shell) = start()?;
+    shell.ok("schema register :.qa:other order.avsc");
+    shell.ok("topic create events");
+    shell.run("produce events --value-subject :.qa:other", RECORD, 0);
+    shell.says("consume events -e --decode", "", 0, "URL/contexts/NAME");
+    Ok(())
+}

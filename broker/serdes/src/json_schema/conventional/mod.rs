@@ -17,6 +17,8 @@ use crate::json::Json;
 
 const STEPS_MAX: usize = 1_000_000;
 const DEPTH_MAX: usize = 150;
+/// The text that one step compares.
+const STEP_BYTES: usize = 64;
 
 /// With `is_lenient`, objects may also gain optional properties, and lose any.
 pub(super) fn tolerates<'a>(
@@ -73,17 +75,17 @@ impl<'a> Check<'a> {
         if !self.spend(1) || !self.open.insert(pair) {
             return !self.is_cut;
         }
-        let is_read = match (reader.branches(), writer.branches()) {
+        let branches = (reader.branches(), writer.branches());
+        self.spend([&branches.0, &branches.1].into_iter().flatten().map(|it| it.1.len()).sum());
+        let is_read = match branches {
             (Some(read), Some(written)) => self.reads_branches(read, written),
             _ if reader.kind == Kind::Anything || writer.kind == Kind::Nothing => true,
             (Some((keyword, read)), None) => {
-                self.spend(read.len())
-                    && (keyword != "allOf" || read.len() == 1)
+                (keyword != "allOf" || read.len() == 1)
                     && read.into_iter().any(|it| self.reads(it, writer))
             }
             (None, Some((keyword, written))) => {
-                self.spend(written.len())
-                    && (keyword == "allOf" || written.len() == 1)
+                (keyword == "allOf" || written.len() == 1)
                     && written.into_iter().any(|it| self.reads(reader, it))
             }
             (None, None) => self.reads_part(reader, writer),
@@ -140,6 +142,10 @@ impl<'a> Check<'a> {
 
     fn reads_part(&mut self, reader: Part<'a>, writer: Part<'a>) -> bool {
         let both = |keyword| [reader.get(keyword), writer.get(keyword)];
+        let compared = ["enum", "const", "pattern"].into_iter().flat_map(both).flatten();
+        if !self.spend(compared.map(|it| it.to_string().len()).sum::<usize>() / STEP_BYTES) {
+            return false;
+        }
         match (reader.kind, writer.kind) {
             (Kind::Type("number"), Kind::Type("number" | "integer"))
             | (Kind::Type("integer"), Kind::Type("integer")) => reads_number(reader, writer),
@@ -168,6 +174,28 @@ impl<'a> Check<'a> {
                 .zip(reader.child("not"))
                 .is_some_and(|it| self.reads(it.0, it.1)),
             _ => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_value_costs_steps_by_its_size() {
+        for (keyword, [open, close]) in
+            [("enum", ["[", "]"]), ("const", [""; 2]), ("pattern", [""; 2])]
+        {
+            let value = "x".repeat(100 * STEP_BYTES);
+            let json =
+                Json::parse(&format!(r#"{{"type":"string","{keyword}":{open}"{value}"{close}}}"#));
+            let json = json.unwrap();
+            let schema = Resolver::new(&json, &[]).unwrap();
+            let mut check =
+                Check { is_lenient: false, steps: 0, open: HashSet::new(), is_cut: false };
+            assert!(check.reads(Part::root(&schema), Part::root(&schema)));
+            assert!(check.steps >= 200, "{keyword}: {}", check.steps);
         }
     }
 }
