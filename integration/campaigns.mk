@@ -77,7 +77,7 @@ $(BUILD_DIR)/released/%/kelda:
 
 ##@ Simulation and fuzzing
 
-sim: sim-brokers sim-tiered sim-backup sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
+sim: sim-brokers sim-tiered sim-backup sim-registry sim-isolation ## Simulate logs, transactions, replicas, quorums and whole nodes [SEEDS]
 	KELDA_SEEDS=$(SEEDS) $(SIM_TESTS) power_loss journal_crash compaction_model
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) transactions_are_atomic replica::sim
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) quorums_agree controllers_fail_over
@@ -90,6 +90,9 @@ sim-tiered: ## Simulate three nodes with a faulty object store [SEEDS]
 
 sim-backup: ## Simulate an operator who clones, loses and restores clusters [SEEDS]
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) the_bucket_keeps --nocapture
+
+sim-registry: ## Simulate the schema registry under faults and restores [SEEDS]
+	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) no_schema_id_gets --nocapture
 
 sim-isolation: ## Simulate slow and stalled parties beside a bystander [SEEDS]
 	KELDA_SEEDS=0-$(SEEDS) $(SIM_TESTS) a_bystander_keeps --nocapture

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::{REQUEST_TIMEOUT, overloaded};
 use crate::runtime::budget::Owner;
+use crate::runtime::host;
 
 /// An owner gets all threads but one. Only that many of its requests queue for a thread, so owners
 /// take turns.
@@ -56,8 +57,8 @@ impl Turn {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Response> {
         // The permits travel with the result, so that unclaimed results cannot pile up.
-        let done = tokio::task::spawn_blocking(move || (work(), self)).await;
+        let done = host::run_blocking(move || (work(), self)).await;
         done.map(|(result, _)| result)
-            .map_err(|_| Response::error(500, "Internal error: see the broker's log"))
+            .ok_or_else(|| Response::error(500, "Internal error: see the broker's log"))
     }
 }

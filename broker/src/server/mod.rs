@@ -277,7 +277,7 @@ impl Server {
             security,
         );
         shared.remote_storage = remote_storage;
-        shared.schemas = registry.is_some().then(Arc::default);
+        shared.schemas = shared.config.schema_registry_listener().map(|_| Arc::default());
         let shared = Arc::new(shared);
         let mut threads = Vec::with_capacity(inboxes.len());
         for (id, inbox) in shared.placement.cores().zip(inboxes) {

@@ -6,6 +6,7 @@
 //! exhaustion scripted runs without descriptors or disk space
 //! isolation  slow parties beside a bystander; peer_clock is a scripted run with a wrong clock
 //! tiered     the scenario with tiered storage; coverage counts its cases
+//! registry   schemas that are registered and deleted under faults and restores
 //! operator   procedures and slips between the rounds
 //! workload   clients, which compare every response with the model
 //! cluster    three nodes that run server::run_until
@@ -27,6 +28,7 @@ mod operator;
 pub(crate) mod os;
 mod peer_clock;
 mod random;
+mod registry;
 mod runner;
 mod scenario;
 mod tests;

@@ -10,6 +10,7 @@ use super::exhaustion::{
 };
 use super::isolation::bystander_beside_parties;
 use super::peer_clock::wrong_clock_of_the_only_peer;
+use super::registry::operated_registry;
 use super::runner::Runner;
 use super::scenario::{power_failure, random_faults};
 use super::tiered::faulty_store;
@@ -34,6 +35,20 @@ fn both_tiers_keep_what_was_acknowledged() {
 #[test]
 fn the_bucket_keeps_what_its_plans_promise() {
     Runner::new(operated_backup).run_all(seeds(0..6));
+}
+
+#[test]
+fn no_schema_id_gets_two_schemas() {
+    Runner::new(operated_registry).run_all(seeds(0..6));
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_schema_id_that_is_issued_again_is_detected() {
+    let mutation = super::runner::Mutation::Protection(storage::mutation::Protection::UniqueIds);
+    let runner = Runner::new(operated_registry);
+    let mut violations = (0..50).filter_map(|seed| runner.run(seed, Some(mutation)).err());
+    assert!(violations.any(|violation| violation.contains("has two schemas")));
 }
 
 #[test]

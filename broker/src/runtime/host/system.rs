@@ -73,6 +73,18 @@ pub(crate) fn shut_down(stream: &TcpStream) {
     let _ = rustix::net::shutdown(stream, rustix::net::Shutdown::Both);
 }
 
+/// Runs a job on a blocking thread of the caller's runtime. `None` if it panicked.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    tokio::task::spawn_blocking(job).await.ok()
+}
+
+/// The simulation has no HTTP: it runs the registry's service itself.
+pub(crate) fn serves_http() -> bool {
+    true
+}
+
 pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     Pool::start(threads)
 }

@@ -27,6 +27,7 @@ use crate::net::memory::SILENCE_MAX;
 use crate::runtime::bind::{self, SocketOptions};
 use crate::runtime::budget::{Arrival, Charge, Kind, Owner};
 use crate::runtime::clock::monotonic;
+use crate::runtime::host::serves_http;
 use crate::schema_registry::{REQUEST_TIMEOUT, Service, UNAVAILABLE};
 use crate::security::{SCHEMA_REGISTRY, http_protocol};
 
@@ -57,7 +58,8 @@ struct Served {
 
 /// `None` if the registry is off.
 pub(super) fn bind(config: &BrokerConfig) -> Result<Option<TcpListener>, ServerError> {
-    let Some((host, port)) = config.schema_registry_listener() else { return Ok(None) };
+    let listener = config.schema_registry_listener().filter(|_| serves_http());
+    let Some((host, port)) = listener else { return Ok(None) };
     let options =
         SocketOptions { backlog: 1_024, send_buffer_bytes: None, receive_buffer_bytes: None };
     bind::bind(&host, port, options).map(Some).map_err(|error| {

@@ -114,7 +114,7 @@ impl Process {
     }
 
     /// Starts a thread that spawns no tasks.
-    pub(super) fn spawn(self: &Rc<Self>, main: impl Future<Output = ()> + 'static) {
+    pub(in crate::sim) fn spawn(self: &Rc<Self>, main: impl Future<Output = ()> + 'static) {
         scheduler().threads.spawn_local(Thread {
             process: Rc::clone(self),
             main: ManuallyDrop::new(Some(Box::pin(main))),

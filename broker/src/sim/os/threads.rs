@@ -43,6 +43,21 @@ pub(crate) fn spawn_background(job: impl FnOnce() + Send + 'static) -> io::Resul
     Ok(())
 }
 
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    if !is_simulated() {
+        return system::run_blocking(job).await;
+    }
+    let (sender, result) = oneshot::channel();
+    Process::current().spawn(async move { drop(sender.send(job())) });
+    result.await.ok()
+}
+
+pub(crate) fn serves_http() -> bool {
+    !is_simulated() && system::serves_http()
+}
+
 pub(crate) fn start_pool(threads: usize) -> io::Result<(Pool, PoolThreads)> {
     let Some(process) = Process::try_current() else { return system::start_pool(threads) };
     let (pool, no_threads) = Pool::unstarted(threads, 0);
