@@ -10,11 +10,11 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
-use super::jobs::failed;
 use super::tracker::Home;
 use super::write::Strategy;
 use super::write::buffer::{DeferredBytes, Unwritten};
 use super::{DirectoryFailed, Log};
+use crate::failure::failed;
 use crate::format::journal::Entry;
 use crate::format::manifest::Offsets;
 use crate::format::names::LOG_SUFFIX;

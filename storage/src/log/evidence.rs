@@ -6,11 +6,11 @@ use std::path::Path;
 use protocol_compat::batch::crc32c;
 use protocol_compat::ids::{Offset, TopicId, TopicPartition};
 
-use super::jobs::failed;
 use super::{Damage, DirectoryFailed};
 use crate::checkpointer::Checkpoints;
 use crate::disk::{DirEntry, FileSystem};
 use crate::durable_offsets::Recorded;
+use crate::failure::failed;
 use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation};
 use crate::format::names::{self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST};
 use crate::format::{checked_line, partition_metadata};

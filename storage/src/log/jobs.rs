@@ -16,7 +16,7 @@ use super::segment::{IndexBytes, SavedEntries};
 use super::tracker::Tracker;
 use super::write::{Mark, Opened};
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
-pub(super) use crate::failure::failed;
+use crate::failure::failed;
 use crate::format::journal::BLOCK;
 use crate::format::manifest::{HeaderRules, SegmentEntry};
 use crate::format::names::{

@@ -16,7 +16,7 @@ use super::clean;
 use super::epochs::Epochs;
 use super::evidence::{self, Doubt, Evidence};
 use super::files::SegmentFiles;
-use super::jobs::{self, Unsynced, failed};
+use super::jobs::{self, Unsynced};
 use super::producers::Producers;
 use super::provenance;
 use super::reindex::{IndexKind, Reindexer};
@@ -26,6 +26,7 @@ use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::disk::{DirEntry, FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::manifest::{Checksum, HeaderRules, Offsets, SegmentEntry};
 use crate::format::names::{
     self, CLEANED_SUFFIX, DELETED_SUFFIX, EPOCH_CHECKPOINT, INDEX_SUFFIX, LOG_SUFFIX,

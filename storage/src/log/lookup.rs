@@ -9,7 +9,6 @@ use protocol_compat::batch::{self, BatchHeader, TimestampType};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::files::SegmentFiles;
-use super::jobs::failed;
 use super::log::Log;
 use super::reindex::IndexKind;
 use super::scan::{Scanner, Step, find_batch};
@@ -18,6 +17,7 @@ use super::segment::Segment;
 use super::verify::{Extent, Verifier};
 use super::{Damage, Lookup, ReadError, TimestampOffset};
 use crate::disk::{OpenMode, overlay};
+use crate::failure::failed;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index::{self, OffsetIndexEntry};

@@ -7,10 +7,10 @@ use std::path::Path;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::evidence::Evidence;
-use super::jobs::failed;
 use super::scan::{Scanner, Step};
 use super::{Damage, DirectoryFailed, tail};
 use crate::disk::{FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::manifest::SegmentEntry;
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::mutation::Protection;

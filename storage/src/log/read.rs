@@ -11,7 +11,6 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
 
 use super::io::{ColdFile, ColdPart};
-use super::jobs::failed;
 use super::log::Log;
 use super::pieces::Pieces;
 use super::read_ahead::ReadAhead;
@@ -23,6 +22,7 @@ use super::{
 };
 use crate::disk::empty::EmptyFile;
 use crate::disk::{Done, FileRef, Op, overlay};
+use crate::failure::failed;
 use crate::format::manifest::HeaderRules;
 
 /// Ends of slices that are remembered: so many readers may follow one log.

@@ -8,10 +8,10 @@ use protocol_compat::ids::Offset;
 use super::DirectoryFailed;
 use super::epochs::Epochs;
 use super::files::SegmentFiles;
-use super::jobs::failed;
 use super::log::Log;
 use super::reindex::IndexKind;
 use super::verify::{Extent, Verifier};
+use crate::failure::failed;
 use crate::format::manifest::Manifest;
 use crate::format::names::{
     EPOCH_CHECKPOINT, LOG_SUFFIX, MANIFEST, PARTITION_METADATA, SNAPSHOT_SUFFIX,

@@ -12,7 +12,6 @@ use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
 
 use super::io::{ColdFile, ColdPart};
-use super::jobs::failed;
 use super::pieces::Pieces;
 use super::read_ahead::ReadAhead;
 use super::segment::{Index, Segment};
@@ -20,6 +19,7 @@ use super::verify::Extent;
 use super::{Cold, Damage, ReadError};
 use crate::disk::overlay::{self, index};
 use crate::disk::{FileRef, parts};
+use crate::failure::failed;
 use crate::format::names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};
 use crate::unreadable;

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{LeaderEpoch, Offset};
 
-use super::jobs::failed;
 use super::scan::{Scanner, Step, find_batch, intact_end};
 use super::{DirectoryFailed, evidence};
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::{self, LOG_SUFFIX};
 use crate::format::offset_index::{self, OffsetIndexEntry};

@@ -15,10 +15,10 @@ use protocol_compat::ids::{Offset, TopicId, TopicPartition, Uuid};
 
 use super::DirectoryFailed;
 use super::evidence::{self, Evidence};
-use super::jobs::failed;
 use crate::checkpointer::Checkpoints;
 use crate::disk::{FileRef, FileSystem, OpenMode};
 use crate::durable_offsets::{Recorded, SharedOffsets, lock};
+use crate::failure::failed;
 use crate::format::epoch_checkpoint::{self, EpochEntry};
 use crate::format::manifest::{
     GENERATION_STEP_END, HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation,

@@ -10,7 +10,7 @@ use protocol_compat::ids::Offset;
 
 use super::evidence::{self, Evidence};
 use super::files::SegmentFiles;
-use super::jobs::{self, failed};
+use super::jobs;
 use super::load::{self, Loaded};
 use super::scan::{Scanner, Step};
 use super::tiered::RemotePart;
@@ -18,6 +18,7 @@ use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};
 use crate::disk::{FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::manifest::Offsets;
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
 use crate::format::{epoch_checkpoint, producer_snapshot};

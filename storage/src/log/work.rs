@@ -7,12 +7,13 @@ use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
 use super::io::Slot;
-use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced, failed};
+use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced};
 use super::log::{Log, PendingSave};
 use super::segment::Index;
 use super::truncate::{Cut, Truncation};
 use super::write::Front;
 use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
+use crate::failure::failed;
 use crate::format::manifest::HeaderRules;
 use crate::format::names::LOG_SUFFIX;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
 use super::io::Slot;
-use super::jobs::{self, Outcome, failed};
+use super::jobs::{self, Outcome};
 use super::pieces::IoBudget;
 use super::segment::Segment;
 use super::verify::Extent;
@@ -16,6 +16,7 @@ use super::write::journaled::Pin;
 use super::write::{Front, LogState, Mark, Opened, Strategy, reservation};
 use super::{DirectoryFailed, Durability, Log, LogIo, LogJob};
 use crate::disk::Op;
+use crate::failure::failed;
 use crate::format::journal::Entry;
 use crate::format::names::LOG_SUFFIX;
 use crate::mutation::Protection;

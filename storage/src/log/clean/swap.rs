@@ -16,12 +16,12 @@ use std::path::Path;
 use protocol_compat::ids::Offset;
 
 use crate::disk::{DirEntry, FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::names::{
     self, CLEANED_SUFFIX, DELETED_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX,
     TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
 };
 use crate::log::DirectoryFailed;
-use crate::log::jobs::failed;
 use crate::log::scan::{Scanner, Step};
 use crate::small_files;
 

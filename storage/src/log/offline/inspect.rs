@@ -12,6 +12,7 @@ use protocol_compat::ids::Offset;
 use super::filler::Filler;
 use super::salvage::{Found, Salvager};
 use crate::disk::{DirEntry, File, FileSystem};
+use crate::failure::failed;
 use crate::format::manifest::HeaderRules;
 use crate::format::names::{self, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
 use crate::format::{
@@ -19,7 +20,6 @@ use crate::format::{
 };
 use crate::log::epochs::Epochs;
 use crate::log::evidence::{self, Doubt, Evidence};
-use crate::log::jobs::failed;
 use crate::log::provenance::{self, Outdated};
 use crate::log::reindex::IndexKind;
 use crate::log::{Damage, DirectoryFailed, verify};

@@ -13,12 +13,12 @@ use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPart
 
 use self::inspect::{Inspector, Piece};
 use super::evidence::{self, Evidence};
-use super::jobs::failed;
 use super::tracker::{Home, Tracker};
 use super::{CleanupPolicy, Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean};
 use crate::checkpointer::Checkpoints;
 use crate::dirs::{self, DirError, Lock, Provenance};
 use crate::disk::{FileSystem, OpenMode};
+use crate::failure::failed;
 use crate::format::names::{
     self, INDEX_SUFFIX, LOG_SUFFIX, PartitionDirKind, PartitionDirName, SNAPSHOT_SUFFIX, TMP_SUFFIX,
 };
