@@ -41,9 +41,6 @@ use crate::small_files;
 
 pub use self::repair::DamagedLog;
 
-/// The topic of the metadata log, which the controller opens and recovers itself.
-const METADATA_TOPIC: &str = "__cluster_metadata";
-
 /// A log directory could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
@@ -150,19 +147,6 @@ impl std::fmt::Debug for Lock {
 pub(crate) fn kept_page_cache(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DirectoryFailed> {
     let Some(cache) = fs.page_cache(dir) else { return Ok(false) };
     Ok(evidence::read(fs, &dir.join(names::PAGE_CACHE))?.is_some_and(|it| it == cache.as_bytes()))
-}
-
-/// The partitions that have a directory in a log directory, except the metadata log.
-pub(crate) fn current_partitions(
-    fs: &dyn FileSystem,
-    dir: &Path,
-) -> Result<BTreeSet<TopicPartition>, DirectoryFailed> {
-    let dirs = evidence::list(fs, dir)?.into_iter().filter(|entry| entry.is_dir);
-    Ok(dirs
-        .filter_map(|entry| PartitionDirName::parse(&entry.name))
-        .filter(|name| name.kind == PartitionDirKind::Current && name.topic != METADATA_TOPIC)
-        .map(|name| TopicPartition { topic: name.topic.into(), partition: name.partition })
-        .collect())
 }
 
 impl LogDir {
@@ -280,7 +264,7 @@ impl LogDir {
         if !was_clean {
             // A process that was killed may have made partitions whose names are not durable yet.
             fs.sync_dir(&path).map_err(|cause| failed("sync of", &path, cause))?;
-            unrecovered = current_partitions(&*fs, &path)?;
+            unrecovered = evidence::current_partitions(&*fs, &path)?;
         }
 
         Ok(Self {

@@ -22,7 +22,6 @@ use self::backlog::Backlog;
 use self::frame::FrameBuilder;
 use self::regions::Regions;
 pub use self::regions::{GrowJob, Grown};
-pub(crate) use self::restore::warn_unreplayed;
 use crate::dirs::LogDir;
 use crate::disk::Op;
 use crate::failure::failed;

@@ -11,14 +11,14 @@ use super::list;
 use super::restore::{self, Target, read};
 use super::waiting::Waiting;
 use crate::checkpointer::Checkpoints;
-use crate::dirs::current_partitions;
 use crate::disk::{FileRef, FileSystem};
 use crate::durable_offsets::Run;
 use crate::failure::failed;
 use crate::format::journal::{self, BLOCK, Entry, FrameHeader, Layout, MARKS};
 use crate::format::manifest::is_later_generation;
 use crate::format::names;
-use crate::log::{DirectoryFailed, evidence};
+use crate::log::DirectoryFailed;
+use crate::log::evidence::{self, current_partitions};
 use crate::mutation::Protection;
 use crate::set_aside::JOURNAL_SUFFIX;
 

@@ -285,7 +285,7 @@ impl Target {
             file.sync_data().map_err(|cause| failed("sync of", &path, cause))?;
             let (partition, set_aside) = (&self.name, path.display());
             if reason == Reason::Unreplayed {
-                warn_unreplayed(partition, &path);
+                set_aside::warn_unreplayed(partition, &path);
             } else {
                 tracing::warn!(
                     %partition, %set_aside,
@@ -303,14 +303,6 @@ impl Target {
         }
         Ok(self.restored_bytes)
     }
-}
-
-pub(crate) fn warn_unreplayed(partition: &TopicPartition, path: &Path) {
-    tracing::warn!(
-        %partition, set_aside = %path.display(),
-        "journaled records of a missing partition or segment were set aside: \
-         put the missing files back and restart the broker to restore them"
-    );
 }
 
 /// Durably edits the leader epochs of a log that has a manifest.

@@ -18,8 +18,7 @@ use crate::failure::failed;
 use crate::format::journal::Entry;
 use crate::format::manifest::Offsets;
 use crate::format::names::LOG_SUFFIX;
-use crate::journal::warn_unreplayed;
-use crate::set_aside::{Reason, create_for_entries};
+use crate::set_aside::{Reason, create_for_entries, warn_unreplayed};
 
 impl Log {
     pub(crate) fn has_deferred_appends(&self) -> bool {

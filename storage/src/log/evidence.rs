@@ -1,5 +1,6 @@
 //! Collects what the side files and checkpoints say about a log before it is opened.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -12,10 +13,15 @@ use crate::disk::{DirEntry, FileSystem};
 use crate::durable_offsets::Recorded;
 use crate::failure::failed;
 use crate::format::manifest::{HeaderRules, Manifest, Offsets, SegmentEntry, is_later_generation};
-use crate::format::names::{self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST};
+use crate::format::names::{
+    self, DAMAGE_MARKER, LOG_SUFFIX, MANIFEST, PartitionDirKind, PartitionDirName,
+};
 use crate::format::{checked_line, partition_metadata};
 use crate::mutation::{Protection, Safeguard};
 use crate::small_files;
+
+/// The topic of the metadata log, which the controller opens and recovers itself.
+const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// What a log must contain.
 #[derive(Clone, Debug, Default)]
@@ -229,6 +235,19 @@ pub(crate) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, Dir
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         listed => listed.map_err(|cause| failed("listing of", dir, cause)),
     }
+}
+
+/// The partitions that have a directory in a log directory, except the metadata log.
+pub(crate) fn current_partitions(
+    fs: &dyn FileSystem,
+    dir: &Path,
+) -> Result<BTreeSet<TopicPartition>, DirectoryFailed> {
+    let dirs = list(fs, dir)?.into_iter().filter(|entry| entry.is_dir);
+    Ok(dirs
+        .filter_map(|entry| PartitionDirName::parse(&entry.name))
+        .filter(|name| name.kind == PartitionDirKind::Current && name.topic != METADATA_TOPIC)
+        .map(|name| TopicPartition { topic: name.topic.into(), partition: name.partition })
+        .collect())
 }
 
 /// The base offset and size of each segment, in order.

@@ -112,7 +112,7 @@ impl OfflineDir {
     /// # Errors
     /// A failing disk.
     pub fn partitions(&self) -> Result<Vec<PathBuf>, DirectoryFailed> {
-        let mut all = dirs::current_partitions(&*self.fs, &self.path)?;
+        let mut all = evidence::current_partitions(&*self.fs, &self.path)?;
         all.retain(|it| {
             let dir = self.path.join(names::partition_dir(&it.topic, it.partition));
             match Provenance::of(&*self.fs, &dir, &self.checkpoints, it) {
