@@ -82,7 +82,7 @@ const ROOTS: [&str; 5] = ["core", "lib", "main", "memory", "compat"];
 const STORAGE: [&str; 2] = [
     "copy dirs journal log set_aside checkpointer unsynced_topics durable_offsets small_files unreadable \
         failure disk format mutation",
-    "checkpointer>log journal>dirs log>dirs set_aside>dirs set_aside>log",
+    "checkpointer>log journal>dirs set_aside>dirs set_aside>log",
 ];
 const CONTROLLER: [&str; 2] = [
     "restore repair requests controller driver core not_controller bootstrap identity observer peers raft mixed \

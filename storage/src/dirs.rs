@@ -9,6 +9,7 @@
 //!
 //! Once a call of the disk failed in a directory it is offline: [`LogDir::fail`] notes the first failure, nothing is retried.
 
+mod offline;
 mod removal;
 mod repair;
 
@@ -144,7 +145,7 @@ impl std::fmt::Debug for Lock {
     }
 }
 
-pub(crate) fn kept_page_cache(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DirectoryFailed> {
+fn kept_page_cache(fs: &dyn FileSystem, dir: &Path) -> Result<bool, DirectoryFailed> {
     let Some(cache) = fs.page_cache(dir) else { return Ok(false) };
     Ok(evidence::read(fs, &dir.join(names::PAGE_CACHE))?.is_some_and(|it| it == cache.as_bytes()))
 }

@@ -7,7 +7,7 @@ use crate::format::epoch_checkpoint::{self, EpochEntry};
 
 /// The epochs of a log, rising in epoch and offset.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Epochs {
+pub(crate) struct Epochs {
     entries: Vec<EpochEntry>,
 }
 
@@ -17,7 +17,7 @@ impl Epochs {
     }
 
     /// The entries that matter for these offsets, for comparing two copies.
-    pub(super) fn within(
+    pub(crate) fn within(
         entries: Vec<EpochEntry>,
         offsets: std::ops::Range<Offset>,
     ) -> Vec<EpochEntry> {

@@ -22,16 +22,16 @@ use crate::{small_files, unreadable};
 
 /// An index file of a segment, in the order of [`SegmentEntry::indexes`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum IndexKind {
+pub(crate) enum IndexKind {
     Offset,
     Time,
     Transaction,
 }
 
 impl IndexKind {
-    pub(super) const ALL: [Self; 3] = [Self::Offset, Self::Time, Self::Transaction];
+    pub(crate) const ALL: [Self; 3] = [Self::Offset, Self::Time, Self::Transaction];
 
-    pub(super) fn suffix(self) -> &'static str {
+    pub(crate) fn suffix(self) -> &'static str {
         [INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX][self as usize]
     }
 
@@ -41,7 +41,7 @@ impl IndexKind {
 }
 
 impl SegmentEntry {
-    pub(super) fn checksum(&self, kind: IndexKind) -> Checksum {
+    pub(crate) fn checksum(&self, kind: IndexKind) -> Checksum {
         self.indexes[kind as usize]
     }
 

@@ -27,7 +27,7 @@ const SPARE_BYTES: u64 = 512;
 
 /// What stands at a position.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// A batch; in whole mode its checksum is right.
     Batch(BatchHeader),
     /// The end of the data: of the file, or nothing but zeros are left of it.
@@ -40,7 +40,7 @@ pub(super) enum Step {
 
 /// Cursor over the batches of one file.
 #[derive(Debug)]
-pub(super) struct Scanner<'a> {
+pub(crate) struct Scanner<'a> {
     file: &'a dyn File,
     /// Where the next batch begins.
     position: u64,
@@ -67,17 +67,17 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads the one header at `position`, without reading ahead.
-    pub(super) fn header_at(file: &'a dyn File, position: u64, end: u64) -> io::Result<Step> {
+    pub(crate) fn header_at(file: &'a dyn File, position: u64, end: u64) -> io::Result<Step> {
         Self { ahead_end: position, ..Self::headers(file, position, end) }.step()
     }
 
     /// Walks whole batches, verifying checksums.
-    pub(super) fn whole(file: &'a dyn File, position: u64, end: u64) -> Self {
+    pub(crate) fn whole(file: &'a dyn File, position: u64, end: u64) -> Self {
         Self::new(file, position, end, 0)
     }
 
     /// As [`Scanner::whole`], reading so many bytes at a time.
-    pub(super) fn whole_in(file: &'a dyn File, position: u64, end: u64, window: usize) -> Self {
+    pub(crate) fn whole_in(file: &'a dyn File, position: u64, end: u64, window: usize) -> Self {
         Self { whole_window: window, ..Self::whole(file, position, end) }
     }
 
@@ -110,7 +110,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Where the next batch begins.
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
@@ -120,7 +120,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The next batch. After `Bad` the same is answered again.
-    pub(super) fn step(&mut self) -> io::Result<Step> {
+    pub(crate) fn step(&mut self) -> io::Result<Step> {
         let left = self.end.saturating_sub(self.position);
         if left == 0 {
             return Ok(Step::End);

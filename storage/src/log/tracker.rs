@@ -44,7 +44,7 @@ pub(crate) struct Home {
 
 impl Home {
     /// Creates a new `-stray` directory beside the log.
-    pub(super) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
+    pub(crate) fn create_stray_dir(&self) -> Result<PathBuf, DirectoryFailed> {
         let Self { fs, dir, partition, unique, .. } = self;
         let parent = dir.parent().unwrap_or_else(|| Path::new(""));
         let mut id = unique.as_u128();
@@ -101,7 +101,7 @@ pub(crate) struct Tracker {
 }
 
 /// Exclusive access to the manifest and to the files that it describes.
-pub(super) struct Locked<'a> {
+pub(crate) struct Locked<'a> {
     tracker: &'a Tracker,
     state: MutexGuard<'a, State>,
 }
@@ -139,7 +139,7 @@ impl Tracker {
         lock(&self.state).is_detached = true;
     }
 
-    pub(super) fn lock(&self) -> Result<Locked<'_>, DirectoryFailed> {
+    pub(crate) fn lock(&self) -> Result<Locked<'_>, DirectoryFailed> {
         let state = lock(&self.state);
         if state.is_detached {
             return Err(failed("update of", &self.home.dir, io::ErrorKind::NotFound.into()));
@@ -293,7 +293,7 @@ impl Locked<'_> {
 
     /// Edits the manifest and writes it if it differs from the file. Returns whether it was
     /// written, in which case the partition directory was synced.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         edit: impl FnOnce(&mut Manifest),
     ) -> Result<bool, DirectoryFailed> {

@@ -172,7 +172,7 @@ fn write_remote_part(
 }
 
 /// Whether a log has an intact producer snapshot at `offset`.
-pub(super) fn has_snapshot(
+pub(crate) fn has_snapshot(
     fs: &dyn FileSystem,
     dir: &Path,
     offset: Offset,

@@ -31,12 +31,12 @@ impl HeaderRules {
     }
 
     /// Whether data that ends at `end` may be followed by data that starts at `next`.
-    pub(super) fn may_follow(&self, end: Offset, next: Offset) -> bool {
+    pub(crate) fn may_follow(&self, end: Offset, next: Offset) -> bool {
         next == end || (end < next && next <= self.contiguous_from)
     }
 
     /// Checks a batch that follows offset `previous` in a segment that spans `segment`.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         header: &BatchHeader,
         previous: Offset,
@@ -168,7 +168,7 @@ impl<'a> Verifier<'a> {
 ///
 /// This holds only if the page cache survived. A killed process then leaves a prefix of its last
 /// write, followed by zeros or the end of the file, and a failed sync leaves sectors of zeros.
-pub(super) fn was_written_completely(file: &dyn File, position: u64) -> io::Result<bool> {
+pub(crate) fn was_written_completely(file: &dyn File, position: u64) -> io::Result<bool> {
     let Step::Batch(header) = Scanner::header_at(file, position, file.size()?)? else {
         return Ok(false);
     };

@@ -37,7 +37,7 @@ use super::{LogIo, LogJob};
 use crate::format::manifest::SegmentEntry;
 
 pub(super) use self::filter::{LastBatch, LastBatches};
-pub(super) use self::swap::recover;
+pub(crate) use self::swap::recover;
 pub use self::work::{CleaningOrder, Pace};
 
 /// How much a log wants to be cleaned.

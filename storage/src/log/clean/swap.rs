@@ -93,7 +93,7 @@ fn complete(
 
 /// At a start: completes what was decided and drops what was not, also of an Apache Kafka that was here before. Whether any
 /// file has changed its name.
-pub(in crate::log) fn recover(
+pub(crate) fn recover(
     fs: &dyn FileSystem,
     dir: &Path,
     entries: &[DirEntry],

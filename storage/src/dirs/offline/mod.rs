@@ -11,12 +11,9 @@ use std::sync::Arc;
 
 use protocol_compat::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, Uuid};
 
-use self::inspect::{Inspector, Piece};
-use super::evidence::{self, Evidence};
-use super::tracker::{Home, Tracker};
-use super::{CleanupPolicy, Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, clean};
+use self::inspect::Inspector;
+use super::{DirError, Lock, Provenance, kept_page_cache};
 use crate::checkpointer::Checkpoints;
-use crate::dirs::{self, DirError, Lock, Provenance};
 use crate::disk::{FileSystem, OpenMode};
 use crate::failure::failed;
 use crate::format::names::{
@@ -24,19 +21,13 @@ use crate::format::names::{
 };
 use crate::format::{partition_metadata, producer_snapshot};
 use crate::journal::{list, replay};
+use crate::log::evidence::{self, Evidence};
+use crate::log::tracker::{Home, Tracker};
+use crate::log::{
+    CleanupPolicy, Damage, DirectoryFailed, Inspection, Log, LogConfig, LogError, OfflineDir,
+    OpenArgs, Piece, clean, truncate,
+};
 use crate::small_files;
-
-pub use self::inspect::Inspection;
-
-/// A log directory as a tool sees it. Opening it leaves the clean-shutdown marker in place.
-#[derive(Debug)]
-pub struct OfflineDir {
-    fs: Arc<dyn FileSystem>,
-    path: PathBuf,
-    checkpoints: Arc<Checkpoints>,
-    in_cache: bool,
-    lock: Option<Lock>,
-}
 
 impl OfflineDir {
     /// Opens a log directory for inspection only.
@@ -51,11 +42,15 @@ impl OfflineDir {
 
     fn open(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.to_owned())?);
-        let in_cache = dirs::kept_page_cache(&*fs, path)?;
+        let in_cache = kept_page_cache(&*fs, path)?;
         if replay::find(&*fs, path)?.is_empty() {
             checkpoints.durable().journals_replayed();
         }
         Ok(Self { fs, path: path.to_owned(), checkpoints, in_cache, lock: None })
+    }
+
+    fn open_locked(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
+        Ok(Self { lock: Some(Box::new(Lock::take(&*fs, path)?)), ..Self::open(fs, path)? })
     }
 
     /// Opens a log directory for repairs, replays its journals, and keeps brokers out until it is dropped.
@@ -63,8 +58,7 @@ impl OfflineDir {
     /// # Errors
     /// A broker uses the directory, or the disk fails.
     pub fn lock(fs: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
-        let lock = Some(Lock::take(&*fs, path)?);
-        let this = Self { lock, ..Self::open(fs, path)? };
+        let this = Self::open_locked(fs, path)?;
         list::require(&*this.fs, path, &this.checkpoints)?;
         replay::run(&*this.fs, path, &[], &this.checkpoints)?;
         Ok(this)
@@ -85,8 +79,7 @@ impl OfflineDir {
     /// # Errors
     /// A broker uses the directory, or the disk fails.
     pub fn abandon_journal(fs: Arc<dyn FileSystem>, path: &Path) -> Result<usize, DirError> {
-        let lock = Some(Lock::take(&*fs, path)?);
-        let this = Self { lock, ..Self::open(fs, path)? };
+        let this = Self::open_locked(fs, path)?;
         if this.missing_journal()?.is_none() {
             return Ok(0);
         }
@@ -324,7 +317,7 @@ fn ensure_first_snapshot(
 ) -> Result<(), DirectoryFailed> {
     let segments = evidence::segment_sizes(&evidence::list(fs, dir)?);
     match segments.first() {
-        Some(&(base, _)) if base > log_start && !super::truncate::has_snapshot(fs, dir, base)? => {
+        Some(&(base, _)) if base > log_start && !truncate::has_snapshot(fs, dir, base)? => {
             let path = dir.join(names::file_name(base, SNAPSHOT_SUFFIX));
             small_files::replace(fs, &path, producer_snapshot::encode(&[]))
                 .map_err(|cause| failed("repair of", &path, cause))
