@@ -14,7 +14,7 @@ use crate::dirs::LogDir;
 use crate::failure::failed;
 use crate::format::{names, partition_metadata};
 use crate::log::evidence::Evidence;
-use crate::log::tiered::UnreadRemotePart;
+use crate::log::remote_part::UnreadRemotePart;
 use crate::log::tracker::Tracker;
 use crate::log::{DirectoryFailed, Log, LogConfig, LogError, LogSlice, OpenArgs, ReadError};
 

@@ -6,9 +6,9 @@ use protocol_compat::batch::{
 };
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
+use super::hints::Boundary;
 use super::log::{Log, PendingSave};
 use super::producers::{Verdict, heard_before};
-use super::read::Boundary;
 use super::{AppendError, Appended, LeaderAppend, StageOutcome};
 use crate::format::marker::{self, EndTxnMarker};
 

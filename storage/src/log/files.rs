@@ -11,16 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use protocol_compat::ids::Offset;
 
-use super::reindex::IndexKind;
-use super::segment::SavedEntries;
 use super::tracker::Tracker;
-use super::verify::Unverified;
 use crate::disk::open_files::{Counted, DirectFile, Holder, Lease};
 use crate::disk::{File, FileRef, FileSystem, OpenFiles, OpenMode};
 use crate::durable_offsets::lock;
-use crate::format::FormatError;
-use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TXN_INDEX_SUFFIX};
+use crate::format::names::{self, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX};
 use crate::format::txn_index::{self, AbortedTxn};
+use crate::format::{FormatError, offset_index, time_index};
 
 /// The files of a segment. Pool threads open them for a log that stays with its core.
 #[derive(Debug)]
@@ -41,6 +38,63 @@ pub(super) struct SegmentFiles {
     is_retired: AtomicBool,
     /// The entries of the index files, if they were rebuilt while the log was open.
     rebuilt: Mutex<Option<SavedEntries>>,
+}
+
+/// An index file of a segment, in the order of the checksums in a manifest entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum IndexKind {
+    Offset,
+    Time,
+    Transaction,
+}
+
+impl IndexKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Offset, Self::Time, Self::Transaction];
+
+    pub(crate) fn suffix(self) -> &'static str {
+        [INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX][self as usize]
+    }
+
+    pub(super) fn entry_bytes(self) -> usize {
+        [offset_index::ENTRY_BYTES, time_index::ENTRY_BYTES, txn_index::ENTRY_BYTES][self as usize]
+    }
+}
+
+/// Numbers of index entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct SavedEntries {
+    pub(super) points: usize,
+    pub(super) times: usize,
+    pub(super) aborted: usize,
+}
+
+/// The byte ranges of a segment that must be verified before they are served: sorted, disjoint,
+/// and starting at batch boundaries.
+#[derive(Debug, Default)]
+pub(super) struct Unverified(Vec<Range<u64>>);
+
+impl Unverified {
+    fn end(&self) -> u64 {
+        self.0.last().map_or(0, |range| range.end)
+    }
+
+    fn first_in(&self, wanted: &Range<u64>) -> Option<u64> {
+        let next = self.0.get(self.0.partition_point(|range| range.end <= wanted.start))?;
+        Some(next.start.max(wanted.start)).filter(|first| *first < wanted.end)
+    }
+
+    pub(super) fn insert(&mut self, new: Range<u64>) {
+        if !new.is_empty() {
+            self.remove(&new);
+            self.0.insert(self.0.partition_point(|range| range.start < new.start), new);
+        }
+    }
+
+    pub(super) fn remove(&mut self, gone: &Range<u64>) {
+        let split =
+            |it: &Range<u64>| [it.start..it.end.min(gone.start), it.start.max(gone.end)..it.end];
+        self.0 = self.0.iter().flat_map(split).filter(|range| !range.is_empty()).collect();
+    }
 }
 
 #[derive(Debug)]

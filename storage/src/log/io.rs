@@ -2,14 +2,16 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use bytes::Bytes;
+use protocol_compat::ids::Offset;
 
 use super::DirectoryFailed;
-use super::files::SegmentFiles;
-use super::jobs::Outcome;
-use super::verify::Extent;
+use super::clean::Cleaner;
+use super::jobs::SavedUpTo;
+use super::load::Loaded;
+use super::write::Opened;
 use crate::disk::FileRef;
 
 /// One piece of work for the shell. At most one write-or-roll, one sync, one background job, one reservation of space and one
@@ -47,6 +49,37 @@ pub(super) enum Slot {
     Ahead,
     /// That of compaction.
     Clean,
+}
+
+/// What a job gave.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The files of the next segment exist, with space for so many bytes.
+    Rolled(u64),
+    /// A sync on a pool thread ended.
+    Synced(io::Result<()>),
+    /// Space was taken ahead, or refused.
+    Reserved(bool),
+    /// `None` if the segment cannot be written directly now.
+    Direct(Option<Opened>),
+    /// The new size of a file that is written directly; `None` if it could not grow.
+    Extended(Option<u64>),
+    /// Indexes and producers are durable up to `upto`.
+    Saved(SavedUpTo),
+    /// What must be durable before the next append is.
+    Settled,
+    /// The write buffer is in the page cache.
+    BufferWritten,
+    /// The active segment could not be reopened for lack of a descriptor.
+    NoDescriptor,
+    /// This local log start is durable, and so is the log start if it is lower.
+    LogStart(Offset, Option<Offset>),
+    /// Files were renamed or removed.
+    Deleted,
+    /// The log was cut and read anew.
+    Reloaded(Box<Loaded>),
+    /// A step of a cleaning.
+    Cleaner(Cleaner),
 }
 
 /// The name of the job that removes renamed segments.
@@ -179,71 +212,4 @@ pub struct LogSlice {
     pub len: u32,
     /// Size of the first batch, 0 when there is none. May exceed `len` unless `min_one_batch` was asked.
     pub first_batch_size: u32,
-}
-
-/// What must come into memory before a read can be answered.
-#[derive(Debug)]
-pub enum Cold {
-    /// Bytes of an open file.
-    Range {
-        /// The file.
-        file: FileRef,
-        /// First byte.
-        pos: u64,
-        /// Bytes.
-        len: u32,
-    },
-    /// A file that has to be opened first.
-    Open(ColdFile),
-}
-
-/// A file to be opened on a pool thread.
-#[derive(Debug)]
-pub struct ColdFile {
-    pub(super) files: Arc<SegmentFiles>,
-    pub(super) what: ColdPart,
-}
-
-/// Which file of a segment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ColdPart {
-    Log,
-    Index,
-    Aborted,
-    /// Batches that must be verified before they are served.
-    Batches {
-        extent: Extent,
-        from: u64,
-        upto: u64,
-    },
-}
-
-impl Cold {
-    /// Opens or reads what is missing. Blocks: for a pool thread. The read must then be asked again.
-    ///
-    /// # Errors
-    /// What the disk reports, or damage: see [`super::Log::read_failure`].
-    pub fn warm(self) -> io::Result<()> {
-        match self {
-            Self::Range { file, mut pos, len } => {
-                let end = pos + u64::from(len);
-                let mut buffer = vec![0; (len as usize).min(1 << 18)];
-                while pos < end {
-                    let want = usize::try_from(end - pos).unwrap_or(usize::MAX).min(buffer.len());
-                    match file.read_at(&mut buffer[..want], pos)? {
-                        0 => break,
-                        count => pos += count as u64,
-                    }
-                }
-                Ok(())
-            }
-            Self::Open(ColdFile { files, what }) => match what {
-                ColdPart::Log => files.open_log().map(drop),
-                ColdPart::Index => files.open_index().map(drop),
-                ColdPart::Aborted => files.read_aborted().map(drop),
-                ColdPart::Batches { extent, from, upto } => files.verify(extent, from..upto),
-            }
-            .map_err(|error| files.explain(error)),
-        }
-    }
 }

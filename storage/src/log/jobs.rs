@@ -9,10 +9,8 @@ use bytes::Bytes;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::DirectoryFailed;
-use super::clean::Cleaner;
-use super::files::SegmentFiles;
-use super::load::Loaded;
-use super::segment::{IndexBytes, SavedEntries};
+use super::files::{SavedEntries, SegmentFiles};
+use super::segment::IndexBytes;
 use super::tracker::Tracker;
 use super::write::{Mark, Opened};
 use crate::disk::{File, FileRef, FileSystem, OpenMode};
@@ -26,37 +24,6 @@ use crate::format::names::{
 use crate::format::producer_snapshot::{self, ProducerEntry};
 use crate::format::{offset_index, time_index, txn_index};
 use crate::small_files;
-
-/// What a job gave.
-#[derive(Debug)]
-pub(super) enum Outcome {
-    /// The files of the next segment exist, with space for so many bytes.
-    Rolled(u64),
-    /// A sync on a pool thread ended.
-    Synced(io::Result<()>),
-    /// Space was taken ahead, or refused.
-    Reserved(bool),
-    /// `None` if the segment cannot be written directly now.
-    Direct(Option<Opened>),
-    /// The new size of a file that is written directly; `None` if it could not grow.
-    Extended(Option<u64>),
-    /// Indexes and producers are durable up to `upto`.
-    Saved(SavedUpTo),
-    /// What must be durable before the next append is.
-    Settled,
-    /// The write buffer is in the page cache.
-    BufferWritten,
-    /// The active segment could not be reopened for lack of a descriptor.
-    NoDescriptor,
-    /// This local log start is durable, and so is the log start if it is lower.
-    LogStart(Offset, Option<Offset>),
-    /// Files were renamed or removed.
-    Deleted,
-    /// The log was cut and read anew.
-    Reloaded(Box<Loaded>),
-    /// A step of a cleaning.
-    Cleaner(Cleaner),
-}
 
 /// What a save reached.
 #[derive(Debug)]
@@ -76,12 +43,13 @@ pub(super) struct SavedUpTo {
 }
 
 /// Makes the files of a new segment, with space for `reserve` bytes where the file system has it.
-pub(super) fn roll(files: &SegmentFiles, reserve: u64) -> Result<Outcome, DirectoryFailed> {
+/// Returns the reserved bytes.
+pub(super) fn roll(files: &SegmentFiles, reserve: u64) -> Result<u64, DirectoryFailed> {
     let log = make(files)?;
     // Nothing in the segment may count as durable before its name is.
     files.fs.sync_dir(&files.dir).map_err(|cause| failed("sync of", &files.dir, cause))?;
     let reserved = reserve > 0 && log.reserve(0, reserve).is_ok();
-    Ok(Outcome::Rolled(if reserved { reserve } else { 0 }))
+    Ok(if reserved { reserve } else { 0 })
 }
 
 /// Makes the files of a new segment; their names are not durable yet.
@@ -133,16 +101,16 @@ pub(super) struct Settle {
 
 impl Settle {
     /// As [`Self::run`] if only the leader epochs have changed. One new epoch needs no sync.
-    pub(super) fn start_epoch(self) -> Result<Outcome, DirectoryFailed> {
+    pub(super) fn start_epoch(self) -> Result<(), DirectoryFailed> {
         if let (Some(tracker), Some(rules)) = (&self.tracker, &self.rules)
             && tracker.lock()?.add_epoch(&rules.epochs)?
         {
-            return Ok(Outcome::Settled);
+            return Ok(());
         }
         self.run()
     }
 
-    pub(super) fn run(mut self) -> Result<Outcome, DirectoryFailed> {
+    pub(super) fn run(mut self) -> Result<(), DirectoryFailed> {
         let (fs, dir, names) = (self.fs.clone(), self.dir.clone(), self.names);
         let (tracker, rules) = (self.tracker.take(), self.rules.take());
         tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
@@ -164,7 +132,7 @@ impl Settle {
         for dir in [(!is_synced).then_some(&*dir), parent].into_iter().flatten() {
             fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))?;
         }
-        Ok(Outcome::Settled)
+        Ok(())
     }
 
     /// Writes the files; durable once the directory is synced.
@@ -192,7 +160,7 @@ pub(super) fn open_direct(
     files: &SegmentFiles,
     offset: Offset,
     space: Range<u64>,
-) -> Result<Outcome, DirectoryFailed> {
+) -> Result<Option<Opened>, DirectoryFailed> {
     files.tracker.as_deref().map_or(Ok(()), Tracker::sync_epochs)?;
     let open = || {
         let file = files.open_log()?;
@@ -208,8 +176,7 @@ pub(super) fn open_direct(
         extend(&*file, space.clone())?;
         io::Result::Ok(Opened { file: direct, partial_block, end, size: space.end })
     };
-    let opened = open().inspect_err(|error| tracing::debug!(%error, "not writing directly"));
-    Ok(Outcome::Direct(opened.ok()))
+    Ok(open().inspect_err(|error| tracing::debug!(%error, "not writing directly")).ok())
 }
 
 /// Adds allocated space to the end of a file. It reads as zeros.
@@ -246,7 +213,7 @@ pub(super) struct Save {
 }
 
 impl Save {
-    pub(super) fn run(self) -> Result<Outcome, DirectoryFailed> {
+    pub(super) fn run(self) -> Result<SavedUpTo, DirectoryFailed> {
         let Self { files, index, snapshot, old_snapshots, release, size, max_timestamp, upto } =
             self;
         let indexes = files.tracker.as_ref().map(|_| index.checksums(&files)).transpose();
@@ -278,7 +245,7 @@ impl Save {
         if let Some(size) = release {
             cut(&files, size)?;
         }
-        Ok(Outcome::Saved(upto))
+        Ok(upto)
     }
 }
 

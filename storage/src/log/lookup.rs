@@ -8,9 +8,8 @@ use bytes::Bytes;
 use protocol_compat::batch::{self, BatchHeader, TimestampType};
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::files::SegmentFiles;
+use super::files::{IndexKind, SegmentFiles};
 use super::log::Log;
-use super::reindex::IndexKind;
 use super::scan::{Scanner, Step, find_batch};
 use super::sealed::{Summary, Timeline};
 use super::segment::Segment;

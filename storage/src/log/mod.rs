@@ -9,12 +9,15 @@
 mod append;
 mod beginnings;
 pub(crate) mod clean;
+mod cold;
 mod config;
 mod deferred;
 pub(crate) mod epochs;
 mod error;
 pub(crate) mod evidence;
-mod files;
+pub(crate) mod files;
+mod graveyard;
+mod hints;
 mod io;
 mod jobs;
 mod load;
@@ -29,7 +32,8 @@ pub(crate) mod provenance;
 mod read;
 mod read_ahead;
 mod recover;
-pub(crate) mod reindex;
+mod reindex;
+pub(crate) mod remote_part;
 mod retention;
 pub(crate) mod scan;
 mod scrub;
@@ -39,7 +43,7 @@ mod segment_reader;
 pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tiered;
+mod tiered;
 pub(crate) mod tracker;
 pub(crate) mod truncate;
 mod types;
@@ -51,9 +55,10 @@ mod writing;
 
 pub use beginnings::Beginning;
 pub use clean::{Cleanable, CleaningOrder, CleaningOutcome, CleaningReport, Pace, RemovedDeletes};
+pub use cold::{Cold, ColdFile};
 pub use config::{CleanupPolicy, Durability, LogConfig};
 pub use error::{AppendError, LogError, ReadError};
-pub use io::{Cold, ColdFile, LogIo, LogJob, LogJobDone, LogSlice};
+pub use io::{LogIo, LogJob, LogJobDone, LogSlice};
 pub use log::{Log, RecentBatches};
 pub use lookup::LookupJob;
 pub(crate) use offline_types::Piece;
@@ -61,8 +66,8 @@ pub use offline_types::{Inspection, OfflineDir};
 pub use patch::{Patch, PatchStep};
 pub use pieces::{IoBudget, MemoryCharge, MemoryUse};
 pub use read_ahead::PendingRead;
+pub use remote_part::{LocalRetention, RemotePart};
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
-pub use tiered::{LocalRetention, RemotePart};
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,

@@ -10,7 +10,6 @@ use std::ops::Range;
 use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
-use super::clean::{LastBatch, LastBatches};
 use super::{AppendError, ProducerView};
 use crate::format::marker::EndTxnMarker;
 use crate::format::producer_snapshot::ProducerEntry;
@@ -21,6 +20,17 @@ const WINDOW: usize = 5;
 const NO_SEQUENCE: i32 = -1;
 /// How long a producer is remembered after a start at least, whatever the times of its records.
 const REMEMBERED_MIN_MS: i64 = 600_000;
+
+/// What the log remembers of a producer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastBatch {
+    pub(super) epoch: ProducerEpoch,
+    /// Last offset of its last batch of data; `None` when there was none in this epoch.
+    pub(super) data: Option<Offset>,
+}
+
+/// The producers that the log remembers.
+pub(super) type LastBatches = HashMap<ProducerId, LastBatch>;
 
 /// A batch that was appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

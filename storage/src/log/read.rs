@@ -10,7 +10,8 @@ use std::sync::Arc;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
 
-use super::io::{ColdFile, ColdPart};
+use super::cold::{ColdFile, ColdPart};
+use super::hints::{Boundary, HINTS};
 use super::log::Log;
 use super::pieces::Pieces;
 use super::read_ahead::ReadAhead;
@@ -25,49 +26,10 @@ use crate::disk::{Done, FileRef, Op, overlay};
 use crate::failure::failed;
 use crate::format::manifest::HeaderRules;
 
-/// Ends of slices that are remembered: so many readers may follow one log.
-const HINTS: usize = 8;
 /// A smaller slice has every batch that fits, because a partial batch at its end costs little.
 const TRIMMED_FROM_BYTES: u32 = 16 << 10;
 /// The page cache would probably still hold a segment that was written this recently.
 const RECENT_MS: i64 = 60_000;
-
-/// Where a batch begins.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Boundary {
-    pub(super) offset: Offset,
-    /// Base of its segment.
-    pub(super) segment: Offset,
-    pub(super) position: u32,
-}
-
-/// The ends of the last slices given.
-#[derive(Debug, Default)]
-pub(super) struct Hints {
-    list: [Option<Boundary>; HINTS],
-    next: usize,
-    /// Base of the segment of the last slice.
-    last_segment: Offset,
-}
-
-impl Hints {
-    fn get(&self, offset: Offset) -> Option<Boundary> {
-        self.list.iter().flatten().find(|hint| hint.offset == offset).copied()
-    }
-
-    /// Puts `new` in the place of the hint that was used, if any.
-    fn put(&mut self, used: Offset, new: Boundary) {
-        let place = self
-            .list
-            .iter()
-            .position(|hint| hint.is_some_and(|h| h.offset == used || h.offset == new.offset));
-        let place = place.unwrap_or_else(|| {
-            self.next = (self.next + 1) % HINTS;
-            self.next
-        });
-        self.list[place] = Some(new);
-    }
-}
 
 impl Log {
     /// The bytes from the batch that holds `from` up to `end` (an exclusive offset: high watermark, last

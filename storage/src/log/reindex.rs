@@ -8,37 +8,15 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::Damage;
-use super::files::SegmentFiles;
+use super::files::{IndexKind, SavedEntries, SegmentFiles};
 use super::producers::Producers;
-use super::segment::{IndexBytes, SavedEntries, Segment};
+use super::segment::{IndexBytes, Segment};
 use super::verify::{Extent, Verifier};
 use crate::format::manifest::{Checksum, SegmentEntry};
-use crate::format::names::{
-    INDEX_SUFFIX, LOG_SUFFIX, SNAPSHOT_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
-};
+use crate::format::names::{LOG_SUFFIX, SNAPSHOT_SUFFIX};
 use crate::format::txn_index::AbortedTxn;
-use crate::format::{marker, offset_index, producer_snapshot, time_index, txn_index};
+use crate::format::{marker, producer_snapshot, txn_index};
 use crate::{small_files, unreadable};
-
-/// An index file of a segment, in the order of [`SegmentEntry::indexes`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum IndexKind {
-    Offset,
-    Time,
-    Transaction,
-}
-
-impl IndexKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Offset, Self::Time, Self::Transaction];
-
-    pub(crate) fn suffix(self) -> &'static str {
-        [INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX][self as usize]
-    }
-
-    fn entry_bytes(self) -> usize {
-        [offset_index::ENTRY_BYTES, time_index::ENTRY_BYTES, txn_index::ENTRY_BYTES][self as usize]
-    }
-}
 
 impl SegmentEntry {
     pub(crate) fn checksum(&self, kind: IndexKind) -> Checksum {

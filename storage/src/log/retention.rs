@@ -6,55 +6,12 @@
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogJob;
-use super::io::Slot;
-use super::jobs::{self, Outcome};
+use super::io::{Outcome, Slot};
 use super::log::Log;
+use super::remote_part::LocalRetention;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
-use super::tiered::LocalRetention;
 use crate::mutation::Protection;
-
-/// Segments that left the log and whose files are still there.
-#[derive(Debug, Default)]
-pub(super) struct Graveyard {
-    /// To be renamed.
-    fresh: Vec<Offset>,
-    /// Being renamed or removed.
-    in_job: Vec<Offset>,
-    renaming: bool,
-    /// Renamed, with the time to remove them.
-    renamed: Vec<(Timestamp, Offset)>,
-    /// Whether the active segment was rolled so that it can be deleted.
-    rolling: bool,
-    clock_doubt_ms: i64,
-    delay_ms: i64,
-    now: Timestamp,
-}
-
-impl Graveyard {
-    /// Whether a job is out or could be asked for now, but for the removal of what is renamed: the next start does that too.
-    pub(super) fn has_work(&self) -> bool {
-        !self.fresh.is_empty() || !self.in_job.is_empty()
-    }
-
-    /// A reloaded log has the segments again that were not renamed yet.
-    pub(super) fn reloaded(self) -> Self {
-        Self { fresh: Vec::new(), ..self }
-    }
-
-    pub(super) fn job_done(&mut self) {
-        let bases = std::mem::take(&mut self.in_job);
-        if self.renaming {
-            let due = Timestamp(self.now.0.saturating_add(self.delay_ms));
-            self.renamed(&bases, due);
-        }
-    }
-
-    /// Files were renamed that may go at the time `due`.
-    pub(super) fn renamed(&mut self, bases: &[Offset], due: Timestamp) {
-        self.renamed.extend(bases.iter().map(|base| (due, *base)));
-    }
-}
 
 impl Log {
     /// Makes segments, tombstones, markers and producers expire this much later, because the wall
@@ -78,11 +35,7 @@ impl Log {
     /// Starts a retention pass (time, size, log start), to be done by the next jobs. Call every `log.retention.check.interval.ms`.
     pub fn start_retention(&mut self, now: Timestamp) {
         self.now = now;
-        self.graveyard.now = now;
-        self.graveyard.delay_ms = self.config.file_delete_delay_ms;
-        // A wall clock that jumped back must not postpone removals.
-        let latest = Timestamp(now.0.saturating_add(self.graveyard.delay_ms));
-        self.graveyard.renamed.iter_mut().for_each(|(due, _)| *due = latest.min(*due));
+        self.graveyard.start_pass(now, self.config.file_delete_delay_ms);
         if self.cut.is_some() || self.dead.is_some() || self.defer_retention() {
             return;
         }
@@ -213,30 +166,5 @@ impl Log {
 
     fn has_durable_starts(&self) -> bool {
         self.durable_log_start >= self.log_start && self.durable_remote_start == self.remote_start
-    }
-
-    /// The next job on deleted files.
-    pub(super) fn graveyard_job(&mut self) -> Option<LogJob> {
-        let now = self.now;
-        let graveyard = &mut self.graveyard;
-        let (fs, dir) = (self.fs.clone(), self.dir.clone());
-        if !graveyard.fresh.is_empty() {
-            let bases = std::mem::take(&mut graveyard.fresh);
-            graveyard.in_job.clone_from(&bases);
-            graveyard.renaming = true;
-            return Some(LogJob::new("delete", Slot::Back, move || {
-                jobs::mark_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
-            }));
-        }
-        if graveyard.renamed.first().is_some_and(|(due, _)| *due <= now) {
-            let due = graveyard.renamed.partition_point(|(due, _)| *due <= now);
-            let bases: Vec<Offset> = graveyard.renamed.drain(..due).map(|(_, base)| base).collect();
-            graveyard.in_job.clone_from(&bases);
-            graveyard.renaming = false;
-            return Some(LogJob::new(super::io::REMOVE, Slot::Back, move || {
-                jobs::remove_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
-            }));
-        }
-        None
     }
 }

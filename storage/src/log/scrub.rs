@@ -7,9 +7,8 @@ use protocol_compat::ids::Offset;
 
 use super::DirectoryFailed;
 use super::epochs::Epochs;
-use super::files::SegmentFiles;
+use super::files::{IndexKind, SegmentFiles};
 use super::log::Log;
-use super::reindex::IndexKind;
 use super::verify::{Extent, Verifier};
 use crate::failure::failed;
 use crate::format::manifest::Manifest;

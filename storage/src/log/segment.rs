@@ -6,7 +6,7 @@ use protocol_compat::batch::BatchHeader;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::LogConfig;
-use super::files::SegmentFiles;
+use super::files::{SavedEntries, SegmentFiles};
 use super::verify::Extent;
 use crate::format::offset_index;
 use crate::format::time_index::{self, TimeIndexEntry};
@@ -86,14 +86,6 @@ fn thin<T>(
     let gone = before - entries.len();
     *forgotten += gone;
     *thinned = to - gone;
-}
-
-/// Numbers of index entries.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct SavedEntries {
-    pub(super) points: usize,
-    pub(super) times: usize,
-    pub(super) aborted: usize,
 }
 
 impl MemoryIndex {

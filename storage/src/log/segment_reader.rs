@@ -11,7 +11,7 @@ use bytes::Bytes;
 use protocol_compat::batch::{BATCH_OVERHEAD_BYTES, BatchHeader};
 use protocol_compat::ids::Offset;
 
-use super::io::{ColdFile, ColdPart};
+use super::cold::{ColdFile, ColdPart};
 use super::pieces::Pieces;
 use super::read_ahead::ReadAhead;
 use super::segment::{Index, Segment};

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use protocol_compat::ids::{Offset, Timestamp};
 
 pub use self::reader::SegmentReader;
-use super::files::SegmentFiles;
+use super::files::{IndexKind, SegmentFiles};
 use super::log::Log;
-use super::reindex::IndexKind;
 use super::verify::Extent;
 use crate::disk::FileRef;
 use crate::format::epoch_checkpoint::EpochEntry;

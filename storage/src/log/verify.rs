@@ -201,35 +201,6 @@ pub(crate) fn was_written_completely(file: &dyn File, position: u64) -> io::Resu
     })
 }
 
-/// The byte ranges of a segment that must be verified before they are served: sorted, disjoint,
-/// and starting at batch boundaries.
-#[derive(Debug, Default)]
-pub(super) struct Unverified(Vec<Range<u64>>);
-
-impl Unverified {
-    pub(super) fn end(&self) -> u64 {
-        self.0.last().map_or(0, |range| range.end)
-    }
-
-    pub(super) fn first_in(&self, wanted: &Range<u64>) -> Option<u64> {
-        let next = self.0.get(self.0.partition_point(|range| range.end <= wanted.start))?;
-        Some(next.start.max(wanted.start)).filter(|first| *first < wanted.end)
-    }
-
-    pub(super) fn insert(&mut self, new: Range<u64>) {
-        if !new.is_empty() {
-            self.remove(&new);
-            self.0.insert(self.0.partition_point(|range| range.start < new.start), new);
-        }
-    }
-
-    pub(super) fn remove(&mut self, gone: &Range<u64>) {
-        let split =
-            |it: &Range<u64>| [it.start..it.end.min(gone.start), it.start.max(gone.end)..it.end];
-        self.0 = self.0.iter().flat_map(split).filter(|range| !range.is_empty()).collect();
-    }
-}
-
 impl SegmentFiles {
     /// Verifies a range for a reader, which also brings it into the page cache. Blocks.
     pub(super) fn verify(&self, extent: Extent, range: Range<u64>) -> io::Result<()> {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
-use super::io::Slot;
-use super::jobs::{self, Outcome, Save, SavedUpTo, Settle, Unsynced};
+use super::io::{Outcome, Slot};
+use super::jobs::{self, Save, SavedUpTo, Settle, Unsynced};
 use super::log::{Log, PendingSave};
 use super::segment::Index;
 use super::truncate::{Cut, Truncation};
@@ -151,9 +151,10 @@ impl Log {
                 let save = self.saves.pop_front()?;
                 self.save_job(save)
             }
-            _ => {
-                self.replace_job().or_else(|| self.log_start_job()).or_else(|| self.graveyard_job())
-            }
+            _ => self
+                .replace_job()
+                .or_else(|| self.log_start_job())
+                .or_else(|| self.graveyard.next_job(&self.fs, &self.dir, self.now)),
         }?;
         self.background_busy = true;
         Some(LogIo::Job(job))
@@ -182,7 +183,7 @@ impl Log {
                 snapshot: is_new.then_some(save.upto),
             },
         };
-        Some(LogJob::new(name, Slot::Back, move || work.run()))
+        Some(LogJob::new(name, Slot::Back, move || work.run().map(Outcome::Saved)))
     }
 
     /// Snapshots before `upto` that stand at no segment's base: those of earlier checkpoints.
@@ -468,6 +469,7 @@ impl Log {
                 snapshot,
             }
             .run()
+            .map(Outcome::Saved)
         })
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protocol_compat::ids::Offset;
 
-use super::io::Slot;
-use super::jobs::{self, Outcome};
+use super::io::{Outcome, Slot};
+use super::jobs;
 use super::pieces::IoBudget;
 use super::segment::Segment;
 use super::verify::Extent;
@@ -62,7 +62,7 @@ impl Log {
             let is_epoch_only = self.has_durable_files() && !self.writer.is_direct();
             let settle = self.settle();
             let run = move || if is_epoch_only { settle.start_epoch() } else { settle.run() };
-            return Some(self.front_job("settle", run));
+            return Some(self.front_job("settle", move || run().map(|()| Outcome::Settled)));
         }
         match (self.writer.is_direct(), can_write) {
             (true, _) => None,
@@ -112,7 +112,7 @@ impl Log {
         let reserve = last.min(reservation::STEP_MAX).min(u64::from(self.config.segment_bytes));
         Some(self.front_job("roll", move || {
             jobs::sync_segments(&unsynced)?;
-            jobs::roll(&files, reserve)
+            jobs::roll(&files, reserve).map(Outcome::Rolled)
         }))
     }
 
@@ -264,7 +264,8 @@ impl Log {
         };
         self.set_overallocated(true);
         let (files, offset) = (Arc::clone(&self.writing.1), self.written);
-        Some(self.front_job("direct", move || jobs::open_direct(&files, offset, space)))
+        let open = move || jobs::open_direct(&files, offset, space).map(Outcome::Direct);
+        Some(self.front_job("direct", open))
     }
 
     fn set_overallocated(&mut self, is_overallocated: bool) {

@@ -18,8 +18,8 @@ use crate::format::{
 };
 use crate::log::epochs::Epochs;
 use crate::log::evidence::{self, Doubt, Evidence};
+use crate::log::files::IndexKind;
 use crate::log::provenance::{self, Outdated};
-use crate::log::reindex::IndexKind;
 use crate::log::{Damage, DirectoryFailed, Inspection, Piece, verify};
 
 pub(super) struct Inspector<'a> {

@@ -11,33 +11,22 @@
 //!   otherwise make followers truncate at the wrong offsets.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 
 use bytes::Bytes;
 use protocol_compat::batch::{
     BATCH_OVERHEAD_BYTES, BatchHeader, KeyedRecords, RecordPlace, retain, retain_nothing,
 };
 use protocol_compat::compression::{Codec, decompress};
-use protocol_compat::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
+use protocol_compat::ids::{Offset, Timestamp};
 
 use super::CleaningReport;
 use super::keys::{KeyHash, KeyMap};
 use super::transactions::Transactions;
 use crate::format::txn_index::AbortedTxn;
+use crate::log::producers::LastBatches;
 
 /// Most bytes that a batch may decompress to.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
-
-/// What the log remembers of a producer.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::log) struct LastBatch {
-    pub(in crate::log) epoch: ProducerEpoch,
-    /// Last offset of its last batch of data; `None` when there was none in this epoch.
-    pub(in crate::log) data: Option<Offset>,
-}
-
-/// The producers that the log remembers.
-pub(in crate::log) type LastBatches = HashMap<ProducerId, LastBatch>;
 
 /// What becomes of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

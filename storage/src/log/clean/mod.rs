@@ -13,173 +13,36 @@ mod filter;
 mod keys;
 mod output;
 mod plan;
+mod report;
+mod state;
 mod swap;
 mod transactions;
 mod work;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use protocol_compat::ids::{Offset, Timestamp};
 
 use self::filter::Filter;
 use self::output::Cleaned;
 use self::plan::{Dirty, Facts};
-use self::work::{AbortedIn, Cleaning, Mapping, Source};
-use super::io::Slot;
-use super::jobs::Outcome;
+use self::state::{Phase, Running};
+use self::work::{AbortedIn, Cleaning, Halt, Mapping, Rest, Source};
+use super::hints::Hints;
+use super::io::{Outcome, Slot};
 use super::log::Log;
-use super::read::Hints;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
-use super::{LogIo, LogJob};
+use super::{DirectoryFailed, LogIo, LogJob};
 use crate::format::manifest::SegmentEntry;
 
-pub(super) use self::filter::{LastBatch, LastBatches};
+pub use self::report::{Cleanable, CleaningOutcome, CleaningReport, RemovedDeletes};
+pub(super) use self::state::Compaction;
 pub(crate) use self::swap::recover;
+pub(super) use self::work::Cleaner;
 pub use self::work::{CleaningOrder, Pace};
-
-/// How much a log wants to be cleaned.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Cleanable {
-    /// Whether it is to be cleaned now.
-    pub is_due: bool,
-    /// Share of what was never cleaned in all that could be.
-    pub dirty_ratio: f64,
-    /// What was never cleaned and could be. Bytes.
-    pub dirty_bytes: u64,
-    /// For how long its records have waited beyond `max.compaction.lag.ms`. Milliseconds.
-    pub delay_ms: i64,
-}
-
-/// What a cleaning did.
-#[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub struct CleaningReport {
-    /// Where the dirty part began.
-    pub from: Offset,
-    /// Offset before which the log is clean now.
-    pub upto: Offset,
-    /// Keys in that part.
-    pub keys: usize,
-    /// The part of the map's memory that they took.
-    pub map_utilization: f64,
-    /// Bytes read to map them.
-    pub mapped_bytes: u64,
-    /// Bytes of the segments that were cleaned.
-    pub read_bytes: u64,
-    /// Bytes written.
-    pub written_bytes: u64,
-    /// Bytes that the log has fewer.
-    pub freed_bytes: u64,
-    /// Records looked at.
-    pub records_read: u64,
-    /// Records that stayed.
-    pub records_kept: u64,
-    /// Records without a key, which were dropped.
-    pub keyless: u64,
-}
-
-/// The tombstones and transaction markers that compaction has removed from a log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct RemovedDeletes {
-    /// None was removed at or above this offset.
-    pub end: Offset,
-    /// Rises whenever more are removed while the log is open.
-    pub count: u64,
-}
-
-/// How a cleaning ended.
-#[derive(Clone, PartialEq, Debug)]
-pub enum CleaningOutcome {
-    /// All that could be cleaned is, or as much as there was memory for.
-    Done(Box<CleaningReport>),
-    /// It was stopped; the log is as good as before.
-    Stopped,
-    /// There was no room for it now. What was missing.
-    NoRoom(String),
-    /// The log holds what cannot be cleaned, and is not tried again before it is opened anew. What it holds.
-    Uncleanable(String),
-}
-
-/// What a job of a cleaning gave.
-#[derive(Debug)]
-pub(super) enum Cleaner {
-    /// The keys are known.
-    Mapped(Box<Filter>),
-    /// A group was cleaned; `None` when it is as it was.
-    Group(Option<Box<Cleaned>>, Rest),
-    /// The segments of the group are replaced.
-    Replaced,
-    /// It ended early.
-    Ended(CleaningOutcome),
-}
-
-/// What comes after a group.
-#[derive(Debug)]
-pub(super) enum Rest {
-    More(Box<Filter>),
-    Done { report: Box<CleaningReport>, is_prefix_dirty: bool },
-}
-
-#[derive(Debug)]
-enum Phase {
-    Map,
-    Clean(Box<Filter>),
-    Replace(Box<Cleaned>, Rest),
-    /// A slow job is out.
-    Out,
-    /// The job is out that puts this in place.
-    Replacing(Box<Cleaned>, Rest),
-}
-
-#[derive(Debug)]
-struct Running {
-    order: CleaningOrder,
-    stop: Arc<AtomicBool>,
-    phase: Phase,
-    from: Offset,
-    upto: Offset,
-    /// Bases of the segments of each group, the one in work first.
-    groups: VecDeque<Vec<Offset>>,
-    freed_bytes: u64,
-}
-
-/// What a log knows of its compaction.
-#[derive(Debug, Default)]
-pub(super) struct Compaction {
-    /// Offset before which everything was cleaned; `None` when nothing ever was.
-    first_dirty: Option<Offset>,
-    running: Option<Box<Running>>,
-    outcome: Option<CleaningOutcome>,
-    is_uncleanable: bool,
-    /// A retention pass waits for the end of the cleaning.
-    retention_waits: bool,
-    removed: RemovedDeletes,
-    /// Expired tombstones and markers stay for now.
-    keeps_deletes: bool,
-}
-
-impl Compaction {
-    /// Anything may have been removed from the compacted part of a log that was just opened.
-    pub(super) fn loaded(compacted_end: Offset) -> Self {
-        Self { removed: RemovedDeletes { end: compacted_end, count: 0 }, ..Self::default() }
-    }
-
-    /// Notes that a tombstone or a marker below `end` is, or may be, missing.
-    pub(super) fn note_removed(&mut self, end: Offset) {
-        let RemovedDeletes { end: before, count } = self.removed;
-        self.removed = RemovedDeletes { end: before.max(end), count: count + 1 };
-    }
-
-    /// What is left to know after everything from `end` on was cut off.
-    pub(super) fn cut(self, end: Offset) -> Self {
-        let removed = RemovedDeletes { end: self.removed.end.min(end), ..self.removed };
-        let first_dirty = self.first_dirty.map(|offset| offset.min(end));
-        Self { first_dirty, removed, ..Self::default() }
-    }
-}
 
 impl Log {
     /// Offset before which everything was cleaned, for `cleaner-offset-checkpoint`.
@@ -348,7 +211,7 @@ impl Log {
                 .then(|| self.expiry_time(running.order.now.min(self.now))),
             epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
         };
-        LogJob::slow("map keys", Slot::Clean, move || work::outcome(work.run()))
+        LogJob::slow("map keys", Slot::Clean, move || outcome(work.run()))
     }
 
     fn clean_job(&self, running: &Running, filter: Box<Filter>) -> LogJob {
@@ -366,7 +229,7 @@ impl Log {
             index_interval_bytes: self.config.index_interval_bytes,
             is_last: running.groups.len() == 1,
         };
-        LogJob::slow("clean", Slot::Clean, move || work::outcome(work.run(filter)))
+        LogJob::slow("clean", Slot::Clean, move || outcome(work.run(filter)))
     }
 
     /// The job that puts a cleaned segment in its place.
@@ -499,4 +362,16 @@ impl Log {
         self.writer.drop_tail(self.writing.0);
         self.read_ahead.iter_mut().for_each(|it| it.clear());
     }
+}
+
+/// What a job gives the log: only a failing disk is an error of the log.
+fn outcome(result: Result<Cleaner, Halt>) -> Result<Outcome, DirectoryFailed> {
+    let cleaner = match result {
+        Ok(cleaner) => cleaner,
+        Err(Halt::Stopped) => Cleaner::Ended(CleaningOutcome::Stopped),
+        Err(Halt::Later(what)) => Cleaner::Ended(CleaningOutcome::NoRoom(what)),
+        Err(Halt::Uncleanable(what)) => Cleaner::Ended(CleaningOutcome::Uncleanable(what)),
+        Err(Halt::Disk(error)) => return Err(error),
+    };
+    Ok(Outcome::Cleaner(cleaner))
 }

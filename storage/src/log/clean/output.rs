@@ -17,8 +17,8 @@ use crate::format::names::{
     self, CLEANED_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
 };
 use crate::format::txn_index::AbortedTxn;
-use crate::log::files::SegmentFiles;
-use crate::log::segment::{SavedEntries, Segment};
+use crate::log::files::{SavedEntries, SegmentFiles};
+use crate::log::segment::Segment;
 use crate::small_files;
 
 /// A segment being written.

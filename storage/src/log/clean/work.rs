@@ -10,19 +10,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use protocol_compat::batch::{BatchHeader, KeyedRecords};
 use protocol_compat::ids::{Offset, Timestamp};
 
-use super::filter::{Filter, LastBatches, Scratch, Verdict, plain_records};
+use super::filter::{Filter, Scratch, Verdict, plain_records};
 use super::keys::{KeyHash, KeyMap};
 use super::output::{self, Cleaned, Output};
 use super::transactions::Transactions;
-use super::{Cleaner, CleaningOutcome, CleaningReport, Rest};
+use super::{CleaningOutcome, CleaningReport};
 use crate::disk::FileRef;
 use crate::failure::failed;
 use crate::format::names::LOG_SUFFIX;
 use crate::format::offset_index;
 use crate::format::txn_index::AbortedTxn;
-use crate::log::files::SegmentFiles;
-use crate::log::jobs::Outcome;
-use crate::log::reindex::IndexKind;
+use crate::log::files::{IndexKind, SegmentFiles};
+use crate::log::producers::LastBatches;
 use crate::log::verify::{Extent, Verifier};
 use crate::log::{Damage, DirectoryFailed};
 
@@ -95,16 +94,24 @@ impl Halt {
     }
 }
 
-/// What a job gives the log: only a failing disk is an error of the log.
-pub(super) fn outcome(result: Result<Cleaner, Halt>) -> Result<Outcome, DirectoryFailed> {
-    let cleaner = match result {
-        Ok(cleaner) => cleaner,
-        Err(Halt::Stopped) => Cleaner::Ended(CleaningOutcome::Stopped),
-        Err(Halt::Later(what)) => Cleaner::Ended(CleaningOutcome::NoRoom(what)),
-        Err(Halt::Uncleanable(what)) => Cleaner::Ended(CleaningOutcome::Uncleanable(what)),
-        Err(Halt::Disk(error)) => return Err(error),
-    };
-    Ok(Outcome::Cleaner(cleaner))
+/// What a job of a cleaning gave.
+#[derive(Debug)]
+pub(in crate::log) enum Cleaner {
+    /// The keys are known.
+    Mapped(Box<Filter>),
+    /// A group was cleaned; `None` when it is as it was.
+    Group(Option<Box<Cleaned>>, Rest),
+    /// The segments of the group are replaced.
+    Replaced,
+    /// It ended early.
+    Ended(CleaningOutcome),
+}
+
+/// What comes after a group.
+#[derive(Debug)]
+pub(in crate::log) enum Rest {
+    More(Box<Filter>),
+    Done { report: Box<CleaningReport>, is_prefix_dirty: bool },
 }
 
 /// Counts bytes, keeps the pace, and notices when to stop.

@@ -1,0 +1,70 @@
+//! [`Compaction`]: how far a log is cleaned, and the state of a running cleaning.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use protocol_compat::ids::Offset;
+
+use super::filter::Filter;
+use super::output::Cleaned;
+use super::work::Rest;
+use super::{CleaningOrder, CleaningOutcome, RemovedDeletes};
+
+#[derive(Debug)]
+pub(super) enum Phase {
+    Map,
+    Clean(Box<Filter>),
+    Replace(Box<Cleaned>, Rest),
+    /// A slow job is out.
+    Out,
+    /// The job is out that puts this in place.
+    Replacing(Box<Cleaned>, Rest),
+}
+
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) order: CleaningOrder,
+    pub(super) stop: Arc<AtomicBool>,
+    pub(super) phase: Phase,
+    pub(super) from: Offset,
+    pub(super) upto: Offset,
+    /// Bases of the segments of each group, the one in work first.
+    pub(super) groups: VecDeque<Vec<Offset>>,
+    pub(super) freed_bytes: u64,
+}
+
+/// What a log knows of its compaction.
+#[derive(Debug, Default)]
+pub(in crate::log) struct Compaction {
+    /// Offset before which everything was cleaned; `None` when nothing ever was.
+    pub(super) first_dirty: Option<Offset>,
+    pub(super) running: Option<Box<Running>>,
+    pub(super) outcome: Option<CleaningOutcome>,
+    pub(super) is_uncleanable: bool,
+    /// A retention pass waits for the end of the cleaning.
+    pub(super) retention_waits: bool,
+    pub(super) removed: RemovedDeletes,
+    /// Expired tombstones and markers stay for now.
+    pub(super) keeps_deletes: bool,
+}
+
+impl Compaction {
+    /// Anything may have been removed from the compacted part of a log that was just opened.
+    pub(in crate::log) fn loaded(compacted_end: Offset) -> Self {
+        Self { removed: RemovedDeletes { end: compacted_end, count: 0 }, ..Self::default() }
+    }
+
+    /// Notes that a tombstone or a marker below `end` is, or may be, missing.
+    pub(in crate::log) fn note_removed(&mut self, end: Offset) {
+        let RemovedDeletes { end: before, count } = self.removed;
+        self.removed = RemovedDeletes { end: before.max(end), count: count + 1 };
+    }
+
+    /// What is left to know after everything from `end` on was cut off.
+    pub(in crate::log) fn cut(self, end: Offset) -> Self {
+        let removed = RemovedDeletes { end: self.removed.end.min(end), ..self.removed };
+        let first_dirty = self.first_dirty.map(|offset| offset.min(end));
+        Self { first_dirty, removed, ..Self::default() }
+    }
+}

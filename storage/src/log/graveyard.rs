@@ -1,0 +1,88 @@
+//! [`Graveyard`]: renames the files of deleted segments, and removes them after a delay.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use protocol_compat::ids::{Offset, Timestamp};
+
+use super::io::{LogJob, Outcome, REMOVE, Slot};
+use super::jobs;
+use crate::disk::FileSystem;
+
+/// Segments that left the log and whose files are still there.
+#[derive(Debug, Default)]
+pub(super) struct Graveyard {
+    /// To be renamed.
+    pub(super) fresh: Vec<Offset>,
+    /// Being renamed or removed.
+    in_job: Vec<Offset>,
+    renaming: bool,
+    /// Renamed, with the time to remove them.
+    renamed: Vec<(Timestamp, Offset)>,
+    /// Whether the active segment was rolled so that it can be deleted.
+    pub(super) rolling: bool,
+    pub(super) clock_doubt_ms: i64,
+    delay_ms: i64,
+    now: Timestamp,
+}
+
+impl Graveyard {
+    /// Whether a job is out or could be asked for now, but for the removal of what is renamed: the next start does that too.
+    pub(super) fn has_work(&self) -> bool {
+        !self.fresh.is_empty() || !self.in_job.is_empty()
+    }
+
+    /// A reloaded log has the segments again that were not renamed yet.
+    pub(super) fn reloaded(self) -> Self {
+        Self { fresh: Vec::new(), ..self }
+    }
+
+    pub(super) fn job_done(&mut self) {
+        let bases = std::mem::take(&mut self.in_job);
+        if self.renaming {
+            let due = Timestamp(self.now.0.saturating_add(self.delay_ms));
+            self.renamed(&bases, due);
+        }
+    }
+
+    /// Files were renamed that may go at the time `due`.
+    pub(super) fn renamed(&mut self, bases: &[Offset], due: Timestamp) {
+        self.renamed.extend(bases.iter().map(|base| (due, *base)));
+    }
+
+    /// Notes a retention pass, whose files are removed `delay_ms` after `now`.
+    pub(super) fn start_pass(&mut self, now: Timestamp, delay_ms: i64) {
+        (self.now, self.delay_ms) = (now, delay_ms);
+        // A wall clock that jumped back must not postpone removals.
+        let latest = Timestamp(now.0.saturating_add(delay_ms));
+        self.renamed.iter_mut().for_each(|(due, _)| *due = latest.min(*due));
+    }
+
+    /// The next job on deleted files.
+    pub(super) fn next_job(
+        &mut self,
+        fs: &Arc<dyn FileSystem>,
+        dir: &Arc<Path>,
+        now: Timestamp,
+    ) -> Option<LogJob> {
+        let (fs, dir) = (fs.clone(), dir.clone());
+        if !self.fresh.is_empty() {
+            let bases = std::mem::take(&mut self.fresh);
+            self.in_job.clone_from(&bases);
+            self.renaming = true;
+            return Some(LogJob::new("delete", Slot::Back, move || {
+                jobs::mark_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
+            }));
+        }
+        if self.renamed.first().is_some_and(|(due, _)| *due <= now) {
+            let due = self.renamed.partition_point(|(due, _)| *due <= now);
+            let bases: Vec<Offset> = self.renamed.drain(..due).map(|(_, base)| base).collect();
+            self.in_job.clone_from(&bases);
+            self.renaming = false;
+            return Some(LogJob::new(REMOVE, Slot::Back, move || {
+                jobs::remove_deleted(&*fs, &dir, &bases).map(|()| Outcome::Deleted)
+            }));
+        }
+        None
+    }
+}
