@@ -85,8 +85,8 @@ impl LogCopy {
     pub fn follows(&mut self, source: &Log) -> bool {
         self.set_source_start(source.local_log_start_offset());
         self.source_remote = source.remote_part();
-        *self.source_rewrites.get_or_insert(source.rewrites) == source.rewrites
-            && !source.is_cutting()
+        let rewrites = source.rewrites();
+        *self.source_rewrites.get_or_insert(rewrites) == rewrites && !source.is_cutting()
     }
 
     /// Takes the batches of a slice of the log.

@@ -7,8 +7,9 @@ use protocol_compat::batch::{
 use protocol_compat::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::hints::Boundary;
-use super::log::{Log, PendingSave};
+use super::log::Log;
 use super::producers::{Verdict, heard_before};
+use super::segment::Segment;
 use super::{AppendError, Appended, LeaderAppend, StageOutcome};
 use crate::format::marker::{self, EndTxnMarker};
 
@@ -176,12 +177,12 @@ impl Log {
         (now, heard): (Timestamp, Timestamp),
     ) {
         let active = self.segments.last().expect("a log has a segment");
-        let is_forced = std::mem::take(&mut self.must_roll) && active.size > 0;
+        let is_forced = self.truncation.take_roll() && active.size > 0;
         if is_forced || active.must_roll(&self.config, now, header, header.last_offset()) {
             self.roll(header.base_offset, now);
         }
-        self.note_epoch(header.partition_leader_epoch, header.base_offset);
-        self.relax_rules(header);
+        self.side_files.note_batch(header);
+        self.note_gap(header);
         let active = self.segments.last_mut().expect("a log has a segment");
         let (base, position) = (active.base, active.size);
         active.add(header, self.config.index_interval_bytes);
@@ -202,23 +203,17 @@ impl Log {
         let end = header.next_offset();
         self.writer.staging.push(base, position, head, &batch.bytes, end);
         self.staged = end;
-        self.staged_total += batch.bytes.len() as u64;
+        self.recovery.add_staged(batch.bytes.len());
         if self.boundaries.len() == BOUNDARIES_MAX {
             self.boundaries.pop_front();
         }
         self.boundaries.push_back(Boundary { offset: header.base_offset, segment: base, position });
-        self.unflushed_since.get_or_insert(now);
-        if let Some(limit) = self.config.flush_messages {
-            self.unflushed_records += i64::from(header.last_offset_delta).unsigned_abs() + 1;
-            if self.unflushed_records >= limit {
-                self.request_durability();
-            }
+        if self.sync.note_batch(header.last_offset_delta, now, self.config.flush_messages) {
+            self.request_durability();
         }
     }
 
-    /// A batch after a gap or from an older epoch would look damaged, so the manifest must allow
-    /// it before it is written.
-    fn relax_rules(&mut self, header: &BatchHeader) {
+    fn note_gap(&mut self, header: &BatchHeader) {
         // A copy of a compacted log lacks whatever its source has removed.
         let is_sparse = header.records_count <= header.last_offset_delta;
         let compacted_end = match self.config.cleanup_policy.compact && is_sparse {
@@ -226,19 +221,8 @@ impl Log {
             false => header.base_offset,
         };
         if compacted_end > self.staged {
-            self.contiguous_from = compacted_end;
+            self.side_files.allow_gaps_below(compacted_end);
             self.compaction.note_removed(compacted_end);
-            self.manifest_dirty = self.tracker.is_some();
-        }
-        if self.epochs.latest().is_some_and(|latest| latest != header.partition_leader_epoch) {
-            self.epochs_from = header.next_offset();
-            self.manifest_dirty = self.tracker.is_some();
-        }
-    }
-
-    fn note_epoch(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
-        if self.epochs.latest().is_none_or(|latest| latest < epoch) {
-            self.epochs_dirty |= self.epochs.assign(epoch, start_offset);
         }
     }
 
@@ -248,20 +232,9 @@ impl Log {
         let active = self.segments.last_mut().expect("a log has a segment");
         active.add_last_time();
         active.end = base;
-        let entries = active.memory().map(|index| index.counts()).unwrap_or_default();
-        let segment = active.base;
-        self.saves.push_back(PendingSave {
-            segment,
-            entries,
-            size: active.size,
-            max_timestamp: active.max_timestamp,
-            upto: base,
-            mark: self.staged_total,
-            snapshot: self.producers.snapshot(),
-            seals: true,
-        });
+        self.recovery.queue(active, self.producers.snapshot(), true);
         self.want_sync(base);
-        self.segments.push(self.new_segment(base, now));
+        self.segments.push(Segment::new(self.writing.1.sibling(base), now));
     }
 }
 

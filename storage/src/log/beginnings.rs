@@ -38,10 +38,10 @@ impl Log {
         let has_end = self.segments.last().is_some_and(|segment| segment.written > 0);
         let end = has_end.then_some(Beginning { offset: self.written, segment: None });
         let segments = self.segments.iter().rev().map(|segment| Beginning {
-            offset: segment.base.max(self.log_start),
+            offset: segment.base.max(self.local_log_start_offset()),
             segment: Some(Arc::clone(&segment.files)),
         });
-        let remote = self.remote_start.map(|offset| Beginning {
+        let remote = self.starts.current().remote.map(|offset| Beginning {
             offset,
             segment: self.segments.first().map(|segment| Arc::clone(&segment.files)),
         });

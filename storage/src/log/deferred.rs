@@ -7,8 +7,6 @@
 
 use std::sync::Arc;
 
-use protocol_compat::ids::Offset;
-
 use super::files::SegmentFiles;
 use super::tracker::Home;
 use super::write::Strategy;
@@ -29,11 +27,11 @@ impl Log {
     pub(crate) fn deferrable_bytes(&self, limit: usize) -> Option<usize> {
         let is_allowed = self.writer.staging.next_segment() == Some(self.writing.0)
             && self.may_buffer()
-            && self.has_durable_files()
+            && self.side_files.is_settled_but_for_epochs()
             && self.strategy(0) == Strategy::Journal
             && self.writer.may_defer(limit);
         let is_cold = || {
-            self.epochs_dirty
+            !self.side_files.is_settled()
                 || self.writer.is_deferred()
                 || self.writer.is_unused()
                 || self.writing.1.log().is_none()
@@ -43,24 +41,9 @@ impl Log {
 
     /// Moves the batches of [`Self::deferrable_bytes`] to the deferred buffer.
     pub(crate) fn defer_staged(&mut self, memory: &DeferredBytes) {
-        let epochs = self.take_dirty_epochs().then(|| self.epochs.entries().to_vec());
+        let epochs = self.side_files.take_unsaved_epochs().map(<[_]>::to_vec);
         if let Some(appended) = self.writer.defer_staged(self.written, epochs, memory) {
             self.advance_written(appended);
-        }
-    }
-
-    /// Whether the epochs have changed. The caller must record them before the next segment write.
-    pub(super) fn take_dirty_epochs(&mut self) -> bool {
-        self.recorded_epoch_start = self.epochs.latest_start();
-        std::mem::take(&mut self.epochs_dirty)
-    }
-
-    /// Forgets the epochs without records at the log end `end`.
-    pub(super) fn drop_empty_epochs(&mut self, end: Offset) {
-        if self.epochs.truncate_end(end) {
-            self.epochs_dirty = true;
-            // Replay only adds epochs, so the manifest must drop this one before the next append.
-            self.manifest_dirty |= self.tracker.is_some() && self.recorded_epoch_start >= Some(end);
         }
     }
 
@@ -71,7 +54,7 @@ impl Log {
     ) -> Option<impl Fn() -> Result<(), DirectoryFailed> + Send + use<>> {
         let first = self.entry_at(self.writer.unwritten().map_or(0, |start| start.position))?;
         let (tracker, unwritten) =
-            (self.tracker.clone()?, self.writer.take_unwritten(self.writing.0));
+            (self.tracker().cloned()?, self.writer.take_unwritten(self.writing.0));
         let (files, flushed) = (Arc::clone(&self.writing.1), self.written);
         Some(move || {
             if let Some(unwritten) = &unwritten {

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use protocol_compat::ids::Offset;
 
 use super::DirectoryFailed;
 use super::clean::Cleaner;
 use super::jobs::SavedUpTo;
 use super::load::Loaded;
+use super::start_offsets::Starts;
 use super::write::Opened;
 use crate::disk::FileRef;
 
@@ -72,8 +72,8 @@ pub(super) enum Outcome {
     BufferWritten,
     /// The active segment could not be reopened for lack of a descriptor.
     NoDescriptor,
-    /// This local log start is durable, and so is the log start if it is lower.
-    LogStart(Offset, Option<Offset>),
+    /// These start offsets are durable.
+    LogStart(Starts),
     /// Files were renamed or removed.
     Deleted,
     /// The log was cut and read anew.

@@ -32,6 +32,9 @@ pub(super) struct SavedUpTo {
     pub(super) segment: Offset,
     /// Entries that stand in its files now.
     pub(super) entries: SavedEntries,
+    /// The size and the largest timestamp of the segment up to the saved offset.
+    pub(super) size: u32,
+    pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     /// Data, indexes and producers before this are durable.
     pub(super) upto: Offset,
     /// Bytes of the log before that, by the log's own count.
@@ -200,28 +203,25 @@ pub(super) fn cut(files: &SegmentFiles, size: u64) -> Result<(), DirectoryFailed
 pub(super) struct Save {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) index: IndexBytes,
-    /// The snapshot to be written: offset and file.
-    pub(super) snapshot: Option<(Offset, Vec<ProducerEntry>)>,
+    /// The contents of the snapshot, if `upto` names one.
+    pub(super) producers: Vec<ProducerEntry>,
     /// Snapshots that this one makes needless.
     pub(super) old_snapshots: Vec<Offset>,
     /// The size of a complete segment that holds more space than that.
     pub(super) release: Option<u64>,
-    /// The size and the largest timestamp of the segment up to the saved offset.
-    pub(super) size: u32,
-    pub(super) max_timestamp: Option<(Timestamp, Offset)>,
     pub(super) upto: SavedUpTo,
 }
 
 impl Save {
     pub(super) fn run(self) -> Result<SavedUpTo, DirectoryFailed> {
-        let Self { files, index, snapshot, old_snapshots, release, size, max_timestamp, upto } =
-            self;
+        let Self { files, index, mut producers, old_snapshots, release, upto } = self;
+        let SavedUpTo { size, max_timestamp, snapshot, .. } = upto;
         let indexes = files.tracker.as_ref().map(|_| index.checksums(&files)).transpose();
         let indexes = indexes.map_err(|cause| failed("reading of", &files.dir, cause))?;
         let is_written = snapshot.is_some() || !index.is_empty();
         save_index(&files, index)?;
         let fs = &*files.fs;
-        if let Some((offset, mut producers)) = snapshot {
+        if let Some(offset) = snapshot {
             producers.sort_unstable_by_key(|producer| producer.producer_id);
             let bytes = producer_snapshot::encode(&producers);
             let path = files.dir.join(names::file_name(offset, SNAPSHOT_SUFFIX));

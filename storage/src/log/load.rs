@@ -19,9 +19,12 @@ use super::files::{IndexKind, SavedEntries, SegmentFiles};
 use super::jobs::{self, Unsynced};
 use super::producers::Producers;
 use super::provenance;
+use super::recovery_point::RecoveryPoint;
 use super::reindex::Reindexer;
 use super::scan::{Scanner, Step};
 use super::segment::{Index, IndexPoint, MemoryIndex, Segment};
+use super::side_files::{SideFiles, Unsaved};
+use super::start_offsets::Starts;
 use super::tracker::Tracker;
 use super::verify::{Extent, Verifier};
 use super::{Damage, LogConfig, LogError, OpenArgs, RecoveryReport};
@@ -42,29 +45,10 @@ pub(super) struct Loaded {
     /// In order; the last is the active one, and all are written and created.
     pub(super) segments: Vec<Segment>,
     pub(super) producers: Producers,
-    pub(super) epochs: Epochs,
-    /// Whether the epochs differ from their file.
-    pub(super) epochs_dirty: bool,
-    /// Whether the manifest differs from its file.
-    pub(super) manifest_dirty: bool,
-    pub(super) contiguous_from: Offset,
-    pub(super) epochs_from: Offset,
-    /// Offsets of the producer snapshots.
-    pub(super) snapshots: BTreeSet<Offset>,
-    pub(super) log_start: Offset,
-    pub(super) remote_start: Option<Offset>,
-    pub(super) recovery_point: Offset,
-    /// Bytes from the recovery point on.
-    pub(super) unscanned_bytes: u64,
-    pub(super) names: Unsynced,
+    pub(super) side_files: SideFiles,
+    pub(super) starts: Starts,
+    pub(super) recovery: RecoveryPoint,
     pub(super) report: RecoveryReport,
-}
-
-impl Loaded {
-    /// Offset after its last record.
-    pub(super) fn end(&self) -> Offset {
-        self.segments.last().map_or(self.log_start, |last| last.end)
-    }
 }
 
 /// What stands in the directory.
@@ -218,12 +202,14 @@ impl Loader<'_> {
             let modified = self.fs.modified(&segment.files.path(LOG_SUFFIX));
             segment.modified = modified.map_or(self.args.now, |time| time.min(self.args.now));
         }
-        let contiguous_from = self.rules.contiguous_from.min(end);
-        let epochs_from = self.rules.epochs_from.min(end);
+        let rules = HeaderRules {
+            contiguous_from: self.rules.contiguous_from.min(end),
+            epochs_from: self.rules.epochs_from.min(end),
+            epochs: epochs.entries().to_vec(),
+        };
         let manifest_dirty = self.tracker.as_ref().is_some_and(|tracker| {
             tracker.loaded(end, |manifest| {
-                let epochs = epochs.entries().to_vec();
-                manifest.rules = HeaderRules { contiguous_from, epochs_from, epochs };
+                manifest.rules = rules.clone();
                 manifest.segments = std::mem::take(&mut self.entries);
                 manifest.offsets.log_start = log_start;
                 manifest.remote_start = remote_start;
@@ -246,20 +232,14 @@ impl Loader<'_> {
             opened.map_err(|cause| self.failed("opening of", &files.path(LOG_SUFFIX), cause))?;
         }
         self.report.segments = u32::try_from(segments.len()).unwrap_or(u32::MAX);
+        let unsaved = Unsaved { names: self.names, epochs: epochs_dirty, manifest: manifest_dirty };
+        let snapshots = self.listing.snapshots;
         Ok(Loaded {
+            recovery: RecoveryPoint::new(recovery_point, unscanned_bytes, snapshots, &segments),
             segments,
             producers,
-            epochs,
-            epochs_dirty,
-            manifest_dirty,
-            contiguous_from,
-            epochs_from,
-            snapshots: self.listing.snapshots,
-            log_start,
-            remote_start,
-            recovery_point,
-            unscanned_bytes,
-            names: self.names,
+            side_files: SideFiles::new(self.tracker, rules, unsaved),
+            starts: Starts { local: log_start, remote: remote_start },
             report: self.report,
         })
     }

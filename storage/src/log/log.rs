@@ -6,36 +6,35 @@
 //!                       recovery_point <= flushed
 //! ```
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol_compat::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::clean::Compaction;
-use super::epochs::Epochs;
 use super::evidence::Evidence;
-use super::files::{SavedEntries, SegmentFiles};
+use super::files::SegmentFiles;
 use super::graveyard::Graveyard;
 use super::hints::{Boundary, Hints};
-use super::jobs::Unsynced;
 use super::load::{self, Loaded};
 use super::producers::Producers;
 use super::read_ahead::ReadAhead;
-use super::remote_part::{RemotePart, Tiering};
+use super::recovery_point::RecoveryPoint;
 use super::sealed::Sealed;
-use super::segment::Segment;
+use super::segment::{self, Segment};
+use super::side_files::SideFiles;
+use super::start_offsets::StartOffsets;
+use super::sync_state::SyncState;
 use super::tracker::Tracker;
-use super::truncate::Cut;
+use super::truncation_state::{Cut, TruncationState};
 use super::write::{Front, Writer};
 use super::{
     AppendError, DirectoryFailed, EpochEnd, LogConfig, LogError, OpenArgs, ProducerView,
-    RecoveryReport,
+    RecoveryReport, RemotePart,
 };
 use crate::disk::FileSystem;
-use crate::disk::open_files::Lease;
 use crate::format::manifest::Offsets;
-use crate::format::producer_snapshot::ProducerEntry;
 use crate::mutation::Safeguard;
 
 /// Ticks between looks for idle files.
@@ -44,20 +43,6 @@ const IDLE_TICKS: u32 = 120;
 const IDLE_SEGMENTS_MAX: usize = 256;
 /// Between looks for producers to forget, of which there may be a million: as long as in Apache Kafka.
 const EXPIRY_MS_MAX: i64 = 600_000;
-
-/// A checkpoint that was asked for: the state at `upto`, to be saved once the data is durable.
-#[derive(Debug)]
-pub(super) struct PendingSave {
-    pub(super) segment: Offset,
-    pub(super) entries: SavedEntries,
-    pub(super) size: u32,
-    pub(super) max_timestamp: Option<(Timestamp, Offset)>,
-    pub(super) upto: Offset,
-    pub(super) mark: u64,
-    pub(super) snapshot: Vec<ProducerEntry>,
-    /// Whether the segment is complete with it.
-    pub(super) seals: bool,
-}
 
 /// The result of [`Log::recent_batches`].
 #[derive(Debug)]
@@ -83,78 +68,27 @@ pub struct Log {
     pub(super) producers: Producers,
     /// See [`Log::set_restore_epoch`].
     pub(super) restore_epoch: Option<LeaderEpoch>,
-    pub(super) epochs: Epochs,
-    pub(super) epochs_dirty: bool,
-    /// Where the last epoch starts that the manifest has, or is about to get.
-    pub(super) recorded_epoch_start: Option<Offset>,
-    /// What a power cut may still undo; made durable before the next append.
-    pub(super) names: Unsynced,
-    /// `partition.metadata`, where it is to be written before the next append.
-    pub(super) identity: Option<Vec<u8>>,
-    pub(super) snapshots: BTreeSet<Offset>,
-    /// Every snapshot below this offset is at the base of a segment.
-    pub(super) tidy_snapshots_end: Offset,
-    /// Maintains the manifest of a log that was opened through a log directory.
-    pub(super) tracker: Option<Arc<Tracker>>,
-    /// The manifest must be written before the next append.
-    pub(super) manifest_dirty: bool,
-    /// See [`crate::format::manifest::HeaderRules`].
-    pub(super) contiguous_from: Offset,
-    pub(super) epochs_from: Offset,
+    pub(super) side_files: SideFiles,
 
-    /// The local log start.
-    pub(super) log_start: Offset,
-    pub(super) durable_log_start: Offset,
-    /// The log start, if it is below the local log start.
-    pub(super) remote_start: Option<Offset>,
-    pub(super) durable_remote_start: Option<Offset>,
-    pub(super) tiering: Option<Tiering>,
-    /// What precedes the log after the pending truncation.
-    pub(super) restart: Option<Box<RemotePart>>,
+    pub(super) starts: StartOffsets,
     pub(super) high_watermark: Offset,
     pub(super) written: Offset,
     pub(super) flushed: Offset,
     pub(super) staged: Offset,
-    pub(super) recovery_point: Offset,
+    pub(super) recovery: RecoveryPoint,
     /// Bytes of all segments, written.
     pub(super) size_bytes: u64,
-    /// Bytes ever staged, and how many of them stood before the recovery point.
-    pub(super) staged_total: u64,
-    pub(super) recovery_mark: u64,
 
-    /// Position that the sync in flight reaches.
-    pub(super) syncing: Option<Offset>,
-    /// Lets the disk engine hold the file of that sync.
-    pub(super) sync_lease: Option<Lease>,
-    /// The last sync lacked a descriptor. It is retried with the next work, not at once.
-    pub(super) is_sync_deferred: bool,
-    /// The same for reopening the segment that is written to.
-    pub(super) is_open_deferred: bool,
-    /// The least and the greatest position asked to be durable and not yet so.
-    pub(super) sync_wanted: Option<(Offset, Offset)>,
+    pub(super) sync: SyncState,
     pub(super) background_busy: bool,
-    pub(super) saves: VecDeque<PendingSave>,
-    pub(super) checkpoint_wanted: bool,
     pub(super) graveyard: Graveyard,
     pub(super) compaction: Compaction,
-    pub(super) cut: Option<Cut>,
-    pub(super) high_watermark_before_cut: Offset,
-    /// Counts the completed truncations and the segment replacements of compaction.
-    pub(crate) rewrites: u64,
-    /// A reader was given uncommitted records, which `sendfile` may read from the file much later.
-    pub(super) has_lent_uncommitted: bool,
-    /// The next batch starts a segment. After a truncation, a response that is still being sent
-    /// would otherwise continue with the records that replace the truncated ones.
-    pub(super) must_roll: bool,
+    pub(super) truncation: TruncationState,
     pub(super) dead: Option<DirectoryFailed>,
 
     /// Where batches above the high watermark begin.
     pub(super) boundaries: VecDeque<Boundary>,
     pub(super) hints: Hints,
-    /// Records since the last sync was asked for, for `flush.messages`.
-    pub(super) unflushed_records: u64,
-    /// When the oldest unsynced data was staged, for `flush.ms`.
-    pub(super) unflushed_since: Option<Timestamp>,
     pub(super) now: Timestamp,
     /// When idle producers were last looked for.
     expired_at: Timestamp,
@@ -201,78 +135,44 @@ impl Log {
         fs: Arc<dyn FileSystem>,
         dir: Arc<Path>,
         config: LogConfig,
-        mut loaded: Loaded,
+        loaded: Loaded,
         now: Timestamp,
     ) -> Self {
-        loaded.segments.shrink_to_fit();
-        loaded.producers.high_watermark_moved(loaded.log_start);
-        let active = loaded.segments.last().expect("a log has a segment");
-        let writing = (active.base, Arc::clone(&active.files));
-        let end = active.end;
-        let tracker = active.files.tracker.clone();
-        let durable = loaded.recovery_point;
-        for segment in loaded.segments.iter().rev().take_while(|it| it.end > durable) {
+        let Loaded { mut segments, mut producers, side_files, starts, recovery, .. } = loaded;
+        segments.shrink_to_fit();
+        producers.high_watermark_moved(starts.local);
+        let active = segments.last().expect("a log has a segment");
+        let (end, flushed) = (active.end, recovery.offset());
+        for segment in segments.iter().rev().take_while(|it| it.end > flushed) {
             segment.files.set_dirty(true);
         }
-        let is_needless =
-            |offset: &&Offset| loaded.segments.binary_search_by_key(*offset, |it| it.base).is_err();
-        let tidy_snapshots_end = loaded.snapshots.iter().find(is_needless).copied().unwrap_or(end);
         Self {
             fs,
             dir,
             config,
-            size_bytes: loaded.segments.iter().map(|segment| u64::from(segment.size)).sum(),
-            sealed: Sealed::of(&loaded.segments),
-            segments: loaded.segments,
-            writing,
+            size_bytes: segments.iter().map(|segment| u64::from(segment.size)).sum(),
+            sealed: Sealed::of(&segments),
+            writing: (active.base, Arc::clone(&active.files)),
+            segments,
             writer: Writer::default(),
             read_ahead: None,
-            producers: loaded.producers,
+            producers,
             restore_epoch: None,
-            recorded_epoch_start: loaded.epochs.latest_start(),
-            epochs: loaded.epochs,
-            epochs_dirty: loaded.epochs_dirty,
-            names: loaded.names,
-            identity: None,
-            snapshots: loaded.snapshots,
-            tidy_snapshots_end,
-            tracker,
-            manifest_dirty: loaded.manifest_dirty,
-            contiguous_from: loaded.contiguous_from,
-            epochs_from: loaded.epochs_from,
-            durable_log_start: loaded.log_start,
-            remote_start: loaded.remote_start,
-            durable_remote_start: loaded.remote_start,
-            tiering: None,
-            restart: None,
-            log_start: loaded.log_start,
-            high_watermark: loaded.log_start,
+            compaction: Compaction::loaded(side_files.contiguous_from()),
+            side_files,
+            starts: StartOffsets::new(starts),
+            high_watermark: starts.local,
             written: end,
-            flushed: durable,
+            flushed,
             staged: end,
-            recovery_point: durable,
-            staged_total: loaded.unscanned_bytes,
-            recovery_mark: 0,
-            syncing: None,
-            sync_lease: None,
-            is_sync_deferred: false,
-            is_open_deferred: false,
-            sync_wanted: (durable < end).then_some((durable, end)),
+            recovery,
+            sync: SyncState::new(flushed, end),
             background_busy: false,
-            saves: VecDeque::new(),
-            checkpoint_wanted: false,
             graveyard: Graveyard::default(),
-            compaction: Compaction::loaded(loaded.contiguous_from),
-            cut: None,
-            high_watermark_before_cut: Offset(0),
-            rewrites: 0,
-            has_lent_uncommitted: false,
-            must_roll: false,
+            truncation: TruncationState::default(),
             dead: None,
             boundaries: VecDeque::new(),
             hints: Hints::default(),
-            unflushed_records: 0,
-            unflushed_since: None,
             now,
             expired_at: now,
             ticks: 0,
@@ -280,26 +180,56 @@ impl Log {
         }
     }
 
-    /// Takes over what a truncation left.
+    /// Takes over what a truncation left. The pattern names every field, so that a new field does
+    /// not compile until its fate is stated here.
     pub(super) fn reload(&mut self, loaded: Loaded) {
-        let high_watermark = self.high_watermark;
-        let (fs, dir) = (self.fs.clone(), self.dir.clone());
-        let graveyard = std::mem::take(&mut self.graveyard).reloaded();
-        let identity = self.identity.take();
-        let compaction = std::mem::take(&mut self.compaction).cut(loaded.end());
-        let mut new = Self::with(fs, dir, self.config.clone(), loaded, self.now);
-        (new.writer, new.read_ahead) = (self.writer.restarted(), self.read_ahead.take());
+        let Self {
+            // Kept, in whole or in part.
+            fs,
+            dir,
+            config,
+            writer,
+            read_ahead,
+            restore_epoch,
+            side_files,
+            starts,
+            high_watermark,
+            graveyard,
+            compaction,
+            truncation,
+            now,
+            // Taken from the files.
+            segments: _,
+            sealed: _,
+            writing: _,
+            producers: _,
+            written: _,
+            flushed: _,
+            staged: _,
+            recovery: _,
+            size_bytes: _,
+            // Reset: no other work is in flight, and no position is valid any more.
+            sync: _,
+            background_busy: _,
+            dead: _,
+            boundaries: _,
+            hints: _,
+            expired_at: _,
+            ticks: _,
+            idle_cursor: _,
+        } = self;
+        let mut new = Self::with(fs.clone(), dir.clone(), config.clone(), loaded, *now);
+        (new.writer, new.read_ahead) = (writer.restarted(), read_ahead.take());
         new.read_ahead.iter_mut().for_each(|it| it.clear());
-        new.rewrites = self.rewrites + 1;
-        new.set_local_retention(self.tiering.map(|tiering| tiering.retention));
-        // An earlier segment that a later truncation reaches may have been lent as well.
-        new.has_lent_uncommitted = self.has_lent_uncommitted;
-        new.must_roll = self.has_lent_uncommitted;
+        new.restore_epoch = *restore_epoch;
+        new.side_files.inherit_identity(side_files);
+        new.starts.set_local_retention(starts.local_retention());
+        new.high_watermark = (*high_watermark).clamp(new.local_log_start_offset(), new.written);
+        new.producers.high_watermark_moved(new.high_watermark);
+        new.graveyard = std::mem::take(graveyard).reloaded();
+        new.compaction = std::mem::take(compaction).cut(new.written);
+        new.truncation = truncation.completed();
         *self = new;
-        self.identity = identity;
-        (self.graveyard, self.compaction) = (graveyard, compaction);
-        self.high_watermark = high_watermark.clamp(self.log_start, self.written);
-        self.producers.high_watermark_moved(self.high_watermark);
     }
 
     /// The batches by which this log recognises retries, for [`Log::adopt`].
@@ -325,7 +255,7 @@ impl Log {
     /// Gives the log a `partition.metadata`, which will be durable before anything is appended. A directory without one is, as
     /// in Kafka, that of a partition that never was written to.
     pub fn set_identity(&mut self, file: Vec<u8>) {
-        self.identity = Some(file);
+        self.side_files.set_identity(file);
     }
 
     /// Replaces the settings; they hold from the next append on.
@@ -345,24 +275,32 @@ impl Log {
     /// First offset that may be read, here or from remote storage.
     #[must_use]
     pub fn log_start_offset(&self) -> Offset {
-        self.remote_start.unwrap_or(self.log_start)
+        self.starts.current().log_start()
+    }
+
+    /// The first offset that [`Log::read`] serves. Records between the log start and this offset are
+    /// only in remote storage.
+    #[inline]
+    #[must_use]
+    pub fn local_log_start_offset(&self) -> Offset {
+        self.starts.current().local
     }
 
     /// The log start that survives a crash. A background job brings it up to the log start. For a
     /// log opened without a log directory the caller stores the log start, and the two are equal.
     #[must_use]
     pub fn durable_log_start(&self) -> Offset {
-        if self.tracker.is_none() || Safeguard::CheckpointOrder.is_disabled() {
+        if self.tracker().is_none() || Safeguard::CheckpointOrder.is_disabled() {
             return self.log_start_offset();
         }
-        self.durable_remote_start.unwrap_or(self.durable_log_start)
+        self.starts.durable().log_start()
     }
 
     /// Shares the offsets with the log directory, unless a truncation is lowering them.
     pub(super) fn publish_offsets(&self) {
-        if let (Some(tracker), None) = (&self.tracker, self.cut) {
+        if let (Some(tracker), false) = (self.tracker(), self.is_cutting()) {
             tracker.offsets.raise(Offsets {
-                log_start: self.durable_log_start,
+                log_start: self.starts.durable().local,
                 flushed: self.flushed,
                 high_watermark: self.high_watermark,
                 first_dirty: self.first_dirty_offset().unwrap_or_default(),
@@ -373,13 +311,13 @@ impl Log {
     /// Offset at which the first segment begins; below the log start after DeleteRecords.
     #[must_use]
     pub fn first_segment_offset(&self) -> Offset {
-        self.segments.first().map_or(self.log_start, |segment| segment.base)
+        self.segments.first().map_or_else(|| self.local_log_start_offset(), |it| it.base)
     }
 
     /// Offset at which the segment that is written to begins.
     #[must_use]
     pub fn active_segment_offset(&self) -> Offset {
-        self.segments.last().map_or(self.log_start, |segment| segment.base)
+        self.segments.last().map_or_else(|| self.local_log_start_offset(), |it| it.base)
     }
 
     /// Offset before which every transaction is decided, at most the high watermark.
@@ -417,7 +355,7 @@ impl Log {
     /// Offset from which a restart after a crash must scan: for `recovery-point-offset-checkpoint`.
     #[must_use]
     pub fn recovery_point(&self) -> Offset {
-        self.recovery_point
+        self.recovery.offset()
     }
 
     /// Bytes of all segments, as DescribeLogDirs tells it.
@@ -445,30 +383,30 @@ impl Log {
     /// Epoch of the last appended batch or of the last [`Log::start_leader_epoch`].
     #[must_use]
     pub fn latest_leader_epoch(&self) -> Option<LeaderEpoch> {
-        self.epochs.latest()
+        self.side_files.epochs().latest()
     }
 
     /// Notes that a leader epoch begins at the log end, as a new leader does before its first append.
     pub fn start_leader_epoch(&mut self, epoch: LeaderEpoch) {
-        self.epochs_dirty |= self.epochs.assign(epoch, self.staged);
+        self.side_files.start_epoch(epoch, self.staged);
     }
 
     /// Where the records of an epoch end; `None` when the epoch is above all that are known, or none is.
     #[must_use]
     pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
-        self.epochs.end_of(epoch, self.written)
+        self.side_files.epochs().end_of(epoch, self.written)
     }
 
     /// Whether the log can tell what it had in an epoch, which goes when all of it and all after it is deleted.
     #[must_use]
     pub fn reaches_back_to(&self, epoch: LeaderEpoch) -> bool {
-        self.epochs.reach_back_to(epoch)
+        self.side_files.epochs().reach_back_to(epoch)
     }
 
     /// Epoch of the record at `offset`, as ListOffsets answers it.
     #[must_use]
     pub fn leader_epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.epochs.epoch_at(offset)
+        self.side_files.epochs().epoch_at(offset)
     }
 
     /// Whether a producer has a transaction open here, in this epoch.
@@ -513,10 +451,8 @@ impl Log {
     /// Returns the log start. Whole segments below it are deleted by the next retention pass.
     pub fn advance_log_start(&mut self, offset: Offset) -> Offset {
         let offset = offset.min(self.high_watermark);
-        if offset > self.log_start_offset() {
-            self.remote_start = (offset < self.log_start).then_some(offset);
-            self.log_start = self.log_start.max(offset);
-            self.epochs_dirty |= self.epochs.truncate_start(offset);
+        if self.starts.advance(offset) {
+            self.side_files.drop_epochs_below(offset);
         }
         self.log_start_offset()
     }
@@ -525,14 +461,11 @@ impl Log {
     /// Call about once a second while [`Log::needs_tick`], and every few minutes otherwise.
     pub fn tick(&mut self, now: Timestamp) {
         self.now = now;
-        // A wall clock that was set back must not postpone a flush or an expiry.
-        self.unflushed_since = self.unflushed_since.map(|since| since.min(now));
+        // A wall clock that was set back must not postpone an expiry.
         self.expired_at = self.expired_at.min(now);
         self.writer.tick(self.writing.0);
         self.read_ahead.iter_mut().for_each(|it| it.tick());
-        if let (Some(flush_ms), Some(since)) = (self.config.flush_ms, self.unflushed_since)
-            && now.0.saturating_sub(since.0) >= flush_ms
-        {
+        if self.sync.tick(now, self.config.flush_ms) {
             self.request_durability();
         }
         let expiration_ms = self.config.producer_id_expiration_ms;
@@ -562,37 +495,37 @@ impl Log {
         let has_failed = self.flushed < self.written && self.writing.1.has_failed();
         let has_memory =
             self.writer.needs_tick() || self.read_ahead.as_ref().is_some_and(|it| !it.is_empty());
-        self.dead.is_none()
-            && (has_memory || self.sync_wanted.is_some() || awaits_flush || has_failed)
+        self.dead.is_none() && (has_memory || self.sync.is_wanted() || awaits_flush || has_failed)
     }
 
     /// Bytes that a restart after a crash would have to scan now.
     #[must_use]
     pub fn unscanned_bytes(&self) -> u64 {
-        (self.staged_total - self.staged_bytes() as u64).saturating_sub(self.recovery_mark)
+        self.recovery.unscanned_bytes(self.staged_bytes())
     }
 
     /// Cuts everything at and above `offset` (a follower that diverged). Staged data is dropped at once, the files
     /// follow by a job; appends are refused until it is done.
     pub fn truncate_to(&mut self, offset: Offset) {
         if offset < self.staged {
-            self.start_cut(Cut::To(offset.max(self.log_start)));
+            self.start_cut(Cut::To(offset.max(self.local_log_start_offset())), None);
         } else {
             // An epoch in which this replica has led and written nothing.
-            self.drop_empty_epochs(self.staged);
+            self.side_files.drop_empty_epochs(self.staged);
         }
     }
 
     /// Whether a cut goes on, until which nothing can be appended.
+    #[inline]
     #[must_use]
     pub fn is_cutting(&self) -> bool {
-        self.cut.is_some()
+        self.truncation.is_pending()
     }
 
     /// All before this stays, whatever is cut now.
     #[must_use]
     pub fn kept_end(&self) -> Offset {
-        match self.cut {
+        match self.truncation.pending().map(|(cut, _)| cut) {
             None => self.staged,
             Some(Cut::To(offset)) => offset,
             Some(Cut::StartAt(_)) => Offset(0),
@@ -601,14 +534,14 @@ impl Log {
 
     /// Drops everything and starts anew at `offset`, as [`Log::truncate_to`].
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset) {
-        self.start_cut(Cut::StartAt(offset));
+        self.start_cut(Cut::StartAt(offset), None);
     }
 
     /// As [`Log::truncate_fully_and_start_at`], for a log that is known to be an outdated prefix
     /// of its leader's. Its committed records are not set aside.
     pub fn discard_and_start_at(&mut self, offset: Offset) {
-        self.start_cut(Cut::StartAt(offset));
-        self.high_watermark_before_cut = Offset(0);
+        self.start_cut(Cut::StartAt(offset), None);
+        self.truncation.discard_committed();
     }
 
     /// At most how many bytes a truncation to `offset` copies in order to set records aside.
@@ -618,22 +551,29 @@ impl Log {
         split.filter(|_| offset < self.high_watermark).map_or(0, |it| u64::from(it.written))
     }
 
-    pub(super) fn start_cut(&mut self, cut: Cut) {
-        let offset = match cut {
-            Cut::To(offset) | Cut::StartAt(offset) => offset,
-        };
+    /// `restart` is what precedes the log afterwards.
+    pub(super) fn start_cut(&mut self, cut: Cut, restart: Option<RemotePart>) {
+        let (Cut::To(offset) | Cut::StartAt(offset)) = cut;
         self.stop_cleaning();
         self.writer.staging.clear();
         self.writer.journaled.cancel();
-        self.saves.clear();
-        self.checkpoint_wanted = false;
-        self.sync_wanted = None;
+        self.recovery.cancel_saves();
+        self.sync.cancel_requests();
         self.boundaries.clear();
         self.hints = Hints::default();
-        self.high_watermark_before_cut = self.high_watermark_before_cut.max(self.high_watermark);
-        self.high_watermark = self.high_watermark.min(offset).max(self.log_start);
-        self.set_remote_end(Offset(0));
-        (self.cut, self.restart) = (Some(cut), None);
+        self.starts.begin_truncation(restart);
+        self.truncation.begin(cut, self.high_watermark);
+        self.high_watermark = self.high_watermark.min(offset).max(self.local_log_start_offset());
+    }
+
+    /// Counts the completed truncations and the segment replacements of compaction.
+    pub(crate) fn rewrites(&self) -> u64 {
+        self.truncation.rewrites()
+    }
+
+    #[inline]
+    pub(super) fn tracker(&self) -> Option<&Arc<Tracker>> {
+        self.side_files.tracker()
     }
 
     /// The refusal that appends get now, if any.
@@ -641,18 +581,12 @@ impl Log {
         if let Some(error) = &self.dead {
             return Some(AppendError::Directory(error.clone()));
         }
-        self.cut.is_some().then_some(AppendError::Busy)
-    }
-
-    pub(super) fn new_segment(&self, base: Offset, now: Timestamp) -> Segment {
-        let files =
-            SegmentFiles::new(self.fs.clone(), self.dir.clone(), base, self.tracker.clone());
-        Segment::new(files, now)
+        self.is_cutting().then_some(AppendError::Busy)
     }
 
     /// Number of the segment with this base.
     pub(super) fn segment_index(&self, base: Offset) -> Option<usize> {
-        self.segments.binary_search_by_key(&base, |segment| segment.base).ok()
+        segment::find(&self.segments, base)
     }
 
     pub(super) fn segment_mut(&mut self, base: Offset) -> Option<&mut Segment> {

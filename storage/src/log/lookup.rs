@@ -61,7 +61,7 @@ impl Log {
         let unwritten = self.writer.tail().after((self.writing.0, start));
         LookupJob {
             lookup,
-            log_start: self.log_start,
+            log_start: self.local_log_start_offset(),
             end: end.min(self.written),
             sealed: self.sealed.timeline.clone(),
             recent: recent.map(|segment| View::of(segment, lookup, self.written)).collect(),

@@ -32,6 +32,7 @@ pub(crate) mod provenance;
 mod read;
 mod read_ahead;
 mod recover;
+mod recovery_point;
 mod reindex;
 pub(crate) mod remote_part;
 mod retention;
@@ -40,12 +41,16 @@ mod scrub;
 mod sealed;
 mod segment;
 mod segment_reader;
+mod side_files;
+mod start_offsets;
+mod sync_state;
 pub(crate) mod tail;
 #[cfg(test)]
 mod tests;
 mod tiered;
 pub(crate) mod tracker;
 pub(crate) mod truncate;
+mod truncation_state;
 mod types;
 mod upload;
 pub(crate) mod verify;
@@ -66,8 +71,9 @@ pub use offline_types::{Inspection, OfflineDir};
 pub use patch::{Patch, PatchStep};
 pub use pieces::{IoBudget, MemoryCharge, MemoryUse};
 pub use read_ahead::PendingRead;
-pub use remote_part::{LocalRetention, RemotePart};
+pub use remote_part::RemotePart;
 pub use scrub::{ScrubCursor, ScrubJob, ScrubStep};
+pub use start_offsets::LocalRetention;
 pub use types::{
     AbortedTransaction, Appended, EpochEnd, LeaderAppend, Lookup, OpenArgs, ProducerView,
     RecoveryReport, StageOutcome, TimestampOffset,

@@ -24,7 +24,6 @@ use super::{
 use crate::disk::empty::EmptyFile;
 use crate::disk::{Done, FileRef, Op, overlay};
 use crate::failure::failed;
-use crate::format::manifest::HeaderRules;
 
 /// A smaller slice has every batch that fits, because a partial batch at its end costs little.
 const TRIMMED_FROM_BYTES: u32 = 16 << 10;
@@ -47,10 +46,10 @@ impl Log {
         end: Offset,
         min_one_batch: bool,
     ) -> Result<LogSlice, ReadError> {
-        if from < self.log_start || from > self.staged {
+        if from < self.local_log_start_offset() || from > self.staged {
             return Err(ReadError::OutOfRange {
                 offset: from,
-                log_start: self.log_start,
+                log_start: self.local_log_start_offset(),
                 log_end: self.staged,
             });
         }
@@ -73,7 +72,7 @@ impl Log {
             self.hints.put(from, Boundary { offset: next, segment: segment.base, position });
         }
         self.hints.last_segment = segment.base;
-        self.has_lent_uncommitted |= end > self.high_watermark && self.tracker.is_some();
+        self.truncation.note_read(end > self.high_watermark && self.tracker().is_some());
         if let Some(read_ahead) = &mut self.read_ahead {
             read_ahead.served(segment.base, slice.pos..slice_end);
         }
@@ -150,7 +149,7 @@ impl Log {
     /// The work that reads and verifies a slice that is not in the page cache.
     #[must_use]
     pub fn cold_slice(&self, slice: &LogSlice) -> Cold {
-        match self.reader_of(slice).filter(|_| self.tracker.is_some()) {
+        match self.reader_of(slice).filter(|_| self.tracker().is_some()) {
             Some(reader) => reader.evicted(slice.pos..slice.pos + u64::from(slice.len)),
             None => Cold::Range { file: Arc::clone(&slice.file), pos: slice.pos, len: slice.len },
         }
@@ -303,7 +302,7 @@ impl Log {
     /// Enables [`Log::start_read`]. With `may_bypass`, first reads of data bypass the page cache.
     pub fn use_engine_reads(&mut self, budget: Arc<dyn IoBudget>, may_bypass: bool) {
         let read_ahead = || Box::new(ReadAhead::new(budget, may_bypass));
-        self.read_ahead = self.tracker.is_some().then(read_ahead);
+        self.read_ahead = self.tracker().is_some().then(read_ahead);
     }
 
     /// Plans the reads that a cold reader needs. The reader retries after any [`Log::read_done`].
@@ -316,12 +315,8 @@ impl Log {
         let Some(at) = self.segment_index(files.base) else { return false };
         self.note_lagging_reader(at);
         // The tracker's copy is behind a lock that is held during syncs.
-        let rules = || HeaderRules {
-            contiguous_from: self.contiguous_from,
-            epochs_from: self.epochs_from,
-            epochs: self.epochs.entries().to_vec(),
-        };
-        let is_current = Arc::ptr_eq(&self.segments[at].files, files) && self.cut.is_none();
+        let rules = || self.side_files.rules();
+        let is_current = Arc::ptr_eq(&self.segments[at].files, files) && !self.is_cutting();
         let read_ahead = self.read_ahead.as_mut().filter(|_| is_current);
         read_ahead.is_some_and(|it| it.start(files, *extent, *from..*upto, rules))
     }

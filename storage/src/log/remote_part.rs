@@ -11,32 +11,6 @@ use crate::format::names::DELETED_SUFFIX;
 use crate::format::producer_snapshot::{self, ProducerEntry};
 use crate::small_files;
 
-/// The retention of a log whose segments are uploaded. It replaces `retention.ms` and
-/// `retention.bytes`, and never moves the log start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct LocalRetention {
-    /// `local.retention.ms`; `None` is unlimited.
-    pub ms: Option<i64>,
-    /// `local.retention.bytes`; `None` is unlimited.
-    pub bytes: Option<u64>,
-}
-
-impl LocalRetention {
-    /// The limits by time and by size.
-    #[must_use]
-    pub fn new(ms: Option<i64>, bytes: Option<u64>) -> Self {
-        Self { ms, bytes }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Tiering {
-    pub(super) retention: LocalRetention,
-    /// Remote storage has every local record below this offset.
-    pub(super) remote_end: Offset,
-}
-
 /// What a log must know of records that are only in remote storage.
 #[derive(Clone, Debug)]
 pub struct RemotePart {

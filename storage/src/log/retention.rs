@@ -8,9 +8,9 @@ use protocol_compat::ids::{Offset, Timestamp};
 use super::LogJob;
 use super::io::{Outcome, Slot};
 use super::log::Log;
-use super::remote_part::LocalRetention;
 use super::sealed::Sealed;
 use super::segment::{Index, Segment};
+use super::start_offsets::LocalRetention;
 use crate::mutation::Protection;
 
 impl Log {
@@ -36,11 +36,11 @@ impl Log {
     pub fn start_retention(&mut self, now: Timestamp) {
         self.now = now;
         self.graveyard.start_pass(now, self.config.file_delete_delay_ms);
-        if self.cut.is_some() || self.dead.is_some() || self.defer_retention() {
+        if self.is_cutting() || self.dead.is_some() || self.defer_retention() {
             return;
         }
         let count = self.deletable(now);
-        if self.tiering.is_some() && !Protection::UploadBeforeDeletion.is_disabled() {
+        if self.is_tiered() && !Protection::UploadBeforeDeletion.is_disabled() {
             let sealed = &self.segments[..count.min(self.segments.len() - 1)];
             let uploaded = sealed.partition_point(|segment| segment.end <= self.remote_end());
             if count == self.segments.len() {
@@ -68,7 +68,7 @@ impl Log {
 
     /// How many of the oldest segments may go; Kafka's `deletableSegments`.
     fn deletable(&self, now: Timestamp) -> usize {
-        let deletes = self.config.cleanup_policy.delete || self.tiering.is_some();
+        let deletes = self.config.cleanup_policy.delete || self.is_tiered();
         let mut excess = match self.retention().bytes {
             Some(limit) if deletes => self.size_bytes.saturating_sub(limit),
             _ => 0,
@@ -76,7 +76,7 @@ impl Log {
         let last = self.segments.len() - 1;
         let mut count = 0;
         for (at, segment) in self.segments.iter().enumerate() {
-            let below_start = at < last && segment.end <= self.log_start;
+            let below_start = at < last && segment.end <= self.local_log_start_offset();
             // Compaction may have left nothing of a segment, not even an age.
             let is_empty = segment.size == 0 && at < last;
             let expired = deletes && (is_empty || self.is_expired(segment, now));
@@ -108,14 +108,14 @@ impl Log {
     /// The limits on the local segments.
     fn retention(&self) -> LocalRetention {
         let total = LocalRetention::new(self.config.retention_ms, self.config.retention_bytes);
-        self.tiering.map_or(total, |tiering| tiering.retention)
+        self.starts.local_retention().unwrap_or(total)
     }
 
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> bool {
         let Some(retention_ms) = self.retention().ms else { return false };
         // Local retention deletes only uploaded copies, so a timestamp in the future need not hold
         // back this segment and all later ones.
-        let newest = match self.tiering {
+        let newest = match self.starts.local_retention() {
             Some(_) => segment.newest().min(segment.modified),
             None => segment.newest(),
         };
@@ -136,35 +136,23 @@ impl Log {
             );
             segment.files.retire();
             self.size_bytes -= u64::from(segment.written);
-            self.snapshots.remove(&segment.base);
+            self.recovery.forget_segment(segment.base);
             self.graveyard.fresh.push(segment.base);
         }
         self.sealed = Sealed::of(&self.segments);
         let first = self.segments[0].base;
-        if first > self.log_start && self.tiering.is_some() {
-            self.remote_start = Some(self.log_start_offset());
-            self.log_start = first;
-        } else if first > self.log_start {
-            (self.log_start, self.remote_start) = (first, None);
-            self.epochs_dirty |= self.epochs.truncate_start(first);
+        if self.starts.delete_below(first) {
+            self.side_files.drop_epochs_below(first);
         }
     }
 
     /// The job that makes the log start durable. It runs before segments below it are deleted.
     pub(super) fn log_start_job(&self) -> Option<LogJob> {
-        if self.has_durable_starts() {
-            return None;
-        }
-        let tracker = self.tracker.clone()?;
-        let (log_start, first_segment) = (self.log_start, self.first_segment_offset());
-        let remote_start = self.remote_start;
+        let (starts, tracker) = (self.starts.unsaved()?, self.tracker()?.clone());
+        let first_segment = self.first_segment_offset();
         Some(LogJob::new("log start", Slot::Back, move || {
-            tracker.save_log_start(log_start, remote_start, first_segment)?;
-            Ok(Outcome::LogStart(log_start, remote_start))
+            tracker.save_log_start(starts.local, starts.remote, first_segment)?;
+            Ok(Outcome::LogStart(starts))
         }))
-    }
-
-    fn has_durable_starts(&self) -> bool {
-        self.durable_log_start >= self.log_start && self.durable_remote_start == self.remote_start
     }
 }

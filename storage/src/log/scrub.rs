@@ -59,7 +59,7 @@ impl Log {
     #[must_use]
     pub fn scrub(&self, cursor: &ScrubCursor, max_bytes: u64) -> Option<ScrubJob> {
         let until = cursor.until.map_or(self.flushed, |until| until.min(self.flushed));
-        let from = cursor.offset.max(self.log_start);
+        let from = cursor.offset.max(self.local_log_start_offset());
         if from >= until || self.refusal().is_some() {
             return None;
         }
@@ -70,7 +70,7 @@ impl Log {
             extent: self.extent_in_file(segment),
             is_sealed: segment.memory().is_none(),
             is_first: cursor.until.is_none(),
-            snapshots: self.snapshots.range(segment.base..=segment.end).copied().collect(),
+            snapshots: self.recovery.snapshots_of(segment),
             position: if continues { cursor.position } else { 0 },
             until,
             max_bytes,

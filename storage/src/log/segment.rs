@@ -245,6 +245,12 @@ pub(super) struct Segment {
     pub(super) files: Arc<SegmentFiles>,
 }
 
+/// The number of the segment with this base.
+#[inline]
+pub(super) fn find(segments: &[Segment], base: Offset) -> Option<usize> {
+    segments.binary_search_by_key(&base, |segment| segment.base).ok()
+}
+
 impl Segment {
     /// An empty segment whose files do not exist yet.
     pub(super) fn new(files: Arc<SegmentFiles>, born: Timestamp) -> Self {

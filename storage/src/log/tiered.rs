@@ -14,50 +14,43 @@ use std::sync::Arc;
 use protocol_compat::ids::{Offset, Timestamp};
 
 use super::log::Log;
-use super::remote_part::{LocalRetention, RemotePart, Tiering, UnreadRemotePart};
-use super::truncate::Cut;
+use super::remote_part::{RemotePart, UnreadRemotePart};
+use super::start_offsets::{LocalRetention, Starts};
+use super::truncation_state::Cut;
 use crate::format::epoch_checkpoint::EpochEntry;
 use crate::format::names::{self, SNAPSHOT_SUFFIX};
 
 impl Log {
-    /// The first offset that [`Log::read`] serves. Records between the log start and this offset are
-    /// only in remote storage.
-    #[must_use]
-    pub fn local_log_start_offset(&self) -> Offset {
-        self.log_start
-    }
-
     /// Starts or ends tiering. Without it, retention deletes segments whether or not they were
     /// uploaded, and moves the log start past the remote records.
     pub fn set_local_retention(&mut self, retention: Option<LocalRetention>) {
-        let remote_end = self.tiering.map_or(Offset(0), |tiering| tiering.remote_end);
-        self.tiering = retention.map(|retention| Tiering { retention, remote_end });
+        self.starts.set_local_retention(retention);
     }
 
     /// Whether local retention applies: see [`Log::set_local_retention`].
     #[must_use]
     pub fn is_tiered(&self) -> bool {
-        self.tiering.is_some()
+        self.starts.local_retention().is_some()
     }
 
     /// Declares that remote storage has every local record below `end`. Local retention stops
     /// there. A truncation withdraws the declaration.
     pub fn set_remote_end(&mut self, end: Offset) {
-        if let (Some(tiering), None) = (&mut self.tiering, self.cut) {
-            tiering.remote_end = end;
+        if !self.is_cutting() {
+            self.starts.set_remote_end(end);
         }
     }
 
     /// The first offset that is not known to be in remote storage or deleted.
     #[must_use]
     pub fn remote_end(&self) -> Offset {
-        self.tiering.map_or(self.log_start, |tiering| tiering.remote_end.max(self.log_start))
+        self.starts.remote_end()
     }
 
     /// Where each leader epoch starts, down to the log start.
     #[must_use]
     pub fn leader_epochs(&self) -> &[EpochEntry] {
-        self.epochs.entries()
+        self.side_files.epochs().entries()
     }
 
     /// When the oldest segment with records at or above `offset` got its first record. After a
@@ -100,14 +93,13 @@ impl Log {
     /// Drops every local record and continues after `part`. As with [`Log::truncate_to`], a job
     /// changes the files, and appends are rejected until it has ended.
     pub fn restart_after_remote(&mut self, part: RemotePart) {
-        self.start_cut(Cut::StartAt(part.end));
-        self.restart = Some(Box::new(part));
+        self.start_cut(Cut::StartAt(part.end), Some(part));
     }
 
     /// The records below the first segment, if the log start is there.
     pub(crate) fn remote_part(&self) -> Option<UnreadRemotePart> {
-        let end = self.log_start;
-        let part = RemotePart::new(self.remote_start?, end, self.epochs.entries(), Vec::new());
+        let Starts { local: end, remote } = self.starts.current();
+        let part = RemotePart::new(remote?, end, self.leader_epochs(), Vec::new());
         let snapshot = self.dir.join(names::file_name(end, SNAPSHOT_SUFFIX));
         Some(UnreadRemotePart { part, fs: Arc::clone(&self.fs), snapshot })
     }

@@ -15,6 +15,7 @@ use super::load::{self, Loaded};
 use super::remote_part::RemotePart;
 use super::scan::{Scanner, Step};
 use super::tracker::Tracker;
+use super::truncation_state::Cut;
 use super::verify::{Extent, Verifier};
 use super::{Damage, DirectoryFailed, LogConfig, LogError, OpenArgs, provenance};
 use crate::disk::{FileSystem, OpenMode};
@@ -23,15 +24,6 @@ use crate::format::manifest::Offsets;
 use crate::format::names::{self, EPOCH_CHECKPOINT, LOG_SUFFIX, SNAPSHOT_SUFFIX, SWAP_SUFFIX};
 use crate::format::{epoch_checkpoint, producer_snapshot};
 use crate::{small_files, unreadable};
-
-/// What a truncation does to the files; the log is then read anew.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Cut {
-    /// Everything at and above the offset goes.
-    To(Offset),
-    /// Everything goes; the log starts anew at the offset.
-    StartAt(Offset),
-}
 
 /// The job that truncates an open log.
 pub(super) struct Truncation {

@@ -50,7 +50,7 @@ impl Log {
         if segment.end > self.last_stable_offset().min(self.flushed) || self.refusal().is_some() {
             return None;
         }
-        let epochs = self.epochs.entries().iter().filter(|it| it.start_offset < segment.end);
+        let epochs = self.leader_epochs().iter().filter(|it| it.start_offset < segment.end);
         Some(SealedSegment {
             files: Arc::clone(&segment.files),
             extent: segment.extent(segment.end),

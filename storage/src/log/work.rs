@@ -7,15 +7,14 @@ use protocol_compat::ids::Offset;
 
 use super::files::SegmentFiles;
 use super::io::{Outcome, Slot};
-use super::jobs::{self, Save, SavedUpTo, Settle, Unsynced};
-use super::log::{Log, PendingSave};
+use super::jobs::{self, SavedUpTo, Settle};
+use super::log::Log;
 use super::segment::Index;
-use super::truncate::{Cut, Truncation};
+use super::truncate::Truncation;
+use super::truncation_state::Cut;
 use super::write::Front;
 use super::{DirectoryFailed, LogIo, LogJob, LogJobDone, OpenArgs};
 use crate::failure::failed;
-use crate::format::manifest::HeaderRules;
-use crate::format::names::LOG_SUFFIX;
 
 impl Log {
     /// Takes the next work for the shell; call until `None`.
@@ -23,7 +22,7 @@ impl Log {
         if self.dead.is_some() {
             return None;
         }
-        if self.cut.is_some() {
+        if self.is_cutting() {
             return self.next_cut();
         }
         self.next_front()
@@ -54,60 +53,31 @@ impl Log {
     /// before a later segment is, or recovery would take a lost tail for a gap.
     pub(super) fn unsynced_before_gaps(&self) -> Vec<Arc<SegmentFiles>> {
         let full = self.segments.iter().rev().skip(1);
-        full.take_while(|segment| self.tracker.is_some() && segment.end > self.flushed)
-            .filter(|segment| segment.created && segment.end <= self.contiguous_from)
+        full.take_while(|segment| self.tracker().is_some() && segment.end > self.flushed)
+            .filter(|segment| segment.created && segment.end <= self.side_files.contiguous_from())
             .map(|segment| segment.files.clone())
             .collect()
     }
 
-    pub(super) fn is_settled(&self) -> bool {
-        !self.epochs_dirty && self.has_durable_files()
-    }
-
-    pub(super) fn has_durable_files(&self) -> bool {
-        !self.manifest_dirty && self.names == Unsynced::Nothing && self.identity.is_none()
-    }
-
-    fn has_unsynced_epochs(&self) -> bool {
-        self.tracker.as_ref().is_some_and(|tracker| tracker.has_unsynced_epochs())
-    }
-
     pub(super) fn settle(&mut self) -> Settle {
-        Settle {
-            fs: self.fs.clone(),
-            dir: self.dir.clone(),
-            names: std::mem::replace(&mut self.names, Unsynced::Nothing),
-            identity: self.identity.take(),
-            epochs: self.take_dirty_epochs().then(|| self.epochs.file()),
-            tracker: self.tracker.clone(),
-            rules: Some(HeaderRules {
-                contiguous_from: self.contiguous_from,
-                epochs_from: self.epochs_from,
-                epochs: self.epochs.entries().to_vec(),
-            }),
-            limits: std::mem::take(&mut self.manifest_dirty)
-                .then_some((self.recovery_point, self.written)),
-            unsynced: self.unsynced_before_gaps(),
-        }
+        let (limits, unsynced) =
+            ((self.recovery_point(), self.written), self.unsynced_before_gaps());
+        self.side_files.settle(&self.writing.1, limits, unsynced)
     }
 
     fn next_sync(&mut self) -> Option<LogIo> {
-        let (low, _) = self.sync_wanted?;
-        let is_written = self.written >= low && self.writer.unwritten().is_none();
-        if self.syncing.is_some() || self.written <= self.flushed || !is_written {
-            return None;
-        }
-        if std::mem::take(&mut self.is_sync_deferred) {
+        let can_start = self.sync.is_wanted() && self.writer.unwritten().is_none();
+        if !can_start || !self.sync.take_turn(self.flushed, self.written) {
             return None;
         }
         let (target, files) = self.oldest_unsynced();
-        self.syncing = Some(target);
-        if !self.has_unsynced_epochs()
+        if self.tracker().is_none_or(|tracker| !tracker.has_unsynced_epochs())
             && let Some((file, lease)) = files.log().and_then(|file| Some((file, files.lease()?)))
         {
-            self.sync_lease = Some(lease);
+            self.sync.start(target, Some(lease));
             return Some(LogIo::Sync { file });
         }
+        self.sync.start(target, None);
         // A job holds no descriptor while it waits for its turn.
         Some(LogIo::Job(LogJob::new("sync", Slot::Sync, move || {
             Ok(Outcome::Synced(files.sync().map_err(|cause| match cause.kind() {
@@ -143,15 +113,12 @@ impl Log {
         if self.background_busy {
             return None;
         }
-        let job = match self.saves.front() {
-            Some(save)
-                if save.upto <= self.flushed
-                    && !(save.seals && self.writer.reservation.is_busy) =>
-            {
-                let save = self.saves.pop_front()?;
-                self.save_job(save)
-            }
-            _ => self
+        let job = match self.recovery.pop_due(self.flushed, self.writer.reservation.is_busy) {
+            Some(save) => self.recovery.prepare(save, &self.segments).map(|save| {
+                let name = if save.upto.sealed { "seal" } else { "checkpoint" };
+                LogJob::new(name, Slot::Back, move || save.run().map(Outcome::Saved))
+            }),
+            None => self
                 .replace_job()
                 .or_else(|| self.log_start_job())
                 .or_else(|| self.graveyard.next_job(&self.fs, &self.dir, self.now)),
@@ -160,44 +127,10 @@ impl Log {
         Some(LogIo::Job(job))
     }
 
-    fn save_job(&self, save: PendingSave) -> Option<LogJob> {
-        let segment = &self.segments[self.segment_index(save.segment)?];
-        let index = segment.memory()?;
-        let old_snapshots = self.needless_snapshots(save.upto);
-        let name = if save.seals { "seal" } else { "checkpoint" };
-        let is_new = !self.snapshots.contains(&save.upto);
-        let work = Save {
-            files: segment.files.clone(),
-            index: index.bytes(index.saved, save.entries),
-            snapshot: is_new.then_some((save.upto, save.snapshot)),
-            old_snapshots,
-            size: save.size,
-            max_timestamp: save.max_timestamp,
-            release: (save.seals && segment.overallocated).then_some(u64::from(segment.size)),
-            upto: SavedUpTo {
-                segment: save.segment,
-                entries: save.entries,
-                upto: save.upto,
-                mark: save.mark,
-                sealed: save.seals,
-                snapshot: is_new.then_some(save.upto),
-            },
-        };
-        Some(LogJob::new(name, Slot::Back, move || work.run().map(Outcome::Saved)))
-    }
-
-    /// Snapshots before `upto` that stand at no segment's base: those of earlier checkpoints.
-    fn needless_snapshots(&self, upto: Offset) -> Vec<Offset> {
-        self.snapshots
-            .range(self.tidy_snapshots_end.min(upto)..upto)
-            .copied()
-            .filter(|offset| self.segment_index(*offset).is_none())
-            .collect()
-    }
-
     fn next_cut(&mut self) -> Option<LogIo> {
-        let busy =
-            self.syncing.is_some() || self.background_busy || self.writer.reservation.is_busy;
+        let busy = self.sync.in_flight().is_some()
+            || self.background_busy
+            || self.writer.reservation.is_busy;
         if self.writer.front != Front::Idle || busy || !self.drop_cleaning() {
             return None;
         }
@@ -213,38 +146,33 @@ impl Log {
             return self.next_sync();
         }
         // Stays set until the job has ended, so that appends are refused.
-        let cut = self.cut?;
+        let (cut, high_watermark) = self.truncation.pending()?;
         self.writer.front = Front::Job;
-        let (fs, dir, config) = (self.fs.clone(), self.dir.clone(), self.config.clone());
         self.segments.iter().for_each(|segment| segment.files.retire());
-        let args = OpenArgs {
-            recovery_point: self.recovery_point,
-            log_start: self.log_start,
-            clean_shutdown: false,
-            in_cache: true,
-            now: self.now,
-        };
-        let created = self.segments.iter().filter(|segment| segment.created);
-        let segments = created.map(|segment| segment.extent(self.written)).collect();
-        let (tracker, high_watermark) = (self.tracker.clone(), self.high_watermark_before_cut);
         // The reloaded log has new handles, which know nothing of a failed writeback.
         let unsynced = self.segments.iter().rev().take_while(|it| it.end > self.flushed);
         let unsynced: Vec<_> = unsynced
-            .filter(|it| tracker.is_some() && matches!(cut, Cut::To(end) if it.base < end))
+            .filter(|it| self.tracker().is_some() && matches!(cut, Cut::To(end) if it.base < end))
             .map(|it| Arc::clone(&it.files))
             .collect();
-        let (remote_start, restart) = (self.remote_start, self.restart.take());
+        let created = self.segments.iter().filter(|segment| segment.created);
         let work = Truncation {
-            fs,
-            dir,
-            tracker,
-            config,
-            args,
+            fs: self.fs.clone(),
+            dir: self.dir.clone(),
+            tracker: self.tracker().cloned(),
+            config: self.config.clone(),
+            args: OpenArgs {
+                recovery_point: self.recovery_point(),
+                log_start: self.local_log_start_offset(),
+                clean_shutdown: false,
+                in_cache: true,
+                now: self.now,
+            },
             cut,
-            segments,
+            segments: created.map(|segment| segment.extent(self.written)).collect(),
             high_watermark,
-            remote_start,
-            restart,
+            remote_start: self.starts.current().remote,
+            restart: self.starts.take_restart(),
         };
         Some(LogIo::Job(LogJob::new("truncate", Slot::Front, move || {
             jobs::sync_segments(&unsynced)?;
@@ -257,15 +185,17 @@ impl Log {
     /// # Errors
     /// The sync failed: as for [`Log::write_done`].
     pub fn sync_done(&mut self, result: io::Result<()>) -> Result<(), DirectoryFailed> {
-        let Some(target) = self.syncing.take() else {
+        let Some(target) = self.sync.finish() else {
             debug_assert!(false, "no sync was out");
             return Ok(());
         };
-        self.sync_lease = None;
         if let Err(cause) = result {
             let error = failed("sync of data in", &self.dir, cause);
-            self.is_sync_deferred = error.is_shortage();
-            return if self.is_sync_deferred { Ok(()) } else { Err(self.die(error)) };
+            if !error.is_shortage() {
+                return Err(self.die(error));
+            }
+            self.sync.defer_sync();
+            return Ok(());
         }
         if self.dead.is_some() {
             // The kernel has told the failure to another call: that this one went well says nothing.
@@ -280,11 +210,7 @@ impl Log {
         self.flushed = self.flushed.max(target);
         self.advance_durable();
         self.publish_offsets();
-        if let Some((low, high)) = self.sync_wanted {
-            self.sync_wanted = (high > self.flushed)
-                .then(|| (low.max(Offset(self.flushed.0 + 1)).min(high), high));
-        }
-        self.unflushed_since = (self.flushed < self.staged).then_some(self.now);
+        self.sync.note_flushed(self.flushed, self.staged, self.now);
     }
 
     /// A job ended.
@@ -314,38 +240,25 @@ impl Log {
                 }
             }
             Outcome::Saved(saved) => self.saved(saved),
-            Outcome::LogStart(local, remote) => {
-                (self.durable_log_start, self.durable_remote_start) = (local, remote);
-            }
+            Outcome::LogStart(starts) => self.starts.saved(starts),
             Outcome::Deleted => self.graveyard.job_done(),
             Outcome::Settled => {}
             Outcome::BufferWritten => self.writer.buffer_written(self.writing.0),
-            Outcome::NoDescriptor => self.is_open_deferred = true,
+            Outcome::NoDescriptor => self.sync.defer_open(),
             Outcome::Cleaner(cleaner) => self.cleaning_done(cleaner),
-            Outcome::Reloaded(loaded) => {
-                self.cut = None;
-                self.reload(*loaded);
-            }
+            Outcome::Reloaded(loaded) => self.reload(*loaded),
         }
         Ok(())
     }
 
     fn saved(&mut self, saved: SavedUpTo) {
-        for offset in self.needless_snapshots(saved.upto) {
-            self.snapshots.remove(&offset);
-        }
-        self.snapshots.extend(saved.snapshot);
-        self.tidy_snapshots_end = saved.upto;
+        self.recovery.saved(&saved, &self.segments);
         if let Some(segment) = self.segment_mut(saved.segment) {
             if saved.sealed {
                 segment.index = Index::of_files(saved.entries);
             } else if let Some(index) = segment.memory_mut() {
                 index.saved(saved.entries);
             }
-        }
-        if saved.upto > self.recovery_point {
-            self.recovery_point = saved.upto;
-            self.recovery_mark = saved.mark;
         }
         if saved.sealed {
             self.sealed.extend(&self.segments);
@@ -355,41 +268,21 @@ impl Log {
 
     /// Asks that all that is staged now becomes durable. Requests made while a sync runs share the next.
     pub fn request_sync(&mut self) {
-        self.unflushed_records = 0;
-        self.want_sync(self.staged);
+        self.sync.want_all(self.staged, self.flushed);
     }
 
     pub(super) fn want_sync(&mut self, upto: Offset) {
-        if upto <= self.flushed || self.syncing.is_some_and(|target| target >= upto) {
-            return;
-        }
-        self.sync_wanted = Some(match self.sync_wanted {
-            Some((low, high)) => (low.min(upto), high.max(upto)),
-            None => (upto, upto),
-        });
+        self.sync.want(upto, self.flushed);
     }
 
     /// Asks for a checkpoint: data, indexes and producers durable up to what is staged now, after
     /// which [`Log::recovery_point`] stands there. See [`crate::checkpointer`].
     pub fn request_checkpoint(&mut self) {
-        if self.cut.is_some()
-            || self.staged <= self.recovery_point
-            || self.saves.iter().any(|save| save.upto == self.staged || !save.seals)
-        {
+        if self.is_cutting() || !self.recovery.needs_checkpoint(self.staged) {
             return;
         }
         let active = self.segments.last().expect("a log has a segment");
-        let entries = active.memory().map(|index| index.counts()).unwrap_or_default();
-        self.saves.push_back(PendingSave {
-            segment: active.base,
-            entries,
-            size: active.size,
-            max_timestamp: active.max_timestamp,
-            upto: self.staged,
-            mark: self.staged_total,
-            snapshot: self.producers.snapshot(),
-            seals: false,
-        });
+        self.recovery.queue(active, self.producers.snapshot(), false);
         self.want_sync(self.staged);
     }
 
@@ -397,16 +290,16 @@ impl Log {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let in_flight = self.writer.front != Front::Idle
-            || self.syncing.is_some()
+            || self.sync.in_flight().is_some()
             || self.background_busy
             || self.writer.reservation.is_busy
             || self.writer.has_direct_write_in_flight()
             || self.is_cleaning();
-        let asked = self.cut.is_some()
+        let asked = self.is_cutting()
             || !self.writer.staging.is_empty()
             || (self.writer.is_direct() && self.writer.unwritten().is_some())
-            || self.sync_wanted.is_some()
-            || !self.saves.is_empty()
+            || self.sync.is_wanted()
+            || self.recovery.has_saves()
             || self.durable_log_start() < self.log_start_offset()
             || self.graveyard.has_work()
             || self.segments.last().is_some_and(|segment| !segment.created);
@@ -426,50 +319,20 @@ impl Log {
             }
             let unwritten = self.writer.take_unwritten(self.writing.0);
             unwritten.map_or(Ok(()), |it| it.write(&self.writing.1))?;
-            // The save below writes the manifest.
-            self.manifest_dirty = false;
-            if !self.is_settled() {
-                // The directory of all partitions is synced when that is closed.
-                self.names = self.names.min(Unsynced::Files);
+            if self.side_files.begin_close() {
                 Settle { rules: None, ..self.settle() }.run()?;
             }
-            for segment in self.segments.iter().filter(|segment| segment.end > self.flushed) {
-                let path = segment.files.path(LOG_SUFFIX);
-                segment.files.sync().map_err(|cause| failed("sync of", &path, cause))?;
-            }
-            if let Some(tracker) = &self.tracker {
+            let unsynced = self.segments.iter().filter(|segment| segment.end > self.flushed);
+            jobs::sync_segments(&Vec::from_iter(unsynced.map(|it| Arc::clone(&it.files))))?;
+            if let Some(tracker) = self.tracker() {
                 tracker.sync_epochs()?;
                 tracker.stop_appending();
             }
-            let old_snapshots = self.needless_snapshots(self.staged);
             let active = self.segments.last_mut().expect("a log has a segment");
             active.add_last_time();
-            let (entries, index) = match active.memory() {
-                Some(index) => (index.counts(), index.bytes(index.saved, index.counts())),
-                None => return Ok(Outcome::Settled),
-            };
-            // As Kafka: no snapshot of a log that never held a record.
-            let is_new = self.staged.0 > 0 && !self.snapshots.contains(&self.staged);
-            let snapshot = is_new.then(|| (self.staged, self.producers.snapshot()));
-            Save {
-                files: active.files.clone(),
-                index,
-                old_snapshots,
-                size: active.size,
-                max_timestamp: active.max_timestamp,
-                release: active.overallocated.then_some(u64::from(active.size)),
-                upto: SavedUpTo {
-                    segment: active.base,
-                    entries,
-                    upto: self.staged,
-                    mark: 0,
-                    sealed: true,
-                    snapshot: None,
-                },
-                snapshot,
-            }
-            .run()
-            .map(Outcome::Saved)
+            let save = self.recovery.capture(active, self.producers.snapshot(), true);
+            let save = self.recovery.prepare(save, &self.segments);
+            save.map_or(Ok(Outcome::Settled), |save| save.run().map(Outcome::Saved))
         })
     }
 
@@ -477,8 +340,8 @@ impl Log {
     pub(super) fn die(&mut self, error: DirectoryFailed) -> DirectoryFailed {
         self.writer.staging.clear();
         self.writer.journaled.fail(&error);
-        self.sync_wanted = None;
-        self.saves.clear();
+        self.sync.cancel_requests();
+        self.recovery.cancel_saves();
         self.dead.get_or_insert(error).clone()
     }
 }

@@ -53,13 +53,14 @@ impl Log {
                 return self.end_direct_writes();
             }
         } else if self.writer.has_buffer() && (!can_write || how == Strategy::Direct) {
-            let is_due = self.writer.is_buffer_due() || self.sync_wanted.is_some();
+            let is_due = self.writer.is_buffer_due() || self.sync.is_wanted();
             return (is_due || self.is_segment_complete() || !self.is_journaling())
                 .then(|| self.buffer_write())?;
         }
-        if !self.writer.staging.is_empty() && !self.is_settled() {
+        if !self.writer.staging.is_empty() && !self.side_files.is_settled() {
             // A direct write counts as flushed, which an unsynced epoch forbids.
-            let is_epoch_only = self.has_durable_files() && !self.writer.is_direct();
+            let is_epoch_only =
+                self.side_files.is_settled_but_for_epochs() && !self.writer.is_direct();
             let settle = self.settle();
             let run = move || if is_epoch_only { settle.start_epoch() } else { settle.run() };
             return Some(self.front_job("settle", move || run().map(|()| Outcome::Settled)));
@@ -78,14 +79,14 @@ impl Log {
 
     fn can_write_staged(&self) -> bool {
         self.writer.staging.next_segment() == Some(self.writing.0)
-            && self.is_settled()
+            && self.side_files.is_settled()
             && !self.writer.is_deferred()
     }
 
     /// Reopens the segment that is written to. The outcome does not hold the file, so that the
     /// outcomes that wait for a busy core cannot exhaust the descriptors.
     fn next_open(&mut self) -> Option<LogIo> {
-        if std::mem::take(&mut self.is_open_deferred) {
+        if !self.sync.take_open_turn() {
             return None;
         }
         let files = Arc::clone(&self.writing.1);
@@ -168,7 +169,7 @@ impl Log {
     pub(super) fn may_buffer(&self) -> bool {
         self.writer.front == Front::Idle
             && !self.writer.is_direct()
-            && self.sync_wanted.is_none()
+            && !self.sync.is_wanted()
             && self.refusal().is_none()
     }
 
@@ -248,13 +249,15 @@ impl Log {
     /// Lets writes bypass the page cache while their mean size is at least `bytes_min`. The shell
     /// must then call [`Log::next_direct_write`].
     pub fn use_direct_writes(&mut self, budget: Arc<dyn IoBudget>, bytes_min: usize) {
-        if self.tracker.is_some() {
+        if self.tracker().is_some() {
             self.writer.use_direct_writes(budget, bytes_min);
         }
     }
 
     fn start_direct_writes(&mut self) -> Option<LogIo> {
-        if self.flushed < self.written || self.syncing.is_some() || self.writer.reservation.is_busy
+        if self.flushed < self.written
+            || self.sync.in_flight().is_some()
+            || self.writer.reservation.is_busy
         {
             self.want_sync(self.written);
             return None;
@@ -348,7 +351,7 @@ impl Log {
 impl Log {
     /// Declares that the shell calls [`crate::journal::Journal::append`] after each write.
     pub fn use_journal(&mut self) {
-        self.writer.journaled.is_enabled = self.tracker.is_some();
+        self.writer.journaled.is_enabled = self.tracker().is_some();
     }
 
     fn is_journaling(&self) -> bool {
@@ -394,7 +397,7 @@ impl Log {
     }
 
     pub(super) fn entry_at(&self, position: u32) -> Option<Entry> {
-        let tracker = self.tracker.as_ref()?;
+        let tracker = self.tracker()?;
         let (topic_id, generation) = tracker.offsets.identity();
         let partition = tracker.home.partition.partition;
         let (durable, segment) = (self.durable(), self.writing.0);
@@ -406,14 +409,14 @@ impl Log {
     }
 
     pub(crate) fn bypass_journal(&mut self) {
-        self.writer.journaled.add_pending(None, self.written, self.syncing);
+        self.writer.journaled.add_pending(None, self.written, self.sync.in_flight());
         self.want_sync(self.written);
     }
 
     /// The completed write is in this frame. Returns whether it is the log's first entry there.
     pub(crate) fn journaled(&mut self, frame: u64, pin: impl FnOnce() -> Pin) -> bool {
-        self.writer.journaled.pin(self.written, self.syncing, pin);
-        self.writer.journaled.add_pending(Some(frame), self.written, self.syncing)
+        self.writer.journaled.pin(self.written, self.sync.in_flight(), pin);
+        self.writer.journaled.add_pending(Some(frame), self.written, self.sync.in_flight())
     }
 
     pub(crate) fn frames_durable(&mut self, before: u64) {
@@ -424,7 +427,9 @@ impl Log {
     /// Call after a frame became durable or the segment was synced.
     pub(super) fn advance_durable(&mut self) {
         let durable = self.writer.journaled.advance(self.flushed);
-        if let (Some(tracker), None, true) = (&self.tracker, self.cut, durable > self.flushed) {
+        if let Some(tracker) =
+            self.tracker().filter(|_| durable > self.flushed && !self.is_cutting())
+        {
             tracker.offsets.set_journaled(durable);
         }
     }

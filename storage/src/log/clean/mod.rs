@@ -34,7 +34,7 @@ use super::hints::Hints;
 use super::io::{Outcome, Slot};
 use super::log::Log;
 use super::sealed::Sealed;
-use super::segment::{Index, Segment};
+use super::segment::{self, Index, Segment};
 use super::{DirectoryFailed, LogIo, LogJob};
 use crate::format::manifest::SegmentEntry;
 
@@ -73,9 +73,9 @@ impl Log {
     fn dirty(&self, now: Timestamp) -> Dirty {
         let facts: Vec<Facts> = self.segments.iter().map(Facts::of).collect();
         // One before the start is older than a deletion; one past the end is of records that a crash took.
-        let known = self.compaction.first_dirty;
-        let from = known.filter(|from| (self.log_start..=self.staged).contains(from));
-        let from = from.unwrap_or(self.log_start);
+        let (known, log_start) = (self.compaction.first_dirty, self.local_log_start_offset());
+        let from = known.filter(|from| (log_start..=self.staged).contains(from));
+        let from = from.unwrap_or(log_start);
         plan::dirty(&facts, from, self.last_stable_offset(), &self.config, self.expiry_time(now))
     }
 
@@ -83,7 +83,7 @@ impl Log {
     #[must_use]
     pub fn cleanable(&self, now: Timestamp) -> Option<Cleanable> {
         let compacts = self.config.cleanup_policy.compact && !self.compaction.is_uncleanable;
-        if !compacts || self.is_cleaning() || self.cut.is_some() || self.dead.is_some() {
+        if !compacts || self.is_cleaning() || self.is_cutting() || self.dead.is_some() {
             return None;
         }
         let dirty = self.dirty(now);
@@ -209,7 +209,7 @@ impl Log {
             delete_retention_ms: self.config.delete_retention_ms,
             expiry_time: (!self.compaction.keeps_deletes)
                 .then(|| self.expiry_time(running.order.now.min(self.now))),
-            epoch_changes: self.epochs.entries().iter().skip(1).map(|it| it.start_offset).collect(),
+            epoch_changes: self.leader_epochs().iter().skip(1).map(|it| it.start_offset).collect(),
         };
         LogJob::slow("map keys", Slot::Clean, move || outcome(work.run()))
     }
@@ -248,7 +248,7 @@ impl Log {
         let bases = running.groups.front().cloned().unwrap_or_default();
         let old = self.sources(bases.iter().copied());
         let (fs, dir) = (Arc::clone(&self.fs), Arc::clone(&self.dir));
-        let (tracker, end) = (self.tracker.clone(), old.last().map_or(base, |last| last.end));
+        let (tracker, end) = (self.tracker().cloned(), old.last().map_or(base, |last| last.end));
         Some(LogJob::new("replace", Slot::Back, move || {
             for source in &old {
                 source.pin()?;
@@ -310,7 +310,7 @@ impl Log {
             Rest::Done { mut report, is_prefix_dirty } => {
                 (report.from, report.freed_bytes) = (running.from, running.freed_bytes);
                 self.compaction.first_dirty =
-                    Some(if is_prefix_dirty { self.log_start } else { report.upto });
+                    Some(if is_prefix_dirty { self.local_log_start_offset() } else { report.upto });
                 self.publish_offsets();
                 self.cleaning_ended(CleaningOutcome::Done(report));
             }
@@ -333,9 +333,7 @@ impl Log {
         }
         let Some(running) = &mut self.compaction.running else { return };
         let bases = running.groups.front().map(Vec::as_slice).unwrap_or_default();
-        let Some(first) = bases
-            .first()
-            .and_then(|base| self.segments.binary_search_by_key(base, |segment| segment.base).ok())
+        let Some(first) = bases.first().and_then(|base| segment::find(&self.segments, *base))
         else {
             return;
         };
@@ -344,19 +342,19 @@ impl Log {
         let last = &old[old.len() - 1];
         (segment.end, segment.born, segment.modified) = (last.end, last.born, last.newest());
         segment.index = Index::of_files(entries);
-        self.contiguous_from = self.contiguous_from.max(segment.end);
+        self.side_files.note_compacted(segment.end);
         let before: u64 = old.iter().map(|segment| u64::from(segment.written)).sum();
         let after = u64::from(segment.written);
         running.freed_bytes += before.saturating_sub(after);
         self.size_bytes = (self.size_bytes + after).saturating_sub(before);
         for base in &bases[1..] {
-            self.snapshots.remove(base);
+            self.recovery.forget_segment(*base);
         }
         let delay_ms = self.config.file_delete_delay_ms;
         self.graveyard.renamed(bases, Timestamp(self.now.0.saturating_add(delay_ms)));
         self.segments.splice(first..first + bases.len(), [segment]);
         self.sealed = Sealed::of(&self.segments);
-        self.rewrites += 1;
+        self.truncation.note_compacted();
         // They say where in the old files batches begin.
         self.hints = Hints::default();
         self.writer.drop_tail(self.writing.0);

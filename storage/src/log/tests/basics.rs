@@ -552,6 +552,21 @@ fn leader_epochs_survive_and_answer() {
 }
 
 #[test]
+fn a_truncation_keeps_the_restore_epoch() {
+    let mut t = T::new(LogConfig::default());
+    let spec = |sequence| Spec { producer: Some((7, 0, sequence)), ..Spec::default() };
+    t.append(spec(0));
+    t.append(spec(1));
+    t.log.set_restore_epoch(Some(LeaderEpoch(5)));
+    t.log.truncate_to(Offset(1));
+    t.run();
+    t.log.start_leader_epoch(LeaderEpoch(5));
+    let leader = LeaderAppend { leader_epoch: LeaderEpoch(5), now: Timestamp(1000) };
+    let staged = t.log.stage(batch(spec(9)), leader);
+    assert!(matches!(staged, Ok(StageOutcome::Appended(_))), "{staged:?}");
+}
+
+#[test]
 fn a_log_in_use_can_be_sent_to_another_thread() {
     fn assert_send<T: Send>() {}
     assert_send::<Log>();
