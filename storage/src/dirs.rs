@@ -160,19 +160,13 @@ impl LogDir {
         path: &Path,
     ) -> Result<Option<MetaProperties>, DirError> {
         let file = path.join(names::META_PROPERTIES);
-        let bytes = small_files::read_if_present(fs, &file)
-            .map_err(|cause| failed("reading of", &file, cause))?;
-        if let Some(bytes) = bytes {
+        if let Some(bytes) = evidence::read(fs, &file)? {
             return match MetaProperties::parse(&bytes) {
                 Ok(identity) => Ok(Some(identity)),
                 Err(error) => Err(DirError::BadIdentity { path: file, reason: error.0 }),
             };
         }
-        let entries = match fs.list(path) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(cause) => return Err(failed("listing of", path, cause).into()),
-        };
+        let entries = evidence::list(fs, path)?;
         match entries.into_iter().find(|entry| !names::is_allowed_in_empty_dir(&entry.name)) {
             None => Ok(None),
             Some(entry) => Err(DirError::NotEmpty { path: path.to_owned(), found: entry.name }),
@@ -237,8 +231,7 @@ impl LogDir {
         let checkpoints = Arc::new(Checkpoints::read(fs.clone(), path.clone())?);
         journal::list::require(&*fs, &path, &checkpoints)?;
         let mark_path = path.join(names::CLEAN_SHUTDOWN);
-        let mark = small_files::read_if_present(&*fs, &mark_path)
-            .map_err(|cause| failed("reading of", &mark_path, cause))?;
+        let mark = evidence::read(&*fs, &mark_path)?;
         let mut was_clean = false;
         let mut previous_broker_epoch = None;
         match mark.as_deref().map(clean_shutdown::parse) {

@@ -304,19 +304,29 @@ fn mark_files_deleted(
 ) -> Result<(), DirectoryFailed> {
     for base in bases {
         for suffix in suffixes {
-            let name = names::file_name(*base, suffix);
-            let from = dir.join(&name);
-            let to = dir.join(format!("{name}{DELETED_SUFFIX}"));
-            match fs.rename(&from, &to) {
-                Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("renaming of", &from, cause));
-                }
-                _ => {}
-            }
+            rename(fs, dir, (*base, suffix), "", DELETED_SUFFIX)?;
         }
         fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))?;
     }
     Ok(())
+}
+
+/// Renames `BASE.SUFFIX` with `from` behind it to the same with `to`; absent is fine.
+pub(super) fn rename(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    (base, suffix): (Offset, &str),
+    from: &str,
+    to: &str,
+) -> Result<(), DirectoryFailed> {
+    let name = names::file_name(base, suffix);
+    let old = dir.join(format!("{name}{from}"));
+    match fs.rename(&old, &dir.join(format!("{name}{to}"))) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+            Err(failed("renaming of", &old, cause))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Removes files that [`mark_deleted`] renamed.

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use protocol_compat::ids::{Offset, Timestamp};
+use protocol_compat::ids::Offset;
 
 use super::clean;
 use super::epochs::Epochs;
@@ -539,12 +539,7 @@ impl Loader<'_> {
                     Step::Batch(header) if header.base_offset >= end => {
                         end = header.next_offset();
                         first_timestamp.get_or_insert(header.max_timestamp);
-                        if header.max_timestamp
-                            > segment.max_timestamp.map_or(Timestamp(-1), |(max, _)| max)
-                        {
-                            segment.max_timestamp =
-                                Some((header.max_timestamp, header.last_offset()));
-                        }
+                        segment.note_timestamp(&header);
                     }
                     Step::End => break,
                     Step::Batch(_) | Step::Bad(_) | Step::OldMagic(_) => return Ok(false),

@@ -170,9 +170,9 @@ impl View {
         Some(if self.files.is_pinned() { 0 } else { point.position })
     }
 
-    /// Where to begin, from the index files. Their first use reads them whole, for their checksums.
-    fn start_from_files(&self, lookup: Lookup) -> io::Result<u32> {
-        if let Some(start) = self.search_files(lookup) {
+    /// Where to begin. The first use of the index files reads them whole, for their checksums.
+    fn find_start(&self, lookup: Lookup) -> io::Result<u32> {
+        if let Some(start) = self.start.or_else(|| self.search_files(lookup)) {
             return Ok(start);
         }
         let read = |kind| self.files.read_index(kind);
@@ -257,10 +257,7 @@ impl LookupJob {
 
     /// The first record of a segment that is not older than `target`.
     fn first(&self, view: &View, target: Timestamp) -> Result<Option<TimestampOffset>, ReadError> {
-        let start = match view.start {
-            Some(start) => start,
-            None => view.start_from_files(self.lookup).map_err(|cause| of_disk(view, cause))?,
-        };
+        let start = view.find_start(self.lookup).map_err(|cause| of_disk(view, cause))?;
         self.walk(view, start, |header, bytes| {
             if header.max_timestamp < target {
                 return Ok(None);
@@ -274,10 +271,7 @@ impl LookupJob {
         // All of the segment is visible: its largest timestamp is known, and where about.
         let whole = view.max_timestamp.filter(|(_, offset)| *offset < self.end);
         if let Some((max, offset)) = whole {
-            let start = match view.start {
-                Some(start) => start,
-                None => view.start_from_files(self.lookup).map_err(|cause| of_disk(view, cause))?,
-            };
+            let start = view.find_start(self.lookup).map_err(|cause| of_disk(view, cause))?;
             let found = self.walk(view, start, |header, bytes| {
                 if header.max_timestamp != max || header.last_offset() < offset {
                     return Ok(None);

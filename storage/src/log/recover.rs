@@ -293,7 +293,7 @@ impl Loader<'_> {
                     Step::Batch(header) if header.base_offset < end => return Ok(None),
                     Step::Batch(header) if header.last_offset() < point => {
                         end = header.next_offset();
-                        note_timestamp(segment, &header);
+                        segment.note_timestamp(&header);
                     }
                     Step::Batch(_) => {
                         segment.end = end;
@@ -685,11 +685,5 @@ impl Loader<'_> {
             Ok(scanner.position())
         };
         walk().map_err(|cause| self.failed("reading of", &path, cause))
-    }
-}
-
-fn note_timestamp(segment: &mut Segment, header: &BatchHeader) {
-    if header.max_timestamp > segment.max_timestamp.map_or(Timestamp(-1), |(max, _)| max) {
-        segment.max_timestamp = Some((header.max_timestamp, header.last_offset()));
     }
 }

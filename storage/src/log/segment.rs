@@ -360,9 +360,7 @@ impl Segment {
     /// Notes a batch at the end; the header has its final offsets and timestamps. Kafka's `LogSegment.append`.
     pub(super) fn add(&mut self, header: &BatchHeader, index_interval_bytes: u32) {
         let last_offset = header.last_offset();
-        if header.max_timestamp > self.max_timestamp.map_or(Timestamp(-1), |(max, _)| max) {
-            self.max_timestamp = Some((header.max_timestamp, last_offset));
-        }
+        self.note_timestamp(header);
         if self.since_index > u64::from(index_interval_bytes) {
             let point = IndexPoint {
                 last_relative: self.relative(last_offset),
@@ -380,6 +378,13 @@ impl Segment {
         self.since_index += size as u64;
         self.end = header.next_offset();
         self.first_timestamp.get_or_insert(header.max_timestamp);
+    }
+
+    #[inline]
+    pub(super) fn note_timestamp(&mut self, header: &BatchHeader) {
+        if header.max_timestamp > self.max_timestamp.map_or(Timestamp(-1), |(max, _)| max) {
+            self.max_timestamp = Some((header.max_timestamp, header.last_offset()));
+        }
     }
 
     /// Adds the time entry for what came since the last, as is done with each index entry and at the end.

@@ -22,29 +22,12 @@ use crate::format::names::{
     TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX,
 };
 use crate::log::DirectoryFailed;
+use crate::log::jobs::rename;
 use crate::log::scan::{Scanner, Step};
 use crate::small_files;
 
 /// The files of a segment, without the producers before it.
 const SUFFIXES: [&str; 4] = [LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX];
-
-/// Renames `BASE.SUFFIX` with `from` behind it to the same with `to`; absent is fine.
-fn rename(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    (base, suffix): (Offset, &str),
-    from: &str,
-    to: &str,
-) -> Result<(), DirectoryFailed> {
-    let name = names::file_name(base, suffix);
-    let old = dir.join(format!("{name}{from}"));
-    match fs.rename(&old, &dir.join(format!("{name}{to}"))) {
-        Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-            Err(failed("renaming of", &old, cause))
-        }
-        _ => Ok(()),
-    }
-}
 
 fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), DirectoryFailed> {
     fs.sync_dir(dir).map_err(|cause| failed("sync of", dir, cause))
