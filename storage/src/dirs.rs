@@ -33,9 +33,7 @@ use crate::format::{clean_shutdown, partition_metadata};
 use crate::journal::{self, replay};
 use crate::log::evidence::{self, Evidence};
 use crate::log::tracker::{Home, Tracker};
-use crate::log::{
-    Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport, RemotePart,
-};
+use crate::log::{Damage, DirectoryFailed, Log, LogConfig, LogError, OpenArgs, RecoveryReport};
 use crate::mutation::Safeguard;
 use crate::set_aside::Reason;
 use crate::small_files;
@@ -474,26 +472,6 @@ impl LogDir {
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), LogError> {
         self.open_any_log(partition, topic_id, config, (unique, now), true)
-    }
-
-    /// Creates and closes an empty log that continues after `part`. Blocks.
-    ///
-    /// # Errors
-    /// As for [`Log::open`].
-    pub fn create_log_after_remote(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        part: RemotePart,
-        unique: Uuid,
-        now: Timestamp,
-    ) -> Result<(), LogError> {
-        // The topic's settings are unknown, so no producer may expire.
-        let config = LogConfig { producer_id_expiration_ms: i64::MAX, ..LogConfig::default() };
-        let (mut log, _) = self.open_tiered_log(partition, topic_id, config, unique, now)?;
-        log.restart_after_remote(part);
-        log.run_blocking()?;
-        Ok(self.close_log(partition, log)?)
     }
 
     fn open_any_log(

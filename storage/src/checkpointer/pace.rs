@@ -13,7 +13,7 @@ pub struct Pace {
     pub total_bytes: u64,
     /// No log is checkpointed for less than this, unless the total is exceeded...
     pub log_bytes_min: u64,
-    /// ... or so many calls of [`Pace::request`] have passed.
+    /// ... or so many calls of [`Pace::request_under_load`] have passed.
     pub idle_calls: u32,
 }
 
@@ -59,12 +59,6 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Asks the logs of a core for the checkpoints that are due; how many. Call about once a second with a counter of the
-    /// calls.
-    pub fn request<'a>(&self, call: u32, logs: impl Iterator<Item = &'a mut Log>) -> usize {
-        self.request_under_load(call, Load::default(), logs)
-    }
-
     /// Whether this call must visit a core's logs, of which `logs` may have unscanned bytes.
     #[must_use]
     pub fn is_visit_due(&self, call: u32, load: Load, logs: usize) -> bool {
@@ -80,7 +74,8 @@ impl Pace {
         Load { next_visit_bytes: load.appended_bytes.saturating_add(room), ..load }
     }
 
-    /// As [`Pace::request`], but small logs may together leave as much unscanned as the load allows.
+    /// Asks the logs of a core for the checkpoints that are due; how many. Call about once a second with a counter of the
+    /// calls. Small logs may together leave as much unscanned as the load allows.
     pub fn request_under_load<'a>(
         &self,
         call: u32,

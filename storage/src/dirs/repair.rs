@@ -112,18 +112,4 @@ impl LogDir {
         tracker.register();
         Ok(stray)
     }
-
-    /// [`LogDir::survey_damage`] and [`LogDir::truncate_damaged`] in one call, setting the rest aside.
-    ///
-    /// # Errors
-    /// A failing disk.
-    pub fn repair_for_replication(
-        &self,
-        partition: &TopicPartition,
-        topic_id: TopicId,
-        unique: Uuid,
-    ) -> Result<Option<PathBuf>, DirectoryFailed> {
-        let log = self.survey_damage(partition, topic_id, unique, &AtomicBool::new(false))?;
-        self.truncate_damaged(log, true)
-    }
 }

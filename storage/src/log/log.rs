@@ -89,7 +89,7 @@ pub struct Log {
     /// Where batches above the high watermark begin.
     pub(super) boundaries: VecDeque<Boundary>,
     pub(super) hints: Hints,
-    pub(super) now: Timestamp,
+    pub(crate) now: Timestamp,
     /// When idle producers were last looked for.
     expired_at: Timestamp,
     ticks: u32,

@@ -16,15 +16,11 @@ use crate::mutation::Protection;
 impl Log {
     /// Makes segments, tombstones, markers and producers expire this much later, because the wall
     /// clock may be ahead by as much.
-    pub fn set_clock_doubt(&mut self, doubt_ms: i64) {
-        self.graveyard.clock_doubt_ms = doubt_ms;
-    }
-
-    /// As [`Self::set_clock_doubt`], with the time that the doubt belongs to. Deferred work must not
-    /// combine an earlier reading of a clock that was ahead with a later, smaller doubt.
+    ///
+    /// `now` is the time that the doubt belongs to. Deferred work must not combine an earlier
+    /// reading of a clock that was ahead with a later, smaller doubt.
     pub fn set_clock(&mut self, now: Timestamp, doubt_ms: i64) {
-        self.now = now;
-        self.set_clock_doubt(doubt_ms);
+        (self.now, self.graveyard.clock_doubt_ms) = (now, doubt_ms);
     }
 
     /// The time that has certainly passed when the wall clock reads `now`.

@@ -247,7 +247,7 @@ impl Log {
 /// no write to the page cache overlaps them.
 impl Log {
     /// Lets writes bypass the page cache while their mean size is at least `bytes_min`. The shell
-    /// must then call [`Log::next_direct_write`].
+    /// must then call [`Log::next_direct_piece`].
     pub fn use_direct_writes(&mut self, budget: Arc<dyn IoBudget>, bytes_min: usize) {
         if self.tracker().is_some() {
             self.writer.use_direct_writes(budget, bytes_min);
@@ -306,12 +306,9 @@ impl Log {
 
     /// The next direct write and its id for [`Log::direct_write_done`]. Call until `None`, before
     /// [`Log::next_io`]. [`Log::written`] advances at once, and readers get the batches from memory.
-    pub fn next_direct_write(&mut self) -> Option<(u8, Op)> {
-        self.next_direct_piece(None)
-    }
-
-    /// As [`Log::next_direct_write`]. With `piece_bytes`, a large append reaches the disk in pieces
-    /// of that size, one at a time, so that the writes of other logs wait for at most one of them.
+    ///
+    /// With `piece_bytes`, a large append reaches the disk in pieces of that size, one at a time,
+    /// so that the writes of other logs wait for at most one of them.
     pub fn next_direct_piece(&mut self, piece_bytes: Option<usize>) -> Option<(u8, Op)> {
         if !self.writer.is_direct() || self.dead.is_some() {
             return None;
