@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use super::{File, FileRef, OpenFiles};
+use super::{File, FileRef, OpenFiles, forward};
 
 /// The files that one response may still take. Unused permits return when this is dropped.
 #[derive(Debug)]
@@ -65,48 +65,18 @@ struct Lent {
 }
 
 impl File for Lent {
-    fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.file.read_at(buf, pos)
-    }
-
-    fn read_at_nowait(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.file.read_at_nowait(buf, pos)
-    }
-
-    fn is_cached(&self, pos: u64, len: u32) -> bool {
-        self.file.is_cached(pos, len)
-    }
-
-    fn drop_cached(&self, pos: u64) -> io::Result<()> {
-        self.file.drop_cached(pos)
-    }
-
-    fn write_all_at(&self, chunks: &[Bytes], pos: u64) -> io::Result<()> {
-        self.file.write_all_at(chunks, pos)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
-
-    fn reserve(&self, pos: u64, len: u64) -> io::Result<()> {
-        self.file.reserve(pos, len)
-    }
-
-    fn size(&self) -> io::Result<u64> {
-        self.file.size()
-    }
-
-    fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.file.fd()
-    }
-
-    fn in_memory(&self) -> &[(u64, Bytes)] {
-        self.file.in_memory()
+    forward! { file:
+        fn read_at(buf: &mut [u8], pos: u64) -> io::Result<usize>;
+        fn read_at_nowait(buf: &mut [u8], pos: u64) -> io::Result<usize>;
+        fn is_cached(pos: u64, len: u32) -> bool;
+        fn drop_cached(pos: u64) -> io::Result<()>;
+        fn write_all_at(chunks: &[Bytes], pos: u64) -> io::Result<()>;
+        fn sync_data() -> io::Result<()>;
+        fn set_len(len: u64) -> io::Result<()>;
+        fn reserve(pos: u64, len: u64) -> io::Result<()>;
+        fn size() -> io::Result<u64>;
+        fn fd() -> Option<BorrowedFd<'_>>;
+        fn in_memory() -> &[(u64, Bytes)];
     }
 }
 

@@ -117,6 +117,16 @@ pub trait File: Any + Send + Sync + Debug {
     }
 }
 
+/// Implements methods of a [`File`] that wraps another one, by calling them on the named field.
+macro_rules! forward {
+    ($field:tt: $(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)+) => {
+        $(fn $name(&self, $($argument: $type),*) -> $result {
+            self.$field.$name($($argument),*)
+        })+
+    };
+}
+pub(crate) use forward;
+
 /// A shared handle: slices on their way to a socket keep their file open after its deletion.
 pub type FileRef = Arc<dyn File>;
 

@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 
 use bytes::Bytes;
 
-use super::{File, FileRef};
+use super::{File, FileRef, forward};
 
 #[derive(Debug)]
 pub(super) struct Synchronous(pub(super) FileRef);
@@ -25,35 +25,14 @@ impl File for Synchronous {
         None
     }
 
-    fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.0.read_at(buf, pos)
-    }
-
-    fn read_at_nowait(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        self.0.read_at_nowait(buf, pos)
-    }
-
-    fn is_cached(&self, pos: u64, len: u32) -> bool {
-        self.0.is_cached(pos, len)
-    }
-
-    fn drop_cached(&self, pos: u64) -> io::Result<()> {
-        self.0.drop_cached(pos)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn reserve(&self, pos: u64, len: u64) -> io::Result<()> {
-        self.0.reserve(pos, len)
-    }
-
-    fn size(&self) -> io::Result<u64> {
-        self.0.size()
+    forward! { 0:
+        fn read_at(buf: &mut [u8], pos: u64) -> io::Result<usize>;
+        fn read_at_nowait(buf: &mut [u8], pos: u64) -> io::Result<usize>;
+        fn is_cached(pos: u64, len: u32) -> bool;
+        fn drop_cached(pos: u64) -> io::Result<()>;
+        fn sync_data() -> io::Result<()>;
+        fn set_len(len: u64) -> io::Result<()>;
+        fn reserve(pos: u64, len: u64) -> io::Result<()>;
+        fn size() -> io::Result<u64>;
     }
 }
