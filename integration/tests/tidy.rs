@@ -1,5 +1,8 @@
 //! Rules of the tree that no compiler checks: who may depend on whom, sizes of files, names that must not be there, APIs with tests.
 
+#[path = "tidy/storage_layers.rs"]
+mod storage_layers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
