@@ -1,8 +1,8 @@
 //! Where the ids of a context continue after records may have been lost.
 //!
 //! Each loss skips [`IDS_PER_LOSS`] ids, and one for each second on the clock. Two restores can count
-//! the same losses, and then only the clock separates them. So ids never overtake it: after a loss, the
-//! registry issues at most one for each second that has passed.
+//! the same losses, and then only the clock separates them. So after a loss, the registry issues at
+//! most one id for each second that has passed.
 
 use crate::record::IdCounter;
 
@@ -47,20 +47,24 @@ impl ContextIds {
     pub(crate) fn after(self, losses: Losses, gap_end: i64) -> (IdCounter, bool) {
         let (Self { counter, counted_at, lead }, skipped) = (self, losses.skipped());
         let mut due = skipped.saturating_sub(counter.skipped).max(0);
-        let odd = counter.highest.saturating_sub(counter.skipped).rem_euclid(IDS_PER_LOSS);
         if (0..skipped).contains(&counter.highest) {
             // The counter's record may be among the lost ones. Skipping its ids again would reach
             // those that follow a later loss.
             due = due.min(IDS_PER_LOSS.max(skipped - counter.highest));
-        } else if i64::from(losses.seconds) >= IDS_PER_LOSS && due - odd >= IDS_PER_LOSS {
-            // Above imported ids, the clock still gives the last digits.
-            due -= odd;
         }
         let mut highest = counter.highest.saturating_add(due);
         let has_gap = gap_end > counted_at;
         if has_gap {
             let lead = if due > 0 { highest } else { lead.max(1) };
             highest = highest.max(lead.saturating_add(gap_end).saturating_add(IDS_PER_LOSS));
+        }
+        if due > 0 && i64::from(losses.seconds) >= IDS_PER_LOSS {
+            // Whatever the ids were before, a plausible clock gives the last six digits.
+            let odd = (highest - skipped).rem_euclid(IDS_PER_LOSS);
+            let has_margin =
+                !has_gap && highest - odd >= counter.highest.saturating_add(IDS_PER_LOSS);
+            let down = highest - odd;
+            highest = if odd == 0 || has_margin { down } else { down.saturating_add(IDS_PER_LOSS) };
         }
         (IdCounter { highest, skipped }, has_gap || skipped != counter.skipped)
     }

@@ -189,9 +189,9 @@ fn a_reference_name_with_two_meanings_needs_the_schemas_own_choice() {
 fn limits_reject_with_their_own_errors() {
     let mut it = Registry::default();
     it.register("R", &record("a"));
-    for depth in 1..=33 {
+    for depth in 1..=101 {
         let (name, target) = ("R".repeat(depth + 1), "R".repeat(depth));
-        let expected = if depth <= 32 { depth + 1 } else { 42_201 };
+        let expected = if depth <= 100 { depth + 1 } else { 42_201 };
         assert_eq!(it.register(&name, &referring(&name, &target, &target)), expected);
     }
     assert_eq!(it.register("s", &record(&"a".repeat(1 << 20))), 42_209);
@@ -427,8 +427,10 @@ fn the_global_context_is_a_scope_of_its_own() {
     let expected = ["NONE", "FULL"].map(|it| json!({"compatibilityLevel": it, "normalize": true}));
     assert_eq!(configs, expected);
     assert_eq!(it.register(":.__GLOBAL:s", &record("a")), 42_208);
+    it.register("s", &record("a"));
+    assert_eq!(it.call("PUT /mode/:.__GLOBAL:", &json!({"mode": "IMPORT"})), 42_205);
     it.call("PUT /mode/:.__GLOBAL:", &json!({"mode": "READONLY"}));
-    assert_eq!(it.register("s", &record("a")), 42_205);
+    assert_eq!(it.register("t", &record("a")), 42_205);
 }
 
 #[test]
@@ -456,12 +458,12 @@ fn malformed_contracts_and_texts_too_deep_to_resolve_are_errors() {
     assert_eq!(it.call("PUT /config", &json!({"defaultMetadata": {"tags": {"a": 1}}})), 42_203);
     it.register("R", &record("a"));
     let mut last = "R".to_owned();
-    for name in (0..90).map(|number| format!("N{number}")) {
+    for name in (0..60).map(|number| format!("N{number}")) {
         it.register(&name, &referring(&name, &last, &last));
         last = name;
     }
     assert_eq!(it.send("GET /subjects/N5/versions/1?format=resolved")["id"], 7);
-    assert_eq!(it.send("GET /subjects/N89/versions/1?format=resolved"), 42_205);
+    assert_eq!(it.send("GET /subjects/N59/versions/1?format=resolved"), 42_205);
 }
 
 #[test]
@@ -512,7 +514,7 @@ fn only_an_id_that_is_about_to_overtake_the_clock_waits() {
 proptest! {
     #[test]
     fn no_id_is_issued_again_after_restores_of_any_backups(
-        imported in prop_oneof![1..1_000_000, 5_000_000..900_000_000],
+        imported in prop_oneof![1..6_000_000, 1..900_000_000],
         restores in prop::collection::vec((0..4_usize, 0..3_u32, 0..6_usize), 2..6),
     ) {
         let (mut it, mut issued) = (Registry::default(), BTreeSet::new());

@@ -78,6 +78,8 @@ impl Call<'_> {
                     "Subject '{subject}' is not in IMPORT mode, so the registry chooses the id"
                 ));
             }
+            // The stored text differs from the submitted one, and readers depend on it.
+            self.parse(context, &new.content)?;
             if !is_renewed {
                 self.check(subject, &new)?;
             }
@@ -126,8 +128,6 @@ impl Call<'_> {
 
     fn check(&self, subject: &str, new: &Submitted) -> Result<()> {
         let context = subject::context(subject);
-        // The stored text differs from the submitted one, and readers depend on it.
-        self.parse(context, &new.content)?;
         self.validate(context, new)?;
         let reasons = self.incompatibilities(subject, new)?.reasons;
         if reasons.is_empty() {
@@ -171,14 +171,15 @@ impl Call<'_> {
             (old.format, &old.text, &old.references) == (new.format, &new.text, &new.references)
                 && contract::comparable(&old.contract) == contract::comparable(&new.contract)
         };
-        match self.state.with_guid(new.guid).next() {
-            Some(old) if !is_same(&old.content) => Err(failure!(
+        let holders = || self.state.with_guid(new.guid);
+        if holders().next().is_some() && !holders().any(|it| is_same(&it.content)) {
+            return Err(failure!(
                 NOT_PERMITTED,
                 "Another schema has the GUID {}: change the text, for example by a description",
                 new.guid
-            )),
-            _ => Ok(Arc::new(new)),
+            ));
         }
+        Ok(Arc::new(new))
     }
 
     fn issue_id(&self, context: &str, records: &mut Vec<Record>) -> Result<i32> {

@@ -81,7 +81,7 @@ impl Call<'_> {
                 self.state.scopes(kind, scope).filter(|it| subject::context(it) == scope).collect();
             scopes.iter().try_for_each(|it| self.require(Operation::Configure, it))?;
         } else if self.state.setting(kind, scope).is_none()
-            && !scope.is_empty()
+            && !["", subject::GLOBAL].contains(&scope)
             && !self.request.flag("recursive")
         {
             return Err(no_subject(scope));
@@ -173,10 +173,11 @@ impl Call<'_> {
             failure!(INVALID_MODE, "Invalid mode: use one of {}", MODES.join(", "))
         })?;
         let starts_import = mode == IMPORT && self.mode(scope) != IMPORT;
-        if starts_import
-            && !self.request.flag("force")
-            && self.state.within(scope).any(|it| !it.is_deleted)
-        {
+        let has_schemas = || match scope {
+            subject::GLOBAL => self.state.with_prefix("").any(|it| !it.is_deleted),
+            _ => self.state.within(scope).any(|it| !it.is_deleted),
+        };
+        if starts_import && !self.request.flag("force") && has_schemas() {
             return Err(failure!(
                 NOT_PERMITTED,
                 "Schemas exist already: force=true, or --force, starts IMPORT mode anyway"

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller::MetadataImage;
 use kafka_protocol::messages::ElectLeadersRequest;
 use storage::disk::FileSystem;
 use storage::disk::sim::SimDisk;
@@ -29,7 +28,6 @@ const SETTINGS: &[&str] = &["kelda.schema.registry.listener=127.0.0.1:8081"];
 /// Copies of the stopped nodes' disks, and what those hold.
 struct Backup {
     disks: [SimDisk; 3],
-    image: Arc<MetadataImage>,
     promises: Promises,
 }
 
@@ -93,7 +91,7 @@ impl Operator {
         let _down = self.stop_all(Stop::Terminate).await;
         let nodes = self.cluster.nodes.each_ref();
         let disks = nodes.map(|node| node.machine.disk.replace_with(|disk| disk.kill()).kill());
-        Backup { disks, image: self.cluster.metadata.image(), promises: self.clients.promises() }
+        Backup { disks, promises: self.clients.promises() }
     }
 
     async fn restore(&self, backup: &Backup) {
@@ -110,7 +108,8 @@ impl Operator {
             .expect("mark-restored accepts a backup");
             node.machine.disk.replace(copy);
         }
-        self.cluster.metadata.rewind(Arc::clone(&backup.image));
+        // The backup may be later than the one that was restored before it.
+        self.cluster.metadata.rewind(Arc::default());
         self.clients.rewind(backup.promises.clone());
     }
 
