@@ -253,10 +253,16 @@ impl TopicPlan {
 
     /// Reads what the replicas of a partition download, with one request at a time. Returns the
     /// error for a damaged object, which no retry of theirs can overcome.
-    pub async fn find_damage(&self, partition: usize) -> Option<Error> {
-        let fill = new_topic_fill(&self.store, self.logs.get(partition)?.clone(), self.at);
-        let read = fill.run(Offset(0), &Downloads::one_at_a_time(), async |_| Ok(())).await;
-        read.err().filter(|it| matches!(it, Error::Object(it) if it.kind() == ErrorKind::Corrupt))
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn find_damage(&self, partition: usize) -> Result<Option<Error>, Error> {
+        let Some(log) = self.logs.get(partition) else { return Ok(None) };
+        let fill = new_topic_fill(&self.store, log.clone(), self.at);
+        match fill.run(Offset(0), &Downloads::one_at_a_time(), async |_| Ok(())).await {
+            Err(Error::Object(it)) if it.kind() == ErrorKind::Corrupt => Ok(Some(it.into())),
+            read => read.map(|()| None),
+        }
     }
 
     /// Deletes the stored plan `id`.

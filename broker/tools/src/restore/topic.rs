@@ -49,9 +49,12 @@ pub(super) fn restore(mut plan: TopicPlan, name: &str, connect: &Connect) -> Res
         None => create(&mut cluster, &plan, name, metadata.brokers.len())?,
     };
     let incomplete = RefCell::new(BTreeSet::new());
+    // A retry would block the thread on which the objects are verified.
+    let mut polled =
+        Cluster::connect(&Connect { patience: Some(Duration::ZERO), ..connect.clone() })?;
     block_on(async {
         Ok(tokio::select! {
-            result = await_records(&mut cluster, &plan, name, &incomplete) => result,
+            result = await_records(&mut polled, &plan, name, &incomplete) => result,
             Some(damage) = find_damage(&plan, &incomplete) => Err(CliError::Failed(format!(
                 "{damage}: put it back and repeat the command, or delete topic {name} and pass --accept-damage"
             ))),
@@ -104,11 +107,16 @@ async fn find_damage(
     plan: &TopicPlan,
     incomplete: &RefCell<BTreeSet<usize>>,
 ) -> Option<kelda_backup::Error> {
-    sleep(PROGRESS_INTERVAL).await;
-    let is_incomplete = |index: &usize| incomplete.borrow().contains(index);
-    for index in (0..plan.end_offsets.len()).filter(is_incomplete) {
-        if let Some(damage) = plan.find_damage(index).await.filter(|_| is_incomplete(&index)) {
-            return Some(damage);
+    let mut unverified = BTreeSet::from_iter(0..plan.end_offsets.len());
+    while !unverified.is_empty() {
+        sleep(PROGRESS_INTERVAL).await;
+        let due = &unverified & &*incomplete.borrow();
+        for index in due {
+            match plan.find_damage(index).await {
+                Ok(None) => drop(unverified.remove(&index)),
+                Ok(Some(damage)) if incomplete.borrow().contains(&index) => return Some(damage),
+                _ => {}
+            }
         }
     }
     None
@@ -135,8 +143,10 @@ async fn await_records(
         }
         if printed.elapsed() >= PROGRESS_INTERVAL {
             printed = Instant::now();
-            let configs = cluster.topic_configs([name], &[PLAN_CONFIG])?.remove(name);
-            if configs.and_then(|mut it| it.remove(PLAN_CONFIG)?.value).is_none() {
+            let configs = cluster.topic_configs([name], &[PLAN_CONFIG]);
+            if configs.is_ok_and(|it| {
+                it.get(name).and_then(|it| it.get(PLAN_CONFIG)?.value.as_ref()).is_none()
+            }) {
                 return Err(CliError::Failed(format!(
                     "topic {name} or its config {PLAN_CONFIG} was deleted during the restore: delete \
                      the topic if it exists, and start again"
